@@ -1,10 +1,10 @@
-"""Dense flow without any weights: OpenCV's DIS, refined, then sharpened at motion borders.
+"""Dense flow without any weights: OpenCV's DIS, sharpened at motion borders, and refined.
 
 The constants were selected by measurement (docs/experiments/flow.md). A quick search gives a start,
-and refinement from coarse to fine fills textureless areas. Block matching finds small objects that
-move far, composed initial flows make far flows usable, and sharpening takes back what refinement
-smears across borders. The flow of a learned method may be one more start: it finds motion that all
-of these miss, less exactly where they find it.
+and smoothing from coarse to fine fills textureless areas. Block matching finds small objects that
+move far, composed initial flows make far flows usable, sharpening takes back what smoothing smears
+across borders, and a refinement that keeps borders makes it exact. The flow of a learned method may
+be one more start: it finds motion that all of these miss, less exactly where they find it.
 """
 
 from collections.abc import Sequence
@@ -16,6 +16,7 @@ from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
+from omni.preprocess.flow.variational import refine
 from omni.preprocess.flow.warp import resize_flow, sample
 
 from omni.maths import length
@@ -23,15 +24,16 @@ from omni.maths import length
 __all__ = ["DisFlow", "SearchFlow"]
 
 Size = tuple[int, int]
+Frames = tuple[Frame, Frame]
 
 _COARSE_SCALES = (0.35, 0.5)  # of the start
-_SCALES = (0.5, 0.6, 0.7, 0.85, 1.0)  # coarser ones would discard details of the start
+_SCALES, _FINE_SCALE = (0.5, 0.6), 0.7  # coarser ones would discard details of the start
 _SMALLEST_SIDE = 32  # DIS refuses less than about 12 pixels, and the coarsest scale is a third
 _STRONG, _LIGHT = (5, 15), (3, 5)  # fixed-point and relaxation iterations
 
 # Grey levels of photo-consistency cost by which a later candidate must win over the earlier ones.
 _MATCHED = 0.5  # block matching over search
-_POLISHED = -0.3  # last smoothing: it may even be worse, for it makes flow cycle consistent
+_SMOOTHED = -0.3  # the smoothed search may even be worse, for it is more cycle consistent
 _NARROW = 1.0  # flow propagated in narrow windows
 
 # Of a learned method's flow: largest cycle error, in pixels and as a share of its length; pixels
@@ -42,9 +44,8 @@ _CYCLE, _CYCLE_SHARE, _APART, _RELIABLE = 1.5, 0.05, 4.0, 8.0
 class DisFlow:
     """Flow by dense inverse search plus variational refinement (a `FlowProvider`).
 
-    Sources: Kroeger et al., Fast Optical Flow using Dense Inverse Search, ECCV 2016; Brox et al.,
-    High Accuracy Optical Flow Estimation Based on a Theory for Warping, ECCV 2004; for sharpening
-    see `PhotoConsistency`.
+    Source: Kroeger et al., Fast Optical Flow using Dense Inverse Search, ECCV 2016; for sharpening
+    see `PhotoConsistency`, for refinement `omni.preprocess.flow.variational`.
 
     Args:
         workers: number of `estimate` calls the caller may run at the same time.
@@ -81,8 +82,9 @@ class DisFlow:
         flow = consistency.choose([found, other], [0, penalty])
         if self._learned is not None:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
-        flow = _refine(frames, flow, _SCALES)
-        flow = _sharpen(frames, flow, consistency)
+        flow = consistency.propagate(_coarse_to_fine(frames, flow))
+        flow = consistency.with_radius(1).propagate(flow, _NARROW)
+        flow = refine(*frames, _median(flow, 3))
         return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -93,7 +95,7 @@ class DisFlow:
         self,
         flow: np.ndarray,
         images: tuple[np.ndarray, np.ndarray],
-        frames: Sequence[Frame],
+        frames: Frames,
         consistency: PhotoConsistency,
     ) -> np.ndarray:
         """`flow` with the learned method's, refined, where that is better.
@@ -109,7 +111,7 @@ class DisFlow:
         cycle = length(forth + sample(back, forth))
         reliable = cycle < np.maximum(_CYCLE, _CYCLE_SHARE * length(forth))
         # Coarse as it is, it would lose to any wrong flow.
-        learned = _refine(frames, forth, _SCALES)
+        learned = _coarse_to_fine(frames, forth)
         apart = length(learned - flow) > _APART
         return consistency.choose([flow, learned], [0, -_RELIABLE * (reliable & apart)])
 
@@ -143,7 +145,7 @@ class SearchFlow:
 
 
 def _search(
-    frames: Sequence[Frame], consistency: PhotoConsistency, flow_init: np.ndarray | None
+    frames: Frames, consistency: PhotoConsistency, flow_init: np.ndarray | None
 ) -> np.ndarray:
     """Flow `(h, w, 2)` by dense inverse search from `flow_init`, if given, refined lightly."""
     # A new object each time: after a guided search OpenCV's object keeps its initial flow for the
@@ -155,52 +157,55 @@ def _search(
     # A copy, for the search overwrites it. OpenCV takes None, against its stubs.
     start = None if flow_init is None else flow_init.copy()
     flow = _finite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
-    smooth = resize_flow(_refine(frames, flow, _COARSE_SCALES), flow.shape[:2])
-    flow = consistency.choose([flow, smooth], [0, _POLISHED])
-    return _solve(frames, frames[0].size, flow, *_LIGHT)
+    smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
+    return _smoothed(frames, consistency.choose([flow, smooth], [0, _SMOOTHED]), *_LIGHT)
 
 
-def _refine(frames: Sequence[Frame], flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
-    """Flow refined from coarse to fine `scales`; median filters remove its outliers."""
-    size = np.array(frames[0].size)
+def _coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
+    """Flow `(h, w, 2)` refined on smaller images, where errors of some pixels can be mended."""
+    flow = _at_scale(frames[0], _filled(frames, flow, _SCALES), _FINE_SCALE)
+    return _at_scale(frames[0], _median(refine(*frames, flow), 5), 1)
+
+
+def _filled(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
+    """Flow smoothed at one scale after the other, and left at the last."""
     for scale in scales:
-        width, height = np.rint(size * scale).astype(int).tolist()
-        level = (width, height)
-        flow = _solve(frames, level, resize_flow(flow, (height, width)), *_STRONG)
-        flow = cv2.merge([cv2.medianBlur(channel, 3) for channel in cv2.split(flow)])
+        flow = _median(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
     return flow
 
 
-def _sharpen(
-    frames: Sequence[Frame], flow: np.ndarray, consistency: PhotoConsistency
-) -> np.ndarray:
-    """Flow with motion borders back at image edges, and smooth between them."""
-    flow = consistency.propagate(flow)
-    polished = _solve(frames, frames[0].size, flow.copy(), *_LIGHT)
-    flow = consistency.choose([flow, polished], [0, _POLISHED])
-    return consistency.with_radius(1).propagate(flow, _NARROW)
+def _at_scale(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
+    width, height = frame.size
+    return resize_flow(flow, (round(scale * height), round(scale * width)))
 
 
-def _solve(
-    frames: Sequence[Frame], level: Size, flow: np.ndarray, fixed_point: int, relaxation: int
-) -> np.ndarray:
-    """Variational refinement of `flow` at the size `level` (w, h), which it overwrites."""
+def _median(flow: np.ndarray, window: int) -> np.ndarray:
+    """Flow without its outliers."""
+    return cv2.merge([cv2.medianBlur(axis, window) for axis in cv2.split(flow)])
+
+
+def _smoothed(frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: int) -> np.ndarray:
+    """OpenCV's quick refinement of a flow of any size, which it overwrites.
+
+    Its energy is convex: it blurs motion borders, but removes the islands of wrong flow on even
+    surfaces that `refine` would keep.
+    """
     solver = cv2.VariationalRefinement.create()
     solver.setFixedPointIterations(fixed_point)
     solver.setSorIterations(relaxation)
-    solver.setAlpha(3)
+    solver.setAlpha(3 * frames[0].contrast)
     solver.setDelta(0.5)
     solver.setGamma(5)
     solver.setOmega(1.6)
-    smooth1, smooth2 = (frame.smooth(level) for frame in frames)
+    smooth1, smooth2 = (frame.smooth((flow.shape[1], flow.shape[0])) for frame in frames)
     return _finite(solver.calc(smooth1, smooth2, flow))
 
 
-def _padded(*images: np.ndarray) -> tuple[list[Frame], Size]:
+def _padded(image1: np.ndarray, image2: np.ndarray) -> tuple[Frames, Size]:
     """Frames large enough for the search, and what was added to them."""
-    height, width = images[0].shape[:2]
+    height, width = image1.shape[:2]
     pad = max(0, _SMALLEST_SIDE - height), max(0, _SMALLEST_SIDE - width)
-    return [Frame(_pad(image, pad)) for image in images], pad
+    return (Frame(_pad(image1, pad)), Frame(_pad(image2, pad))), pad
 
 
 def _pad(array: np.ndarray, pad: Size) -> np.ndarray:

@@ -1,5 +1,7 @@
 """What the parts of a flow need of one frame, computed once: features, smoothed images, windows."""
 
+from functools import cached_property
+
 import cv2
 import numpy as np
 
@@ -9,6 +11,8 @@ Size = tuple[int, int]
 
 _SOFTNESS = 25.0  # grey levels squared: weaker edges do not separate in a guided filter
 _BLUR = 0.6  # pixels, standard deviation before variational refinement
+_USUAL = 20.0  # grey levels, root mean square, from which a picture is not pale
+_OPPONENTS = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
 
 
 class Frame:
@@ -27,6 +31,16 @@ class Frame:
         self._guide = self.gray.astype(np.float32)
         self._smooth: dict[Size, np.ndarray] = {}
 
+    @cached_property
+    def contrast(self) -> float:
+        """1 for a usual picture, down to 0.1 for one that is pale all over, as of cells.
+
+        Smoothness of flow is weighted by it, or it would outweigh all that such a picture tells.
+        """
+        side = min(self.size) // 2 | 1  # uneven light is no contrast
+        detail = cv2.norm(self.image, cv2.blur(self.image, (side, side))) / self.image.size**0.5
+        return min(max(detail / _USUAL, 0.1), 1.0)
+
     def smooth(self, size: Size) -> np.ndarray:
         """The smoothed grey image in [0, 1], float32, at `size` (w, h)."""
         if self.size not in self._smooth:
@@ -35,6 +49,15 @@ class Frame:
             level = cv2.resize(self._smooth[self.size], size, interpolation=cv2.INTER_AREA)
             self._smooth[size] = level
         return self._smooth[size]
+
+    def colors(self, size: Size) -> list[np.ndarray]:
+        """Brightness and two opponent colours, smoothed, at `size` (w, h); float32 grey levels."""
+        return [cv2.resize(each, size, interpolation=cv2.INTER_AREA) for each in self._opponents]
+
+    @cached_property
+    def _opponents(self) -> list[np.ndarray]:
+        channels = cv2.split(cv2.transform(self.image.astype(np.float32), _OPPONENTS))
+        return [cv2.GaussianBlur(each, (0, 0), _BLUR) for each in channels]
 
     def guide(self, radius: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Grey levels, and their mean and softened variance in windows of `radius` (pixels).

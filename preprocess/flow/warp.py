@@ -9,7 +9,7 @@ from functools import lru_cache
 import cv2
 import numpy as np
 
-__all__ = ["compose", "resize_flow", "sample"]
+__all__ = ["compose", "pixel_grid", "resize_flow", "sample"]
 
 
 def sample(
@@ -18,7 +18,11 @@ def sample(
     """`image` `(h, w[, C])` at the targets of `flow`; outside, its border pixels are repeated."""
     # OpenCV takes None, against its stubs.
     return cv2.remap(  # type: ignore[call-overload]
-        image, flow + _grid(flow.shape[:2]), None, interpolation, borderMode=cv2.BORDER_REPLICATE
+        image,
+        flow + pixel_grid(flow.shape[:2]),
+        None,
+        interpolation,
+        borderMode=cv2.BORDER_REPLICATE,
     )
 
 
@@ -52,7 +56,7 @@ def resize_flow(flow: np.ndarray, size: tuple[int, int]) -> np.ndarray:
 
 
 @lru_cache(2)
-def _grid(size: tuple[int, int]) -> np.ndarray:
+def pixel_grid(size: tuple[int, int]) -> np.ndarray:
     """Array columns and rows of the pixels of an image of `size` (h, w), `(h, w, 2)` float32."""
     rows, columns = np.indices(size, np.float32)
     pixels = np.stack([columns, rows], axis=-1)

@@ -4,7 +4,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
-from omni.preprocess.flow.dis import DisFlow, SearchFlow, _refine
+from omni.preprocess.flow.dis import DisFlow, SearchFlow, _coarse_to_fine
 from omni.preprocess.flow.frame import Frame
 from pictures import texture
 
@@ -161,7 +161,23 @@ def test_refinement_leaves_the_shared_parts_of_a_frame_and_the_initial_flow_alon
     image = texture((64, 72))
     frames = [Frame(image), Frame(shifted(image, 2, 1))]
     flow_init = np.ones((64, 72, 2), np.float32)
-    once, again = (_refine(frames, flow_init, (0.5, 1.0)) for _ in range(2))
+    once, again = (_coarse_to_fine(frames, flow_init) for _ in range(2))
     np.testing.assert_array_equal(once, again)
     estimate = DisFlow().estimate(image, frames[1].image, flow_init)
     assert np.isfinite(estimate).all() and (flow_init == 1).all()
+
+
+@pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
+def test_pale_cells_move_over_a_ground_whose_dust_rests(provider):
+    random, (rows, columns) = np.random.default_rng(0), np.indices((128, 128))
+    ground = cv2.GaussianBlur(110 - 150.0 * (random.random(rows.shape) < 0.002), (0, 0), 1)
+    places = np.array([(32, 32), (96, 32), (32, 96), (96, 96)])
+    motion = np.array([(2, 0), (0, 2), (0, -2), (-2, 0)])
+
+    def picture(cells):
+        gray = ground + random.normal(0, 1, rows.shape)
+        gray += sum(20 * np.exp(-((columns - x) ** 2 + (rows - y) ** 2) / 60) for x, y in cells)
+        return gray.round().astype(np.uint8)[..., None].repeat(3, -1)
+
+    flow = provider.estimate(picture(places), picture(places + motion))
+    assert np.linalg.norm(flow[places[:, 1], places[:, 0]] - motion, axis=1).mean() < 0.75
