@@ -28,7 +28,10 @@ SHOWN, NUMBERED = 800, 80
 
 
 def visualize(
-    run: Run | Path | str, video: VideoSource | None = None, tracks: Tracks | None = None
+    run: Run | Path | str,
+    video: VideoSource | None = None,
+    tracks: Tracks | None = None,
+    answered: Tracks | None = None,
 ) -> None:
     """Write the overlay of a run, and once it is fitted colour, depth and TensorBoard summaries.
 
@@ -36,6 +39,7 @@ def visualize(
         run: preprocessed, or its folder.
         video: what it was made from, to draw on; None: as `draw`.
         tracks: what is drawn; default points all over the picture in every frame.
+        answered: tracks just read out of the run without corrections, which need not be again.
 
     Raises:
         OmniError: no such run, not preprocessed, damaged, in use, or it cannot be written.
@@ -49,7 +53,7 @@ def visualize(
                 # The video as it is shown, for the page on which tracks are seen.
                 rate = store.timeline.played
                 write_video(folder / "plate.mp4", iter(video), rate, crf=20)
-            shown = _overlay_tracks(opened) if tracks is None else tracks
+            shown = _overlay_tracks(opened, SHOWN, answered) if tracks is None else tracks
             drawn = draw_tracks(plate(opened, video), shown)
             write_pictures(folder / "overlay.mp4", drawn, store.timeline.played)
             if opened.fitted is None:
@@ -135,10 +139,13 @@ def explain(
     return explanation
 
 
-def _overlay_tracks(run: Run, count: int = SHOWN) -> Tracks:
+def _overlay_tracks(run: Run, count: int, answered: Tracks | None = None) -> Tracks:
     """Tracks that cover the picture in every frame: `count` in each, fewer in a small one."""
     height, width = run.store.video_size
-    return cover(run, max(run.config.output.grid, round(np.sqrt(height * width / count))))
+    stride = max(run.config.output.grid, round(np.sqrt(height * width / count)))
+    grid = run.store.region.queries(0, stride)
+    same = answered is not None and np.array_equal(answered.query_points, grid)
+    return cover(run, stride, answered if same and not run.edits.of_tracks else None)
 
 
 def plate(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:

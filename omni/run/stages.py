@@ -103,7 +103,7 @@ def optimize(
         export(opened, opened.folder / "tracks.npz", queries, edits=False)
         if refit:
             fit(opened, refit=True)
-        visualize(opened, inputs.video)
+        visualize(opened, inputs.video, answered=Tracks.load(opened.folder / "tracks.npz"))
     return opened
 
 
@@ -263,7 +263,8 @@ def track(
         preprocess_video(inputs, opened)
         path = _integrate_chains(opened, queries)
         opened.fitted = None  # one from before has nothing to do with these tracks
-        visualize(opened, inputs.video, None if queries is None else Tracks.load(path))
+        found = Tracks.load(path)
+        visualize(opened, inputs.video, None if queries is None else found, found)
         return path
 
 
