@@ -41,6 +41,18 @@ class Frame:
         detail = cv2.norm(self.image, cv2.blur(self.image, (side, side))) / self.image.size**0.5
         return min(max(detail / _USUAL, 0.1), 1.0)
 
+    @cached_property
+    def noise(self) -> float:
+        """Standard deviation of the noise in grey levels, from the evenest tenth of the picture.
+
+        Source: Immerkaer, "Fast Noise Variance Estimation", CVIU 1996.
+        """
+        second = np.array([1, -2, 1], np.float32)
+        finest = cv2.sepFilter2D(self._guide, -1, second, second / 6)
+        blocks = cv2.resize(finest**2, (16, 16), interpolation=cv2.INTER_AREA)
+        noisy = blocks[blocks > 1e-3]  # black borders and what is overexposed have none
+        return float(np.sqrt(np.quantile(noisy, 0.1))) if noisy.size else 0.0
+
     def smooth(self, size: Size) -> np.ndarray:
         """The smoothed grey image in [0, 1], float32, at `size` (w, h)."""
         if self.size not in self._smooth:

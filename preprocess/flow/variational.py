@@ -43,6 +43,11 @@ Harmony", IJCV 2011)."""
 LIGHT, LIGHT_SHARE = 2.0, 0.88
 """Standard deviation in pixels of the mean that counts as light, and the share of it removed."""
 
+CLEAN, NOISIEST = 3.3, 4.0
+"""Grey levels of noise beyond which OUTLIER and LIGHT grow with its variance, and their largest
+factor: the fine texture of a noisy picture tells little, and soft things, such as cells, have none.
+Below CLEAN rich texture may be taken for noise."""
+
 DAMPING = 0.01
 """Weight that keeps the flow as it is where the images tell nothing."""
 
@@ -66,11 +71,12 @@ def refine(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     """
     height, width = flow.shape[:2]
     first, second = (frame.colors((width, height)) for frame in (source, target))
-    textures, edges = list(map(_texture, first)), _edges(first)
+    grain = min(max(source.noise / (CLEAN * source.contrast), 1) ** 2, NOISIEST)
+    textures, edges = [_texture(channel, grain) for channel in first], _edges(first)
     # Zoom and roll of the camera cost nothing, and so carry on into areas without texture.
     overall, weight = _affine(flow), SMOOTHNESS * source.contrast * width / source.size[0]
     for _ in range(WARPS):
-        tensor = _motion_tensor(textures, second, flow)
+        tensor = _motion_tensor(textures, second, flow, grain)
         own = np.stack(cv2.split(flow - overall)).reshape(2, -1)
         links = {step: weight * _diffusivity(own, step, edge) for step, edge in edges.items()}
         links[1][width - 1 :: width] = 0  # the next row begins at the other side
@@ -80,8 +86,8 @@ def refine(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     return flow
 
 
-def _texture(channel: np.ndarray) -> np.ndarray:
-    return cv2.scaleAdd(cv2.GaussianBlur(channel, (0, 0), LIGHT), -LIGHT_SHARE, channel)
+def _texture(channel: np.ndarray, grain: float) -> np.ndarray:
+    return cv2.scaleAdd(cv2.GaussianBlur(channel, (0, 0), LIGHT * grain), -LIGHT_SHARE, channel)
 
 
 def _edges(colors: list[np.ndarray]) -> dict[int, np.ndarray]:
@@ -114,7 +120,7 @@ def _affine(flow: np.ndarray) -> np.ndarray:
 
 
 def _motion_tensor(
-    textures: list[np.ndarray], colors: list[np.ndarray], flow: np.ndarray
+    textures: list[np.ndarray], colors: list[np.ndarray], flow: np.ndarray, grain: float
 ) -> np.ndarray:
     """Robustly weighted products `(5, n)` xx, yy, xy, xt, yt of the derivatives between the
     source's textures and the target's colours, warped by a flow; 0 where that leaves the picture.
@@ -122,7 +128,7 @@ def _motion_tensor(
     height, width = flow.shape[:2]
     tensor = np.zeros((6, height, width), np.float32)
     for texture, color in zip(textures, colors, strict=True):
-        warped = _texture(sample(color, flow, cv2.INTER_CUBIC))
+        warped = _texture(sample(color, flow, cv2.INTER_CUBIC), grain)
         both, t = warped + texture, warped - texture
         x, y = (
             cv2.filter2D(both, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
@@ -132,7 +138,7 @@ def _motion_tensor(
             cv2.accumulateProduct(one, other, total)
     weight = 1 / (1 + cv2.blur(tensor[0] + tensor[1], (3, 3)) / STEEP**2)
     residual = cv2.blur(tensor[5] * weight, (5, 5))
-    weight /= np.sqrt(residual + NOISE**2) * (1 + residual / OUTLIER**2)
+    weight /= np.sqrt(residual + NOISE**2) * (1 + residual / (OUTLIER * grain) ** 2)
     last = np.array([width - 1.0, height - 1.0])
     weight *= cv2.inRange(flow + pixel_grid((height, width)), np.zeros(2), last) > 0
     return (tensor[:5] * weight).reshape(5, -1)

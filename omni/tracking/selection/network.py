@@ -41,9 +41,9 @@ of two different tracks lies on neither of them."""
 POOL_RADII = (1.0, 3.0, 10.0)
 """Standard deviations of the Gaussian windows of pooling, pixels at a short side of 256."""
 
-TRUST_THRESHOLD = 0.35
+TRUST_THRESHOLD = 0.3
 """Least P(visible and within 6 px) of a point called visible. For AJ J / (1 + J) is best, 0.4 at a
-Jaccard index J of 0.67; a little below it OA gains more than AJ loses."""
+Jaccard index J of 0.67; below it even surfaces of real rooms are less often called hidden."""
 
 SURE = 0.8
 """P(visible) above which a point is called visible wherever it is: sigma says how exact that is."""

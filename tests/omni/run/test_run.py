@@ -355,6 +355,14 @@ def test_a_command_on_a_run_it_cannot_use_prints_one_sentence_and_makes_no_folde
     assert sorted(tmp_path.rglob("*")) == before
 
 
+def test_the_overlay_is_the_same_whatever_was_answered_before(run):
+    opened, overlays = omni.load(run, "cpu"), set()
+    for answered in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):
+        omni.visualize(opened, answered=answered)
+        overlays.add((run / "overlay.mp4").read_bytes())
+    assert len(overlays) == 1
+
+
 def test_a_run_without_a_fit_follows_its_flows(run, tmp_path, caplog):
     """As the page does, whose answers these commands then give."""
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])

@@ -167,8 +167,9 @@ def test_refinement_leaves_the_shared_parts_of_a_frame_and_the_initial_flow_alon
     assert np.isfinite(estimate).all() and (flow_init == 1).all()
 
 
+@pytest.mark.parametrize("gain", [1, 7], ids=["as filmed", "stretched with their noise"])
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
-def test_pale_cells_move_over_a_ground_whose_dust_rests(provider):
+def test_pale_cells_move_over_a_ground_whose_dust_rests(provider, gain):
     random, (rows, columns) = np.random.default_rng(0), np.indices((128, 128))
     ground = cv2.GaussianBlur(110 - 150.0 * (random.random(rows.shape) < 0.002), (0, 0), 1)
     places = np.array([(32, 32), (96, 32), (32, 96), (96, 96)])
@@ -177,7 +178,13 @@ def test_pale_cells_move_over_a_ground_whose_dust_rests(provider):
     def picture(cells):
         gray = ground + random.normal(0, 1, rows.shape)
         gray += sum(20 * np.exp(-((columns - x) ** 2 + (rows - y) ** 2) / 60) for x, y in cells)
-        return gray.round().astype(np.uint8)[..., None].repeat(3, -1)
+        return (
+            (110 + gain * (gray - 110))
+            .clip(0, 255)
+            .round()
+            .astype(np.uint8)[..., None]
+            .repeat(3, -1)
+        )
 
     flow = provider.estimate(picture(places), picture(places + motion))
-    assert np.linalg.norm(flow[places[:, 1], places[:, 0]] - motion, axis=1).mean() < 0.75
+    assert np.linalg.norm(flow[places[:, 1], places[:, 0]] - motion, axis=1).mean() < 0.5

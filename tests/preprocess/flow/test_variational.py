@@ -61,3 +61,12 @@ def test_a_zoom_goes_on_where_there_is_no_texture():
 def test_what_leaves_the_picture_moves_as_what_stays():
     wide = texture((SIZE[0], SIZE[1] + 12))
     assert error(wide[:, 12:], wide[:, :-12], (11.5, 0.3), (12, 0))[:, -12:].mean() < 0.15
+
+
+def test_noise_is_measured_beside_texture_and_black_bars():
+    picture = np.full((160, 160), 120.0)
+    picture[:, :60] = texture((160, 60))[..., 0]
+    picture += np.random.default_rng(0).normal(0, 8, picture.shape)
+    picture[:40] = 0
+    frame = Frame(picture.clip(0, 255).astype(np.uint8)[..., None].repeat(3, -1))
+    assert frame.noise == pytest.approx(8, rel=0.25)
