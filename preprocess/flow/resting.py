@@ -24,6 +24,7 @@ _TEXTURE = 2.0  # grey levels a pixel from which texture tells its own motion
 _FINE = 1.0  # pixels below which the flow that it tells is kept
 _TOLD = 30  # pixels of resting texture in an area at rest
 _CAMERA = 0.15  # share of all texture that rests if the camera does: .2 to .9, of others below .03
+_DRIFT = 0.25  # pixels by which the background may shift if the camera rests
 
 
 class Resting:
@@ -72,8 +73,23 @@ class _Background:
         # An even thing in front of such texture does not look like it.
         self._telling = length(self._slopes) > _SLOPE / (1 - _SLOPES)
         textured = list(map(_steep, slopes))
-        resting = np.logical_and(list(map(self.shown_in, seen, slopes)), textured)
-        self.rests = bool(np.sum(resting) > _CAMERA * np.sum(textured))
+        shown = list(map(self.shown_in, seen, slopes))
+        enough = np.logical_and(shown, textured).sum() > _CAMERA * np.sum(textured)
+        self.rests = bool(
+            enough and np.quantile(list(map(self._shift, seen, shown)), 0.75) < _DRIFT
+        )
+
+    def _shift(self, gray: np.ndarray, shown: np.ndarray) -> float:
+        """Pixels by which what a frame seems to show of the background has moved as a whole.
+
+        Faint texture, and an edge along the motion, look the same pixel by pixel while the camera
+        drifts. All of them together tell it (one step of Lucas and Kanade, 1981).
+        """
+        inner = cv2.erode(_byte(shown), np.ones((9, 9), np.uint8)) > 0
+        first, second = (each - cv2.blur(each, (9, 9)) for each in (self._gray, gray))
+        slopes = _slopes(first)[inner]
+        change = (first - second)[inner].clip(-_CHANGE, _CHANGE)
+        return float(np.hypot(*np.linalg.solve(slopes.T @ slopes + np.eye(2), change @ slopes)))
 
     def shown_in(self, gray: np.ndarray, slopes: np.ndarray) -> np.ndarray:
         """`(h, w)` bool: where a frame, smoothed, and its gradient show the background.

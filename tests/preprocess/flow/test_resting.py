@@ -68,6 +68,16 @@ def test_nothing_is_held_while_the_camera_moves():
     assert held(starting, 10).all() and not held(starting, FRAMES + 20).any()
 
 
+def test_nothing_is_held_while_the_camera_drifts_along_a_faint_wall():
+    """The only clear texture, the skirting board, looks the same all the way."""
+    faint = cv2.GaussianBlur(np.random.default_rng(0).normal(0, 45, (120, 170)), (0, 0), 2.5) + 200
+    faint[104:] -= 80
+    picture = faint.astype(np.uint8)[..., None].repeat(3, -1)
+    assert held(np.stack([picture[:, :160]] * FRAMES), 10).all()
+    drifting = np.stack([picture[:, t // 6 :][:, :160] for t in range(FRAMES)])
+    assert not any(held(drifting, frame).any() for frame in (0, FRAMES // 2))
+
+
 def test_each_shot_has_its_own_background():
     first, second = film(10, 0.9, 2)[0], np.stack([texture(SIZE)] * FRAMES)
     frames, shots = np.concatenate([first, second]), np.repeat([0, 1], FRAMES)
