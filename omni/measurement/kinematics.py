@@ -38,6 +38,10 @@ CUTOFFS = np.geomspace(0.02, 0.3, 25)
 CHANCE = 1.5
 """How many times the mean square that errors explain may be taken away: it varies by chance."""
 
+HEADROOM = 1.25
+"""Factor above the lowest cutoff that errors explain, which smooths away some of the motion as well
+(docs/experiments/measurement.md)."""
+
 
 @dataclass(frozen=True)
 class Points:
@@ -73,8 +77,8 @@ def measure(
     Args:
         points: that are measured.
         plane: in which they move.
-        cutoff: of the low-pass filter, cycles per unit of time; 0 for none; None: as low as the
-            errors of the tracks explain what it takes away.
+        cutoff: of the low-pass filter, cycles per unit of time; 0 for none; None: a quarter
+            above the lowest at which the errors of the tracks explain what it takes away.
         distances: pairs of names.
         angles: names of three points, the second of which is the vertex; degrees, without jumps.
         frequencies: names of points that swing.
@@ -91,7 +95,7 @@ def measure(
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
     errors = plane.errors(points.xy.astype(np.float64), points.sigma)
     step = float(np.median(np.diff(points.times))) if len(points.times) > 1 else 1.0
-    share = _least_cutoff(raw, errors) if cutoff is None else cutoff * step
+    share = HEADROOM * _least_cutoff(raw, errors) if cutoff is None else cutoff * step
     errors *= _jumping(raw, errors)[..., None]
     places, moment, unit = _filtered(raw, share), points.moment, plane.unit
     velocity = _central(places, points.times)
