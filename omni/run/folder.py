@@ -55,8 +55,8 @@ from omni.tracking import (
     anchor_stage,
     answer_anchors,
     chain_tracks,
-    load_queries,
     node_grid,
+    read_queries,
 )
 from omni.video import VideoSource, open_footage
 from omni.views import draw_tracks
@@ -238,7 +238,7 @@ class Run:
             stride: of the grid, original pixels; default `output.grid`.
         """
         if given is not None:
-            return given if isinstance(given, np.ndarray) else load_queries(given)
+            return given if isinstance(given, np.ndarray) else read_queries(given)[0]
         output, region, shots = self.config.output, self.store.region, self.store.shots
         others = (np.flatnonzero(shots == k) for k in np.unique(shots) if k != shots[output.frame])
         frames = [output.frame, *(each[len(each) // 2] for each in others if len(each) >= LASTING)]

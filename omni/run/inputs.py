@@ -12,7 +12,7 @@ from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.store import Store
 from omni.system import read_json
-from omni.tracking import Tracks, check_queries, load_queries
+from omni.tracking import Tracks, check_queries, read_queries
 from omni.video import VideoSource, load_masks, open_footage
 
 __all__ = [
@@ -96,7 +96,7 @@ def open_inputs(
     check_output(config, source.num_frames)
     labels = None if masks is None else load_masks(masks, source)
     if queries is not None:
-        points = queries if isinstance(queries, np.ndarray) else load_queries(queries)
+        points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     if matches is not None:
         check_matches(matches, source.num_frames, source.size)

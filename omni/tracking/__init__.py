@@ -17,11 +17,10 @@ from omni.tracking.formats import (
     FORMATS,
     chosen_format,
     corner_pin,
-    load_queries,
     read_queries,
     track_names,
 )
-from omni.tracking.integration import STRICT, integrate
+from omni.tracking.integration import integrate
 from omni.tracking.links import Links, sample_flow
 from omni.tracking.readout import Reader
 from omni.tracking.selection import (
@@ -49,7 +48,6 @@ __all__ = [
     "KINDS",
     "Links",
     "Reader",
-    "STRICT",
     "Selection",
     "SelectionNetwork",
     "Tracks",
@@ -64,7 +62,6 @@ __all__ = [
     "frame_size",
     "imported_tracks",
     "integrate",
-    "load_queries",
     "long_tracks",
     "node_grid",
     "read_queries",

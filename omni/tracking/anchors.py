@@ -12,7 +12,14 @@ import numpy as np
 
 from omni.maths import REFERENCE_SIDE, Camera
 from omni.tracking.links import Links
-from omni.tracking.selection import ANCHOR, Selection, Tracked, node_grid, selected_evidence
+from omni.tracking.selection import (
+    ANCHOR,
+    Selection,
+    Tracked,
+    node_grid,
+    nodes_of,
+    selected_evidence,
+)
 
 __all__ = ["Anchors", "interpolated"]
 
@@ -62,21 +69,14 @@ def interpolated(
         the means of N pixels in all frames, and (N, T) bool: the anchors agree, or none of them is
         likely to be visible.
     """
-    grid, pitch = node_grid(links.size)
-    position = (xy / pitch - 0.5)[:, None]
-    cell = np.floor(position).astype(int) + FOUR
-    last = np.subtract(grid.shape[1::-1], 1)
-    column, row = np.moveaxis(cell.clip(0, last), -1, 0)
-    index, place = row * grid.shape[1] + column, grid[row, column]
-    labels = links.labels(anchors.frame, place.reshape(-1, 2)).reshape(index.shape)
-    valid = ((cell >= 0) & (cell <= last)).all(-1)
-    valid &= labels == links.labels(anchors.frame, xy)[:, None]
+    position = (xy / node_grid(links.size)[1] - 0.5)[:, None]
+    cell, frames = np.floor(position).astype(int) + FOUR, np.full(len(xy), anchors.frame)
+    index, offset, valid = nodes_of(cell, links, frames, xy)
     weight = valid * np.maximum(1 - np.abs(position - cell), 0).prod(-1).astype(np.float32)
     total = weight.sum(1)
     weight /= np.maximum(total, 1e-6)[:, None]
     selected = anchors.selected.subset(index)
-    frames = np.full(len(xy), anchors.frame)
-    moved = selected.xy.swapaxes(1, 2) - camera.offsets(place - xy[:, None], frames)
+    moved = selected.xy.swapaxes(1, 2) - camera.offsets(offset, frames)
     mean = np.einsum("nk,ntkd->ntd", weight, moved)
     scale = min(links.size) / REFERENCE_SIDE
     away = np.abs(moved - mean[:, :, None]).max(-1)

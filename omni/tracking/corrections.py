@@ -8,6 +8,7 @@ Letters: N points, T times. Positions are pixels of the original video.
 """
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Literal, get_args
 
@@ -15,7 +16,7 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d, maximum_filter1d
 
 from omni.maths import length
-from omni.tracking.tracks import Tracks
+from omni.tracking.tracks import ARRAYS, Tracks
 
 __all__ = ["KINDS", "ControlPoints", "Corrections", "Edit", "Pinned", "doubt", "is_same"]
 
@@ -36,9 +37,6 @@ CROSSING = 5
 LEAST_VARIANCE = 1e-3
 """Of a step of a track whose trust is 1, where that of one without any trust is 1."""
 
-KNOWN = "visible", "visibility", "trust", "sigma"
-"""What is told of each position of `Tracks`."""
-
 HELPED = 4.0
 """Frames on either side that a pin helps: standard deviation."""
 
@@ -48,8 +46,8 @@ Query = tuple[float, float, float]
 Kind = Literal["pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
-Ask = Callable[[np.ndarray], Tracks]
-"""Tracks of queries `(N, 3)` as they are without corrections, at the times of those corrected."""
+Ask = Callable[[np.ndarray, np.ndarray], Tracks]
+"""Tracks of queries `(N, 3)` at times `(T,)` as they are without corrections."""
 
 AtRest = Callable[[Tracks, np.ndarray], Tracks | None]
 """One track that leads through queries `(S, 3)`, as it is if its point rests; None if it moves."""
@@ -192,22 +190,18 @@ class Corrections:
 
         Args:
             tracks: as read out, at every frame at least: corrections depend on the whole track.
-            ask: answers further queries the same way, at the same times.
+            ask: answers further queries the same way.
             at_rest: tells which pinned points rest, and where they are then.
         """
         if not self.edits:
             return tracks
         found = self.pinned(tracks.timeline.times, ask, at_rest)
-        xy = tracks.tracks.copy()
-        values = {name: getattr(tracks, name).copy() for name in KNOWN}
+        corrected = deepcopy(tracks)
         for pinned in found:
-            xy = _led(replace(tracks, tracks=xy), pinned)
+            corrected.tracks[:] = _led(corrected, pinned)
         for pinned in found:
-            own = is_same(tracks.query_points, pinned.query)
-            xy[own] = pinned.right.tracks
-            for name in KNOWN:
-                values[name][own] = getattr(pinned.right, name)
-        corrected = replace(tracks, tracks=xy, **values)
+            for name, values in corrected.arrays.items():
+                values[is_same(tracks.query_points, pinned.query)] = pinned.right.arrays[name]
         for edit in self.edits:
             self._show(corrected, edit)
         return corrected
@@ -217,9 +211,8 @@ class Corrections:
         if times.tobytes() != self._times:
             self._times, self._found = times.tobytes(), {}
         # A dense export asks for one part of the picture after the other.
-        self._found = {
-            each: self._found.get(each) or _pinned(each, ask, at_rest) for each in self._pins()
-        }
+        pins, kept = self._pins(), self._found
+        self._found = {each: kept.get(each) or _pinned(each, times, ask, at_rest) for each in pins}
         return list(self._found.values())
 
     def rejected(self, query_points: np.ndarray) -> np.ndarray:
@@ -294,13 +287,13 @@ def _set_visible(tracks: Tracks, rows: np.ndarray, times: np.ndarray, visible: b
     tracks.visibility[where] = tracks.trust[where] = float(visible)
 
 
-def _pinned(pins: Sequence[Edit], ask: Ask, at_rest: AtRest) -> Pinned:
+def _pinned(pins: Sequence[Edit], times: np.ndarray, ask: Ask, at_rest: AtRest) -> Pinned:
     """One track as its pins have it."""
     query = pins[0].query
     latest = {pin.first: pin.place for pin in pins}  # of two in one frame the later one holds
     # One in the query's own frame says where the point is that is meant.
     start = latest.pop(round(query[0]), query)
-    found = ask(np.array([start, *latest.values()], np.float32))
+    found = ask(np.array([start, *latest.values()], np.float32), times)
     joined, part = _joined(found)
     resting = at_rest(joined, found.query_points) if latest else None
     right, rests = (joined, False) if resting is None else (resting, True)
@@ -333,8 +326,8 @@ def _joined(found: Tracks) -> tuple[Tracks, np.ndarray]:
         part[start:] = second
         part[start:end] = np.where(wrong[0] <= wrong[1], first, second)[:-1]
     main = part, np.arange(len(moments))
-    values = {name: getattr(found, name)[main][None] for name in KNOWN}
-    return replace(found.subset(slice(0, 1)), tracks=xy[None].astype(np.float32), **values), part
+    values = {name: getattr(found, name)[main][None] for name in ARRAYS} | {"tracks": xy[None]}
+    return replace(found.subset(slice(0, 1)), **values), part
 
 
 def _led(tracks: Tracks, pinned: Pinned) -> np.ndarray:

@@ -3,32 +3,39 @@
 Letters: R rows of C anchors, T frames or times, H' x W' grid points.
 """
 
-import math
-import os
 import shutil
 import zipfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.maths import pixel_centers
-from omni.system import Stage, locked, progress_bar, remove, replace, sync_folder, unwritable
+from omni.system import (
+    Stage,
+    locked,
+    progress_bar,
+    remove,
+    replace,
+    replacing,
+    sync_folder,
+    unwritable,
+)
 from omni.tracking.anchors import Anchors
 from omni.tracking.readout import Reader
 from omni.tracking.selection import Selection, node_grid
-from omni.tracking.tracks import timeline_arrays
+from omni.tracking.tracks import ARRAYS
 
 __all__ = ["anchor_stage", "answer_anchors", "write_dense"]
 
 AT_ONCE = 4096
 """Anchors that are answered, and marked as finished, together."""
 
-_LAYOUT = {"tracks": ((2,), "<f4"), "visible": ((), "|b1"), "visibility": ((), "<f4")}
-_LAYOUT |= {"trust": ((), "<f4"), "sigma": ((), "<f4")}
-_BLOCK = 1 << 22
+ENTRY = 21
+"""Bytes of one point at one time in the file."""
 
 
 def anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:
@@ -94,7 +101,7 @@ def write_dense(
 ) -> None:
     """Write every grid point's track as (H', W', T, ...) arrays.
 
-    Bands of rows are appended to plain files in `.NAME.partial` beside `path`, which are then
+    Bands of rows are appended to temporary files in `.NAME.partial` beside `path`, which are then
     packed: never through a memory map, whose pages count as memory, and which kills the process
     when the disk is full.
 
@@ -111,17 +118,16 @@ def write_dense(
     rows = len(pixel_centers(reader.region.extent, stride))
     points = reader.region.queries(frame, stride).reshape(rows, -1, 3)
     count = reader.num_frames if times is None else len(times)
-    shape = (*points.shape[:2], count)
     folder = path.with_name(f".{path.name}.partial")
     try:
-        with locked(folder), _cleaned(folder):
-            _require_space(path, math.prod(shape))
-            _write_bands(reader, points, shape, times, folder)
-            metadata = {"query_points": points, "size": np.asarray(reader.video_size)}
-            moments = reader.timeline.at(np.arange(count) if times is None else times)
-            metadata |= timeline_arrays(moments) | {"format_version": np.array(1, np.int64)}
-            _pack(folder, metadata)
-            replace(folder / "dense.npz", path)
+        with locked(folder):
+            _require_space(path, points[..., 0].size * count)
+            with replacing(folder / "dense.npz") as temporary:
+                _write_bands(reader, points, times, temporary)
+            try:
+                replace(folder / "dense.npz", path)
+            finally:
+                remove(folder / "dense.npz")
             sync_folder(path.parent)
     except OSError as error:
         raise unwritable(path, error) from None
@@ -130,25 +136,9 @@ def write_dense(
             folder.rmdir()
 
 
-@contextmanager
-def _cleaned(folder: Path) -> Iterator[None]:
-    """Remove this export's files in `folder`, before (left by a killed export) and after."""
-    try:
-        _remove_files(folder)
-        yield
-    finally:
-        _remove_files(folder)
-
-
-def _remove_files(folder: Path) -> None:
-    for name in (*(f"{name}.npy" for name in _LAYOUT), "dense.npz"):
-        remove(folder / name)
-
-
 def _require_space(path: Path, entries: int) -> None:
     # Twice: the plain arrays, and the archive packed from them.
-    needed = 2 * entries * sum(math.prod(t) * np.dtype(d).itemsize for t, d in _LAYOUT.values())
-    free = shutil.disk_usage(path.parent).free
+    needed, free = 2 * ENTRY * entries, shutil.disk_usage(path.parent).free
     if free < needed:
         raise OmniError(
             f"{path} needs {needed / 1e9:.1f} GB while it is written, but only {free / 1e9:.1f} GB "
@@ -156,42 +146,24 @@ def _require_space(path: Path, entries: int) -> None:
         )
 
 
-def _write_bands(
-    reader: Reader,
-    points: np.ndarray,
-    shape: tuple[int, int, int],
-    times: np.ndarray | None,
-    folder: Path,
-) -> None:
-    files = {name: open(folder / f"{name}.npy", "wb") for name in _LAYOUT}
-    try:
-        for name, (tail, dtype) in _LAYOUT.items():
-            header = {"descr": dtype, "fortran_order": False, "shape": (*shape, *tail)}
-            np.lib.format.write_array_header_1_0(files[name], header)
-        band = max(1, reader.chunk // shape[1])
-        with progress_bar("export", shape[0], unit="rows") as bar:
-            for row in range(0, shape[0], band):
-                part = reader.tracks(points[row : row + band].reshape(-1, 3), times)
-                for name, (_, dtype) in _LAYOUT.items():
-                    files[name].write(getattr(part, name).astype(dtype).tobytes())
-                bar.update(len(points[row : row + band]))
-    finally:
-        for file in files.values():
-            file.close()
-
-
-def _pack(folder: Path, metadata: dict[str, np.ndarray]) -> None:
-    """All arrays as `folder/dense.npz`, uncompressed, in the layout of `numpy.savez`."""
-    with open(folder / "dense.npz", "wb") as target:
-        with zipfile.ZipFile(target, "w", zipfile.ZIP_STORED) as archive:
-            for name in _LAYOUT:
-                with (
-                    open(folder / f"{name}.npy", "rb") as source,
-                    archive.open(f"{name}.npy", "w", force_zip64=True) as member,
-                ):
-                    shutil.copyfileobj(source, member, _BLOCK)
-            for name, value in metadata.items():
-                with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
-                    np.lib.format.write_array(member, value, allow_pickle=False)
-        target.flush()
-        os.fsync(target.fileno())
+def _write_bands(reader: Reader, points: np.ndarray, times: np.ndarray | None, path: Path) -> None:
+    """The tracks of a grid of queries (H', W', 3) as an uncompressed `.npz`."""
+    with ExitStack() as stack, zipfile.ZipFile(path, "w") as archive:
+        files = {name: stack.enter_context(TemporaryFile(dir=path.parent)) for name in ARRAYS}
+        band = max(1, reader.chunk // points.shape[1])
+        with progress_bar("export", len(points), unit="rows") as bar:
+            for some in np.split(points, range(band, len(points), band)):
+                part = reader.tracks(some.reshape(-1, 3), times).stored()
+                for name, file in files.items():
+                    file.write(part[name].tobytes())
+                bar.update(len(some))
+        for name, values in (part | {"query_points": points}).items():
+            with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
+                if name in files:
+                    shape = (*points.shape[:2], *values.shape[1:])
+                    header = {"descr": ARRAYS[name], "fortran_order": False, "shape": shape}
+                    np.lib.format.write_array_header_1_0(member, header)
+                    files[name].seek(0)
+                    shutil.copyfileobj(files[name], member)
+                else:
+                    np.lib.format.write_array(member, values, allow_pickle=False)

@@ -119,10 +119,8 @@ def bridge(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.nd
     Returns:
         (N, T, 2) float32 positions.
     """
-    offset = xy if field is None else xy - field
-    bridged = _interpolated(offset, known)
-    if field is not None:
-        bridged = bridged + field
+    over = 0 if field is None else field
+    bridged = over + _interpolated(xy - over, known)
     return np.where(known[..., None], xy, bridged).astype(np.float32)
 
 

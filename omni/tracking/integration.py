@@ -12,7 +12,6 @@ Source: "Probabilistic Integration for Robust and Accurate Point Tracking" (ProT
 published correlation rule, which can be worse than its best source, replaced by the exact one.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Self
 
@@ -130,10 +129,6 @@ def integrate(
     return chains
 
 
-_Candidate = tuple[np.ndarray, ...]
-"""Position (n, 2), sigma, level, forward-backward error and stretch (n,) after one more link."""
-
-
 @dataclass
 class _Integration:
     """The states under way and the sources of candidates.
@@ -156,19 +151,36 @@ class _Integration:
 
     def advance(self, target: int, step: int, rows: np.ndarray) -> None:
         """Fuse all candidates for points `rows` in frame `target`; adopt where the level rises."""
-        if len(rows) == 0:
+        chains, links = self.chains, self.links
+        sources = [target - step * gap for gap in links.gaps]
+        sources = [source for source in sources if links.stored(source, target)]
+        shape = len(sources) + (self.imported is not None), len(rows)
+        if 0 in shape:
+            chains.occluded[target, rows] = 0
             return
-        candidates = [
-            *self._flow_candidates(target, step, rows),
-            *self._imported_candidates(target, rows),
-        ]
-        if not candidates:
-            return
-        xy, sigma, level, error, stretch = (np.stack(v) for v in zip(*candidates, strict=True))
+        xy, level = np.zeros((*shape, 2), np.float32), np.zeros(shape, np.uint8)
+        sigma, error, stretch = np.full((3, *shape), np.inf, np.float32)
+        occluded, before = np.zeros(shape, bool), chains.level[sources][:, rows]
+        for k, source in enumerate(sources):
+            # A quarter of the points is lost in a typical source, and leads nowhere.
+            known = k, np.flatnonzero(before[k] > LOST)
+            found = self._after_flow(source, target, rows[known[1]])
+            xy[known], sigma[known], level[known], error[known], stretch[known] = found[:-1]
+            occluded[known] = found[-1]
+        if self.imported is not None:
+            frames = self.frames[rows]
+            xy[-1], sigma[-1], seen = self.imported.follow(frames, chains.xy[frames, rows], target)
+            level[-1] = np.where(np.isfinite(sigma[-1]), np.where(seen, STRICT, LOOSE), LOST)
+            error[-1], stretch[-1] = sigma[-1], 1
+        # No link leads out of the frame, or to another masked object.
+        label, expected = links.labels(target, xy), self.labels[rows]
+        level *= (label == expected) | (label == UNKNOWN) | (expected == UNKNOWN)
+        level *= inside(xy, links.size)
+        chains.occluded[target, rows] = occluded.sum(0) / np.maximum((before == STRICT).sum(0), 1)
+        self.covered[rows] |= chains.occluded[target, rows] > 0.5
         chosen = elected(xy, sigma, level, self.covered[rows])
         best_level = np.where(chosen, level, LOST).max(0)
         mean, deviation, num_fused, best = fuse(xy, np.where(chosen, sigma, np.inf))
-        chains = self.chains
         better = best_level > chains.level[target, rows]
         updated, best_link = rows[better], (best[better], np.flatnonzero(better))
         chains.xy[target, updated] = mean[better]
@@ -178,29 +190,12 @@ class _Integration:
         chains.num_fused[target, updated] = num_fused[better]
         chains.stretch[target, updated] = stretch[best_link]
 
-    def _flow_candidates(self, target: int, step: int, rows: np.ndarray) -> Iterator[_Candidate]:
-        """A candidate from each gap whose flow into `target` is stored; notes occlusions too."""
-        chains, links = self.chains, self.links
-        occluded, total = np.zeros(len(rows), np.float32), np.zeros(len(rows), np.float32)
-        for gap in links.gaps:
-            source = target - step * gap
-            if not links.stored(source, target):
-                continue
-            # A quarter of the points is lost in a typical source, and leads nowhere.
-            known = np.flatnonzero(chains.level[source, rows] > LOST)
-            start = chains.xy[source, rows[known]]
-            strict = chains.level[source, rows[known]] == STRICT
-            occluded[known] += links.occluded(source, target, start) & strict
-            total[known] += strict
-            yield _spread(self._after_flow(source, target, rows[known], start), known, len(rows))
-        chains.occluded[target, rows] = share = occluded / np.maximum(total, 1)
-        self.covered[rows] |= share > 0.5
-
-    def _after_flow(
-        self, source: int, target: int, rows: np.ndarray, start: np.ndarray
-    ) -> _Candidate:
-        """The candidate of points `rows` that a stored flow leads on from `start` (n, 2)."""
+    def _after_flow(self, source: int, target: int, rows: np.ndarray) -> tuple[np.ndarray, ...]:
+        """Position (n, 2), sigma, level, forward-backward error and stretch (n,) of points `rows`
+        after one more link, and whether it finds those occluded that were strict.
+        """
         chains, links, gap = self.chains, self.links, abs(target - source)
+        start, highest = chains.xy[source, rows], chains.level[source, rows]
         arrived, error = links.follow(source, target, start)
         stretch = links.stretch(source, target, start)
         loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(arrived - start))
@@ -212,43 +207,8 @@ class _Integration:
         before = before * np.clip(stretch, 1, LARGEST_STRETCH)
         sigma = np.sqrt(before**2 + link**2 + 2 * DRIFT * before * link)
         stretch = np.maximum(stretch, chains.stretch[source, rows])
-        return arrived, sigma, self._level(level, source, target, rows, arrived), error, stretch
-
-    def _imported_candidates(self, target: int, rows: np.ndarray) -> Iterator[_Candidate]:
-        """Where another tracker's tracks lead from the query itself, if there are any."""
-        if self.imported is None:
-            return
-        frames = self.frames[rows]
-        arrived, sigma, seen = self.imported.follow(frames, self.chains.xy[frames, rows], target)
-        level = np.where(np.isfinite(sigma), np.where(seen, STRICT, LOOSE), LOST)
-        level = self._level(level, frames, target, rows, arrived)
-        yield arrived, sigma, level, sigma, np.ones_like(sigma)
-
-    def _level(
-        self,
-        level: np.ndarray,
-        source: int | np.ndarray,
-        target: int,
-        rows: np.ndarray,
-        arrived: np.ndarray,
-    ) -> np.ndarray:
-        """Level after a link: at most its source's; LOST off the frame or on another object."""
-        label, expected = self.links.labels(target, arrived), self.labels[rows]
-        possible = (label == expected) | (label == UNKNOWN) | (expected == UNKNOWN)
-        possible &= inside(arrived, self.links.size)
-        return (np.minimum(level, self.chains.level[source, rows]) * possible).astype(np.uint8)
-
-
-def _spread(candidate: _Candidate, known: np.ndarray, count: int) -> _Candidate:
-    """A candidate of `count` points from that of the `known` ones; the others are lost."""
-    if len(known) == count:
-        return candidate
-    arrays = []
-    for values, missing in zip(candidate, (0, np.inf, LOST, np.inf, 1), strict=True):
-        array = np.full((count, *values.shape[1:]), missing, values.dtype)
-        array[known] = values
-        arrays.append(array)
-    return tuple(arrays)
+        occluded = links.occluded(source, target, start) & (highest == STRICT)
+        return arrived, sigma, np.minimum(level, highest), error, stretch, occluded
 
 
 def elected(

@@ -26,7 +26,7 @@ SETTLED = 4
 SPREAD = 8.0
 """Sum of squared forward-backward errors by which the certainty of composed flows falls, pixels."""
 
-_STENCIL = np.float32(STENCIL) * np.array([(1, 0), (-1, 0), (0, 1), (0, -1)], np.float32)
+_STENCIL = np.float32(STENCIL) * np.array([(1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)
 
 
 class Links:
@@ -105,13 +105,9 @@ class Links:
         forward, _ = self.fields(source, target)
         ends = np.concatenate([xy + offset for offset in _STENCIL])
         motion = sample_flow(forward, ends, self._spacing(forward))
-        right, left, below, above = motion.reshape(4, -1, 2)
-        square = np.zeros(len(xy), np.float32)
-        for axis, change in enumerate((right - left, below - above)):
-            column = change / np.float32(2 * STENCIL)
-            column[:, axis] += 1
-            square += (column**2).sum(-1)
-        return np.sqrt(square / 2)
+        ahead, behind = motion.reshape(2, 2, -1, 2)
+        jacobian = (ahead - behind) / np.float32(2 * STENCIL) + np.eye(2, dtype=np.float32)[:, None]
+        return length(length(jacobian).T) / np.float32(np.sqrt(2))
 
     def occluded(self, source: int, target: int, xy: np.ndarray) -> np.ndarray:
         """`(n,)` bool: the double cycle detects that points are occluded in frame `target`."""
@@ -169,11 +165,11 @@ class Links:
         return floor + slope * error
 
     def labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Mask labels `(n,)` uint8 at points `(n, 2)` of one frame, or each of one of `(n,)`;
+        """Mask labels `(...)` uint8 at points `(..., 2)` of one frame, or each of its own;
         UNKNOWN everywhere without masks.
         """
         if self._masks is None:
-            return np.full(len(xy), UNKNOWN, np.uint8)
+            return np.full(xy.shape[:-1], UNKNOWN, np.uint8)
         return np.asarray(self._masks[(frames, *self.pixels(xy))])
 
     def pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -195,37 +191,22 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
         (N, 2) float32 pixels.
     """
     height, width = flow.shape[:2]
-    place = xy - np.float32(0.5)
-    if spacing > 1:
-        place /= np.float32(spacing)
-    x, y = (np.ascontiguousarray(axis, np.float32) for axis in place.T)
-    np.clip(x, 0, width - 1, out=x)
-    np.clip(y, 0, height - 1, out=y)
+    place = (np.ascontiguousarray(xy.T, np.float32) - np.float32(0.5)) / np.float32(spacing)
+    x, y = place[0].clip(0, width - 1), place[1].clip(0, height - 1)
     column = np.minimum(x.astype(np.int32), max(width - 2, 0))
     row = np.minimum(y.astype(np.int32), max(height - 2, 0))
-    right, down = (x - column).astype(np.float32)[:, None], (y - row).astype(np.float32)[:, None]
+    right, down = (x - column).astype(np.float32), (y - row).astype(np.float32)
     index = row.astype(np.int64) * width + column
     # One pixel is one machine word: gathering words is several times faster than gathering rows.
     packed = np.ascontiguousarray(flow).view(np.int32 if flow.dtype == np.int16 else np.int64)
-    packed = packed.reshape(-1)
     across, along = min(width - 1, 1), min(height - 1, 1) * width
 
     def gather(offset: int) -> np.ndarray:
-        # No index lies outside; with "clip", numpy leaves out one more pass that looks for one.
+        """As complex numbers, of which both axes are weighted in one pass."""
         pixels = packed.take(index + offset, mode="clip").view(flow.dtype)
-        return pixels.reshape(-1, 2).astype(np.float32, copy=False)
+        return pixels.astype(np.float32, copy=False).view(np.complex64)
 
-    left, up = 1 - right, 1 - down
-    upper, other = gather(0), gather(across)
-    upper *= left
-    other *= right
-    upper += other
-    lower, other = gather(along), gather(along + across)
-    lower *= left
-    other *= right
-    lower += other
-    upper *= up
-    lower *= down
-    upper += lower
+    upper, lower = (gather(at) * (1 - right) + gather(at + across) * right for at in (0, along))
+    found = (upper * (1 - down) + lower * down).view(np.float32).reshape(-1, 2)
     # Decoding is a division by a power of two: it may as well come last.
-    return decode_flow(upper) if flow.dtype == np.int16 else upper
+    return decode_flow(found) if flow.dtype == np.int16 else found

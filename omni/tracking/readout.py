@@ -73,10 +73,6 @@ BLANK = 2.0
 DIM = 0.75
 """Share of the usual contrast below which a frame shows little."""
 
-FOUND_AGAIN = 0.5
-"""Factor of the trust of a position that was found again by its looks. Without it tracks jump there
-and back while they are called visible."""
-
 LOST_SIGMA = 0.15
 """Standard deviation of a point in a frame that no flow leads to, short sides of the picture for a
 step of one frame; it grows with the square root of the frames."""
@@ -180,10 +176,7 @@ class Reader(FieldReader):
 
     def correct(self, tracks: Tracks) -> Tracks:
         """Tracks that were read out without corrections, in every frame at least, with them."""
-        times = tracks.timeline.times
-        return self.corrections.apply(
-            tracks, lambda more: self._uncorrected(more, times), self._at_rest
-        )
+        return self.corrections.apply(tracks, self._uncorrected, self._at_rest)
 
     def _uncorrected(
         self,
@@ -249,21 +242,15 @@ class Reader(FieldReader):
 
     def control_points(self) -> ControlPoints:
         """The points that were pinned, processing pixels."""
-        pinned = self._pinned()
-        shape = (len(pinned), self.num_frames)
-        xy, mistaken = np.empty((2, *shape, 2), np.float32)
-        visible = np.empty(shape, bool)
-        for k, one in enumerate(pinned):
-            xy[k], mistaken[k] = self.region.processed(one.right.tracks), one.wrong.tracks
-            visible[k] = one.right.visible
-        mistaken = self.region.processed(mistaken)
+        pinned, shape = self._pinned(), (-1, self.num_frames)
+        both = np.array([(one.right.tracks, one.wrong.tracks) for one in pinned], np.float32)
+        xy, mistaken = self.region.processed(both.reshape(-1, 2, self.num_frames, 2)).swapaxes(0, 1)
+        visible = np.array([one.right.visible for one in pinned], bool).reshape(shape)
         return ControlPoints(xy, mistaken, visible, REACH * min(self.size))
 
     def _pinned(self) -> list[Pinned]:
         times = np.arange(self.num_frames, dtype=np.float64)
-        return self.corrections.pinned(
-            times, lambda more: self._uncorrected(more, times), self._at_rest
-        )
+        return self.corrections.pinned(times, self._uncorrected, self._at_rest)
 
     def _at_rest(self, track: Tracks, seen: np.ndarray) -> Tracks | None:
         """A track that leads through queries (S, 3), as it is if its point rests, else None."""
@@ -385,11 +372,7 @@ class Reader(FieldReader):
         most = self._at_once(CHAINED, 1 + NEIGHBOURS)
         selected = Selection.joined(run_in_slices(select, len(queries), most, THREAD_BYTES))
         if self.redetection:
-            tracked = selected.xy, selected.sigma, selected.trust, selected.visibility
-            replaced = self.redetection.correct(*tracked, points.frames, points.xy)
-            selected.trust[replaced] *= FOUND_AGAIN  # it was predicted for another position
-            selected.source[replaced, 1] = selected.source[replaced, 0]
-            selected.source[replaced, 0] = len(SOURCES)
+            self.redetection.correct(selected, points.frames, points.xy)
         return self._smoothed(points, selected), selected
 
     def _answered_by_pixels(

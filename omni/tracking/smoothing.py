@@ -11,8 +11,9 @@ from dataclasses import dataclass
 
 import numpy as np
 import torch
+from scipy.linalg import solveh_banded
 
-from omni.maths import bspline_weights, length, num_control_points
+from omni.maths import bspline_weights, length
 
 __all__ = ["Curves", "fit_curves"]
 
@@ -72,8 +73,9 @@ def fit_curves(xy: np.ndarray, weight: np.ndarray) -> Curves:
     Source: P-splines, Eilers and Marx 1996; Huber 1964; linear far out, the penalty of l1 trend
     filtering, Kim et al. 2009.
     """
-    frames = xy.shape[1]
-    assert num_control_points(frames, 1) == frames + 2
+    # All are solved together, so a track that holds no numbers must be kept from the others.
+    frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
+    xy, weight = np.where(finite, xy, 0), np.where(finite[..., 0], weight, 1)
     robust, straight = np.ones_like(weight), np.ones_like(weight)
     for _ in range(ITERATIONS):
         w = (weight * robust).astype(np.float64)
@@ -84,7 +86,7 @@ def fit_curves(xy: np.ndarray, weight: np.ndarray) -> Curves:
         residual = length(_applied(BASIS, control) - xy)
         robust = np.minimum(1, HUBER / np.maximum(residual * np.sqrt(weight), 1e-9))
         straight = np.minimum(1, TURN / np.maximum(length(_applied(SECOND, control)), 1e-9))
-    return Curves(control)
+    return Curves(np.where(finite, control, np.nan))
 
 
 def _applied(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:
@@ -106,23 +108,13 @@ def _bands(weight: np.ndarray, stencil: np.ndarray) -> np.ndarray:
 
 
 def _solve(bands: np.ndarray, right: np.ndarray) -> np.ndarray:
-    """Solve N banded positive definite systems at once (LDL^T).
+    """Solve N banded positive definite systems at once.
 
     Args:
         bands: (N, C, D), entry d of row i is A[i, i + d].
         right: (N, C, 2).
     """
-    # One row after the other: so they lie together in memory.
-    factor, solution = (np.array(values.swapaxes(0, 1)) for values in (bands, right))
-    count, width = factor.shape[0], factor.shape[2]
-    for i in range(count):
-        pivot = factor[i, :, 0]
-        for d in range(1, min(width, count - i)):
-            ratio = factor[i, :, d] / pivot
-            factor[i + d, :, : width - d] -= ratio[:, None] * factor[i, :, d:]
-            solution[i + d] -= ratio[:, None] * solution[i]
-    for i in reversed(range(count)):
-        for d in range(1, min(width, count - i)):
-            solution[i] -= factor[i, :, d, None] * solution[i + d]
-        solution[i] /= factor[i, :, 0, None]
-    return np.ascontiguousarray(solution.swapaxes(0, 1))
+    # No entry reaches from one system to the next, so together they are one with the same bands.
+    together = bands.reshape(-1, bands.shape[2]).T
+    found = solveh_banded(together, right.reshape(-1, 2), lower=True, check_finite=False)
+    return found.reshape(right.shape)

@@ -16,16 +16,12 @@ from omni.errors import OmniError
 from omni.maths import Region, Timeline, inside, rescale
 from omni.system import read_arrays, require_arrays, require_memory
 
-__all__ = [
-    "ENTRY_BYTES",
-    "check_queries",
-    "Tracks",
-    "frame_size",
-    "read_timeline",
-    "timeline_arrays",
-]
+__all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "frame_size"]
 
 FORMAT_VERSION = 1
+
+ARRAYS = {"tracks": "<f4", "visible": "|b1", "visibility": "<f4", "trust": "<f4", "sigma": "<f4"}
+"""What `Tracks` hold for every point at every time, and its type in files."""
 
 ENTRY_BYTES = 20
 """Memory that one point in one frame takes when a file is read, whatever types it is stored in."""
@@ -65,21 +61,35 @@ class Tracks:
         """Frames per second of the video; NaN where it is unknown."""
         return self.timeline.fps
 
-    def to_bytes(self) -> bytes:
-        """The uncompressed `.npz`. Same tracks give the same bytes."""
-        arrays: dict[str, Any] = {
-            "tracks": self.tracks.astype(np.float32),
-            "visible": self.visible.astype(bool),
-            "visibility": self.visibility.astype(np.float32),
-            "trust": self.trust.astype(np.float32),
-            "sigma": self.sigma.astype(np.float32),
+    @property
+    def arrays(self) -> dict[str, np.ndarray]:
+        """The ARRAYS `(N, T, ...)` by name."""
+        return {name: getattr(self, name) for name in ARRAYS}
+
+    def stored(self) -> dict[str, Any]:
+        """All arrays of the `.npz` by name (docs/data_format.md)."""
+        return {
+            **{name: np.asarray(values, ARRAYS[name]) for name, values in self.arrays.items()},
             "query_points": self.query_points.astype(np.float32),
             "size": np.asarray(self.size, np.int64),
-            **timeline_arrays(self.timeline),
-            "format_version": np.int64(FORMAT_VERSION),
+            **_timeline_arrays(self.timeline),
+            "format_version": np.array(FORMAT_VERSION, np.int64),
         }
+
+    def labelled(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
+        """Arrays by name, each after the names of its dimensions, as xarray and Zarr take them."""
+        return {
+            **{name: (("track", "time", "xy")[: v.ndim], v) for name, v in self.arrays.items()},
+            "query_points": (("track", "tyx"), self.query_points),
+            "time": (("time",), self.timeline.times),
+            "frame": (("time",), self.timeline.numbers),
+            "seconds": (("time",), self.timeline.seconds),
+        }
+
+    def to_bytes(self) -> bytes:
+        """The uncompressed `.npz`. Same tracks give the same bytes."""
         buffer = io.BytesIO()
-        np.savez(buffer, **arrays)
+        np.savez(buffer, **self.stored())
         return buffer.getvalue()
 
     def save(self, path: Path | str, **options: Any) -> None:
@@ -110,23 +120,9 @@ class Tracks:
         """Arrays with named dimensions `track`, `time` and `xy`, as an xarray Dataset."""
         import xarray as xr
 
-        track_time = ("track", "time")
-        variables = {
-            "tracks": ((*track_time, "xy"), self.tracks),
-            **{
-                n: (track_time, getattr(self, n))
-                for n in ("visible", "visibility", "trust", "sigma")
-            },
-            "query": (("track", "tyx"), self.query_points),
-        }
-        coordinates = {
-            "time": self.timeline.times,
-            "frame": ("time", self.timeline.numbers),
-            "seconds": ("time", self.timeline.seconds),
-            "xy": ["x", "y"],
-        }
         facts = {"size": list(self.size), "fps": self.fps}
-        return xr.Dataset(variables, coordinates, facts)
+        found = xr.Dataset(self.labelled(), {"xy": ["x", "y"]}, facts)
+        return found.set_coords(["frame", "seconds"]).rename(query_points="query")
 
     def __repr__(self) -> str:
         """One line, as a notebook or the interpreter shows it."""
@@ -143,9 +139,7 @@ class Tracks:
         """How tracks show themselves in a notebook: their paths, broken where they are hidden."""
         height, width = self.size
         lines = []
-        for index in np.linspace(0, len(self.tracks) - 1, min(len(self.tracks), _SHOWN)).astype(
-            int
-        ):
+        for index in np.linspace(0, len(self.tracks) - 1, min(len(self.tracks), _SHOWN), dtype=int):
             path, shown = self.tracks[index], self.visible[index]
             steps = [
                 f"{'ML'[int(t > 0 and shown[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
@@ -161,13 +155,12 @@ class Tracks:
 
     def select_times(self, index: np.ndarray) -> "Tracks":
         """The same tracks at some of their times, given by index."""
-        arrays = ("tracks", "visible", "visibility", "trust", "sigma")
-        values = {name: getattr(self, name)[:, index] for name in arrays}
+        values: dict[str, Any] = {name: each[:, index] for name, each in self.arrays.items()}
         return replace(self, timeline=self.timeline.part(index), **values)
 
     def subset(self, index: slice | np.ndarray) -> "Tracks":
         """The tracks of some points."""
-        arrays = ("tracks", "visible", "visibility", "trust", "sigma", "query_points")
+        arrays = (*ARRAYS, "query_points")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
 
     def resized(self, size: tuple[int, int]) -> "Tracks":
@@ -209,32 +202,23 @@ class Tracks:
         require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
         sigma = data.get("sigma", np.full(visible.shape, np.nan, np.float32))
         visibility = data.get("visibility", visible)
-        trust = data.get("trust", visibility)
-        if (
-            tracks.ndim != 3
-            or tracks.shape[2] != 2
-            or not (
-                visible.shape == visibility.shape == trust.shape == sigma.shape == tracks.shape[:2]
-            )
-            or points.shape != (len(tracks), 3)
-        ):
+        known = visible, visibility, data.get("trust", visibility), sigma
+        alike = tracks.ndim == 3 and all((*each.shape, 2) == tracks.shape for each in known)
+        if not alike or points.shape != (len(tracks), 3):
             raise OmniError(
                 f"{path}: tracks must be (N, T, 2), visible, visibility, trust and sigma (N, T), "
                 "query_points (N, 3)"
             )
+        arrays = zip(ARRAYS.items(), (tracks, *known), strict=True)
         return cls(
-            tracks=tracks.astype(np.float32),
-            visible=visible.astype(bool),
-            visibility=visibility.astype(np.float32),
-            trust=trust.astype(np.float32),
-            sigma=sigma.astype(np.float32),
+            **{name: values.astype(kind) for (name, kind), values in arrays},
             query_points=points.astype(np.float32),
             size=frame_size(path, data["size"]),
-            timeline=read_timeline(path, data, tracks.shape[1]),
+            timeline=_read_timeline(path, data, tracks.shape[1]),
         )
 
 
-def timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
+def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
     """The arrays of an `.npz` that say which moments its tracks cover."""
     return {
         "times": timeline.times,
@@ -247,7 +231,7 @@ def timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
     }
 
 
-def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
+def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
     """The timeline of `count` times in untrusted arrays, as far as they tell.
 
     Raises:
@@ -256,7 +240,7 @@ def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> 
     fps = np.ravel(data.get("fps", np.nan))
     if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
         raise OmniError(f"{path}: fps must be a positive number")
-    missing = timeline_arrays(Timeline.counting(count, float(fps[0])))
+    missing = _timeline_arrays(Timeline.counting(count, float(fps[0])))
     counts = ("times", "frame_numbers", "positions", "seconds", "names")
     found = [data.get(name, missing[name]) for name in counts]
     if any(array.shape != (count,) for array in found):

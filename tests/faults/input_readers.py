@@ -60,9 +60,9 @@ class TracksReader(Reader):
 
 class QueriesReader(TracksReader):
     def read(self):
-        from omni.tracking import load_queries
+        from omni.tracking import read_queries
 
-        load_queries(self.path)
+        read_queries(self.path)
 
 
 class TruthReader(TracksReader):

@@ -277,10 +277,11 @@ def test_a_second_dense_export_is_refused_and_the_first_ones_work_left_alone(sma
     reader, path = Reader(small_store, None, 4096), tmp_path / "dense.npz"
     folder = tmp_path / ".dense.npz.partial"
     foreign(folder)
-    (folder / "tracks.npy").write_bytes(b"rows")
+    begun = folder / f".dense.npz.{GONE}.tmp.npz"
+    begun.write_bytes(b"rows")
     with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"):
         write_dense(reader, path, 0, 8)
-    assert (folder / "tracks.npy").read_bytes() == b"rows" and not path.exists()
+    assert begun.read_bytes() == b"rows" and not path.exists()
     write_lock(folder, pid=GONE)  # that one was killed
     write_dense(reader, path, 0, 8)
     assert not folder.exists() and read_arrays(path, ("tracks",))["tracks"].ndim == 4

@@ -2,30 +2,20 @@
 
 A writer takes tracks, their names and the file to write. Libraries that only some people need are
 imported when they are used; without them an error names the command that installs them. Other
-packages add formats by entry points of the group ENTRY_POINTS.
+packages add formats by entry points of the group `omni.tracks`.
 
 May import the modules of `omni.tracking` that `tracks` may import.
 """
 
 from omni.tracking.formats.cornerpin import corner_pin
 from omni.tracking.formats.facts import rows
-from omni.tracking.formats.queries import load_queries, read_queries
-from omni.tracking.formats.table import (
-    ENTRY_POINTS,
-    FORMATS,
-    Format,
-    chosen_format,
-    save_tracks,
-    track_names,
-)
+from omni.tracking.formats.queries import read_queries
+from omni.tracking.formats.table import FORMATS, chosen_format, save_tracks, track_names
 
 __all__ = [
-    "ENTRY_POINTS",
     "FORMATS",
-    "Format",
     "chosen_format",
     "corner_pin",
-    "load_queries",
     "read_queries",
     "rows",
     "save_tracks",

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.tracking.formats.cornerpin import four_corners
-from omni.tracking.formats.facts import counts_from, frame_numbers
+from omni.tracking.formats.facts import frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
@@ -23,7 +23,6 @@ _CORNERS = ("Upper Left #2", "Upper Right #3", "Lower Left #4", "Lower Right #5"
 _log = logging.getLogger(__name__)
 
 
-@counts_from(0)  # from where the composition begins, as in what it copies itself
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     """One block for each track."""
     frame_numbers(tracks)  # refuses times between frames

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.tracking.formats.facts import counts_from, facts_line, frame_numbers
+from omni.tracking.formats.facts import facts_line, frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
@@ -46,7 +46,6 @@ for track in TRACKS:
 '''
 
 
-@counts_from(1)  # the default of bpy.types.MovieClip.frame_start
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     """Places are shares of the frame from its bottom left corner."""
     frame_numbers(tracks)  # refuses times between frames

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.tracking.formats.facts import counts_from, frame_numbers
+from omni.tracking.formats.facts import frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["SCORER", "table", "write"]
@@ -17,7 +17,6 @@ __all__ = ["SCORER", "table", "write"]
 SCORER = "omni"
 
 
-@counts_from(0, decoded=True)  # deeplabcut.utils.auxfun_videos: frame after frame by OpenCV
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     """`--names` are the body parts."""
     with open(path, "w", newline="", encoding="utf-8") as file:

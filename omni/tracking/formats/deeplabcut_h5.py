@@ -7,13 +7,12 @@ import pandas as pd
 import tables  # noqa: F401 - pandas needs it, and would say so only while it writes
 
 from omni.tracking.formats.deeplabcut import SCORER, table
-from omni.tracking.formats.facts import counts_from, frame_numbers
+from omni.tracking.formats.facts import frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
 
 
-@counts_from(0, decoded=True)
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     """`--names` are the body parts."""
     levels = [[SCORER], list(names), ["x", "y", "likelihood"]]

@@ -7,13 +7,12 @@ Frames count from 1, pixels from the bottom left corner.
 from collections.abc import Sequence
 from pathlib import Path
 
-from omni.tracking.formats.facts import counts_from, frame_numbers
+from omni.tracking.formats.facts import frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
 
 
-@counts_from(1)  # as tracksperanto, which reads these files (import/equalizer4.rb)
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     """Hidden positions are left out; names lose their line breaks."""
     numbers, height = frame_numbers(tracks), tracks.size[0]

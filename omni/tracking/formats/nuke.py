@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.tracking.formats.facts import facts_line, frame_numbers, keyed_runs
+from omni.tracking.formats.facts import facts_line, frame_numbers
 from omni.tracking.tracks import Tracks
 
 __all__ = ["curve", "safe_name", "write"]
@@ -51,12 +51,15 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
 
 
 def curve(values: np.ndarray, shown: np.ndarray, numbers: np.ndarray) -> str:
-    """A Nuke curve with a key in each frame (T,) in which the point is shown."""
-    runs = [
-        f"x{numbers[run.start]} " + " ".join(f"{value:.4f}" for value in values[run].tolist())
-        for run in keyed_runs(shown, numbers)
-    ]
-    return "{curve " + " ".join(runs) + "}" if runs else "{}"
+    """A Nuke curve with a key in each frame (T,) in which the point is shown.
+
+    >>> curve(np.arange(4.0), np.array([True, True, False, True]), np.arange(1, 5))
+    '{curve x1 0.0000 1.0000 x4 3.0000}'
+    """
+    follows = np.diff(numbers[shown], prepend=np.nan) == 1
+    keys = zip(follows.tolist(), numbers[shown].tolist(), values[shown].tolist(), strict=True)
+    texts = [f"{value:.4f}" if on else f"x{number} {value:.4f}" for on, number, value in keys]
+    return "{curve " + " ".join(texts) + "}" if texts else "{}"
 
 
 def safe_name(name: str) -> str:

@@ -8,7 +8,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.system import read_arrays
 
-__all__ = ["load_queries", "read_queries"]
+__all__ = ["read_queries"]
 
 _TABLES = (".csv", ".tsv", ".txt")
 _COLUMNS = {
@@ -19,15 +19,6 @@ _COLUMNS = {
     ("frame", "y", "x", " "): (-1, 0, 0),
 }
 """Names of t, y and x in the tables of programs, and what is added to their values."""
-
-
-def load_queries(path: Path | str) -> np.ndarray:
-    """Queries `(N, 3)` float32 `(t, y, x)` of a file; see `read_queries`.
-
-    Raises:
-        OmniError: as `read_queries`.
-    """
-    return read_queries(path)[0]
 
 
 def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
@@ -13,17 +13,11 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import Timeline
 from omni.system import make_folder, refuse_folder, replacing, unwritable
-from omni.tracking.formats.facts import Write, counted
 from omni.tracking.tracks import Tracks
 
-__all__ = [
-    "ENTRY_POINTS",
-    "FORMATS",
-    "Format",
-    "chosen_format",
-    "save_tracks",
-    "track_names",
-]
+__all__ = ["FORMATS", "chosen_format", "save_tracks", "track_names"]
+
+Write = Callable[[Tracks, Sequence[str], Path], None]
 
 ENTRY_POINTS = "omni.tracks"
 """Group in which installed packages offer formats: a name, and a function `write(tracks, names,
@@ -43,6 +37,8 @@ class Format:
         function: that writes it, of another package; ours lie in the module of that name.
         extra: what has to be installed for it, as pip takes it; empty where nothing.
         one_row_each: positions have rows of their own, so that hidden ones can be left out.
+        first: what the program calls the footage's first frame; None: what the footage does.
+        decoded: it counts frames as they decode, so that lost ones leave no gap.
     """
 
     name: str
@@ -51,6 +47,8 @@ class Format:
     function: Write | None = None
     extra: str = ""
     one_row_each: bool = False
+    first: int | None = None
+    decoded: bool = False
 
     def writer(self) -> Write:
         """The function that writes it.
@@ -76,19 +74,23 @@ FORMATS = (
     Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", one_row_each=True),
     Format("nuke", (".nk",), "Nuke: Tracker4"),
     Format("cornerpin", (), "Nuke: CornerPin2D, of four tracks"),
-    Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack"),
-    Format("aftereffects", (), "After Effects: keyframe data to paste"),
-    Format("blender", (".py",), "Blender: run it in the text editor"),
+    Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack", first=1),
+    Format("aftereffects", (), "After Effects: keyframe data to paste", first=0),
+    Format("blender", (".py",), "Blender: run it in the text editor", first=1),
     Format("colmap", (".db",), "COLMAP, GLOMAP, pycolmap"),
-    Format("deeplabcut", (), "DeepLabCut, and its CSV's readers"),
-    Format("deeplabcut_h5", (".h5",), "DeepLabCut, napari", extra="science"),
+    Format("deeplabcut", (), "DeepLabCut, and its CSV's readers", first=0, decoded=True),
+    Format("deeplabcut_h5", (".h5",), "DeepLabCut, napari", extra="science", first=0, decoded=True),
     Format("tapvid", (".pkl",), "TAP-Vid's evaluation"),
     Format("cotracker", (), "what reads CoTracker's arrays"),
     Format("rerun", (".rrd",), "rerun", extra="vfx"),
     Format("usd", (".usdc", ".usda"), "Houdini, Maya, usdview", extra="vfx"),
     Format("zarr", (".zarr",), "xarray, dask, napari", extra="science"),
 )
-"""Every format of ours; where several share an extension, `--format` names the others."""
+"""Every format of ours; where several share an extension, `--format` names the others.
+
+Frames are counted as in tracksperanto's import/equalizer4.rb, in what After Effects copies itself,
+by the default of bpy.types.MovieClip.frame_start, and in deeplabcut.utils.auxfun_videos.
+"""
 
 
 def chosen_format(path: Path, name: str = "") -> Format:
@@ -188,7 +190,10 @@ def save_tracks(
         tracks = replace(tracks, tracks=np.where(shown, tracks.tracks, np.float32(np.nan)))
     timeline = tracks.timeline if images is None else _with_names(tracks, Path(images))
     timeline = timeline if fps is None else timeline.with_rate(fps)
-    timeline = counted(write, timeline, first_frame)
+    if chosen.decoded:
+        timeline = replace(timeline, numbers=timeline.positions, first=0)
+    first = chosen.first if first_frame is None else first_frame
+    timeline = timeline if first is None else timeline.numbered(first)
     texts = (_readable(np.asarray(text, str)) for text in (timeline.names, names))
     files, names = next(texts), next(texts).tolist()
     tracks = replace(tracks, timeline=replace(timeline, names=files))

@@ -21,20 +21,10 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     group.attrs.update(facts(tracks))
     count = tracks.tracks.shape[1]
     timeline, together = tracks.timeline, max(1, _CHUNK // max(1, count))
-    arrays = {
-        "tracks": (tracks.tracks, ("track", "time", "xy")),
-        "visible": (tracks.visible, ("track", "time")),
-        "visibility": (tracks.visibility, ("track", "time")),
-        "trust": (tracks.trust, ("track", "time")),
-        "sigma": (tracks.sigma, ("track", "time")),
-        "query_points": (tracks.query_points, ("track", "tyx")),
-        "time": (timeline.times, ("time",)),
-        "frame": (timeline.numbers, ("time",)),
-        "seconds": (timeline.seconds, ("time",)),
-        "name": (np.asarray(names, object), ("track",)),
-        "file": (timeline.names.astype(object), ("time",)),
-    }
-    for name, (values, dimensions) in arrays.items():
+    arrays = tracks.labelled()
+    arrays["name"] = ("track",), np.asarray(names, object)
+    arrays["file"] = ("time",), timeline.names.astype(object)
+    for name, (dimensions, values) in arrays.items():
         first = min(together, len(values)) or 1
         chunks = tuple(max(1, side) for side in (first, *values.shape[1:]))
         kind = str if values.dtype == object else values.dtype

@@ -25,7 +25,7 @@ from omni.tracking.selection.network import (
     select_candidates,
     trained_network,
 )
-from omni.tracking.selection.nodes import NEIGHBOURS, Neighbours, neighbours, node_grid
+from omni.tracking.selection.nodes import NEIGHBOURS, neighbours, node_grid, nodes_of
 from omni.tracking.selection.redetection import Redetection
 
 __all__ = [
@@ -34,7 +34,6 @@ __all__ = [
     "Candidates",
     "NEIGHBOURS",
     "NODE",
-    "Neighbours",
     "Redetection",
     "SOURCES",
     "Selection",
@@ -46,6 +45,7 @@ __all__ = [
     "gather_candidates",
     "neighbours",
     "node_grid",
+    "nodes_of",
     "select_candidates",
     "selected_evidence",
     "trained_network",

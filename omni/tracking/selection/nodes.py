@@ -16,7 +16,7 @@ from omni.maths import REFERENCE_SIDE, length
 from omni.tracking.appearance import color_contrast
 from omni.tracking.links import Links
 
-__all__ = ["NEIGHBOURS", "Neighbours", "neighbours", "node_grid"]
+__all__ = ["NEIGHBOURS", "Neighbours", "neighbours", "node_grid", "nodes_of"]
 
 PITCH, SMALLEST_PITCH = 4.0, 2.0
 """Pixels between nodes at a short side of 256, and in the smallest frames."""
@@ -75,22 +75,25 @@ def neighbours(links: Links, video: np.ndarray, frames: np.ndarray, xy: np.ndarr
         frames: (N,) of the points.
         xy: (N, 2) in those frames.
     """
-    grid, pitch = node_grid(links.size)
-    last = np.subtract(grid.shape[1::-1], 1)
-    cell = np.floor(xy / pitch).astype(int)[:, None] + STENCIL
-    column, row = np.moveaxis(cell.clip(0, last), -1, 0)
-    place = grid[row, column]
-    labels = links.labels(np.repeat(frames, len(STENCIL)), place.reshape(-1, 2))
-    valid = ((cell >= 0) & (cell <= last)).all(-1)
-    valid &= labels.reshape(valid.shape) == links.labels(frames, xy)[:, None]
-    offset = place - xy[:, None]
+    cell = np.floor(xy / node_grid(links.size)[1]).astype(int)[:, None] + STENCIL
+    index, offset, valid = nodes_of(cell, links, frames, xy)
     contrast = color_contrast(video, xy, frames, offset)
     apart = length(offset) * (REFERENCE_SIDE / min(links.size)) / REACH + contrast[..., 0] / COLOR
     best = np.argsort(np.where(valid, apart, np.inf), axis=1, kind="stable")[:, :NEIGHBOURS]
-    every = row * grid.shape[1] + column, offset, contrast, valid
-    return Neighbours(*(np.take_along_axis(v, _like(best, v), axis=1) for v in every))
+    chosen = np.arange(len(xy))[:, None], best
+    return Neighbours(index[chosen], offset[chosen], contrast[chosen], valid[chosen])
 
 
-def _like(index: np.ndarray, values: np.ndarray) -> np.ndarray:
-    """An index (N, C) with as many axes as values (N, ...)."""
-    return index.reshape(index.shape + (1,) * (values.ndim - 2))
+def nodes_of(
+    cell: np.ndarray, links: Links, frames: np.ndarray, xy: np.ndarray
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """`index`, `offset` and `valid`, as `Neighbours` has them, of the nodes of cells (N, C, 2) x y.
+
+    The other arguments are those of `neighbours`.
+    """
+    grid, _ = node_grid(links.size)
+    nearest = cell.clip(0, np.subtract(grid.shape[1::-1], 1))
+    index = nearest[..., 1] * grid.shape[1] + nearest[..., 0]
+    place = grid.reshape(-1, 2)[index]
+    same = links.labels(frames[:, None], place) == links.labels(frames, xy)[:, None]
+    return index, place - xy[:, None], same & (nearest == cell).all(-1)

@@ -27,12 +27,17 @@ from omni.maths import decode_flow, gaussian, length
 from omni.store import UNKNOWN, Store
 from omni.system import run_in_slices
 from omni.tracking.links import Links
-from omni.tracking.selection.network import TRUST_THRESHOLD
+from omni.tracking.selection.candidates import SOURCES
+from omni.tracking.selection.network import TRUST_THRESHOLD, Selection
 
 __all__ = ["Redetection"]
 
 HIDDEN = 0.1
 """Probability of being visible below which it is not: what looks like a hidden point is another."""
+
+FOUND_AGAIN = 0.5
+"""Factor of the trust, which was predicted for another position. Without it tracks jump there and
+back while they are called visible."""
 
 EXACT = 1.0
 """Patches within which a tracked position is more exact than the descriptors."""
@@ -105,33 +110,20 @@ class Redetection:
         self._step = kernel[:, None] * kernel / kernel.sum() ** 2
         self._source = lru_cache(KEPT)(self._find_source)
 
-    def correct(
-        self,
-        xy: np.ndarray,
-        sigma: np.ndarray,
-        trust: np.ndarray,
-        visibility: np.ndarray,
-        frames: np.ndarray,
-        query: np.ndarray,
-    ) -> np.ndarray:
+    def correct(self, selected: Selection, frames: np.ndarray, query: np.ndarray) -> None:
         """Replace the positions of points that may be visible, but are not trusted enough to be
-        called so, and their sigma, in place.
+        called so, with their sigma, trust and source, in place.
 
         Args:
-            xy: (N, T, 2) positions as tracked, processing pixels.
-            sigma: (N, T) their standard deviations, pixels.
-            trust: (N, T) probability that the point is visible there.
-            visibility: (N, T) probability that it is visible anywhere.
+            selected: of N points, processing pixels.
             frames: (N,) query frames.
             query: (N, 2) query positions.
-
-        Returns:
-            (N, T) bool: replaced.
         """
-        replaced = (trust < TRUST_THRESHOLD) & (visibility > HIDDEN)
+        xy, sigma, trust, source = selected.xy, selected.sigma, selected.trust, selected.source
+        replaced = (trust < TRUST_THRESHOLD) & (selected.visibility > HIDDEN)
         points = np.flatnonzero(replaced.any(1))
         if len(points) == 0:
-            return replaced
+            return
 
         def find(rows: slice) -> tuple[np.ndarray, np.ndarray]:
             some = points[rows]
@@ -142,7 +134,8 @@ class Redetection:
         found, deviation = (np.concatenate(each) for each in zip(*parts, strict=True))
         replaced[points] &= length((found - xy[points]) / self._patch) > EXACT
         xy[replaced], sigma[replaced] = found[replaced[points]], deviation[replaced[points]]
-        return replaced
+        trust[replaced] *= FOUND_AGAIN
+        source[replaced, 1], source[replaced, 0] = source[replaced, 0], len(SOURCES)
 
     @torch.inference_mode()
     def _find(

@@ -17,7 +17,7 @@ class Links:
         self.size, self.labelled = SIZE, labelled
 
     def labels(self, frames, xy):
-        return np.where(self.labelled & (xy[:, 0] > 192), 1, UNKNOWN).astype(np.uint8)
+        return np.where(self.labelled & (xy[..., 0] > 192), 1, UNKNOWN).astype(np.uint8)
 
 
 def turned(xy, frames):

@@ -32,7 +32,7 @@ def pinned(first, last):
     starts = (0, 0), (T - 1, 200)
     both = tracks_of(*zip(first, last, strict=True), starts)
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=200, y=50)])
-    return corrections.apply(both.subset(slice(0, 1)), lambda queries: both, moves)
+    return corrections.apply(both.subset(slice(0, 1)), lambda *_: both, moves)
 
 
 def test_between_two_true_positions_the_drift_of_a_lost_track_is_taken_back():
@@ -61,7 +61,7 @@ def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one()
     other = lost + 2 + np.where(frames == T - 2, 0, 10 * np.maximum(frames - 10, 0))
     tracks = tracks_of([lost, other], [trust, sure], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
-    found = corrections.apply(tracks, lambda queries: both, moves).tracks
+    found = corrections.apply(tracks, lambda *_: both, moves).tracks
     np.testing.assert_allclose(found[0, 11:, 0], lost[11:] + 200, atol=5)
     np.testing.assert_array_equal(found[1, 11:], tracks.tracks[1, 11:])
 
@@ -75,14 +75,14 @@ def test_a_pinned_track_leads_what_moved_like_it_but_not_what_only_rested_beside
     both = tracks_of([lost, lost + 200], [trust, 1.09 - trust], [(0, 0), (T - 1, end)])
     tracks = tracks_of([lost, lost + 2], [trust, trust], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=end, y=50)])
-    found = corrections.apply(tracks, lambda queries: both, moves).tracks
+    found = corrections.apply(tracks, lambda *_: both, moves).tracks
     np.testing.assert_allclose(found[1, -3:, 0] - lost[-3:], 202 if speed else 2, atol=5)
 
 
 def test_one_place_does_not_tell_where_a_resting_point_is():
     track = tracks_of([np.arange(T)], [np.full(T, 0.9)], [(0, 0)])
     corrections = Corrections([Edit("pin", (0, 50, 0), 0, x=0, y=50)])
-    found = corrections.apply(track, lambda queries: track, lambda *_: pytest.fail("was asked"))
+    found = corrections.apply(track, lambda *_: track, lambda *_: pytest.fail("was asked"))
     np.testing.assert_array_equal(found.tracks, track.tracks)
 
 

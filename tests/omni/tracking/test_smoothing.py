@@ -139,3 +139,11 @@ def test_each_at_takes_every_track_at_its_own_time(winding):
     times = np.array([0, 3.5, 7, 22.9, 23])
     expected = winding.at(times)[np.arange(5), np.arange(5)]
     np.testing.assert_allclose(winding.each_at(times), expected, atol=1e-5)
+
+
+def test_a_track_that_holds_no_number_leaves_the_others_as_they_are():
+    xy, weight = line(5)[0], np.ones((5, FRAMES))
+    xy[1, 4], weight[3, 7] = np.nan, np.nan
+    found = fit_curves(xy, weight).at(TIMES)
+    assert np.isnan(found[1::2]).all()
+    np.testing.assert_allclose(found[::2], xy[::2], atol=1e-4)

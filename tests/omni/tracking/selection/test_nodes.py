@@ -55,7 +55,7 @@ def test_in_a_corner_what_lies_outside_is_not_valid(found):
 
 def test_neighbours_on_another_masked_object_are_not_valid(found, small_store, monkeypatch):
     links = Links(small_store)
-    monkeypatch.setattr(links, "labels", lambda frames, xy: (xy[:, 0] > 8).astype(np.uint8))
+    monkeypatch.setattr(links, "labels", lambda frames, xy: (xy[..., 0] > 8).astype(np.uint8))
     around, xy = found([[7.5, 12], [8.5, 12]], links)
     same = ((xy[:, None] + around.offset)[..., 0] > 8) == (xy[:, :1] > 8)
     assert (same | ~around.valid).all() and around.valid.any(1).all()

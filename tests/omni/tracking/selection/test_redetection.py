@@ -7,7 +7,7 @@ from simulated.devices import WAITS, simulated
 
 from omni.store import Store
 from omni.tracking.links import Links
-from omni.tracking.selection import redetection
+from omni.tracking.selection import SOURCES, Selection, redetection
 from omni.tracking.selection.redetection import Redetection
 
 FRAMES, ROWS, COLUMNS, PATCH = 16, 6, 20, 8
@@ -40,8 +40,9 @@ def corrected(store, trust, visibility, frame=0, device="cpu"):
     trust[:, :6] = 0.95
     finder = Redetection(store, Links(store), torch.device(device))
     queries = np.array([frame]), THING[[frame]]
-    replaced = finder.correct(xy, sigma, trust, visibility, *queries)
-    return xy[0], sigma[0], replaced[0]
+    source = np.zeros((1, FRAMES, 2), np.uint8)
+    finder.correct(Selection(xy, trust, visibility, sigma, source), *queries)
+    return xy[0], sigma[0], source[0, :, 0] == len(SOURCES)
 
 
 @pytest.mark.parametrize("frame", [0, 3])
@@ -92,4 +93,4 @@ def test_nothing_is_asked_of_no_points(store):
     empty, none = np.zeros((0, FRAMES), np.float32), np.zeros((0, FRAMES, 2), np.float32)
     queries = np.zeros(0, int), np.zeros((0, 2), np.float32)
     finder = Redetection(store, Links(store), torch.device("cpu"))
-    assert finder.correct(none, empty, empty, empty, *queries).shape == (0, FRAMES)
+    finder.correct(Selection(none, empty, empty, empty, none.astype(np.uint8)), *queries)
