@@ -34,8 +34,9 @@ frames before and after the query's."""
 CROSSING = 5
 """Frames that two tracks must spend together to make one mistake: others only cross."""
 
-LEAST_VARIANCE = 1e-3
-"""Of a step of a track whose trust is 1, where that of one without any trust is 1."""
+LEAST_VARIANCE, LEAST_TRUST = 1e-3, 0.01
+"""The variance of a step of a track is the odds that it is wrong; these keep it positive and
+finite."""
 
 HELPED = 4.0
 """Frames on either side that a pin helps: standard deviation."""
@@ -313,8 +314,8 @@ def _joined(found: Tracks) -> tuple[Tracks, np.ndarray]:
     xy, part = found.tracks[order[0]].copy(), np.full(len(moments), order[0])
     for first, second, start, end in zip(order, order[1:], at, at[1:], strict=False):
         both, between = [first, second], slice(start, end + 1)
-        wrong = 1 - trust[both, between]
-        variance = np.maximum(wrong[:, 1:], wrong[:, :-1]) ** 2 + LEAST_VARIANCE
+        wrong = (1 - trust[both, between]) / (trust[both, between] + LEAST_TRUST)
+        variance = np.maximum(wrong[:, 1:], wrong[:, :-1]) + LEAST_VARIANCE
         weight = 1 / (variance * np.diff(moments[between]))[..., None]
         steps = np.diff(found.tracks[both, between], axis=1)
         steps = (weight * steps).sum(0) / weight.sum(0)

@@ -53,6 +53,13 @@ def test_a_track_is_kept_until_it_jumps():
     assert found.trust.min() > 0.9
 
 
+def test_a_doubted_track_is_hardly_bent_by_what_is_missed_where_both_are_lost():
+    truth, frames = np.linspace(0, 200, T), np.arange(T)
+    doubted = truth * (frames <= 5), np.where(frames <= 5, 0.3, 0)
+    found = pinned(doubted, (np.full(T, 200.0), 1.0 * (frames == T - 1)))
+    np.testing.assert_allclose(found.tracks[0, :6, 0], truth[:6], atol=3)
+
+
 def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one():
     """The point jumps from 0 to 200 after frame 10; its neighbour goes on, and back for a frame."""
     frames, sure = np.arange(T), np.full(T, 0.95)
