@@ -91,10 +91,5 @@ def part(clip: Clip, config: Config, options: argparse.Namespace, span: tuple[in
     return folder
 
 
-def _query(xy: np.ndarray, frame: int) -> tuple[float, float, float]:
-    x, y = xy.tolist()
-    return float(frame), y, x
-
-
 if __name__ == "__main__":
     main()

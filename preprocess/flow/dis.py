@@ -17,7 +17,7 @@ from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.variational import refine
-from omni.preprocess.flow.warp import resize_flow, sample
+from omni.preprocess.flow.warp import median, resize_flow, sample
 
 from omni.maths import length
 
@@ -84,7 +84,7 @@ class DisFlow:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
         flow = consistency.propagate(_coarse_to_fine(frames, flow))
         flow = consistency.with_radius(1).propagate(flow, _NARROW)
-        flow = refine(*frames, _median(flow, 3))
+        flow = refine(*frames, median(flow, 3))
         return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -164,24 +164,19 @@ def _search(
 def _coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     """Flow `(h, w, 2)` refined on smaller images, where errors of some pixels can be mended."""
     flow = _at_scale(frames[0], _filled(frames, flow, _SCALES), _FINE_SCALE)
-    return _at_scale(frames[0], _median(refine(*frames, flow), 5), 1)
+    return _at_scale(frames[0], median(refine(*frames, flow), 5), 1)
 
 
 def _filled(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
     """Flow smoothed at one scale after the other, and left at the last."""
     for scale in scales:
-        flow = _median(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
+        flow = median(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
     return flow
 
 
 def _at_scale(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
     width, height = frame.size
     return resize_flow(flow, (round(scale * height), round(scale * width)))
-
-
-def _median(flow: np.ndarray, window: int) -> np.ndarray:
-    """Flow without its outliers."""
-    return cv2.merge([cv2.medianBlur(axis, window) for axis in cv2.split(flow)])
 
 
 def _smoothed(frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: int) -> np.ndarray:

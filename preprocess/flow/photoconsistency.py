@@ -13,13 +13,14 @@ from copy import copy
 import cv2
 import numpy as np
 from omni.preprocess.flow.frame import Frame, features
-from omni.preprocess.flow.warp import sample
+from omni.preprocess.flow.warp import median, sample
 
 __all__ = ["QUARTER", "PhotoConsistency", "mismatch"]
 
 _RADIUS = 3  # pixels of the window, applied twice
 _CAPS = 24, 8  # of colour and gradient, grey levels: more is an occlusion or a highlight
 _REACHES = (12, 6, 3)  # pixels from which flow is taken over, in turn
+_CELL = 2  # pixels over which flow is averaged before its gradient is taken
 
 QUARTER = np.float32(0.25)
 """Grey levels in which `mismatch` counts."""
@@ -29,7 +30,8 @@ class PhotoConsistency:
     """Cost of any flow between two images.
 
     Sources: Hosni et al., Fast Cost-Volume Filtering for Visual Correspondence and Beyond, TPAMI
-    2013 (cost, guided filter); Lu et al., PatchMatch Filter, CVPR 2013 (propagation).
+    2013 (cost, guided filter); Lu et al., PatchMatch Filter, CVPR 2013 (propagation); Bleyer et al.,
+    PatchMatch Stereo, BMVC 2011 (of slanted surfaces).
 
     Args:
         source: the frame that flow starts from.
@@ -93,7 +95,7 @@ class PhotoConsistency:
             _replace(chosen, least, flow, self.cost(flow) + extra)
         return chosen
 
-    def propagate(self, flow: np.ndarray, margin: float = 0.2) -> np.ndarray:
+    def propagate(self, flow: np.ndarray, margin: float = 0.5) -> np.ndarray:
         """`flow` with better flow of neighbours taken over, from up to 21 pixels away.
 
         Args:
@@ -137,8 +139,18 @@ def _replace(flow: np.ndarray, least: np.ndarray, other: np.ndarray, cost: np.nd
 
 
 def _neighbours(flow: np.ndarray, reach: int) -> Iterator[np.ndarray]:
-    """`flow` of the pixels `reach` to the left, right, above and below each pixel."""
+    """The flow that each pixel has if it lies on one surface with that `reach` to its left, right,
+    above and below: theirs, carried on by its gradient. No two pixels of what turns move alike.
+    """
     height, width = flow.shape[:2]
-    padded = cv2.copyMakeBorder(flow, reach, reach, reach, reach, cv2.BORDER_REPLICATE)
-    for dx, dy in ((-1, 0), (1, 0), (0, -1), (0, 1)):
-        yield padded[(1 + dy) * reach :, (1 + dx) * reach :][:height, :width]
+    size = -(-width // _CELL), -(-height // _CELL)
+    flow, cells = flow.copy(), cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
+    for dx, dy in ((1, 0), (0, 1)):
+        # A motion border lies in two of five such differences at most: their median leaves it out.
+        ahead = np.array([0, -1, 1], np.float32).reshape(1 + 2 * dy, -1) / _CELL
+        slope = cv2.filter2D(cells, -1, ahead, borderType=cv2.BORDER_REPLICATE)
+        slope = cv2.resize(median(slope, 5), (width, height))
+        for step in (-reach, reach):
+            carried = cv2.scaleAdd(slope, -step, flow)
+            padded = cv2.copyMakeBorder(carried, reach, reach, reach, reach, cv2.BORDER_REPLICATE)
+            yield padded[reach + dy * step :, reach + dx * step :][:height, :width]

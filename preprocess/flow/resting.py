@@ -70,6 +70,7 @@ class _Background:
         seen = list(map(_smooth, frames))
         slopes = list(map(_slopes, seen))
         self._gray, self._slopes = np.median(seen, axis=0), np.median(slopes, axis=0)
+        self._fine_slopes = _slopes(_fine(self._gray))
         # An even thing in front of such texture does not look like it.
         self._telling = length(self._slopes) > _SLOPE / (1 - _SLOPES)
         textured = list(map(_steep, slopes))
@@ -86,9 +87,8 @@ class _Background:
         drifts. All of them together tell it (one step of Lucas and Kanade, 1981).
         """
         inner = cv2.erode(_byte(shown), np.ones((9, 9), np.uint8)) > 0
-        first, second = (each - cv2.blur(each, (9, 9)) for each in (self._gray, gray))
-        slopes = _slopes(first)[inner]
-        change = (first - second)[inner].clip(-_CHANGE, _CHANGE)
+        slopes = self._fine_slopes[inner]
+        change = _fine(self._gray - gray)[inner].clip(-_CHANGE, _CHANGE)
         return float(np.hypot(*np.linalg.solve(slopes.T @ slopes + np.eye(2), change @ slopes)))
 
     def shown_in(self, gray: np.ndarray, slopes: np.ndarray) -> np.ndarray:
@@ -121,6 +121,11 @@ def _smooth(image: np.ndarray) -> np.ndarray:
 def _slopes(gray: np.ndarray) -> np.ndarray:
     """Gradient `(h, w, 2)`, grey levels a pixel."""
     return cv2.merge([cv2.Sobel(gray, cv2.CV_32F, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1))])
+
+
+def _fine(gray: np.ndarray) -> np.ndarray:
+    """Grey levels less their local mean, which light changes."""
+    return gray - cv2.blur(gray, (9, 9))
 
 
 def _around(values: np.ndarray) -> np.ndarray:

@@ -43,6 +43,10 @@ Harmony", IJCV 2011)."""
 LIGHT, LIGHT_SHARE = 2.0, 0.88
 """Standard deviation in pixels of the mean that counts as light, and the share of it removed."""
 
+EXPOSURE = 31
+"""Pixels of the window whose mean change is removed in full. Cameras adjust their exposure, and on
+a shaded wall even a little of that looks like motion along the shading."""
+
 CLEAN, NOISIEST = 3.3, 4.0
 """Grey levels of noise beyond which OUTLIER and LIGHT grow with its variance, and their largest
 factor: the fine texture of a noisy picture tells little, and soft things, such as cells, have none.
@@ -130,6 +134,7 @@ def _motion_tensor(
     for texture, color in zip(textures, colors, strict=True):
         warped = _texture(sample(color, flow, cv2.INTER_CUBIC), grain)
         both, t = warped + texture, warped - texture
+        t -= cv2.blur(t, (EXPOSURE, EXPOSURE))
         x, y = (
             cv2.filter2D(both, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
             for kernel in (_DERIVATIVE, _DERIVATIVE.T)

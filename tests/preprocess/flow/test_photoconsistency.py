@@ -2,8 +2,8 @@ import cv2
 import numpy as np
 import pytest
 from omni.preprocess.flow.frame import Frame, features
-from omni.preprocess.flow.photoconsistency import QUARTER, PhotoConsistency, mismatch
-from omni.preprocess.flow.warp import sample
+from omni.preprocess.flow.photoconsistency import QUARTER, PhotoConsistency, _neighbours, mismatch
+from omni.preprocess.flow.warp import pixel_grid, sample
 from pictures import texture
 
 SIZE = (96, 128)
@@ -69,6 +69,16 @@ def test_flow_is_taken_over_from_as_far_as_its_documentation_says(scene):
     assert (np.abs(sharp - truth).max(-1)[10:-10, 100:118] < 0.1).mean() > 0.9
 
 
+@pytest.mark.parametrize("hole", [np.s_[24:72, 58:70], np.s_[42:54, 40:88]])
+def test_on_what_turns_flow_is_carried_on_by_its_gradient(hole):
+    first, turn = texture(SIZE), cv2.getRotationMatrix2D((64, 48), 15, 1)
+    truth = cv2.transform(pixel_grid(SIZE), turn) - pixel_grid(SIZE)
+    holed = truth.copy()
+    holed[hole] = 30
+    found = consistency_of(first, cv2.warpAffine(first, turn, SIZE[::-1])).propagate(holed)
+    assert (np.linalg.norm(found - truth, axis=-1)[hole] < 0.5).mean() > 0.8
+
+
 def test_the_first_of_equals_is_chosen_and_handicaps_decide(scene):
     first, second, truth, on = scene
     consistency = consistency_of(first, second)
@@ -121,11 +131,9 @@ def test_cost_is_the_guided_filter_to_the_bit(pair, radius):
 def test_flow_taken_over_is_the_cheapest_in_turn_and_the_given_flow_is_left_alone(pair):
     flow = np.random.default_rng(2).normal(0, 4, (*SIZE, 2)).astype(np.float32)
     consistency, given, expected = consistency_of(*pair), flow.copy(), flow
-    least = consistency.cost(flow) - np.float32(0.2)
+    least = consistency.cost(flow) - np.float32(0.5)
     for reach in (12, 6, 3):
-        padded = np.pad(expected, ((reach, reach), (reach, reach), (0, 0)), "edge")
-        for left, top in ((0, reach), (2 * reach, reach), (reach, 0), (reach, 2 * reach)):
-            other = padded[top:, left:][: SIZE[0], : SIZE[1]]
+        for other in list(_neighbours(expected, reach)):
             cost = consistency.cost(other)
             expected = np.where((cost < least)[..., None], other, expected)
             least = np.minimum(cost, least)

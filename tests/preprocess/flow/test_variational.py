@@ -70,3 +70,9 @@ def test_noise_is_measured_beside_texture_and_black_bars():
     picture[:40] = 0
     frame = Frame(picture.clip(0, 255).astype(np.uint8)[..., None].repeat(3, -1))
     assert frame.noise == pytest.approx(8, rel=0.25)
+
+
+def test_a_change_of_exposure_does_not_move_a_shaded_wall():
+    wall = 20 + 2 * pixel_grid(SIZE)[..., :1] + texture(SIZE) / 64
+    first, second = (np.rint(wall + light).astype(np.uint8) for light in (0, 12))
+    assert error(first, second, (0, 0), 0).mean() < 0.05
