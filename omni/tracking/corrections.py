@@ -31,6 +31,10 @@ ALIKE, BEGINNING = 0.004, 10
 """Difference in motion up to which two tracks are alike, short sides of the picture, in as many
 frames before and after the query's."""
 
+LEADING = 0.25
+"""Least trust, weighted by nearness, with which a pinned track leads another: one that has left the
+picture has no trust at all, and would follow any pin, however far away."""
+
 CROSSING = 5
 """Frames that two tracks must spend together to make one mistake: others only cross."""
 
@@ -355,5 +359,5 @@ def _led(tracks: Tracks, pinned: Pinned) -> np.ndarray:
     apart = maximum_filter1d(apart, CROSSING, axis=1)
     mistaken = weight[:, None] * np.exp(-0.5 * (apart**2 + (away.min(0) / HELPED) ** 2))
     own = maximum_filter1d(tracks.trust, CROSSING, axis=1)  # a moment's doubt takes no track away
-    leads = weight[:, None] * trust > own * (1 - mistaken)
+    leads = weight[:, None] * trust > np.maximum(own * (1 - mistaken), LEADING)
     return np.where(leads[..., None], beside(right), tracks.tracks).astype(np.float32)

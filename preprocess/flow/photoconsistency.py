@@ -30,8 +30,8 @@ class PhotoConsistency:
     """Cost of any flow between two images.
 
     Sources: Hosni et al., Fast Cost-Volume Filtering for Visual Correspondence and Beyond, TPAMI
-    2013 (cost, guided filter); Lu et al., PatchMatch Filter, CVPR 2013 (propagation); Bleyer et al.,
-    PatchMatch Stereo, BMVC 2011 (of slanted surfaces).
+    2013 (cost, guided filter); Lu et al., PatchMatch Filter, CVPR 2013 (propagation); Bleyer et
+    al., PatchMatch Stereo, BMVC 2011 (of slanted surfaces).
 
     Args:
         source: the frame that flow starts from.

@@ -86,6 +86,16 @@ def test_a_pinned_track_leads_what_moved_like_it_but_not_what_only_rested_beside
     np.testing.assert_allclose(found[1, -3:, 0] - lost[-3:], 202 if speed else 2, atol=5)
 
 
+def test_a_track_without_any_trust_is_not_led_by_a_pin_far_away():
+    lost = np.arange(T, dtype=float)
+    trust = 1.0 * (lost <= 10)
+    both = tracks_of([lost, lost + 200], [trust, 1 - trust], [(0, 0), (T - 1, T + 199)])
+    tracks = tracks_of([lost, lost + 40], [trust, trust], [(0, 0), (0, 40)])
+    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
+    found = corrections.apply(tracks, lambda *_: both, moves).tracks
+    np.testing.assert_array_equal(found[1], tracks.tracks[1])
+
+
 def test_one_place_does_not_tell_where_a_resting_point_is():
     track = tracks_of([np.arange(T)], [np.full(T, 0.9)], [(0, 0)])
     corrections = Corrections([Edit("pin", (0, 50, 0), 0, x=0, y=50)])
