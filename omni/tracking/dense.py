@@ -34,8 +34,8 @@ __all__ = ["anchor_stage", "answer_anchors", "write_dense"]
 AT_ONCE = 4096
 """Anchors that are answered, and marked as finished, together."""
 
-ENTRY = 21
-"""Bytes of one point at one time in the file."""
+ENTRY = sum(np.dtype(kind).itemsize for kind in (ARRAYS["tracks"], *ARRAYS.values()))
+"""Bytes of one point at one time in the file; `tracks` counts twice, for x and y."""
 
 
 def anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from omni.maths import SPACING, decode_flow, length, unpack_evidence
+from omni.maths import SPACING, as_complex, decode_flow, length, unpack_evidence
 from omni.store import UNKNOWN, Store
 
 __all__ = ["Links", "sample_flow"]
@@ -204,7 +204,7 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     def gather(offset: int) -> np.ndarray:
         """As complex numbers, of which both axes are weighted in one pass."""
         pixels = packed.take(index + offset, mode="clip").view(flow.dtype)
-        return pixels.astype(np.float32, copy=False).view(np.complex64)
+        return as_complex(pixels.reshape(-1, 2))
 
     upper, lower = (gather(at) * (1 - right) + gather(at + across) * right for at in (0, along))
     found = (upper * (1 - down) + lower * down).view(np.float32).reshape(-1, 2)
