@@ -23,6 +23,7 @@ from omni.maths.coords import (
 )
 from omni.maths.kernels import gaussian
 from omni.maths.overlay import find_overlay
+from omni.maths.pauses import frame_weights, spread_frames
 from omni.maths.quantisation import (
     FLOW_SCALE,
     SPACING,
@@ -57,6 +58,7 @@ __all__ = [
     "encode_descriptors",
     "encode_flow",
     "find_overlay",
+    "frame_weights",
     "gaussian",
     "grid_queries",
     "inside",
@@ -71,6 +73,7 @@ __all__ = [
     "rescale",
     "resize_frame",
     "sample_image",
+    "spread_frames",
     "table_at",
     "turned",
     "unpack_evidence",

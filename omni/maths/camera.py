@@ -3,10 +3,13 @@
 Raster pixels of the processing resolution. Letters: N points, T frames, M times.
 """
 
+from functools import cached_property
+
 import numpy as np
 import torch
 
 from omni.maths.coords import Region, denormalize, normalize
+from omni.maths.pauses import frame_weights
 from omni.maths.splines import catmull_rom_weights, table_at
 
 __all__ = ["Camera"]
@@ -22,6 +25,14 @@ class Camera:
 
     def __init__(self, maps: np.ndarray, size: tuple[int, int]):
         self.maps, self.size = maps.astype(np.float64), size
+
+    @cached_property
+    def weights(self) -> np.ndarray:
+        """(T,) 1 for frames in which the camera moves, less in its pauses; see `frame_weights`."""
+        corners = np.array([[0, 0], [1, 0], [0, 1], [1, 1]]) * self.size[::-1]
+        paths = self.stabilize(np.repeat(corners[:, None], len(self.maps), axis=1))
+        weights = frame_weights(paths.swapaxes(0, 1), self.size)
+        return weights / weights.max()
 
     def stabilize(self, xy: np.ndarray, start: int = 0) -> np.ndarray:
         """Positions `(N, M, 2)` in consecutive frames from `start`, on the stabilised plane."""

@@ -24,7 +24,7 @@ import numpy as np
 import torch
 from scipy.spatial import cKDTree
 
-from omni.maths import REFERENCE_SIDE, Camera, length, pixel_centers
+from omni.maths import REFERENCE_SIDE, Camera, length, pixel_centers, spread_frames
 from omni.store import Store
 from omni.system import digest, keep_arrays, kept_arrays
 from omni.tracking.appearance import path_differences
@@ -33,7 +33,7 @@ from omni.tracking.links import Links
 
 __all__ = ["Structure"]
 
-VERSION = 1
+VERSION = 2
 """Raised when other structures are found than before, for those that runs keep."""
 
 POINTS, POSITIONS, BETWEEN = 1500, 10**6, 24
@@ -95,11 +95,13 @@ class Structure:
         cameras: (T, 3, 4) float64.
         points: (N, 4) float64.
         size: (h, w) of the frames.
+        weights: (T,) of the frames: one in which the camera rests tells little about depth.
     """
 
     cameras: np.ndarray
     points: np.ndarray
     size: tuple[int, int]
+    weights: np.ndarray
 
     @classmethod
     def kept(cls, store: Store, links: Links, motion: Camera) -> Self:
@@ -113,7 +115,7 @@ class Structure:
         shapes = {"cameras": (store.num_frames, 3, 4), "points": (-1, 4)}
         with suppress(KeyError, ValueError):
             cameras, points = (arrays[name].reshape(shape) for name, shape in shapes.items())
-            return cls(cameras, points, store.size)
+            return cls(cameras, points, store.size, motion.weights)
         found = cls.of(links, motion)
         keep_arrays(path, key, {"cameras": found.cameras, "points": found.points})
         return found
@@ -127,7 +129,7 @@ class Structure:
             motion: of the picture on the whole, with which the search begins.
         """
         count, (height, width) = links.num_frames, links.size
-        starts = np.unique(np.linspace(0, count - 1, 2 + count // BETWEEN).round().astype(int))
+        starts = spread_frames(motion.weights, 2 + int(motion.weights.sum() / BETWEEN))
         each = min(POINTS, POSITIONS // count) / len(starts)
         grid = pixel_centers(links.size, int(np.ceil(np.sqrt(height * width / each))))
         grid = grid.reshape(-1, 2)
@@ -135,7 +137,7 @@ class Structure:
         known, scale = (chains.level == STRICT).T, REFERENCE_SIDE / min(links.size)
         weight = _weight(known, np.where(known, chains.sigma.T, 1) * scale)
         observed = _places(chains.xy.transpose(1, 0, 2), links.size)
-        return cls(*_explained(observed, weight, motion), links.size)
+        return cls(*_explained(observed, weight, motion), links.size, motion.weights)
 
     def resting(
         self,
@@ -159,7 +161,7 @@ class Structure:
             (N, T, 1 + TRIED, 2) float32 positions.
         """
         rows, observed = np.arange(len(xy)), _places(xy, self.size)
-        query, weight = observed[rows, frames], _weight(known, sigma)
+        query, weight = observed[rows, frames], _weight(known, sigma) * self.weights
         weight[rows, frames] = 1 / QUERY_SIGMA**2
         parallax = self._beside(query, frames)
         points = self._seen_at(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
@@ -174,7 +176,7 @@ class Structure:
         # Behind the camera, or nearly, a point has no place: it is anywhere outside of the picture.
         extent = np.array(self.size[::-1])
         paths = paths.clip(-extent, 2 * extent).astype(np.float32)
-        kept = self._likeliest(video, paths, xy, known, frames)
+        kept = self._likeliest(video, paths, xy, known * self.weights, frames)
         return paths[rows[:, None], kept].swapaxes(1, 2)
 
     def through(
@@ -207,7 +209,7 @@ class Structure:
         near[frames] = True
         away = length(missed).max() + length(resting - path)[near].mean()
         both = np.stack([resting, path])[None].repeat(len(xy), 0)
-        at_rest, moving = _unlike(video, both, xy, frames).mean(0)
+        at_rest, moving = self._unlike(video, both, xy, frames).mean(0)
         less = at_rest - moving + away * REFERENCE_SIDE / min(self.size)
         return resting if less < BY_CHANCE else None
 
@@ -238,9 +240,9 @@ class Structure:
     ) -> np.ndarray:
         """Which (N, 1 + TRIED) of the paths (N, D, T, 2) to keep: the first, and then those that
         look most like the point all the way and keep to its own chain (N, T, 2) where that is
-        `known`, each apart from those before it.
+        `known` (weights), each apart from those before it.
         """
-        looks = _unlike(video, paths, xy[np.arange(len(xy)), frames], frames)
+        looks = self._unlike(video, paths, xy[np.arange(len(xy)), frames], frames)
         away = length(paths - xy[:, None]) * (REFERENCE_SIDE / min(self.size)) / FAR
         astray = (np.minimum(away, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
         rows, kept, cost = np.arange(len(xy)), list[np.ndarray](), looks + ASTRAY * astray
@@ -250,6 +252,13 @@ class Structure:
             apart = length(paths - paths[rows, kept[-1]][:, None]).mean(-1)
             cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE)
         return np.stack(kept, 1)
+
+    def _unlike(
+        self, video: np.ndarray, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray
+    ) -> np.ndarray:
+        """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
+        times = spread_frames(self.weights, LOOKED_AT)
+        return path_differences(video, paths[:, :, times], times, xy, frames)
 
 
 @dataclass(frozen=True)
@@ -334,25 +343,26 @@ def _explained(
     cameras[:, 2, 2] = points[:, 2] = 1
     plane = _places(motion.stabilize(_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
-    flat = _adjusted(points, cameras, observed, weight)
-    if (length(observed - _seen(*flat))[known] * REFERENCE_SIDE < 1).mean() > PLANE:
+    keys = spread_frames(motion.weights, KEYFRAMES)
+    flat = _adjusted(points, cameras, observed, weight, keys)
+    explained = length(observed - _seen(*flat)) * REFERENCE_SIDE < 1
+    if np.average(explained, weights=known * motion.weights) > PLANE:
         return flat
     left = np.where(known[..., None], observed - _seen(cameras, points), 0).reshape(len(points), -1)
     left *= np.minimum(1, 0.1 / np.maximum(length(left), 1e-9))[:, None]  # some may be lost
     parallax, values, directions = np.linalg.svd(left, full_matrices=False)
     points[:, 3], cameras[:, :2, 3] = parallax[:, 0] * values[0], directions[0].reshape(count, 2)
-    return _adjusted(points, cameras, observed, weight)
+    return _adjusted(points, cameras, observed, weight, keys)
 
 
 def _adjusted(
-    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, weight: np.ndarray
+    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, weight: np.ndarray, keys: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Cameras (T, 3, 4) and points (N, 4), adjusted to the places observed (N, T, 2).
 
-    That is done for keyframes alone; the cameras of other frames follow from the points.
+    That is done for the keyframes `keys` alone; the cameras of other frames follow from the points.
     """
     cameras, count = cameras.copy(), len(cameras)
-    keys = np.unique(np.linspace(0, count - 1, KEYFRAMES).round().astype(int))
     some = cameras[keys]
     for outlier in np.geomspace(*OUTLIERS, ROUNDS):
         spread = np.append(np.ones(3), max(float(np.std(points[:, 3])), 1e-9))
@@ -405,12 +415,6 @@ def _scaled(cameras: np.ndarray, step: np.ndarray) -> np.ndarray:
     """Cameras (T, 3, 4) after a step, at their usual scale."""
     cameras = cameras + step.reshape(cameras.shape)
     return cameras * (np.sqrt(3) / np.linalg.norm(cameras, axis=(1, 2), keepdims=True))
-
-
-def _unlike(video: np.ndarray, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
-    """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
-    times = np.unique(np.linspace(0, len(video) - 1, LOOKED_AT).round().astype(int))
-    return path_differences(video, paths[:, :, times], times, xy, frames)
 
 
 def _weight(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:

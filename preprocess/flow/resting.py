@@ -7,9 +7,12 @@ of its shot, as in background subtraction.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import lru_cache
 
 import cv2
 import numpy as np
+from omni.preprocess.flow.warp import sample
 
 from omni.maths import find_overlay, length
 
@@ -25,6 +28,9 @@ _FINE = 1.0  # pixels below which the flow that it tells is kept
 _TOLD = 30  # pixels of resting texture in an area at rest
 _CAMERA = 0.15  # share of all texture that rests if the camera does: .2 to .9, of others below .03
 _DRIFT = 0.25  # pixels by which the background may shift if the camera rests
+_SINGLE = 2.0  # factor by which a single frame may miss these two
+_EXPLAINED = 0.7  # share of a change that the flow of what has moved leaves unexplained at most
+_KEPT = 48  # frames whose views are kept: those of a long flow and all between them
 
 
 class Resting:
@@ -45,22 +51,48 @@ class Resting:
             background = _Background([frames[t] for t in shown[chosen]])
             if background.rests:
                 self._backgrounds[shot] = background
+        self._view = lru_cache(_KEPT)(self._look)
 
-    def hold(self, frame: int, flow: np.ndarray) -> np.ndarray:
-        """`flow` `(h, w, 2)` from a frame, in pixels, with zeros where that shows what rests.
+    def hold(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
+        """`flow` `(h, w, 2)` between two frames, in pixels, with zeros for what rests.
 
-        These are overlays such as logos, and, before a camera that rests, the background. There
-        flow of less than a pixel is kept on texture: things may tremble, or be strained.
+        These are overlays such as logos, and, while the camera rests, the background. There flow
+        of less than a pixel is kept on texture: things may tremble, or be strained.
         """
         rests = np.zeros(flow.shape[:2], bool) if self._overlay is None else self._overlay
-        background = self._backgrounds.get(int(self._shots[frame]))
-        if background:
-            gray = _smooth(self._frames[frame])
-            slopes = _slopes(gray)
-            textured = cv2.dilate(_byte(_steep(slopes)), np.ones((5, 5), np.uint8)) > 0
-            fine = textured & (length(flow) < _FINE)
-            rests = rests | (background.shown_in(gray, slopes) & ~fine)
+        before, after = self._view(source), self._view(target)
+        if before and after:
+            fine = before.textured & (length(flow) < _FINE)
+            rests = rests | (before.background & ~fine & ~_departed(before, after, flow))
         return np.where(rests[..., None], np.float32(0), flow)
+
+    def _look(self, frame: int) -> "_View | None":
+        background = self._backgrounds.get(int(self._shots[frame]))
+        return background.view(self._frames[frame]) if background else None
+
+
+@dataclass(frozen=True)
+class _View:
+    """A frame's smoothed grey levels, where it has texture, and where it shows the background."""
+
+    gray: np.ndarray
+    textured: np.ndarray
+    background: np.ndarray
+
+
+def _departed(before: _View, after: _View, flow: np.ndarray) -> np.ndarray:
+    """`(h, w)` bool: what seemed to be background in one frame and has moved in the other.
+
+    An animal that rests in most frames is part of their median. Where the background is no longer
+    seen it was either covered, or it has moved: then flow explains what has changed where it leads.
+    """
+    _, labels = cv2.connectedComponents(_byte(before.background & ~after.background))
+    changed, there = labels > 0, sample(after.gray, flow)
+    by_flow, at_rest = (
+        np.bincount(labels[changed], np.abs(there - gray)[changed] + _CHANGE, minlength=1)
+        for gray in (before.gray, sample(before.gray, flow))
+    )
+    return (by_flow < _EXPLAINED * at_rest)[labels]
 
 
 class _Background:
@@ -74,11 +106,21 @@ class _Background:
         # An even thing in front of such texture does not look like it.
         self._telling = length(self._slopes) > _SLOPE / (1 - _SLOPES)
         textured = list(map(_steep, slopes))
-        shown = list(map(self.shown_in, seen, slopes))
+        shown = list(map(self._shown_in, seen, slopes))
         enough = np.logical_and(shown, textured).sum() > _CAMERA * np.sum(textured)
         self.rests = bool(
             enough and np.quantile(list(map(self._shift, seen, shown)), 0.75) < _DRIFT
         )
+
+    def view(self, frame: np.ndarray) -> _View | None:
+        """What a frame, uint8 RGB, shows of the background; None if the camera has moved."""
+        gray = _smooth(frame)
+        slopes = _slopes(gray)
+        shown, textured = self._shown_in(gray, slopes), _steep(slopes)
+        enough = _SINGLE * (shown & textured).sum() > _CAMERA * textured.sum()
+        if not enough or self._shift(gray, shown) > _SINGLE * _DRIFT:
+            return None
+        return _View(gray, cv2.dilate(_byte(textured), np.ones((5, 5), np.uint8)) > 0, shown)
 
     def _shift(self, gray: np.ndarray, shown: np.ndarray) -> float:
         """Pixels by which what a frame seems to show of the background has moved as a whole.
@@ -91,7 +133,7 @@ class _Background:
         change = _fine(self._gray - gray)[inner].clip(-_CHANGE, _CHANGE)
         return float(np.hypot(*np.linalg.solve(slopes.T @ slopes + np.eye(2), change @ slopes)))
 
-    def shown_in(self, gray: np.ndarray, slopes: np.ndarray) -> np.ndarray:
+    def _shown_in(self, gray: np.ndarray, slopes: np.ndarray) -> np.ndarray:
         """`(h, w)` bool: where a frame, smoothed, and its gradient show the background.
 
         Whole areas do, in which some texture rests. The middle of an even thing that moves slowly

@@ -14,7 +14,7 @@ from typing import Self
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Camera, as_complex, turned
+from omni.maths import REFERENCE_SIDE, Camera, as_complex, frame_weights, turned
 from omni.tracking.fusion import FieldEstimate
 from omni.tracking.gaps import frames_away
 from omni.tracking.integration import LOOSE, STRICT, UNVERIFIED, Chains
@@ -82,6 +82,7 @@ class Candidates:
         contrast: (N, K, 2) grey levels between the two, see `Neighbours`.
         turn: (N, T) complex64; what lies around the point has turned and grown by this factor since
             the query, beyond what the camera's motion does.
+        weights: (N, T) of the frames, small where the candidates rest for long.
     """
 
     xy: np.ndarray
@@ -91,6 +92,7 @@ class Candidates:
     offset: np.ndarray
     contrast: np.ndarray
     turn: np.ndarray
+    weights: np.ndarray
 
 
 def chain_evidence(chains: Chains, size: tuple[int, int]) -> np.ndarray:
@@ -163,17 +165,18 @@ def gather_candidates(
     offset = camera.offsets(around.offset, frames)
     known = (about[..., 1] > 0.5) & around.valid[:, None]
     turn = common_turn(places, known, offset, min(camera.size) / REFERENCE_SIDE)
-    moved = places - turned(offset, turn)
+    every = np.concatenate([*xy, places - turned(offset, turn)], 2, dtype=np.float32)
     alone, pairs = len(sources), around.index.shape
     nothing = np.zeros((count, alone, 2), np.float32)
     return Candidates(
-        xy=np.concatenate([*xy, moved], 2, dtype=np.float32),
+        xy=every,
         evidence=np.concatenate([*evidence, about], 2),
         source=np.array(sources + [source] * pairs[1]),
         valid=np.concatenate([np.ones((count, alone), bool), around.valid], 1),
         offset=np.concatenate([nothing, around.offset], 1),
         contrast=np.concatenate([nothing, around.contrast], 1),
         turn=turn,
+        weights=frame_weights(every, camera.size),
     )
 
 

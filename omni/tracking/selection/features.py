@@ -18,6 +18,8 @@ from omni.tracking.selection.candidates import FAR, FIELD, OWN, SOURCES, Candida
 
 __all__ = ["candidate_features"]
 
+LONGEST = 80
+
 GAPS = (1, 4)
 """Frames from the query at which the distance from the own chain is measured."""
 
@@ -32,14 +34,15 @@ def candidate_features(
         video: (T, h, w, 3) uint8.
         frames: (N,) query frames.
     """
-    xy, evidence = candidates.xy, candidates.evidence
+    xy, evidence, weights = candidates.xy, candidates.evidence, candidates.weights
     scale, points = np.float32(min(video.shape[1:3]) / REFERENCE_SIDE), np.arange(len(frames))
     trusted = evidence[:, :, OWN, 0]
     apart = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, FAR)
-    along = np.einsum("ntk,nt->nk", apart, trusted) / (trusted.sum(1)[:, None] + 1)
-    last = xy.shape[1] - 1
+    along = np.einsum("ntk,nt->nk", apart, trusted * weights) / ((trusted * weights).sum(1)[:, None] + 1)
+    since = weights.cumsum(1)
+    since -= since[points, frames, None]
     diverged = [
-        np.maximum(*(apart[points, (frames + step).clip(0, last)] for step in (-gap, gap)))
+        np.maximum(*(apart[points, np.abs(since - step).argmin(1)] for step in (-gap, gap)))
         for gap in GAPS
     ]
     astray, seen = np.full_like(apart, FAR), np.full_like(trusted, 0.5)
@@ -48,7 +51,7 @@ def candidate_features(
     looks = differences(video, xy, frames, trusted > 0.5, candidates.turn)
     looks[..., [0, 1, 3]] = np.log1p(looks[..., [0, 1, 3]])
     of_track = [
-        *(np.log(np.stack([along, *diverged, astray.mean(1)], -1) + 0.1).transpose(2, 0, 1)),
+        *(np.log(np.stack([along, *diverged, np.einsum("ntk,nt->nk", astray, weights)/weights.sum(1)[:,None]], -1) + 0.1).transpose(2, 0, 1)),
         np.log1p(length(candidates.offset) / scale),
         *np.log(candidates.contrast.transpose(2, 0, 1) + 2),
         np.log1p(distinctness(video, xy[points, frames, OWN], frames))[:, None],
@@ -58,7 +61,7 @@ def candidate_features(
     values = np.empty((*xy.shape[:3], count + 4 + len(of_track)), np.float32)
     values[..., : evidence.shape[-1]], values[..., evidence.shape[-1] : count] = evidence, looks
     values[..., count : count + 2] = np.log(lengths + 0.1)
-    away = np.abs(np.arange(xy.shape[1]) - frames[:, None])
+    away = np.minimum(np.abs(since), LONGEST)
     values[..., count + 2], values[..., count + 3] = np.log1p(away)[..., None], seen[..., None]
     for column, value in enumerate(of_track, count + 4):
         values[..., column] = value[:, None]

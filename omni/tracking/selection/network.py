@@ -154,7 +154,7 @@ class SelectionNetwork(nn.Module):
         return network.eval().requires_grad_(False)
 
     def forward(
-        self, values: Tensor, valid: Tensor, xy: Tensor, frames: Tensor
+        self, values: Tensor, valid: Tensor, xy: Tensor, frames: Tensor, weights: Tensor
     ) -> tuple[Tensor, Tensor]:
         """Score candidates and predict the confidence of the position selected.
 
@@ -163,6 +163,7 @@ class SelectionNetwork(nn.Module):
             valid: (N, K) bool; the first candidate is always valid.
             xy: (N, T, K, 2) positions, pixels at a short side of 256, from any origin.
             frames: (N,) query frames.
+            weights: (N, T) of the frames, in means and sums over time.
 
         Returns:
             (N, T, K) scores, -inf where not valid, and (N, T, 3): logits of trust and of
@@ -173,7 +174,7 @@ class SelectionNetwork(nn.Module):
         weight = first.weight / self.std
         code = self.encode[1:](F.linear(values, weight, first.bias - weight @ self.mean))
         code = code + F.silu(self.hear(self._neighbourhood(code, valid, xy)))
-        code = code + F.silu(self.recall(self._other_frames(code, frames)))
+        code = code + F.silu(self.recall(self._other_frames(code, frames, weights)))
         known = valid[:, None, :, None]
         mean = (code * known).sum(2) / known.sum(2)
         maximum = code.masked_fill(~known, -torch.inf).amax(2)
@@ -202,7 +203,7 @@ class SelectionNetwork(nn.Module):
             found += [near[..., :-1] / (support + 1e-3), support / total]
         return torch.cat(found, -1)
 
-    def _other_frames(self, code: Tensor, frames: Tensor) -> Tensor:
+    def _other_frames(self, code: Tensor, frames: Tensor, weights: Tensor) -> Tensor:
         """(N, T, K, (2 + spacings) C): a candidate's track around each frame, its mean, and its
         survival until then.
         """
@@ -210,8 +211,9 @@ class SelectionNetwork(nn.Module):
         tracks = reduced.permute(0, 2, 3, 1).flatten(0, 1)
         around = torch.cat([convolve(tracks) for convolve in self.around], dim=1)
         around = around.unflatten(0, (len(code), -1)).permute(0, 3, 1, 2)
-        mean = reduced.mean(1, keepdim=True).expand_as(reduced)
-        return torch.cat([around, mean, survival(breaks, frames)], -1)
+        weights = weights[..., None, None]
+        mean = (reduced * weights).sum(1, keepdim=True) / weights.sum(1, keepdim=True)
+        return torch.cat([around, mean.expand_as(reduced), survival(breaks * weights, frames)], -1)
 
 
 def survival(breaks: Tensor, frames: Tensor) -> Tensor:
@@ -261,13 +263,13 @@ def select_candidates(
     device = network.mean.device
     rows = ROWS if device.type == "cpu" else ROWS_OF_GPU
     # Only differences matter, and single precision has fewer digits for them far from the origin.
-    offset = torch.from_numpy((candidates.xy - candidates.xy[:, :, [OWN]]) / np.float32(scale))
-    inputs = values, torch.from_numpy(candidates.valid), offset, torch.from_numpy(frames)
+    offset = (candidates.xy - candidates.xy[:, :, [OWN]]) / np.float32(scale)
+    inputs = values, *map(torch.from_numpy, (candidates.valid, offset, frames, candidates.weights))
     batches = zip(*(value.split(max(1, rows // values.shape[1])) for value in inputs), strict=True)
     parts = [network(*(value.to(device) for value in batch)) for batch in batches]
     score, predicted = (torch.cat(part).cpu() for part in zip(*parts, strict=True))
     # In its query frame, which is no part of the training, a point is where it was asked for.
-    score[torch.arange(len(score)), inputs[-1], OWN] = 1e3
+    score[np.arange(len(score)), frames, OWN] = 1e3
     source = candidates.source[score.topk(min(2, score.shape[-1]), -1).indices.numpy()]
     weight, xy = score.softmax(-1).numpy(), candidates.xy
     best = np.take_along_axis(xy, weight.argmax(-1)[..., None, None], axis=2)
