@@ -24,15 +24,22 @@ from omni.system import read_arrays
 START = 12
 """First frame of what interrupts a clip."""
 
+PAUSE = 200
+"""Frames that come before a clip."""
+
 
 @dataclass(frozen=True)
 class Form:
-    """video (T, H, W, 3) uint8; tracks (N, T, 2), visible (N, T), query_points (N, 3) t, y, x."""
+    """video (T, H, W, 3) uint8; tracks (N, T, 2), visible (N, T), query_points (N, 3) t, y, x.
+
+    The first `unscored` frames are not scored.
+    """
 
     video: np.ndarray
     tracks: np.ndarray
     visible: np.ndarray
     query_points: np.ndarray
+    unscored: int = 0
 
     def seen(self, video: np.ndarray, shown: np.ndarray) -> "Form":
         """Another `video` in which points `(N, T)` are `shown`, without queries that are not."""
@@ -75,6 +82,23 @@ def interrupted(count: int, cover: float) -> Callable[[Form], Form]:
         return clip.seen(video, shown)
 
     return change
+
+
+def after_a_pause(clip: Form) -> Form:
+    """Its first frame stands for PAUSE more; its points are asked at the beginning."""
+    paused = clip.played([0] * PAUSE + list(range(len(clip.video))))
+    noise = np.random.default_rng(0).normal(0, 1, paused.video[:PAUSE].shape)
+    paused.video[:PAUSE] = np.rint(paused.video[:PAUSE] + noise).clip(0, 255)
+    return dataclasses.replace(paused, unscored=PAUSE + 1)
+
+
+def after_another_shot(clip: Form) -> Form:
+    """A shot of PAUSE frames comes before it."""
+    longer = clip.played([0] * PAUSE + list(range(len(clip.video))))
+    longer.video[:PAUSE] = _elsewhere(longer.video[:PAUSE])
+    return dataclasses.replace(
+        longer, query_points=clip.query_points + (PAUSE, 0, 0), unscored=PAUSE
+    )
 
 
 def passed_by(clip: Form) -> Form:
@@ -193,6 +217,8 @@ FORMS: dict[str, Callable[[Form], Form]] = {
     "something passes before the camera": passed_by,
     "every 4th frame repeated": lambda c: c.played([3 * t // 4 for t in range(len(c.video))]),
     "every 3rd frame": lambda c: c.played(range(0, len(c.video), 3)),
+    "after a pause": after_a_pause,
+    "after another shot": after_another_shot,
     "shaken": shaken,
     "logo": labelled,
     "bars": boxed,
@@ -223,8 +249,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for form in tqdm(options.forms, disable=None):
         changed = FORMS[form](clip)
         name = f"{options.clip.stem} {form}".replace(" ", "-")
-        arrays = {name: value.astype(np.float32) for name, value in vars(changed).items()}
+        arrays = {key: np.float32(getattr(changed, key)) for key in ("tracks", "query_points")}
         arrays |= {"video": changed.video, "visible": changed.visible}
+        arrays["annotated"] = np.indices(changed.visible.shape)[1] >= changed.unscored
         np.savez_compressed(options.out / f"{name}.npz", **arrays)
 
 

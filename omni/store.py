@@ -6,7 +6,7 @@
     RUN/store/flow.npy         (P, 2) int16, pixels x FLOW_SCALE, source to target, see `PairMaps`
     RUN/store/evidence.npy     (P,) uint8 of the same P pixels, see `pack_evidence`
     RUN/store/descriptors.npy  (T, C, r, c) int8, what patches look like (only with weights)
-    RUN/store/structure.npz    what rests and how the camera moved, found from all this on first use
+    RUN/store/structure-*.npz  what rests and how the camera moved, found from all this on first use
 
 Letters: T frames, K ordered frame pairs, h x w processing size, P pixels with flow. A stage writes
 `NAME.partial.npy` and the checksum of every finished item, so that an interrupted one continues

@@ -33,7 +33,9 @@ from omni import run as runs
 from omni.evaluation import DISTANCES
 from omni.maths import rescale
 from omni.system import write_atomic
-from omni.tracking import WEIGHTS, Anchors, Reader, SelectionNetwork, node_grid
+from omni.tracking import WEIGHTS, Reader, node_grid
+from omni.tracking.anchors import Anchors
+from omni.tracking.selection import SelectionNetwork
 
 WIDTH = 48
 ROWS = 16 * 36
@@ -69,6 +71,7 @@ class Example:
         error: (N, T, K, 2) error of each candidate, pixels at a short side of 256.
         visible: (N, T) bool.
         frames: (N,) query frames.
+        weights: (N, T) of the frames.
     """
 
     values: Tensor
@@ -76,6 +79,7 @@ class Example:
     error: Tensor
     visible: Tensor
     frames: Tensor
+    weights: Tensor
 
     def subset(self, rows: slice) -> "Example":
         """Some of the points."""
@@ -177,7 +181,13 @@ def gathered(
         target = np.where(np.isfinite(truth[part]), truth[part], candidates.xy[:, :, 0])
         error = (candidates.xy - target[:, :, None]) / scale
         frames = np.rint(queries[part, 0]).astype(np.int64)
-        arrays = (candidates.valid, error.astype(np.float32), visible[part], frames)
+        arrays = (
+            candidates.valid,
+            error.astype(np.float32),
+            visible[part],
+            frames,
+            candidates.weights,
+        )
         parts.append(Example(values.half(), *map(torch.from_numpy, arrays)))
     return joined(parts)
 
@@ -274,7 +284,7 @@ def losses_of(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:
     by distance, whose tail would dominate.
     """
     # Differences of errors are those of positions: the ground truth cancels.
-    score, predicted = network(clip.values, clip.valid, clip.error, clip.frames)
+    score, predicted = network(clip.values, clip.valid, clip.error, clip.frames, clip.weights)
     rows = torch.arange(clip.visible.shape[1]) != clip.frames[:, None]
     score, predicted, error = score[rows], predicted[rows], clip.error[rows]
     seen, distance = clip.visible[rows].float(), error.norm(dim=-1)
@@ -314,7 +324,7 @@ def score(network: SelectionNetwork, clips: Sequence[Example]) -> dict[str, floa
         for part in parts:
             part.values = part.values.float()
             losses = losses_of(network, part)
-            scores, _ = network(part.values, part.valid, part.error, part.frames)
+            scores, _ = network(part.values, part.valid, part.error, part.frames, part.weights)
             utility = utility_of(part.error.norm(dim=-1)) * part.valid[:, None]
             chosen = utility.take_along_dim(scores.argmax(-1, keepdim=True), -1)[..., 0]
             rows.append([chosen[part.visible].mean(), utility.amax(-1)[part.visible].mean()])

@@ -11,6 +11,10 @@ from omni.store import Store
 
 __all__ = ["global_motion", "surface_depth"]
 
+LARGEST_ZOOM = 16.0
+"""Factor by which global motion enlarges or shrinks a frame at most. A camera that goes forward
+zooms without end, and after a minute a frame would be smaller than the rounding of its place."""
+
 
 def surface_depth(store: Store, motion: np.ndarray, cells: int) -> np.ndarray:
     """First surface maps `(T, cells, cells)`: surfaces moving against the background lie nearer.
@@ -61,6 +65,8 @@ def global_motion(store: Store, threshold: float) -> np.ndarray:
         k = links.get((frame, inner))
         step = np.eye(3) if k is None else _affine(store, k, threshold)
         maps[frame] = maps[inner] @ step
+        left, scales, right = np.linalg.svd(maps[frame, :2, :2])
+        maps[frame, :2, :2] = left * scales.clip(1 / LARGEST_ZOOM, LARGEST_ZOOM) @ right
     return maps[:, :2].astype(np.float32)
 
 

@@ -23,7 +23,7 @@ from omni.maths.coords import (
 )
 from omni.maths.kernels import gaussian
 from omni.maths.overlay import find_overlay
-from omni.maths.pauses import frame_weights, spread_frames
+from omni.maths.pauses import frame_weights, frames_since, spread_frames
 from omni.maths.quantisation import (
     FLOW_SCALE,
     SPACING,
@@ -59,6 +59,7 @@ __all__ = [
     "encode_flow",
     "find_overlay",
     "frame_weights",
+    "frames_since",
     "gaussian",
     "grid_queries",
     "inside",

@@ -29,10 +29,15 @@ class Camera:
     @cached_property
     def weights(self) -> np.ndarray:
         """(T,) 1 for frames in which the camera moves, less in its pauses; see `frame_weights`."""
-        corners = np.array([[0, 0], [1, 0], [0, 1], [1, 1]]) * self.size[::-1]
-        paths = self.stabilize(np.repeat(corners[:, None], len(self.maps), axis=1))
-        weights = frame_weights(paths.swapaxes(0, 1), self.size)
-        return weights / weights.max()
+        corners, maps = np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]]), _square(self.maps)
+        # From each frame to the next: in the plane, frames shrink while the camera goes forward.
+        steps = np.linalg.solve(maps, np.concatenate([maps[:1], maps[:-1]])) @ corners - corners
+        return frame_weights(denormalize(steps[:, :2].mT.cumsum(0), self.size), self.size)
+
+    def part(self, frames: slice) -> "Camera":
+        """The motion in consecutive frames, on the plane of the one in their middle."""
+        maps = _square(self.maps[frames])
+        return Camera(np.linalg.solve(maps[len(maps) // 2], maps)[:, :2], self.size)
 
     def stabilize(self, xy: np.ndarray, start: int = 0) -> np.ndarray:
         """Positions `(N, M, 2)` in consecutive frames from `start`, on the stabilised plane."""

@@ -10,7 +10,7 @@ import numpy as np
 
 from omni.maths.coords import REFERENCE_SIDE, length
 
-__all__ = ["frame_weights", "spread_frames"]
+__all__ = ["frame_weights", "frames_since", "spread_frames"]
 
 NOISE, MOVING = 0.05, 0.3
 """Pixels a frame, at a short side of 256, up to which points rest, and from which they move."""
@@ -34,16 +34,26 @@ def frame_weights(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     before, after = (xy.take(times + step, -3, mode="clip") for step in (-SPAN, SPAN))
     speed = length(after - before).mean(-1) * (REFERENCE_SIDE / min(size) / (2 * SPAN))
     rests = ((MOVING - speed) / (MOVING - NOISE)).clip(0, 1)
-    kept = 1 / np.maximum(rests.sum(-1, keepdims=True), 1)
-    return (1 - rests * (1 - kept)).astype(np.float32)
+    return (1 - rests + rests / np.maximum(rests.sum(-1, keepdims=True), 1)).astype(np.float32)
+
+
+def frames_since(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
+    """Time `(N, T)` from `frames` (N,) to every frame, as the sum of the weights `(N, T)` between.
+
+    >>> frames_since(np.array([[1, 1, 0.25, 0.25, 1]]), np.array([1])).tolist()
+    [[-1.0, 0.0, 0.25, 0.5, 1.5]]
+    """
+    passed = weights.cumsum(1)
+    return passed - passed[np.arange(len(frames)), frames, None]
 
 
 def spread_frames(weights: np.ndarray, count: int) -> np.ndarray:
-    """At most `count` frames, from the first to the last, at equal intervals of weights `(T,)` > 0.
+    """At most `count` frames, from the first to the last, at equal intervals of weights `(T,)`.
 
     >>> spread_frames(np.array([0.1, 0.1, 0.1, 0.1, 1, 1]), 3).tolist()
     [0, 4, 5]
     """
-    passed = np.cumsum(weights)
-    frames = np.interp(np.linspace(passed[0], passed[-1], count), passed, np.arange(len(weights)))
-    return np.unique(frames.round().astype(int))
+    frames = np.flatnonzero(weights)
+    passed = np.cumsum(weights[frames], dtype=np.float64)
+    index = np.interp(np.linspace(passed[0], passed[-1], count), passed, np.arange(len(frames)))
+    return np.unique(frames[index.round().astype(int)])

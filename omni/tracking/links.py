@@ -32,6 +32,10 @@ _STENCIL = np.float32(STENCIL) * np.array([(1, 0), (0, 1), (-1, 0), (0, -1)], np
 class Links:
     """The flows of a store by frame pair.
 
+    Args:
+        store: finished preprocessing.
+        frames: consecutive ones, which are counted from 0 as if there were no others.
+
     Attributes:
         size: (h, w) processing size.
         num_frames: T.
@@ -39,13 +43,14 @@ class Links:
         release: frees the memory of what was read (see `Store.release`).
     """
 
-    def __init__(self, store: Store):
+    def __init__(self, store: Store, frames: slice = slice(None)):
         self._flow, self.release = store.flow, store.release
-        self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
-        self.size, self.num_frames = store.size, store.num_frames
+        self._shots, pairs = store.shots[frames], store.pairs - (frames.start or 0)
+        self.size, self.num_frames, self._evidence = store.size, len(self._shots), store.evidence
+        within = np.flatnonzero(((pairs >= 0) & (pairs < self.num_frames)).all(1)).tolist()
+        self._index = {tuple(pairs[k].tolist()): k for k in within}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
-        self._shots = store.shots
-        self._evidence, self._masks = store.evidence, store.masks
+        self._masks = None if store.masks is None else store.masks[frames]
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
 
     def stored(self, source: int, target: int) -> bool:

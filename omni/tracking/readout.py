@@ -44,7 +44,7 @@ from omni.tracking.selection import (
     trained_network,
 )
 from omni.tracking.smoothing import Curves
-from omni.tracking.structure import Structure
+from omni.tracking.structure import Structures
 from omni.tracking.tracks import Tracks, check_queries
 
 __all__ = ["Reader"]
@@ -113,9 +113,9 @@ class Reader(FieldReader):
         return Camera(global_motion(self._store, threshold), self.size)
 
     @cached_property
-    def structure(self) -> Structure:
+    def structures(self) -> Structures:
         """What rests in the video, and how the camera moved, found on first use."""
-        return Structure.kept(self._store, self.links, self.camera)
+        return Structures(self._store, self.camera)
 
     @cached_property
     def network(self) -> SelectionNetwork:
@@ -257,7 +257,8 @@ class Reader(FieldReader):
         times, frames = track.timeline.times, np.arange(self.num_frames)
         every = track.select_times(np.searchsorted(times, frames))
         path, at = self.region.processed(every.tracks[0]), np.rint(seen[:, 0]).astype(int)
-        found = self.structure.through(self.frames, path, every.trust[0], at, self._query_xy(seen))
+        structure = self.structures.around(at[0])
+        found = structure.through(path, every.trust[0], at, self._query_xy(seen))
         if found is None:
             return None
         xy = np.stack([np.interp(times, frames, axis) for axis in found.T], -1)[None]
@@ -363,8 +364,8 @@ class Reader(FieldReader):
         """Trajectories of queries, and what was selected in every frame; processing pixels."""
         if self.anchors is not None and queries[0, 0] == self.anchors.frame:
             return self._answered_by_pixels(self._query_xy(queries), self.anchors)
-        # All threads need the structure: it is found before they begin, or each would find it.
-        points, _ = self._points(queries), self.structure
+        # All threads share the structures, or each would find them.
+        points, _ = self._points(queries), self.structures
 
         def select(rows: slice) -> Selection:
             return self._select(points.subset(rows))
@@ -435,14 +436,15 @@ class Reader(FieldReader):
             others, source = self._tracked(of_nodes), NODE
         else:
             others, source = anchors.tracked(nodes % len(grid), self.size), ANCHOR
+        shots = self._store.shots
         for rows in _parts(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
             some, near, mine = points.subset(rows), around.subset(rows), tracked.subset(rows)
             resting = np.empty((len(some.xy), self.num_frames, 0, 2), np.float32)
             if source == NODE:
                 known, sigma = mine.evidence[..., 0] > 0, np.exp(mine.evidence[..., 3])
-                resting = self.structure.resting(self.frames, mine.xy, known, sigma, some.frames)
+                resting = self.structures.resting(mine.xy, known, sigma, some.frames)
             candidates = gather_candidates(
-                mine, some.field, others, source, near, some.frames, self.camera, resting
+                mine, some.field, others, source, near, some.frames, self.camera, resting, shots
             )
             yield candidates, candidate_features(candidates, self.frames, some.frames)
 

@@ -16,8 +16,9 @@ Letters: N points, T frames, D depths. Positions are raster pixels of the proces
 places are short sides of the picture from its middle.
 """
 
-from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
+from threading import Lock
 from typing import Self
 
 import numpy as np
@@ -31,7 +32,7 @@ from omni.tracking.appearance import path_differences
 from omni.tracking.integration import STRICT, integrate
 from omni.tracking.links import Links
 
-__all__ = ["Structure"]
+__all__ = ["Structure", "Structures"]
 
 VERSION = 2
 """Raised when other structures are found than before, for those that runs keep."""
@@ -39,6 +40,9 @@ VERSION = 2
 POINTS, POSITIONS, BETWEEN = 1500, 10**6, 24
 """Most points by which the camera's motion is found, most positions of them, and most frames
 between those in which they begin."""
+
+SECTION, SECTION_STEP = 96, 32
+"""Frames of a section of a long shot, and from one section to the next; pauses do not count."""
 
 KEYFRAMES = 24
 """Frames whose cameras are found together with the points; others follow from the points."""
@@ -87,7 +91,63 @@ TRUSTED, NEARBY = 0.9, 3
 placed up to which it does."""
 
 
-@dataclass(frozen=True)
+class Structures:
+    """The structures of a video, each found on first use and then kept in its store.
+
+    Each shot has one. That of a long shot has few points and keyframes for any one view, so around
+    a query that of a section takes its place.
+
+    Args:
+        store: finished preprocessing.
+        motion: of the picture on the whole, with which the search begins.
+    """
+
+    def __init__(self, store: Store, motion: Camera):
+        self._store, self._motion = store, motion
+        self._of, self._lock = cache(self._load), Lock()
+
+    def around(self, frame: int, most: float = np.inf) -> "Structure":
+        """That of a frame's shot, or of `most` frames of it around this one."""
+        shot = np.flatnonzero(self._store.shots == self._store.shots[frame])
+        passed = self._motion.weights[shot].cumsum()
+        if passed[-1] > most + SECTION_STEP:
+            middle = SECTION_STEP * round(passed[shot.searchsorted(frame)] / SECTION_STEP)
+            shot = shot[np.abs(passed - middle) <= most / 2]
+        with self._lock:
+            return self._of(int(shot[0]), int(shot[-1]) + 1)
+
+    def resting(
+        self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray
+    ) -> np.ndarray:
+        """As `Structure.resting`, of queries in any frames."""
+        paths = np.empty((*known.shape, 1 + TRIED, 2), np.float32)
+        shot, section = np.array([(self.around(t), self.around(t, SECTION)) for t in frames]).T
+        for one in dict.fromkeys([*shot, *section]):
+            rows, times = (shot == one) | (section == one), (one.weights > 0) | (one in shot)
+            found = one.resting(*(v[rows] for v in (xy, known, sigma, frames)))
+            paths[np.ix_(rows, times)] = found[:, times]
+        return paths
+
+    def _load(self, first: int, end: int) -> "Structure":
+        """That of the frames from `first` to before `end` that belong to the first one's shot."""
+        store, span, times = self._store, slice(first, end), np.arange(self._store.num_frames)
+        nearest = times.clip(first, end - 1)
+        weights = self._motion.weights * (store.shots == store.shots[first]) * (nearest == times)
+        weights /= weights.max()
+        path = store.folder / f"structure-{first}-{end}.npz"
+        key = digest(VERSION, {name: one["key"] for name, one in store.manifest["stages"].items()})
+        try:
+            kept = kept_arrays(path, key)
+            cameras = kept["cameras"].reshape(end - first, 3, 4)
+            points = kept["points"].reshape(-1, 4)
+        except (KeyError, ValueError):
+            observed, weight = _observed(Links(store, span), weights[span])
+            cameras, points = _explained(observed, weight, self._motion.part(span), weights[span])
+            keep_arrays(path, key, {"cameras": cameras, "points": points})
+        return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
+
+
+@dataclass(frozen=True, eq=False)
 class Structure:
     """A resting scene, and how the camera moved.
 
@@ -95,63 +155,23 @@ class Structure:
         cameras: (T, 3, 4) float64.
         points: (N, 4) float64.
         size: (h, w) of the frames.
-        weights: (T,) of the frames: one in which the camera rests tells little about depth.
+        video: (T, h, w, 3) uint8.
+        weights: (T,) of the frames: small where the camera rests, 0 for those it does not cover.
     """
 
     cameras: np.ndarray
     points: np.ndarray
     size: tuple[int, int]
+    video: np.ndarray
     weights: np.ndarray
 
-    @classmethod
-    def kept(cls, store: Store, links: Links, motion: Camera) -> Self:
-        """The structure of a run's video, found once and then read from its store.
-
-        A folder that cannot be written costs only that. Arguments are those of `of`.
-        """
-        path, stages = store.folder / "structure.npz", store.manifest["stages"]
-        key = digest(VERSION, {name: stage["key"] for name, stage in stages.items()})
-        arrays = kept_arrays(path, key)
-        shapes = {"cameras": (store.num_frames, 3, 4), "points": (-1, 4)}
-        with suppress(KeyError, ValueError):
-            cameras, points = (arrays[name].reshape(shape) for name, shape in shapes.items())
-            return cls(cameras, points, store.size, motion.weights)
-        found = cls.of(links, motion)
-        keep_arrays(path, key, {"cameras": found.cameras, "points": found.points})
-        return found
-
-    @classmethod
-    def of(cls, links: Links, motion: Camera) -> Self:
-        """The structure of a video.
-
-        Args:
-            links: its flows.
-            motion: of the picture on the whole, with which the search begins.
-        """
-        count, (height, width) = links.num_frames, links.size
-        starts = spread_frames(motion.weights, 2 + int(motion.weights.sum() / BETWEEN))
-        each = min(POINTS, POSITIONS // count) / len(starts)
-        grid = pixel_centers(links.size, int(np.ceil(np.sqrt(height * width / each))))
-        grid = grid.reshape(-1, 2)
-        chains = integrate(links, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
-        known, scale = (chains.level == STRICT).T, REFERENCE_SIDE / min(links.size)
-        weight = _weight(known, np.where(known, chains.sigma.T, 1) * scale)
-        observed = _places(chains.xy.transpose(1, 0, 2), links.size)
-        return cls(*_explained(observed, weight, motion), links.size, motion.weights)
-
     def resting(
-        self,
-        video: np.ndarray,
-        xy: np.ndarray,
-        known: np.ndarray,
-        sigma: np.ndarray,
-        frames: np.ndarray,
+        self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
         """Where points are if they rest: as deep as their own chains tell, and as deep as those
         points beside them with which they look most alike all the way.
 
         Args:
-            video: (T, h, w, 3) uint8.
             xy: (N, T, 2) positions of their chains.
             known: (N, T) bool, where these can be trusted.
             sigma: (N, T) their standard deviations, pixels at a short side of 256.
@@ -176,16 +196,11 @@ class Structure:
         # Behind the camera, or nearly, a point has no place: it is anywhere outside of the picture.
         extent = np.array(self.size[::-1])
         paths = paths.clip(-extent, 2 * extent).astype(np.float32)
-        kept = self._likeliest(video, paths, xy, known * self.weights, frames)
+        kept = self._likeliest(paths, xy, known * self.weights, frames)
         return paths[rows[:, None], kept].swapaxes(1, 2)
 
     def through(
-        self,
-        video: np.ndarray,
-        path: np.ndarray,
-        trust: np.ndarray,
-        frames: np.ndarray,
-        xy: np.ndarray,
+        self, path: np.ndarray, trust: np.ndarray, frames: np.ndarray, xy: np.ndarray
     ) -> np.ndarray | None:
         """The path (T, 2) through some places of a point that rests; None if it seems to move.
 
@@ -193,7 +208,6 @@ class Structure:
         much like itself as on another path, and is where it is known to be.
 
         Args:
-            video: (T, h, w, 3) uint8.
             path: (T, 2) the other path.
             trust: (T,) probability that it is right.
             frames: (S,) of the places, the query's first.
@@ -201,7 +215,7 @@ class Structure:
         """
         times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
         known[0, frames] = True
-        resting = self.resting(video, path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
+        resting = self.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
         missed, order = xy - resting[frames], np.argsort(frames)
         for axis, by in zip(resting.T, missed[order].T, strict=True):
             axis += np.interp(times, frames[order], by)
@@ -209,7 +223,7 @@ class Structure:
         near[frames] = True
         away = length(missed).max() + length(resting - path)[near].mean()
         both = np.stack([resting, path])[None].repeat(len(xy), 0)
-        at_rest, moving = self._unlike(video, both, xy, frames).mean(0)
+        at_rest, moving = self._unlike(both, xy, frames).mean(0)
         less = at_rest - moving + away * REFERENCE_SIDE / min(self.size)
         return resting if less < BY_CHANCE else None
 
@@ -231,18 +245,13 @@ class Structure:
         return np.concatenate([points, parallax[..., None]], -1)
 
     def _likeliest(
-        self,
-        video: np.ndarray,
-        paths: np.ndarray,
-        xy: np.ndarray,
-        known: np.ndarray,
-        frames: np.ndarray,
+        self, paths: np.ndarray, xy: np.ndarray, known: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
         """Which (N, 1 + TRIED) of the paths (N, D, T, 2) to keep: the first, and then those that
         look most like the point all the way and keep to its own chain (N, T, 2) where that is
         `known` (weights), each apart from those before it.
         """
-        looks = self._unlike(video, paths, xy[np.arange(len(xy)), frames], frames)
+        looks = self._unlike(paths, xy[np.arange(len(xy)), frames], frames)
         away = length(paths - xy[:, None]) * (REFERENCE_SIDE / min(self.size)) / FAR
         astray = (np.minimum(away, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
         rows, kept, cost = np.arange(len(xy)), list[np.ndarray](), looks + ASTRAY * astray
@@ -253,12 +262,10 @@ class Structure:
             cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE)
         return np.stack(kept, 1)
 
-    def _unlike(
-        self, video: np.ndarray, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray
-    ) -> np.ndarray:
+    def _unlike(self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
         times = spread_frames(self.weights, LOOKED_AT)
-        return path_differences(video, paths[:, :, times], times, xy, frames)
+        return path_differences(self.video, paths[:, :, times], times, xy, frames)
 
 
 @dataclass(frozen=True)
@@ -326,8 +333,19 @@ class _Misses:
         return normal + damping[:, None, None] * np.eye(12), (slopes @ values)[..., 0]
 
 
+def _observed(links: Links, of_frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Places (N, T, 2) and weights (N, T) of chains all over frames that have weights (T,)."""
+    starts = spread_frames(of_frames, 2 + int(of_frames.sum() / BETWEEN))
+    each = min(POINTS, POSITIONS // links.num_frames) / len(starts)
+    grid = pixel_centers(links.size, int(np.ceil(np.sqrt(np.prod(links.size) / each))))
+    grid = grid.reshape(-1, 2)
+    chains = integrate(links, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
+    weight = _weight(chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE / min(links.size)))
+    return _places(chains.xy.transpose(1, 0, 2), links.size), weight
+
+
 def _explained(
-    observed: np.ndarray, weight: np.ndarray, motion: Camera
+    observed: np.ndarray, weight: np.ndarray, motion: Camera, of_frames: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Cameras (T, 3, 4) and points (N, 4) that explain the places observed (N, T, 2).
 
@@ -343,10 +361,10 @@ def _explained(
     cameras[:, 2, 2] = points[:, 2] = 1
     plane = _places(motion.stabilize(_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
-    keys = spread_frames(motion.weights, KEYFRAMES)
+    keys = spread_frames(of_frames, KEYFRAMES)
     flat = _adjusted(points, cameras, observed, weight, keys)
     explained = length(observed - _seen(*flat)) * REFERENCE_SIDE < 1
-    if np.average(explained, weights=known * motion.weights) > PLANE:
+    if np.average(explained, weights=known * of_frames) > PLANE:
         return flat
     left = np.where(known[..., None], observed - _seen(cameras, points), 0).reshape(len(points), -1)
     left *= np.minimum(1, 0.1 / np.maximum(length(left), 1e-9))[:, None]  # some may be lost
@@ -356,7 +374,11 @@ def _explained(
 
 
 def _adjusted(
-    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, weight: np.ndarray, keys: np.ndarray
+    points: np.ndarray,
+    cameras: np.ndarray,
+    observed: np.ndarray,
+    weight: np.ndarray,
+    keys: np.ndarray,
 ) -> tuple[np.ndarray, np.ndarray]:
     """Cameras (T, 3, 4) and points (N, 4), adjusted to the places observed (N, T, 2).
 

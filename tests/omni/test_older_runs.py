@@ -16,7 +16,8 @@ import pytest
 import omni
 from omni.field import load_checkpoint
 from omni.store import Store
-from omni.tracking import Links, Tracks, integrate
+from omni.tracking import Links, Tracks
+from omni.tracking.integration import integrate
 
 ARCHIVE = Path(__file__).resolve().parents[1] / "data" / "run_of_10ef6e7.tar.xz"
 SAME, SIMILAR = 0.05, 0.2

@@ -14,7 +14,7 @@ from typing import Self
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Camera, as_complex, frame_weights, turned
+from omni.maths import REFERENCE_SIDE, Camera, as_complex, frame_weights, frames_since, turned
 from omni.tracking.fusion import FieldEstimate
 from omni.tracking.gaps import frames_away
 from omni.tracking.integration import LOOSE, STRICT, UNVERIFIED, Chains
@@ -53,6 +53,10 @@ APART, ALIKE, ALIKE_SHARE = 2.0, 1.0, 0.1
 """Pixels, at a short side of 256, that two nodes must be apart to tell how their surface has
 turned, and by which the offset between them may differ from that, more by a share of its length."""
 
+HORIZON = 110
+"""Frames before and after the query by which a candidate is judged on the whole. The network has
+learned from no longer clips, and after hundreds of frames good candidates have drifted, too."""
+
 FAR = 20.0
 """Pixels, at a short side of 256, at which errors are clamped; also those of a lost chain."""
 
@@ -82,7 +86,7 @@ class Candidates:
         contrast: (N, K, 2) grey levels between the two, see `Neighbours`.
         turn: (N, T) complex64; what lies around the point has turned and grown by this factor since
             the query, beyond what the camera's motion does.
-        weights: (N, T) of the frames, small where the candidates rest for long.
+        weights: (N, T) of the frames, small in pauses, 0 beyond HORIZON and in other shots.
     """
 
     xy: np.ndarray
@@ -131,6 +135,7 @@ def gather_candidates(
     frames: np.ndarray,
     camera: Camera,
     resting: np.ndarray,
+    shots: np.ndarray,
 ) -> Candidates:
     """All candidates of N points.
 
@@ -144,6 +149,7 @@ def gather_candidates(
         frames: (N,) query frames.
         camera: global motion, with which the offset to a neighbour turns and scales.
         resting: (N, T, R, 2) where the points are if they rest, see `omni.tracking.structure`.
+        shots: (T,) of the frames.
     """
     count, num_frames = own.xy.shape[:2]
     query = own.xy[np.arange(count), frames]
@@ -166,6 +172,7 @@ def gather_candidates(
     known = (about[..., 1] > 0.5) & around.valid[:, None]
     turn = common_turn(places, known, offset, min(camera.size) / REFERENCE_SIDE)
     every = np.concatenate([*xy, places - turned(offset, turn)], 2, dtype=np.float32)
+    weights = frame_weights(every, camera.size) * (shots == shots[frames, None])
     alone, pairs = len(sources), around.index.shape
     nothing = np.zeros((count, alone, 2), np.float32)
     return Candidates(
@@ -176,7 +183,7 @@ def gather_candidates(
         offset=np.concatenate([nothing, around.offset], 1),
         contrast=np.concatenate([nothing, around.contrast], 1),
         turn=turn,
-        weights=frame_weights(every, camera.size),
+        weights=weights * (np.abs(frames_since(weights, frames)) <= HORIZON),
     )
 
 

@@ -12,13 +12,11 @@ Letters: N points, T frames, K candidates, F features.
 import numpy as np
 import torch
 
-from omni.maths import REFERENCE_SIDE, length
+from omni.maths import REFERENCE_SIDE, frames_since, length
 from omni.tracking.appearance import differences, distinctness
 from omni.tracking.selection.candidates import FAR, FIELD, OWN, SOURCES, Candidates
 
 __all__ = ["candidate_features"]
-
-LONGEST = 80
 
 GAPS = (1, 4)
 """Frames from the query at which the distance from the own chain is measured."""
@@ -38,11 +36,12 @@ def candidate_features(
     scale, points = np.float32(min(video.shape[1:3]) / REFERENCE_SIDE), np.arange(len(frames))
     trusted = evidence[:, :, OWN, 0]
     apart = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, FAR)
-    along = np.einsum("ntk,nt->nk", apart, trusted * weights) / ((trusted * weights).sum(1)[:, None] + 1)
-    since = weights.cumsum(1)
-    since -= since[points, frames, None]
+    known, share = trusted * weights, weights / weights.sum(1, keepdims=True)
+    along = np.einsum("ntk,nt->nk", apart, known) / (known.sum(1)[:, None] + 1)
+    since = frames_since(weights, frames)
+    counted = np.where(weights > 0, since, np.inf)
     diverged = [
-        np.maximum(*(apart[points, np.abs(since - step).argmin(1)] for step in (-gap, gap)))
+        np.maximum(*(apart[points, np.abs(counted - step).argmin(1)] for step in (-gap, gap)))
         for gap in GAPS
     ]
     astray, seen = np.full_like(apart, FAR), np.full_like(trusted, 0.5)
@@ -51,18 +50,16 @@ def candidate_features(
     looks = differences(video, xy, frames, trusted > 0.5, candidates.turn)
     looks[..., [0, 1, 3]] = np.log1p(looks[..., [0, 1, 3]])
     of_track = [
-        *(np.log(np.stack([along, *diverged, np.einsum("ntk,nt->nk", astray, weights)/weights.sum(1)[:,None]], -1) + 0.1).transpose(2, 0, 1)),
+        *np.log(np.stack([along, *diverged, np.einsum("ntk,nt->nk", astray, share)]) + 0.1),
         np.log1p(length(candidates.offset) / scale),
         *np.log(candidates.contrast.transpose(2, 0, 1) + 2),
         np.log1p(distinctness(video, xy[points, frames, OWN], frames))[:, None],
         *np.eye(len(SOURCES))[:, None, candidates.source],
     ]
-    count, lengths = evidence.shape[-1] + looks.shape[-1], np.stack([apart, astray], -1)
-    values = np.empty((*xy.shape[:3], count + 4 + len(of_track)), np.float32)
-    values[..., : evidence.shape[-1]], values[..., evidence.shape[-1] : count] = evidence, looks
-    values[..., count : count + 2] = np.log(lengths + 0.1)
-    away = np.minimum(np.abs(since), LONGEST)
-    values[..., count + 2], values[..., count + 3] = np.log1p(away)[..., None], seen[..., None]
-    for column, value in enumerate(of_track, count + 4):
-        values[..., column] = value[:, None]
-    return torch.from_numpy(values)
+    of_frame = [
+        *np.moveaxis(np.concatenate([evidence, looks], -1), -1, 0),
+        *np.log(np.stack([apart, astray]) + 0.1),
+        *np.stack([np.log1p(np.abs(since)), seen])[..., None],
+    ]
+    values = np.broadcast_arrays(*of_frame, *(value[:, None] for value in of_track))
+    return torch.from_numpy(np.stack(values, dtype=np.float32)).movedim(0, -1).contiguous()

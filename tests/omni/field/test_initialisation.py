@@ -2,6 +2,7 @@ import numpy as np
 import pytest
 
 from omni.field.initialisation import global_motion, surface_depth
+from omni.maths import Camera
 from omni.maths.coords import denormalize, normalize, pixel_centers
 from omni.maths.quantisation import Evidence
 
@@ -72,6 +73,16 @@ def test_global_motion_recovers_pan_and_zoom_despite_30_percent_outliers(
     assert np.allclose(motion[MIDDLE], np.eye(3)[:2])
     assert corner_error(np.tile(np.eye(3)[:2], (FRAMES, 1, 1))) > 2, "there is motion to find"
     assert corner_error(motion) < tolerance
+
+
+def test_places_stay_exact_however_far_the_camera_goes_forward(write_store, tmp_path):
+    count, xy = 200, pixel_centers(SIZE)
+    pairs = [(i, j) for i in range(count) for j in (i - 1, i + 1) if 0 <= j < count]
+    flows = {(i, j): (xy - (40, 20)) * (1.2 ** (j - i) - 1) for i, j in pairs}
+    store = write_store(tmp_path, np.zeros((count, *SIZE, 3), np.uint8), pairs, flows)
+    camera, path = Camera(global_motion(store, THRESHOLD), SIZE), np.full((1, count, 2), 9.3)
+    stable = camera.stabilize(path).astype(np.float32)
+    assert np.abs(camera.restore(stable, np.arange(count)) - path).max() < 0.01
 
 
 def test_flows_without_a_reliable_pixel_give_the_identity(write_store, tmp_path):

@@ -3,8 +3,9 @@ import pytest
 
 from omni.maths import Camera, normalize, pixel_centers
 from omni.store import UNKNOWN
-from omni.tracking import Anchors, Selection, node_grid
-from omni.tracking.anchors import interpolated
+from omni.tracking import node_grid
+from omni.tracking.anchors import Anchors, interpolated
+from omni.tracking.selection import Selection
 
 SIZE, FRAMES, FRAME = (256, 384), 5, 1
 PITCH = 4

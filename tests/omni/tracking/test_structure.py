@@ -1,6 +1,7 @@
 """What rests in a scene, from chains that are made of exact projections."""
 
 import shutil
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -39,9 +40,14 @@ def found(filmed):
     first = rng.integers(0, FRAMES - 25, 300)[:, None]
     known = (np.arange(FRAMES) >= first) & (np.arange(FRAMES) < first + 25)
     xy[::5] += np.linspace(0, 30, FRAMES, dtype=np.float32)[:, None]
-    still = Camera(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE)
-    observed = structure._places(xy, SIZE)
-    return Structure(*structure._explained(observed, known / 0.3**2, still), SIZE)
+    return structure_of(xy, known)
+
+
+def structure_of(xy, known):
+    """That of chains (N, T, 2) in a black video."""
+    still, weights = Camera(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE), np.ones(FRAMES)
+    found = structure._explained(structure._places(xy, SIZE), known / 0.3**2, still, weights)
+    return Structure(*found, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
 
 
 def test_a_resting_point_is_placed_where_its_chain_is_lost(filmed, found):
@@ -49,8 +55,7 @@ def test_a_resting_point_is_placed_where_its_chain_is_lost(filmed, found):
     xy, frames = filmed[300:].copy(), np.full(100, 30)
     known = np.abs(np.arange(FRAMES) - 30)[None].repeat(100, 0) <= 6
     xy[~known] = 0
-    video = np.zeros((FRAMES, *SIZE, 3), np.uint8)
-    resting = found.resting(video, xy, known, np.ones(known.shape), frames)
+    resting = found.resting(xy, known, np.ones(known.shape), frames)
     assert resting.shape == (100, FRAMES, 4, 2)
     away = np.linalg.norm(resting[:, :, 0] - filmed[300:], axis=-1)
     still = np.linalg.norm(filmed[300:] - filmed[300:, [30]], axis=-1)
@@ -68,14 +73,16 @@ def test_of_several_depths_the_one_that_looks_alike_is_taken(filmed, found):
     spots = [np.exp(-((column - x) ** 2 + (row - y) ** 2) / 8) for x, y in point[0]]
     video = (255 * np.array(spots))[..., None].repeat(3, -1).astype(np.uint8)
     known = (np.arange(FRAMES) == 30)[None]
-    resting = found.resting(video, point, known, np.ones(known.shape), np.array([30]))
+    resting = replace(found, video=video).resting(
+        point, known, np.ones(known.shape), np.array([30])
+    )
     own, alike, *_ = np.linalg.norm(resting - point[:, :, None], axis=-1)[0, inside].mean(0)
     assert alike <= own and alike < 3
 
 
 def test_two_places_of_a_resting_point_tell_where_it_is_in_all_frames(filmed, found):
     """The camera goes sideways, so that one that is found 20 px farther down has moved."""
-    frames, video = np.array([10, 50]), np.zeros((FRAMES, *SIZE, 3), np.uint8)
+    frames = np.array([10, 50])
     shown = ((filmed > 2) & (filmed < np.subtract(SIZE[::-1], 2))).all((1, 2))
     points = filmed[300:][shown[300:]]
     assert len(points) > 5
@@ -83,7 +90,7 @@ def test_two_places_of_a_resting_point_tell_where_it_is_in_all_frames(filmed, fo
     def through(places):
         straight = (np.interp(np.arange(FRAMES), frames, axis) for axis in places.T)
         path = np.stack(list(straight), -1).astype(np.float32)
-        return found.through(video, path, np.zeros(FRAMES), frames, places)
+        return found.through(path, np.zeros(FRAMES), frames, places)
 
     for point in points:
         away = np.abs(through(point[frames]) - point)
@@ -94,26 +101,24 @@ def test_two_places_of_a_resting_point_tell_where_it_is_in_all_frames(filmed, fo
 def test_a_still_camera_leaves_everything_in_its_place():
     rng = np.random.default_rng(0)
     xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)
-    known, still = np.ones((50, FRAMES), bool), Camera(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE)
-    observed = structure._places(xy, SIZE)
-    scene = Structure(*structure._explained(observed, known / 0.3**2, still), SIZE)
-    video = np.zeros((FRAMES, *SIZE, 3), np.uint8)
-    resting = scene.resting(video, xy, known, np.ones(known.shape), np.zeros(50, int))
+    known = np.ones((50, FRAMES), bool)
+    scene = structure_of(xy, known)
+    resting = scene.resting(xy, known, np.ones(known.shape), np.zeros(50, int))
     assert np.abs(resting - xy[:, :, None]).max() < 0.05
 
 
 def test_a_run_keeps_what_was_found(small_store, tmp_path):
     """It is read again as it was, and found anew where the file is damaged or of another video."""
     store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
-    file = store.folder / "structure.npz"
-    first = Reader(store, None, 4096).structure
+    file = store.folder / f"structure-0-{store.num_frames}.npz"
+    first = Reader(store, None, 4096).structures.around(0)
     written = file.read_bytes()
     file.write_bytes(written[:-100])
     for _ in range(2):
-        again = Reader(store, None, 4096).structure
+        again = Reader(store, None, 4096).structures.around(0)
         assert np.array_equal(again.cameras, first.cameras)
         assert np.array_equal(again.points, first.points)
         assert file.read_bytes() == written
     store.manifest["stages"]["flow"]["key"] = "other"
-    Reader(store, None, 4096).structure  # noqa: B018
+    Reader(store, None, 4096).structures.around(0)
     assert file.read_bytes() != written

@@ -21,6 +21,7 @@ from omni.tracking.selection.network import (
 
 SCRIPT = Path(__file__).resolve().parents[4] / "scripts" / "train_selection.py"
 POINTS, TIMES, FEATURES = 5, 7, 9
+EQUAL = torch.ones(1, TIMES)
 QUERIED = np.zeros(POINTS, np.int64)
 
 
@@ -51,26 +52,27 @@ def candidates_at(xy, source=None):
         offset=none,
         contrast=none,
         turn=np.ones(xy.shape[:2], np.complex64),
+        weights=np.ones(xy.shape[:2], np.float32),
     )
 
 
 def test_the_order_of_candidates_does_not_matter_but_for_the_first(network):
     values, valid, xy, frames = random_inputs()
     order = torch.tensor([0, *torch.randperm(11).add(1).tolist()])
-    score, predicted = network(values, valid, xy, frames)
-    again, same = network(values[:, :, order], valid[:, order], xy[:, :, order], frames)
+    score, predicted = network(values, valid, xy, frames, EQUAL)
+    again, same = network(values[:, :, order], valid[:, order], xy[:, :, order], frames, EQUAL)
     torch.testing.assert_close(again, score[:, :, order])
     torch.testing.assert_close(same, predicted)
 
 
 def test_a_candidate_that_is_not_valid_changes_nothing(network):
     values, valid, xy, frames = random_inputs()
-    score, predicted = network(values, valid, xy, frames)
+    score, predicted = network(values, valid, xy, frames, EQUAL)
     known = valid[:, None].expand(score.shape)
     assert torch.isneginf(score[~known]).all() and torch.isfinite(score[known]).all()
     arbitrary = torch.where(known[..., None], values, 1e3)
     elsewhere = torch.where(known[..., None], xy, 1e3)
-    again, same = network(arbitrary, valid, elsewhere, frames)
+    again, same = network(arbitrary, valid, elsewhere, frames, EQUAL)
     torch.testing.assert_close(again, score)
     torch.testing.assert_close(same, predicted)
 
@@ -110,7 +112,7 @@ def test_a_selection_tells_which_sources_were_best(network):
     candidates = candidates_at(xy.numpy(), source)
     selected = select_candidates(network, values, candidates, QUERIED, 1.0)
     with torch.no_grad():
-        score, _ = network(values, torch.ones(POINTS, 8).bool(), xy, frames)
+        score, _ = network(values, torch.ones(POINTS, 8).bool(), xy, frames, EQUAL)
     score[torch.arange(POINTS), frames, 0] = torch.inf  # the query itself, on its own chain
     best = score.argsort(-1, descending=True)[..., :2].numpy()
     np.testing.assert_array_equal(selected.source, source[best])
@@ -177,7 +179,14 @@ def clips(script):
         angle = 6.3 * torch.rand(distance.shape, generator=generator)
         error = distance[..., None] * torch.stack([angle.cos(), angle.sin()], -1)
         frames = torch.zeros(64, dtype=torch.int64)
-        return script["Example"](values.half(), torch.ones(64, 10).bool(), error, ~occluded, frames)
+        return script["Example"](
+            values.half(),
+            torch.ones(64, 10).bool(),
+            error,
+            ~occluded,
+            frames,
+            torch.ones(64, times),
+        )
 
     return [clip(TIMES), clip(2 * TIMES), clip(TIMES)]
 
@@ -187,7 +196,7 @@ def test_training_selects_the_best_candidate_and_predicts_its_error(script, clip
     *known, test = clips
     network = script["train"](known, steps=300)
     with torch.no_grad():
-        score, predicted = network(test.values.float(), test.valid, test.error, test.frames)
+        score, predicted = network(test.values.float(), test.valid, test.error, test.frames, EQUAL)
     score, predicted, error = (x[:, 1:].flatten(0, 1) for x in (score, predicted, test.error))
     distance = error.norm(dim=-1)
     selected = (score.softmax(-1) * distance).sum(-1)
@@ -238,11 +247,11 @@ def test_a_track_is_scored_by_all_its_frames_and_by_no_other_point(network):
     values = torch.randn(2, TIMES, 8, FEATURES, generator=torch.Generator().manual_seed(0))
     valid, frames = torch.ones(2, 8, dtype=torch.bool), torch.tensor([0, 4])
     xy = torch.zeros(2, TIMES, 8, 2)
-    score, predicted = network(values, valid, xy, frames)
+    score, predicted = network(values, valid, xy, frames, EQUAL)
     assert score.shape == (2, TIMES, 8) and predicted.shape == (2, TIMES, 3)
     changed = values.clone()
     changed[0, 3] += 1
-    again, _ = network(changed, valid, xy, frames)
+    again, _ = network(changed, valid, xy, frames, EQUAL)
     assert (again[0] != score[0]).any(-1).all() and torch.equal(again[1], score[1])
-    alone, _ = network(values[1:], valid[1:], xy[1:], frames[1:])
+    alone, _ = network(values[1:], valid[1:], xy[1:], frames[1:], EQUAL)
     torch.testing.assert_close(alone[0], score[1])
