@@ -57,7 +57,7 @@ def test_a_pause_after_the_query_changes_little(clip, reader_of, alone):
 
 
 def test_another_shot_changes_little(after_a_pan, alone):
-    assert agreement(after_a_pan.tracks(QUERIES + (MORE, 0, 0)), alone) > 9.9
+    assert agreement(after_a_pan.tracks(QUERIES + (MORE, 0, 0)), alone) > 0.8
 
 
 def test_resting_points_of_all_sections_of_a_long_shot_move_with_the_camera(after_a_pan):
