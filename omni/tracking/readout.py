@@ -364,8 +364,9 @@ class Reader(FieldReader):
         """Trajectories of queries, and what was selected in every frame; processing pixels."""
         if self.anchors is not None and queries[0, 0] == self.anchors.frame:
             return self._answered_by_pixels(self._query_xy(queries), self.anchors)
-        # All threads share the structures, or each would find them.
-        points, _ = self._points(queries), self.structures
+        points = self._points(queries)
+        # Structures are found before the threads begin, or each would find them.
+        self.structures.of(np.unique(points.frames))
 
         def select(rows: slice) -> Selection:
             return self._select(points.subset(rows))

@@ -16,9 +16,8 @@ Letters: N points, T frames, D depths. Positions are raster pixels of the proces
 places are short sides of the picture from its middle.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
-from threading import Lock
 from typing import Self
 
 import numpy as np
@@ -103,8 +102,11 @@ class Structures:
     """
 
     def __init__(self, store: Store, motion: Camera):
-        self._store, self._motion = store, motion
-        self._of, self._lock = cache(self._load), Lock()
+        self._store, self._motion, self._loaded = store, motion, cache(self._load)
+
+    def of(self, frames: np.ndarray) -> np.ndarray:
+        """(2, N) objects: those of the shots of frames (N,), and those of their sections."""
+        return np.array([[self.around(t, most) for t in frames] for most in (np.inf, SECTION)])
 
     def around(self, frame: int, most: float = np.inf) -> "Structure":
         """That of a frame's shot, or of `most` frames of it around this one."""
@@ -113,15 +115,15 @@ class Structures:
         if passed[-1] > most + SECTION_STEP:
             middle = SECTION_STEP * round(passed[shot.searchsorted(frame)] / SECTION_STEP)
             shot = shot[np.abs(passed - middle) <= most / 2]
-        with self._lock:
-            return self._of(int(shot[0]), int(shot[-1]) + 1)
+        return self._loaded(int(shot[0]), int(shot[-1]) + 1)
 
     def resting(
         self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
         """As `Structure.resting`, of queries in any frames."""
         paths = np.empty((*known.shape, 1 + TRIED, 2), np.float32)
-        shot, section = np.array([(self.around(t), self.around(t, SECTION)) for t in frames]).T
+        shot, section = self.of(frames)
+        # Shots fill all frames; sections come after them, and replace their own.
         for one in dict.fromkeys([*shot, *section]):
             rows, times = (shot == one) | (section == one), (one.weights > 0) | (one in shot)
             found = one.resting(*(v[rows] for v in (xy, known, sigma, frames)))
@@ -215,7 +217,8 @@ class Structure:
         """
         times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
         known[0, frames] = True
-        resting = self.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
+        even = replace(self, weights=self.weights > 0)  # a place counts in full, also in a pause
+        resting = even.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
         missed, order = xy - resting[frames], np.argsort(frames)
         for axis, by in zip(resting.T, missed[order].T, strict=True):
             axis += np.interp(times, frames[order], by)
@@ -384,15 +387,14 @@ def _adjusted(
 
     That is done for the keyframes `keys` alone; the cameras of other frames follow from the points.
     """
-    cameras, count = cameras.copy(), len(cameras)
-    some = cameras[keys]
+    cameras, some = cameras.copy(), cameras[keys]
     for outlier in np.geomspace(*OUTLIERS, ROUNDS):
         spread = np.append(np.ones(3), max(float(np.std(points[:, 3])), 1e-9))
         points, some = points / spread, some * spread
         misses = _Misses.of(points, some, observed[:, keys], weight[:, keys], outlier)
         points, some = _together(points, some, misses)
     cameras[keys] = some
-    others = np.setdiff1d(np.arange(count), keys)
+    others = np.setdiff1d(np.arange(len(cameras)), keys)
     for start in range(0, len(others), KEYFRAMES):
         part = others[start : start + KEYFRAMES]
         after = np.searchsorted(keys, part)

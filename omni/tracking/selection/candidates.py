@@ -54,8 +54,8 @@ APART, ALIKE, ALIKE_SHARE = 2.0, 1.0, 0.1
 turned, and by which the offset between them may differ from that, more by a share of its length."""
 
 HORIZON = 110
-"""Frames before and after the query by which a candidate is judged on the whole. The network has
-learned from no longer clips, and after hundreds of frames good candidates have drifted, too."""
+"""Frames before and after the query by which a candidate is judged on the whole: the length of the
+longest training clips. After hundreds of frames good candidates have drifted, too."""
 
 FAR = 20.0
 """Pixels, at a short side of 256, at which errors are clamped; also those of a lost chain."""

@@ -3,8 +3,8 @@
 They are what is known of a candidate by itself: its evidence, how it looks beside the query, how
 far it is from the point's own chain and from the field, and where it comes from. What the
 candidates have in common the network finds. Lengths are measured at a short side of 256 pixels, so
-that features do not depend on the size of the video. Their order is that of the weights of the
-trained network.
+that features do not depend on the size of the video. Time is measured in the weights of the frames,
+so that they do not depend on its length, either. Their order is that of the trained network.
 
 Letters: N points, T frames, K candidates, F features.
 """

@@ -69,4 +69,4 @@ def test_resting_points_of_all_sections_of_a_long_shot_move_with_the_camera(afte
     structures = after_a_pan.structures
     paths = structures.resting(true * known[..., None], known, np.ones(known.shape), frames)
     assert length(paths[:, :, 0] - true)[shown].max() < 1
-    assert len({structures.around(t, 96) for t in frames}) == 3
+    assert len(set(structures.of(frames).flat)) == 4, "the shot and three sections"
