@@ -68,7 +68,8 @@ def compute_flows(
         for k, values in zip(group, estimated, strict=True):
             stored = resize_flow(values, size)
             if resting is not None:
-                stored = resting.hold(*pairs[k].tolist(), flow=stored)
+                source, target = pairs[k].tolist()
+                stored = resting.hold(source, target, stored)
             flow[k] = encode_flow(stored)
 
     run_items(stage, levels_by_gap(pairs), work, provider.workers, bar, provider.batch)
