@@ -33,7 +33,7 @@ from omni.errors import OmniError
 from omni.maths import PairMaps, decode_flow, grid_queries, interpolated, pixel_centers
 from omni.synthetic import filmed_frames, make_clip
 from omni.system import Stage, read_arrays
-from omni.tracking.links import sample_flow
+from omni.tracking import sample_flow
 
 SETS = ("generated", "blur", "dev", "kitti")
 SCENES = ("mixed", "walk", "desk")

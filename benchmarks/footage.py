@@ -95,7 +95,7 @@ def after_a_pause(clip: Form) -> Form:
 def after_another_shot(clip: Form) -> Form:
     """A shot of PAUSE frames comes before it."""
     longer = clip.played([0] * PAUSE + list(range(len(clip.video))))
-    longer.video[:PAUSE] = _elsewhere(longer.video[:PAUSE])
+    longer.video[:PAUSE], longer.visible[:, :PAUSE] = _elsewhere(longer.video[:PAUSE]), False
     return dataclasses.replace(
         longer, query_points=clip.query_points + (PAUSE, 0, 0), unscored=PAUSE
     )

@@ -33,9 +33,7 @@ from omni import run as runs
 from omni.evaluation import DISTANCES
 from omni.maths import rescale
 from omni.system import write_atomic
-from omni.tracking import WEIGHTS, Reader, node_grid
-from omni.tracking.anchors import Anchors
-from omni.tracking.selection import SelectionNetwork
+from omni.tracking import WEIGHTS, Anchors, Reader, SelectionNetwork, node_grid
 
 WIDTH = 48
 ROWS = 16 * 36

@@ -11,7 +11,7 @@ import tyro
 from omni import __version__
 from omni.cli import batch, runs, setup
 from omni.errors import OmniError
-from omni.system import out_of_memory, raise_interrupted, stop_signals
+from omni.system import interruptible, out_of_memory
 
 __all__ = ["main"]
 
@@ -41,7 +41,7 @@ def main(args: list[str] | None = None) -> None:
         print(f"omni {__version__}")
         return
     try:
-        with stop_signals(raise_interrupted):
+        with interruptible():
             tyro.extras.subcommand_cli_from_dict(
                 COMMANDS,
                 prog="omni",

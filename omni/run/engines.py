@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from omni.errors import OmniError
 from omni.run.batch import outcomes, read_batch, work
-from omni.system import progress_bar, raise_interrupted, stop_signals
+from omni.system import interruptible, progress_bar
 
 __all__ = ["Engine", "run_batch"]
 
@@ -77,7 +77,7 @@ def _local(runs: Path, jobs: int, threads: int) -> None:
 
 
 def _serve(runs: Path, threads: int) -> None:
-    with stop_signals(raise_interrupted):
+    with interruptible():
         try:
             work(runs, threads)
         except KeyboardInterrupt:

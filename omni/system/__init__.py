@@ -29,7 +29,7 @@ from omni.system.memory import available_memory, forget_pages, out_of_memory, re
 from omni.system.progress import progress_bar
 from omni.system.report import commit, read_report, timed
 from omni.system.schema import Shorthand, apply_settings, digest, parse_yaml, shorten, to_dict
-from omni.system.signals import Interrupted, raise_interrupted, stop_signals
+from omni.system.signals import Interrupted, interruptible, stop_signals
 from omni.system.stage import Stage
 from omni.system.threads import map_in_order, run_in_slices, single_threaded_opencv, torch_threads
 
@@ -47,6 +47,7 @@ __all__ = [
     "has_idle_gpu",
     "is_intact",
     "is_locked",
+    "interruptible",
     "keep_arrays",
     "kept_arrays",
     "digest",
@@ -59,7 +60,6 @@ __all__ = [
     "out_of_memory",
     "parse_yaml",
     "progress_bar",
-    "raise_interrupted",
     "read_arrays",
     "read_json",
     "read_report",

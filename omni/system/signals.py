@@ -1,11 +1,14 @@
 """Stop signals: Ctrl-C, what schedulers send before they preempt a job, and a closed terminal."""
 
+import _thread
 import logging
 import signal
+import threading
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-__all__ = ["Interrupted", "raise_interrupted", "stop_signals"]
+__all__ = ["Interrupted", "interruptible", "stop_signals"]
 
 log = logging.getLogger(__name__)
 
@@ -13,6 +16,9 @@ _NAMES = ("SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGHUP", "SIGBR
 """Slurm preempts with SIGTERM, or with what `--signal` requests, commonly SIGUSR1; others announce
 the end of the time with SIGUSR2 (Grid Engine) or SIGXCPU. SIGBREAK is Ctrl-Break on Windows, which
 lacks most of the others."""
+
+REPEAT = 1.0
+"""Seconds after which a signal is repeated whose exception was caught by code that then went on."""
 
 
 class Interrupted(KeyboardInterrupt):
@@ -23,13 +29,39 @@ class Interrupted(KeyboardInterrupt):
         self.number = number
 
 
-def raise_interrupted(number: int, frame: object) -> None:
-    """Signal handler for code that may stop anywhere.
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """For code that may stop anywhere.
+
+    Python discards an exception that is raised in a finaliser, and some libraries discard any while
+    they are imported. A scheduler sends its signal only once, so such a one is repeated.
 
     Raises:
-        Interrupted: always.
+        Interrupted: on a stop signal.
     """
-    raise Interrupted(number)
+    left = threading.Event()
+
+    def repeat(number: signal.Signals) -> None:
+        if not left.wait(REPEAT):
+            _thread.interrupt_main(number)
+
+    def discarded(number: int) -> None:
+        if not left.is_set():
+            threading.Thread(target=repeat, args=(number,), daemon=True).start()
+
+    def watched(error: Interrupted) -> Interrupted:
+        weakref.finalize(error, discarded, error.number)
+        return error
+
+    def interrupt(number: int, frame: object) -> None:
+        # As a local variable it would be kept alive by its own traceback.
+        raise watched(Interrupted(number))
+
+    with stop_signals(interrupt):
+        try:
+            yield
+        finally:
+            left.set()
 
 
 @contextmanager

@@ -9,17 +9,19 @@ tracks of a coarse grid, from which `dense` answers every pixel of a frame.
 May import everything of `omni` below it: `maths`, `system`, `config`, `store`, `field`.
 """
 
+from omni.tracking.anchors import Anchors
 from omni.tracking.corrections import KINDS, ControlPoints, Corrections, Edit, doubt
 from omni.tracking.dense import anchor_stage, answer_anchors, write_dense
 from omni.tracking.explanation import Explanation
 from omni.tracking.formats import FORMATS, chosen_format, corner_pin, read_queries, track_names
-from omni.tracking.links import Links
+from omni.tracking.links import Links, sample_flow
 from omni.tracking.readout import Reader
-from omni.tracking.selection import WEIGHTS, Selection, node_grid
+from omni.tracking.selection import WEIGHTS, Selection, SelectionNetwork, node_grid
 from omni.tracking.supervision import chain_tracks, long_tracks
 from omni.tracking.tracks import ENTRY_BYTES, Tracks, check_queries, frame_size
 
 __all__ = [
+    "Anchors",
     "ControlPoints",
     "Corrections",
     "ENTRY_BYTES",
@@ -30,6 +32,7 @@ __all__ = [
     "Links",
     "Reader",
     "Selection",
+    "SelectionNetwork",
     "Tracks",
     "WEIGHTS",
     "anchor_stage",
@@ -43,6 +46,7 @@ __all__ = [
     "long_tracks",
     "node_grid",
     "read_queries",
+    "sample_flow",
     "track_names",
     "write_dense",
 ]

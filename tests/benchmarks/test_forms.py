@@ -43,10 +43,10 @@ def change_of_colour(path):
 
 
 def test_points_keep_their_colour_in_every_form_that_moves_them(forms):
-    assert len(forms) == 21
+    assert len(forms) == 23
     plain, others = change_of_colour(next(p for p in forms if "as-it-is" in p.name))
     assert others > 3 * plain
-    for start in MOVED:
+    for start in (*MOVED, "after-a-pause", "after-another-shot"):
         path = next(path for path in forms if path.name.startswith(f"clip-{start}"))
         assert next(change_of_colour(path)) < 1.5 * plain + 1, path.name
 

@@ -13,7 +13,7 @@ import kills
 import pytest
 
 from omni.errors import OmniError
-from omni.system.signals import Interrupted, raise_interrupted, stop_signals
+from omni.system.signals import Interrupted, interruptible
 from omni.tracking.tracks import Tracks
 from omni.video.source import open_video
 
@@ -46,7 +46,7 @@ def test_a_stopped_run_continues_to_the_same_bytes(reference, tmp_path, stage, n
     clip, uninterrupted, seconds = reference
     run = tmp_path / "run"
     killed, output = kills.kill_once(clip, run, stage, 0.3 * seconds[stage], number)
-    assert killed and not (run / "tracks.npz").exists()
+    assert killed and not (run / "tracks.npz").exists(), (seconds, output)
     name = signal.Signals(number).name
     last = f"omni: stopped by {name}; run the same command again to continue"
     assert output.strip().splitlines()[-1] == last
@@ -127,10 +127,28 @@ def test_a_signal_that_announces_the_end_stops_with_one_sentence(name):
     assert result.returncode == 128 + getattr(signal, name)
 
 
+@pytest.mark.parametrize(
+    "discarding",
+    ["with contextlib.suppress(BaseException): stop()", "weakref.finalize(set(), stop)"],
+)
+def test_a_signal_whose_exception_is_discarded_stops_all_the_same(discarding):
+    script = (
+        "import contextlib, signal, time, weakref, omni.cli, omni.cli.setup\n"
+        "stop = lambda: signal.raise_signal(signal.SIGTERM)\n"
+        "def work(run):\n"
+        f"    {discarding}\n"
+        "    for _ in range(200): time.sleep(0.1)\n"
+        "omni.cli.setup.examine_machine = work\n"
+        "omni.cli.main(['doctor'])"
+    )
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    assert result.returncode == 128 + signal.SIGTERM and "stopped by SIGTERM" in result.stderr
+
+
 def test_under_nohup_a_lost_terminal_is_ignored():
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        with stop_signals(raise_interrupted):
+        with interruptible():
             os.kill(os.getpid(), signal.SIGHUP)
             with pytest.raises(Interrupted):
                 os.kill(os.getpid(), signal.SIGTERM)
