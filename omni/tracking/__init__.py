@@ -10,6 +10,7 @@ May import everything of `omni` below it: `maths`, `system`, `config`, `store`, 
 """
 
 from omni.tracking.anchors import Anchors
+from omni.tracking.appearance import path_differences
 from omni.tracking.corrections import KINDS, ControlPoints, Corrections, Edit, doubt
 from omni.tracking.dense import anchor_stage, answer_anchors, write_dense
 from omni.tracking.explanation import Explanation
@@ -45,6 +46,7 @@ __all__ = [
     "frame_size",
     "long_tracks",
     "node_grid",
+    "path_differences",
     "read_queries",
     "sample_flow",
     "track_names",

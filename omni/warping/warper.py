@@ -1,21 +1,21 @@
 """Where each pixel of a target frame lies in a source frame.
 
 The field, or without one the composed flows, answers for any pixel. Tracks that pass by in both
-frames correct it, and so do the flows, which are better on what turns. Each proposes its own
-motion, and the one with the most support wins, so that none is taken over across a motion border.
+frames correct it, and so do the flows, which are better on what turns: see `consensus`.
 
-Letters: H x W the size of the original video, h x w the processing size, N pixels, K tracks around
-each. Positions are processing pixels unless stated otherwise.
+Letters: H x W the size of the original video, h x w the processing size, N pixels. Positions are
+processing pixels unless stated otherwise.
 """
 
 from dataclasses import dataclass
+from functools import partial
 
 import cv2
 import numpy as np
-from scipy.spatial import cKDTree
 
-from omni.maths import REFERENCE_SIDE, inside, length, pixel_centers, rescale
+from omni.maths import inside, length, pixel_centers, rescale
 from omni.tracking import Reader, Selection
+from omni.warping.consensus import Consensus, log_odds
 
 __all__ = ["Warp", "Warper"]
 
@@ -26,35 +26,14 @@ between them are followed as well."""
 COARSE = 2
 """Steps between the pixels by which a part of a frame is found in another one."""
 
-AROUND = 12
-"""Tracks that propose a motion for each pixel."""
-
-REACH = 4.0
-"""Distance over which their weight falls (Gaussian), processing pixels at a short side of 256."""
-
-SAME = 1.0
-"""Difference of motions that support each other (Gaussian), pixels."""
-
 BORDER = 1.0
 """Difference of the motions of neighbours from which there is a border between them, pixels."""
-
-TRUSTED = 0.25
-"""Least trust of a track that is asked, and least product of its trust in both frames."""
-
-FLOWS = ((2, 2.0), (8, 2.0), (None, 1.0))
-"""Longest gap of the flows that are composed, None for any, and their weight where they are
-certain, beside 1 of the field: short flows follow what turns, long ones drift less."""
-
-DRIFT = 0.3
-"""Share of that weight with which they enter the mean of the motions that agree."""
 
 SMOOTH = 1.0
 """Standard deviation over which the log-odds of being seen are averaged, pixels."""
 
-_SEEN = np.array([0.21, 0.27, 0.63, 0.38, 0.78], np.float32)
-"""Of the log-odds that a pixel is seen in the source: constant; log-odds of the field, of the
-tracks around that are trusted in the target, to be trusted in the source, too, and of the flows;
-within the frame."""
+PRIOR = 1.0
+"""Log-odds that a pixel is seen, added to those of an estimate that nothing corrects."""
 
 ISLAND = 64
 """Pixels that a separate part of what is seen has at least."""
@@ -113,13 +92,11 @@ class Warper:
         """
         size, region = self.reader.size, self.reader.region
         wanted = np.ones(size, bool) if where is None else _reduced(region.cut(where), size)
-        grid = pixel_centers(size, STEP)
+        grid, follow = pixel_centers(size, STEP), self._follower(target, source)
         some = _reduced(wanted, grid.shape[:2])
-        motion, odds = (
-            _enlarged(values, size) for values in self._follow(grid, some, target, source)
-        )
+        motion, odds = (_enlarged(values, size) for values in follow(grid, some))
         between = (_borders(motion) & (odds > HIDDEN) | _edges(odds > 0)) & wanted
-        finer = self._follow(pixel_centers(size), between, target, source)
+        finer = follow(pixel_centers(size), between)
         motion[between], odds[between] = finer[0][between], finer[1][between]
         # Without speckles, and with soft borders.
         odds = cv2.medianBlur(odds, 5)
@@ -158,7 +135,7 @@ class Warper:
         """(H, W) bool, the pixels of a frame that may lie in a part (H, W) of another one."""
         size, region = self.reader.size, self.reader.region
         grid = pixel_centers(size, COARSE * STEP)
-        xy = grid + self._follow(grid, np.ones(grid.shape[:2], bool), target, source)[0]
+        xy = grid + self._follower(target, source)(grid, np.ones(grid.shape[:2], bool))[0]
         part = _reduced(region.cut(where), size).astype(np.uint8)
         near = cv2.dilate(part, np.ones((4 * COARSE * STEP + 1,) * 2, np.uint8))
         x, y = np.moveaxis(xy - np.float32(0.5), -1, 0)
@@ -167,8 +144,19 @@ class Warper:
         found = cv2.resize(found, region.extent[::-1], interpolation=cv2.INTER_NEAREST)
         return region.laid(found) > 0
 
+    def _follower(self, target: int, source: int) -> partial[tuple[np.ndarray, np.ndarray]]:
+        """`_follow` for two frames."""
+        tracks = self.tracks
+        consensus = None if tracks is None else Consensus(self.reader, tracks, target, source)
+        return partial(self._follow, target, source, consensus)
+
     def _follow(
-        self, grid: np.ndarray, where: np.ndarray, target: int, source: int
+        self,
+        target: int,
+        source: int,
+        consensus: Consensus | None,
+        grid: np.ndarray,
+        where: np.ndarray,
     ) -> tuple[np.ndarray, np.ndarray]:
         """Motion (r, c, 2) of pixels (r, c, 2) from the target to the source, and the log-odds
         (r, c) that they are seen there; nothing is known of those not `where` (r, c).
@@ -179,13 +167,12 @@ class Warper:
         if not len(points):
             return motion, odds
         there, visibility = self._estimated(points, target, source)
-        share, certainty = visibility, np.full_like(visibility, 0.5)
-        if self.tracks is not None:
-            there, share, certainty = self._corrected(points, there, target, source)
-        cues = [_log_odds(each) for each in (visibility, share, certainty.clip(0.05, 0.95))]
+        if consensus is None:
+            found = PRIOR + log_odds(visibility)
+        else:
+            there, found = consensus.correct(points, there, visibility)
         there, known = self._pinned.correct(target, source, points, there)
-        cues = [np.ones_like(share), *cues, inside(there, self.reader.size)]
-        found = (1 - np.abs(known)) * (np.stack(cues, -1) @ _SEEN) - UNKNOWN * known
+        found = (1 - np.abs(known)) * found - UNKNOWN * known
         motion[where], odds[where] = there - points, found
         return motion, odds
 
@@ -200,79 +187,6 @@ class Warper:
         queries = np.insert(original[:, ::-1], 0, target, axis=1).astype(np.float32)
         found = reader.follow(queries, np.array([source]))
         return found.xy[:, 0], found.visibility[:, 0]
-
-    def _corrected(
-        self, points: np.ndarray, estimate: np.ndarray, target: int, source: int
-    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Positions (N, 2) in the source by the motion that the tracks around, the estimate and the
-        flows support most, the share (N,) of those tracks that is seen there, and the certainty
-        (N,) of the flows.
-        """
-        assert self.tracks is not None
-        here, there = self.tracks.xy[:, target], self.tracks.xy[:, source]
-        trust, later = self.tracks.trust[:, target], self.tracks.trust[:, source]
-        reach = REACH * min(self.reader.size) / REFERENCE_SIDE
-        shown, both = np.flatnonzero(trust > TRUSTED), np.flatnonzero(trust * later > TRUSTED)
-        links = self.reader.links
-        flows = [links.compose(target, source, points, longest) for longest, _ in FLOWS]
-        certain = [certainty * inside(xy, links.size) for xy, certainty in flows]
-        if len(both) < AROUND:
-            return estimate, np.full(len(points), 0.5, np.float32), np.max(certain, axis=0)
-        distance, near = cKDTree(here[shown]).query(points, AROUND)
-        weight = np.exp(-2 * (distance / reach) ** 2) * trust[shown][near]
-        share = ((weight * later[shown][near]).sum(1) + 0.05) / (weight.sum(1) + 0.1)
-
-        distance, near = cKDTree(here[both]).query(points, AROUND)
-        near = both[near.T]
-        weight = np.exp(-0.5 * (np.transpose(distance) / reach) ** 2) * (trust * later)[near]
-        own = [each * most for each, (_, most) in zip(certain, FLOWS, strict=True)]
-        weight = np.concatenate([weight, [np.ones(len(points)), *own]], dtype=np.float32)
-        places = np.stack([estimate, *(xy for xy, _ in flows)]) - points
-        proposed = np.concatenate([there[near] - here[near], places], dtype=np.float32)
-        proposed = np.ascontiguousarray(np.moveaxis(proposed, -1, 0))
-        best = np.take_along_axis(proposed, _supported(proposed, weight)[None, None], 1)
-        weight *= _agreement(proposed, best)
-        weight[-len(FLOWS) :] *= DRIFT
-        offset = np.concatenate([here[near] - points, np.zeros_like(places)], dtype=np.float32)
-        xy = points + _at_centre(np.moveaxis(offset, -1, 0), proposed, weight)
-        return xy, share.astype(np.float32), np.max(certain, axis=0)
-
-
-def _supported(motion: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """Which (N,) of some motions (2, K, N) the others support most, by their weights (K, N)."""
-    support = weight.copy()
-    for k in range(1, len(weight)):
-        alike = _agreement(motion[:, :k], motion[:, k : k + 1])
-        support[:k] += weight[k] * alike
-        support[k] += (weight[:k] * alike).sum(0)
-    return support.argmax(0)
-
-
-def _agreement(motion: np.ndarray, other: np.ndarray) -> np.ndarray:
-    """Weight (K, N) by which motions (2, K, N) support other ones."""
-    x, y = motion - other
-    return np.exp((x * x + y * y) * np.float32(-0.5 / SAME**2))
-
-
-def _at_centre(offset: np.ndarray, values: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """Values (N, 2) at offset 0 of the affine functions that fit `values` (2, K, N) best, with
-    weights (K, N), at offsets (2, K, N).
-    """
-    terms = [weight, *(weight * offset)]
-    square = np.empty((weight.shape[1], 3, 3), np.float32)
-    right = np.empty((weight.shape[1], 3, 2), np.float32)
-    for row, term in enumerate(terms):
-        square[:, row, 0] = term.sum(0)
-        for axis in range(2):
-            square[:, row, 1 + axis] = (term * offset[axis]).sum(0)
-            right[:, row, axis] = (term * values[axis]).sum(0)
-    square += np.diag([1e-6, 1.0, 1.0]).astype(np.float32)
-    return np.linalg.solve(square, right)[:, 0]
-
-
-def _log_odds(probability: np.ndarray) -> np.ndarray:
-    clipped = np.clip(probability, 1e-3, 1 - 1e-3)
-    return np.log(clipped / (1 - clipped))
 
 
 def _borders(motion: np.ndarray) -> np.ndarray:
