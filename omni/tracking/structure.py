@@ -17,7 +17,7 @@ places are short sides of the picture from its middle.
 """
 
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import Self
 
 import numpy as np
@@ -102,7 +102,9 @@ class Structures:
     """
 
     def __init__(self, store: Store, motion: Camera):
-        self._store, self._motion, self._loaded = store, motion, cache(self._load)
+        self._shots, self._weights = store.shots, motion.weights
+        # A cached method would refer back to this object, and keep the store's files open.
+        self._loaded = cache(partial(_structure, store, motion))
 
     def of(self, frames: np.ndarray) -> np.ndarray:
         """(2, N) objects: those of the shots of frames (N,), and those of their sections."""
@@ -110,8 +112,8 @@ class Structures:
 
     def around(self, frame: int, most: float = np.inf) -> "Structure":
         """That of a frame's shot, or of `most` frames of it around this one."""
-        shot = np.flatnonzero(self._store.shots == self._store.shots[frame])
-        passed = self._motion.weights[shot].cumsum()
+        shot = np.flatnonzero(self._shots == self._shots[frame])
+        passed = self._weights[shot].cumsum()
         if passed[-1] > most + SECTION_STEP:
             middle = SECTION_STEP * round(passed[shot.searchsorted(frame)] / SECTION_STEP)
             shot = shot[np.abs(passed - middle) <= most / 2]
@@ -129,24 +131,6 @@ class Structures:
             found = one.resting(*(v[rows] for v in (xy, known, sigma, frames)))
             paths[np.ix_(rows, times)] = found[:, times]
         return paths
-
-    def _load(self, first: int, end: int) -> "Structure":
-        """That of the frames from `first` to before `end` that belong to the first one's shot."""
-        store, span, times = self._store, slice(first, end), np.arange(self._store.num_frames)
-        nearest = times.clip(first, end - 1)
-        weights = self._motion.weights * (store.shots == store.shots[first]) * (nearest == times)
-        weights /= weights.max()
-        path = store.folder / f"structure-{first}-{end}.npz"
-        key = digest(VERSION, {name: one["key"] for name, one in store.manifest["stages"].items()})
-        try:
-            kept = kept_arrays(path, key)
-            cameras = kept["cameras"].reshape(end - first, 3, 4)
-            points = kept["points"].reshape(-1, 4)
-        except (KeyError, ValueError):
-            observed, weight = _observed(Links(store, span), weights[span])
-            cameras, points = _explained(observed, weight, self._motion.part(span), weights[span])
-            keep_arrays(path, key, {"cameras": cameras, "points": points})
-        return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
 
 
 @dataclass(frozen=True, eq=False)
@@ -334,6 +318,25 @@ class _Misses:
         damping = DAMPING * np.trace(normal, axis1=1, axis2=2) / 12 + 1e-3
         values = self.value.transpose(1, 0, 2).reshape(len(slopes), -1, 1)
         return normal + damping[:, None, None] * np.eye(12), (slopes @ values)[..., 0]
+
+
+def _structure(store: Store, motion: Camera, first: int, end: int) -> Structure:
+    """That of the frames from `first` to before `end` that belong to the first one's shot."""
+    span, times = slice(first, end), np.arange(store.num_frames)
+    nearest = times.clip(first, end - 1)
+    weights = motion.weights * (store.shots == store.shots[first]) * (nearest == times)
+    weights /= weights.max()
+    path = store.folder / f"structure-{first}-{end}.npz"
+    key = digest(VERSION, {name: one["key"] for name, one in store.manifest["stages"].items()})
+    try:
+        kept = kept_arrays(path, key)
+        cameras = kept["cameras"].reshape(end - first, 3, 4)
+        points = kept["points"].reshape(-1, 4)
+    except (KeyError, ValueError):
+        observed, weight = _observed(Links(store, span), weights[span])
+        cameras, points = _explained(observed, weight, motion.part(span), weights[span])
+        keep_arrays(path, key, {"cameras": cameras, "points": points})
+    return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
 
 
 def _observed(links: Links, of_frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

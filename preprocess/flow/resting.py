@@ -42,16 +42,20 @@ class Resting:
     """
 
     def __init__(self, frames: np.ndarray, shots: np.ndarray):
-        self._frames, self._shots = frames, shots
         self._overlay = find_overlay(frames)
-        self._backgrounds = dict[int, _Background]()
+        backgrounds = dict[int, _Background]()
         for shot in np.unique(shots).tolist():
             shown = np.flatnonzero(shots == shot)
             chosen = np.unique(np.linspace(0, len(shown) - 1, _SAMPLED).astype(int))
             background = _Background([frames[t] for t in shown[chosen]])
             if background.rests:
-                self._backgrounds[shot] = background
-        self._view = lru_cache(_KEPT)(self._look)
+                backgrounds[shot] = background
+
+        def look(frame: int) -> _View | None:
+            background = backgrounds.get(int(shots[frame]))
+            return background.view(frames[frame]) if background else None
+
+        self._view = lru_cache(_KEPT)(look)
 
     def hold(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
         """`flow` `(h, w, 2)` between two frames, in pixels, with zeros for what rests.
@@ -65,10 +69,6 @@ class Resting:
             fine = before.textured & (length(flow) < _FINE)
             rests = rests | (before.background & ~fine & ~_departed(before, after, flow))
         return np.where(rests[..., None], np.float32(0), flow)
-
-    def _look(self, frame: int) -> "_View | None":
-        background = self._backgrounds.get(int(self._shots[frame]))
-        return background.view(self._frames[frame]) if background else None
 
 
 @dataclass(frozen=True)

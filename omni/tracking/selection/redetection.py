@@ -15,7 +15,7 @@ Letters: N points, T frames, C channels, r x c patches.
 
 import math
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import pairwise
 
 import numpy as np
@@ -23,7 +23,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.maths import decode_flow, gaussian, length
+from omni.maths import decode_flow, gaussian, length, pixel_centers
 from omni.store import UNKNOWN, Store
 from omni.system import run_in_slices
 from omni.tracking.links import Links
@@ -108,7 +108,7 @@ class Redetection:
         self._x = torch.arange(columns, device=device) + 0.5
         kernel = torch.exp(-0.5 * (torch.arange(-1, 2, device=device) / STEP) ** 2)
         self._step = kernel[:, None] * kernel / kernel.sum() ** 2
-        self._source = lru_cache(KEPT)(self._find_source)
+        self._source = lru_cache(KEPT)(partial(_source, links, self._grid, device))
 
     def correct(self, selected: Selection, frames: np.ndarray, query: np.ndarray) -> None:
         """Replace the positions of points that may be visible, but are not trusted enough to be
@@ -248,18 +248,20 @@ class Redetection:
         """An array on the device; on a CPU the same memory."""
         return torch.from_numpy(array).to(self._device)
 
-    def _find_source(self, t: int, before: int) -> Tensor | None:
-        """Where the patches of a frame were in an adjacent one, by flow, as `grid_sample` asks;
-        None where no flow is stored, as across a cut.
-        """
-        if not self._links.stored(t, before):
-            return None
-        flow = self._moved(decode_flow(self._links.fields(t, before)[0]))
-        self._links.release()
-        motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0).float(), self._grid)
-        x, y = (motion[axis] / float(self._patch[axis]) for axis in (0, 1))
-        source = (self._x + x) / self._grid[1], (self._y + y) / self._grid[0]
-        return 2 * torch.stack(source, -1)[None] - 1
+
+def _source(
+    links: Links, grid: tuple[int, int], device: torch.device, t: int, before: int
+) -> Tensor | None:
+    """Where the patches (r, c) of a frame were in an adjacent one, by flow, as `grid_sample` asks;
+    None where no flow is stored, as across a cut.
+    """
+    if not links.stored(t, before):
+        return None
+    flow = torch.from_numpy(decode_flow(links.fields(t, before)[0]))
+    links.release()
+    motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0), grid).movedim(0, -1).numpy()
+    source = pixel_centers(grid) / grid[::-1] + motion / links.size[::-1]
+    return torch.from_numpy(2 * source[None] - 1).to(device, torch.float32)
 
 
 def _filtered(maps: Tensor, kernel: Tensor) -> Tensor:

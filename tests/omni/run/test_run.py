@@ -1,3 +1,4 @@
+import gc
 import shutil
 import subprocess
 import sys
@@ -6,6 +7,7 @@ from dataclasses import replace
 
 import imageio.v3 as iio
 import numpy as np
+import psutil
 import pytest
 import torch
 
@@ -302,6 +304,30 @@ def contents(folder):
     """Every file of a folder with its bytes and time of change, but the report of the stages."""
     files = [path for path in folder.rglob("*") if path.is_file() and path.name != "report.json"]
     return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in files}
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "darwin", reason="psutil lists no mapped files there")
+def test_a_run_that_is_dropped_lets_go_of_its_files_at_once(clip, tmp_path, weights_of_the_user):
+    """Windows removes no file that is mapped, and the garbage collector may come much later."""
+    weights = weights_of_the_user["dinov2"]
+    settings = ["data.resolution=0", "optim.steps=5", "output.grid=16", "output.render_frames=1"]
+    settings += [f"descriptors.weights={weights.path}"] if weights else []
+
+    def mapped():
+        paths = (each.path for each in psutil.Process().memory_maps())
+        return [path for path in paths if path.startswith(str(tmp_path))]
+
+    gc.disable()
+    try:
+        run = omni.optimize(clip, tmp_path, "cpu", settings)
+        run.dense(0, 2)
+        list(run.paint({0: np.full((*run.video.size, 4), 255, np.uint8)}))
+        assert mapped()
+        del run
+        assert not mapped()
+    finally:
+        gc.enable()
 
 
 def test_opening_a_run_loads_no_compiler(optimized):
