@@ -30,6 +30,7 @@ from omni.tracking import Links, Reader
 from omni.video import load_masks
 from omni.warping import Inpainting, Painting, Warp, Warper, changed, over, paint
 
+PAINTED = (0, FRAMES // 2, FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
 STEP = 4
 """Distance of the frames that are scored."""
@@ -46,7 +47,7 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
     if clip.scene is None:
         yield from score_real(clip, options.runs, config)
         return
-    warper, folder = fitted(clip, options.runs, config).warper, clip.source.with_suffix("")
+    warper, folder = fitted(clip, options.runs, config).warper(PAINTED), clip.source.with_suffix("")
     make_folder(folder)
     yield from score_paint(clip.scene, warper, folder, options.other)
     yield from score_removal(clip.scene, warper)
@@ -57,7 +58,7 @@ def score_paint(
 ) -> Iterator[Row]:
     """PSNR and IoU of every method, for each surface and painted frame."""
     links = warper.reader.links
-    for source in (0, FRAMES // 2, FRAMES - 1):
+    for source in PAINTED:
         for surface, label in (("object", largest(clip, source)), ("behind", 0)):
             plate = clip.video[source]
             layer = pattern(inner(clip.segmentation[source] == label))
@@ -133,7 +134,7 @@ def score_real(clip: Clip, cache: Path, config: Config) -> Iterator[Row]:
     things = [labels[t] > 0 for t in range(len(run.video))]
     masks = [thing | thing[:, ::-1] for thing in things]
     truth = np.stack(list(run.video))
-    inpainting = Inpainting(truth, masks, run.warper)
+    inpainting = Inpainting(truth, masks, run.warper())
     box, seen = np.ones((25, 25), np.uint8), {}
     for t in range(0, len(things) - 1, 2 * STEP):
         beside = cv2.dilate(things[t].astype(np.uint8), box) == 0

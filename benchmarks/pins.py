@@ -105,7 +105,7 @@ def on_a_grid(reader: Reader, clip: Clip) -> Row:
         visible=visible,
         annotated=np.ones(visible.shape, bool),
     )
-    reader.corrections = Corrections(())
+    reader.corrections = Corrections()
     before = reader.tracks(truth.query_points)
     most = doubt(before) * truth.known
     worst = np.argsort(-most.max(1))[: min(ON_GRID, len(rows) // 4)]
@@ -148,7 +148,7 @@ def wrong_after(
     edits: Sequence[Edit], reader: Reader, before: Tracks, truth: Truth
 ) -> tuple[float, Tracks]:
     """The share of wrong positions after some corrections, and the tracks with them."""
-    reader.corrections = reader.corrections.updated(edits)
+    reader.corrections = replace(reader.corrections, edits=edits)
     tracks = reader.correct(before)
     return wrong(deltas(tracks, truth)[1]), tracks
 

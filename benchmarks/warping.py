@@ -26,9 +26,10 @@ STEP, SPECKLE = 5, 12
 def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
     """A row for each target and both ways."""
     run = fitted(clip, options.runs, config)
+    warper = run.warper([SOURCE])
     for target in TARGETS:
         true_xy, true = clip.scene.warp(target, SOURCE)
-        warp = run.warper.warp(target, SOURCE)
+        warp = warper.warp(target, SOURCE)
         seen, queries = warp.coverage > 0.5, grid_queries(SIZE, target, STEP)
         some = tuple(queries[:, 1:].astype(int).T)
         tracks = run.reader.tracks(queries, np.array([SOURCE]))

@@ -162,7 +162,7 @@ def pixels_of(folder: Path, weights: Path) -> Path:
     queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)
     reader.network = SelectionNetwork.load(weights)
     grid = node_grid(reader.size)[0].reshape(-1, 2)
-    places = np.insert(rescale(grid, reader.size, reader.video_size)[:, ::-1], 0, frame, axis=1)
+    places = reader.region.queries_at(frame, grid)
     dense = Reader(run.store, None, reader.chunk, None, Anchors(frame, reader.select(places)))
     return keep(path, {"pixels": gathered(dense, queries, tracks, visible)})
 

@@ -37,7 +37,13 @@ from omni.maths.quantisation import (
     pack_evidence,
     unpack_evidence,
 )
-from omni.maths.splines import bspline_weights, catmull_rom_weights, num_control_points, table_at
+from omni.maths.splines import (
+    bspline_weights,
+    catmull_rom_weights,
+    num_control_points,
+    piecewise_linear,
+    table_at,
+)
 from omni.maths.timeline import Timeline
 
 __all__ = [
@@ -69,6 +75,7 @@ __all__ = [
     "normalize",
     "num_control_points",
     "pack_evidence",
+    "piecewise_linear",
     "pixel_centers",
     "processing_size",
     "rescale",

@@ -199,6 +199,8 @@ class Region:
     >>> part = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
     >>> part.processed(np.array([900.0, 500.0])).tolist()
     [50.0, 50.0]
+    >>> part.queries_at(7, np.array([[50.0, 50.0]])).tolist()
+    [[7.0, 500.0, 900.0]]
     """
 
     video: tuple[int, int]
@@ -218,6 +220,14 @@ class Region:
     def original(self, xy: Array) -> Array:
         """Inverse of `processed`."""
         return rescale(xy, self.size, self.extent) + _like(xy, self.corner)
+
+    def position_of(self, queries: np.ndarray) -> np.ndarray:
+        """Positions `(N, 2)` float32 at the processing resolution of queries `(N, 3)` t, y, x."""
+        return self.processed(queries[:, :0:-1]).astype(np.float32)
+
+    def queries_at(self, frame: float, xy: np.ndarray) -> np.ndarray:
+        """Inverse of `position_of`, in one frame."""
+        return np.insert(self.original(xy)[:, ::-1], 0, frame, axis=1).astype(np.float32)
 
     def contains(self, xy: np.ndarray) -> np.ndarray:
         """`(...)` bool: positions `(..., 2)` in the video that lie in the part, edges included."""

@@ -1,12 +1,19 @@
-"""Cubic splines over time, by which per-frame quantities are defined at any real time.
+"""Splines over time, by which per-frame quantities are defined at any real time.
 
 Letters: T frames, C control points, B times.
 """
 
+import numpy as np
 import torch
 from torch import Tensor
 
-__all__ = ["bspline_weights", "catmull_rom_weights", "num_control_points", "table_at"]
+__all__ = [
+    "bspline_weights",
+    "catmull_rom_weights",
+    "num_control_points",
+    "piecewise_linear",
+    "table_at",
+]
 
 
 def num_control_points(num_frames: int, spacing: float) -> int:
@@ -81,3 +88,13 @@ def table_at(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     15.0
     """
     return torch.einsum("bk,bk...->b...", weights, table[index])
+
+
+def piecewise_linear(times: np.ndarray, known: np.ndarray, values: np.ndarray) -> np.ndarray:
+    """Values `(..., D)` at times `(...)`, linear between those `(C, D)` of ascending known times
+    `(C,)`, and held before the first and after the last.
+
+    >>> piecewise_linear(np.array([1, 9]), np.array([0, 4]), np.array([[0, 8], [4, 0]])).tolist()
+    [[1.0, 6.0], [4.0, 0.0]]
+    """
+    return np.stack([np.interp(times, known, column) for column in values.T], -1)

@@ -55,6 +55,7 @@ class Answers:
         self._state: tuple[float, ...] = ()
         self._run: Run | None = None
         self._warpers: dict[Any, list[Warper]] = {}
+        self._preparing = threading.Lock()
         self._propagations: dict[Any, Propagation] = {}
         self._saving: dict[str, subprocess.Popen] = {}
 
@@ -240,27 +241,30 @@ class Answers:
             picture = np.asarray(Image.open(path).convert("RGBA"))
             alpha = picture[..., 3].astype(np.float32) / 255
             paintings.append(Painting.of(t, picture[..., :3], alpha, blank))
-        warper, final = self._warper()
+        warper, final = self._warper(frozenset(given))
         layer = paint(frame, blank, warper, paintings)
         colors = layer[..., :3] / np.maximum(layer[..., 3:], 1e-3)
         picture = np.dstack([colors, 255 * layer[..., 3]])
         return np.rint(picture).clip(0, 255).astype(np.uint8), final
 
-    def _warper(self) -> tuple[Warper, bool]:
+    def _warper(self, frames: frozenset[int]) -> tuple[Warper, bool]:
         """How pixels are carried, and whether that is final: at first the field, or flows alone.
 
         The tracks that make it more exact take up to a minute when they are asked for first.
         """
-        state = self._state, self.run.reader.corrections.edits
+        state = self._state, self.run.reader.corrections.edits, frames
         if state not in self._warpers:
             found = list[Warper]()
             self._warpers = {state: found}
-            prepare = threading.Thread(
-                target=lambda: found.append(load(self.folder).warper), daemon=True
-            )
-            prepare.start()
+
+            def prepare() -> None:
+                with self._preparing:  # they would write the same anchors
+                    if state in self._warpers:
+                        found.append(load(self.folder).warper(frames))
+
+            threading.Thread(target=prepare, daemon=True).start()
         ready = self._warpers[state]
-        return (ready[0], True) if ready else (Warper(self.run.reader), False)
+        return (ready[0], True) if ready else (self.run.warper(), False)
 
     def _labelled(self, frame: int, given: dict[int, Path], fine: bool) -> tuple[np.ndarray, bool]:
         """The labels (H, W) uint8 of a frame, and whether they are as `omni propagate` has them."""

@@ -192,11 +192,12 @@ def export_maps(
     chosen = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":
         _refuse("stmap_back looks for the place of every pixel", {"grid": grid})
-        return write_maps(pattern, timeline.numbers, back_maps(opened.warper, chosen))
+        return write_maps(pattern, timeline.numbers, back_maps(opened.warper([chosen]), chosen))
     if kind == "smartvector":
         useless = {"grid": grid, "reference": reference}
         _refuse("smart vectors lead from every frame to others", useless)
-        return write_maps(pattern, timeline.numbers, smart_vectors(opened.warper, down))
+        warper = opened.warper([opened.config.output.frame])
+        return write_maps(pattern, timeline.numbers, smart_vectors(warper, down))
     stride = grid or max(1, round(1 / opened.store.region.scale))
     tracks = opened.dense(chosen, stride)
     maps = dense_maps(tracks, stride, kind, opened.store.region)

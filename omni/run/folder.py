@@ -18,6 +18,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
+from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
@@ -86,6 +87,9 @@ log = logging.getLogger(__name__)
 MOST_CHAINS = 4000
 """Tracks by which the camera's motion is found."""
 
+ANCHORED = 600
+"""Most frames that all anchors of a warper together are followed through, if there are several."""
+
 LASTING = 12
 """Frames from which a shot has points of its own."""
 
@@ -117,7 +121,6 @@ class Run:
         self._corrected = True
         self._fitted: tuple[Path, tuple[Field, int] | None] | None = None
         self._reader: Reader | None = None
-        self._warper: Warper | None = None
 
     @cached_property
     def device(self) -> torch.device:
@@ -170,8 +173,7 @@ class Run:
             self._reader = Reader(self.store, field, self.config.output.chunk, self.matches)
         if self._reader.corrections.edits != made:
             check_edits(made, self.store)
-            self._reader.corrections = self._reader.corrections.updated(made)
-            self._warper = None
+            self._reader.corrections = replace(self._reader.corrections, edits=made)
         return self._reader
 
     def uncorrected(self) -> "Run":
@@ -204,7 +206,7 @@ class Run:
 
     def forget_reader(self) -> None:
         """Drop the reader after its store, field or matches changed; the next use makes another."""
-        self._reader = self._warper = None
+        self._reader = None
         self.__dict__.pop("_chains", None)
 
     @property
@@ -301,21 +303,18 @@ class Run:
         stages = {name: stage["key"] for name, stage in self.store.manifest["stages"].items()}
         return digest(stages, [hashlib.sha256(data).hexdigest() for data in found])
 
-    @property
-    def warper(self) -> Warper:
+    def warper(self, frames: Iterable[int] = ()) -> Warper:
         """Where each pixel of a frame lies in any other one; see `omni.warping`.
 
-        After a fit, tracks of the anchors of `output.frame` correct the field.
+        Args:
+            frames: counted from 0, that warps will lead to or from. After a fit their anchors
+                correct the field; in a long video those of some, as each pass through all frames.
         """
-        reader = self.reader
-        if self._warper is None:
-            tracks = None
-            if self.fitted is not None:
-                anchors = self.dense_reader(self.config.output.frame).anchors
-                assert anchors is not None
-                tracks = anchors.selected
-            self._warper = Warper(reader, tracks)
-        return self._warper
+        wanted = sorted(set(frames)) if self.fitted else []
+        most = max(1, ANCHORED // self.store.num_frames)
+        chosen = [int(part[len(part) // 2]) for part in np.array_split(wanted, most) if len(part)]
+        found = (self.dense_reader(frame).anchors for frame in chosen)
+        return Warper(self.reader, [anchors for anchors in found if anchors is not None])
 
     @cached_property
     def describer(self) -> "Describer | None":
@@ -373,7 +372,7 @@ class Run:
         self, given: list[Painting], keep_light: bool = False, layer: bool = False
     ) -> Iterator[np.ndarray]:
         """As `paint`, of paintings that are checked already."""
-        warper = self.warper
+        warper = self.warper(painting.frame for painting in given)
 
         def one(frame: tuple[int, np.ndarray]) -> np.ndarray:
             t, plate = frame
@@ -397,7 +396,7 @@ class Run:
         count, size = len(self.video), self.video.size
         things = [masks[t] > 0 if t in masks else np.zeros(size, bool) for t in range(count)]
         with self._plates() as plates:
-            inpainting = Inpainting(plates, things, self.warper)
+            inpainting = Inpainting(plates, things, self.warper())
             yield from map_in_order(inpainting.frame, range(count) if frames is None else frames)
 
     @contextmanager

@@ -278,7 +278,7 @@ def strain_maps(
     where = np.zeros(size, bool)
     column, row = np.moveaxis(points.astype(int), -1, 0)
     where[row.min() : row.max() + 1, column.min() : column.max() + 1] = True
-    warper = run.warper
+    warper = run.warper([reference])
     grey = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in run.legible_video]
     correlation = Correlation(grey[reference], points.reshape(-1, 2), SIDE)
 

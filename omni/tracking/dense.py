@@ -80,8 +80,7 @@ def answer_anchors(
         missing = np.flatnonzero(~stage.done)
         for start in range(0, len(missing), max(1, AT_ONCE // columns)):
             rows = missing[start : start + max(1, AT_ONCE // columns)]
-            original = reader.region.original(grid[rows].reshape(-1, 2))
-            found = reader.select(np.insert(original[:, ::-1], 0, frame, axis=1))
+            found = reader.select(reader.region.queries_at(frame, grid[rows].reshape(-1, 2)))
             confidence = np.stack([found.trust, found.visibility, found.sigma], -1)
             every = np.concatenate([found.xy, confidence, found.source], -1)
             values[rows] = every.reshape(values[rows].shape)

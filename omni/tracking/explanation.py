@@ -10,19 +10,12 @@ from itertools import groupby
 import numpy as np
 
 from omni.maths import length
+from omni.tracking.selection import SOURCES
 from omni.tracking.tracks import Tracks
 
 __all__ = ["FOLLOWED", "Explanation"]
 
-FOLLOWED = (
-    "flow chain",
-    "field",
-    "camera motion",
-    "static",
-    "neighbour",
-    "neighbour",
-    "re-detected",
-)
+FOLLOWED = (*SOURCES, "re-detected")
 """What a track can follow: the sources of candidates (see `omni.tracking.selection`), and the place
 where it was found again by its looks."""
 

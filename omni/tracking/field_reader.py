@@ -75,29 +75,23 @@ class FieldReader:
         """
         assert self.field is not None
         field = self.field
-        height, width = processing_size(self.size, min(short_side, *self.size))
-        xy = normalize(torch.from_numpy(pixel_centers((height, width))), (height, width))
-        xy = xy.reshape(-1, 2).to(self.device)
+        size = processing_size(self.size, min(short_side, *self.size))
+        xy = normalize(torch.from_numpy(pixel_centers(size)), size).reshape(-1, 2).to(self.device)
         moment = torch.tensor([float(time)], device=self.device)
-        colors: list[torch.Tensor] = []
-        depths: list[torch.Tensor] = []
+        color, depth = torch.empty(len(xy), 3), torch.empty(len(xy))
 
         def render_rays(rows: slice) -> None:
             rays = field.cast(moment, xy[None, rows])
-            color, depth = rays.composite_color()[0].cpu(), rays.composite_depth()[0].cpu()
-            colors.append(color)
-            depths.append(depth)
+            color[rows] = rays.composite_color()[0].cpu()
+            depth[rows] = rays.composite_depth()[0].cpu()
 
         self._in_chunks(len(xy), render_rays)
-        color = torch.cat(colors).view(height, width, 3).numpy()
-        return color, torch.cat(depths).view(height, width).numpy()
+        return color.view(*size, 3).numpy(), depth.view(size).numpy()
 
-    @torch.no_grad()
     def _follow(self, points: np.ndarray, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Positions `(n, T, 2)` in processing pixels and visibility `(n, T)`; one query time."""
         assert self.field is not None
-        query = np.ascontiguousarray(self.region.processed(points[:, :0:-1]))
-        start = torch.from_numpy(query).to(self.device)
+        start = torch.from_numpy(self.region.position_of(points)).to(self.device)
         moment = torch.tensor([float(points[0, 0])], device=self.device)
         rays = self.field.cast(moment, normalize(start, self.size)[None])
         moments = torch.as_tensor(times, dtype=torch.float32, device=self.device)
@@ -142,5 +136,4 @@ def _same_time(times: np.ndarray, limit: int) -> Iterator[np.ndarray]:
     """Indices of queries that share a time, at most `limit` at once."""
     for time in np.unique(times):
         index = np.flatnonzero(times == time)
-        for start in range(0, len(index), limit):
-            yield index[start : start + limit]
+        yield from np.split(index, range(limit, len(index), limit))

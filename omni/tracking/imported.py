@@ -127,8 +127,7 @@ def transfer(
     # Neighbours are sorted by distance: the first inlier is the nearest.
     nearest_sigma = sigma[index[np.arange(len(xy)), inlier.argmax(1)]]
     total = scatter + nearest_sigma * (1 + np.where(found, closest, 0) / reach)
-    deviation[found] = total[found]
-    return arrived + shift.astype(np.float32), deviation
+    return arrived + shift.astype(np.float32), np.where(found, total, deviation).astype(np.float32)
 
 
 def _local_motion(

@@ -17,13 +17,14 @@ from omni.store import Store
 from omni.system import require_memory, run_in_slices
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
-from omni.tracking.corrections import REACH, ControlPoints, Corrections, Pinned, is_same
+from omni.tracking.corrections import Corrections, is_same
 from omni.tracking.explanation import FOLLOWED, Explanation
 from omni.tracking.field_reader import FieldReader
 from omni.tracking.fusion import FieldEstimate, Trajectories, bridged_path, smoothed_path
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.integration import Chains, integrate
 from omni.tracking.links import Links
+from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, with_supporters
 from omni.tracking.selection import (
     ANCHOR,
     CAMERA,
@@ -88,7 +89,9 @@ class Reader(FieldReader):
         matches: another tracker's tracks on the same frames, by which points are followed, too.
         anchors: tracks of a grid of one frame. The points of that frame are then answered from
             them, and move with the processing pixel in which they lie: less exact, and much faster.
-        corrections: made by hand, which `tracks` heeds.
+
+    Attributes:
+        corrections: made by hand, which `tracks` heeds; at first none.
     """
 
     def __init__(
@@ -98,13 +101,11 @@ class Reader(FieldReader):
         chunk: int,
         matches: Tracks | None = None,
         anchors: Anchors | None = None,
-        corrections: Corrections | None = None,
     ):
         super().__init__(store, field, chunk)
         self.links = Links(store)
         self.imported = None if matches is None else ImportedTracks(matches, store)
-        self.anchors, self._store = anchors, store
-        self.corrections = corrections or Corrections(())
+        self.anchors, self.corrections, self._store = anchors, Corrections(), store
 
     @cached_property
     def camera(self) -> Camera:
@@ -176,7 +177,7 @@ class Reader(FieldReader):
 
     def correct(self, tracks: Tracks) -> Tracks:
         """Tracks that were read out without corrections, in every frame at least, with them."""
-        return self.corrections.apply(tracks, self._uncorrected, self._at_rest)
+        return self.corrections.apply(tracks, self._through, self.region, self.frames)
 
     def _uncorrected(
         self,
@@ -222,14 +223,13 @@ class Reader(FieldReader):
         track, frames = self.tracks(np.array([query])), np.arange(self.num_frames)
         points, edits = track.query_points, self.corrections.edits
         placed = [e.first for e in edits if e.kind == "pin" and is_same(points, e.query)[0]]
-        own = [each for each in self._pinned() if is_same(points, each.query)[0]]
-        if own:
-            found, starts, part = own[0].right, own[0].starts, own[0].part
-        else:
-            found, starts, part = self._uncorrected(points, frames), points, np.zeros_like(frames)
+        pinned = self.corrections.pinned(track.timeline.times, self._through)
+        own = next((each for query, each in pinned.items() if is_same(points, query)[0]), None)
+        found = own.right if own else self._uncorrected(points, frames)
+        starts, part = (own.places, own.part) if own else (points, np.zeros_like(frames))
         _, selected = self._answered(starts)
         followed, second = np.array(FOLLOWED)[selected.source[part, frames].T]
-        if own and own[0].rests:
+        if own and own.rests:
             followed, second = np.full_like(followed, FOLLOWED[CAMERA]), followed
         path, shown = self.region.processed(track.tracks), track.visible[0]
         reasons = {"by hand": found.visible[0]}
@@ -242,34 +242,14 @@ class Reader(FieldReader):
 
     def control_points(self) -> ControlPoints:
         """The points that were pinned, processing pixels."""
-        pinned, shape = self._pinned(), (-1, self.num_frames)
-        both = np.array([(one.right.tracks, one.wrong.tracks) for one in pinned], np.float32)
-        xy, mistaken = self.region.processed(both.reshape(-1, 2, self.num_frames, 2)).swapaxes(0, 1)
-        visible = np.array([one.right.visible for one in pinned], bool).reshape(shape)
-        return ControlPoints(xy, mistaken, visible, REACH * min(self.size))
+        pinned = self.corrections.pinned(np.arange(float(self.num_frames)), self._through)
+        return ControlPoints.of(pinned.values(), self.region, self.num_frames)
 
-    def _pinned(self) -> list[Pinned]:
-        times = np.arange(self.num_frames, dtype=np.float64)
-        return self.corrections.pinned(times, self._uncorrected, self._at_rest)
-
-    def _at_rest(self, track: Tracks, seen: np.ndarray) -> Tracks | None:
-        """A track that leads through queries (S, 3), as it is if its point rests, else None."""
-        times, frames = track.timeline.times, np.arange(self.num_frames)
-        every = track.select_times(np.searchsorted(times, frames))
-        path, at = self.region.processed(every.tracks[0]), np.rint(seen[:, 0]).astype(int)
-        structure = self.structures.around(at[0])
-        found = structure.through(path, every.trust[0], at, self._query_xy(seen))
-        if found is None:
-            return None
-        xy = np.stack([np.interp(times, frames, axis) for axis in found.T], -1)[None]
-        shown = inside(xy, self.size)
-        return replace(
-            track,
-            tracks=self.region.original(xy.astype(np.float32)),
-            visible=track.visible & shown,
-            visibility=track.visibility * shown,
-            trust=track.trust * shown,
-        )
+    def _through(self, places: np.ndarray, times: np.ndarray) -> Pinned:
+        """The track through places (S, 3) that were given by hand, in every frame at least."""
+        found = self._uncorrected(with_supporters(places, self.region), times)
+        structure = self.structures.around(round(places[0, 0]))
+        return at_rest(joined(found, len(places), self.region), structure, self.region)
 
     def velocity(self, query_points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Velocities `(N, M, 2)` of points at `(M,)` real times, original pixels per frame.
@@ -295,7 +275,7 @@ class Reader(FieldReader):
             path, selected = self._answered(points[rows])
             queried = np.arange(len(selected.xy)), np.rint(points[rows, 0]).astype(int)
             xy = path.at(np.arange(self.num_frames))
-            xy[queried] = self._query_xy(points[rows])
+            xy[queried] = self.region.position_of(points[rows])
             parts.append(replace(selected, xy=xy))
 
         self._in_chunks(len(points), select)
@@ -317,7 +297,7 @@ class Reader(FieldReader):
         path, selected = self._answered(queries)
         # Smoothing moves the query a little; it is exact, so the path is moved back to it.
         nearness = np.clip(1 - np.abs(times - queries[:, :1]), 0, 1)[..., None]
-        correction = self._query_xy(queries) - path.each_at(queries[:, 0])
+        correction = self.region.position_of(queries) - path.each_at(queries[:, 0])
         positions = path.at(times) + correction[:, None] * nearness
         before = np.clip(np.floor(times).astype(int), 0, self.num_frames - 2)
         share = np.clip(times - before, 0, 1)
@@ -344,7 +324,7 @@ class Reader(FieldReader):
     ) -> dict[str, np.ndarray]:
         """Where (N, M) bool positions (N, M, 2) of queries in frames (M,) show nothing, and why."""
         covered = self.covered[self.links.pixels(positions)]
-        covered &= ~self.covered[self.links.pixels(self._query_xy(queries))][:, None]
+        covered &= ~self.covered[self.links.pixels(self.region.position_of(queries))][:, None]
         shots = self._store.shots
         return {
             "another shot": shots[frames] != shots[np.rint(queries[:, :1]).astype(int)],
@@ -363,7 +343,7 @@ class Reader(FieldReader):
     def _answered(self, queries: np.ndarray) -> tuple[Trajectories, Selection]:
         """Trajectories of queries, and what was selected in every frame; processing pixels."""
         if self.anchors is not None and queries[0, 0] == self.anchors.frame:
-            return self._answered_by_pixels(self._query_xy(queries), self.anchors)
+            return self._answered_by_pixels(self.region.position_of(queries), self.anchors)
         points = self._points(queries)
         # Structures are found before the threads begin, or each would find them.
         self.structures.of(np.unique(points.frames))
@@ -455,7 +435,11 @@ class Reader(FieldReader):
 
     def _points(self, queries: np.ndarray) -> "_Points":
         """What is known of queries before any flow is followed."""
-        frames, xy, field = np.rint(queries[:, 0]).astype(int), self._query_xy(queries), None
+        frames, xy, field = (
+            np.rint(queries[:, 0]).astype(int),
+            self.region.position_of(queries),
+            None,
+        )
         if self.field is not None:
             field = self.follow(queries, np.arange(self.num_frames))
             between = queries[:, 0] != frames
@@ -465,10 +449,6 @@ class Reader(FieldReader):
     def _at_once(self, positions: int, each: int) -> int:
         """Number of points that have so many positions in all frames, `each` in every frame."""
         return max(1, min(POINTS, positions // (each * self.num_frames)))
-
-    def _query_xy(self, queries: np.ndarray) -> np.ndarray:
-        """Query positions `(N, 2)` in processing pixels."""
-        return self.region.processed(queries[:, :0:-1]).astype(np.float32)
 
     def _checked(self, query_points: np.ndarray) -> np.ndarray:
         return check_queries(query_points, self.num_frames, self.region)

@@ -16,7 +16,7 @@ Letters: N points, T frames, D depths. Positions are raster pixels of the proces
 places are short sides of the picture from its middle.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache, partial
 from typing import Self
 
@@ -80,14 +80,6 @@ to be the same as another."""
 ASTRAY, FAR = 8.0, 2.0
 """Grey levels that it costs a depth to lead away from the point's own chain, and pixels, at a short
 side of 256, at which it does."""
-
-BY_CHANCE = 5.0
-"""Grey levels by which a point that was placed by hand may look less like itself where it would
-rest, less one for each pixel, at a short side of 256, by which that misses what is known of it."""
-
-TRUSTED, NEARBY = 0.9, 3
-"""Trust from which the position of such a point counts as known, and frames from where it was
-placed up to which it does."""
 
 
 class Structures:
@@ -185,35 +177,6 @@ class Structure:
         kept = self._likeliest(paths, xy, known * self.weights, frames)
         return paths[rows[:, None], kept].swapaxes(1, 2)
 
-    def through(
-        self, path: np.ndarray, trust: np.ndarray, frames: np.ndarray, xy: np.ndarray
-    ) -> np.ndarray | None:
-        """The path (T, 2) through some places of a point that rests; None if it seems to move.
-
-        Two places tell how deep a resting point lies. It counts as one if it then looks almost as
-        much like itself as on another path, and is where it is known to be.
-
-        Args:
-            path: (T, 2) the other path.
-            trust: (T,) probability that it is right.
-            frames: (S,) of the places, the query's first.
-            xy: (S, 2) the places.
-        """
-        times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
-        known[0, frames] = True
-        even = replace(self, weights=self.weights > 0)  # a place counts in full, also in a pause
-        resting = even.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
-        missed, order = xy - resting[frames], np.argsort(frames)
-        for axis, by in zip(resting.T, missed[order].T, strict=True):
-            axis += np.interp(times, frames[order], by)
-        near = (np.abs(times[:, None] - frames).min(1) <= NEARBY) & (trust > TRUSTED)
-        near[frames] = True
-        away = length(missed).max() + length(resting - path)[near].mean()
-        both = np.stack([resting, path])[None].repeat(len(xy), 0)
-        at_rest, moving = self._unlike(both, xy, frames).mean(0)
-        less = at_rest - moving + away * REFERENCE_SIDE / min(self.size)
-        return resting if less < BY_CHANCE else None
-
     def _beside(self, query: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """The parallax (N, D) of the points nearest to queries (N, 2) in their frames."""
         parallax = np.empty((len(query), BESIDE))
@@ -238,7 +201,7 @@ class Structure:
         look most like the point all the way and keep to its own chain (N, T, 2) where that is
         `known` (weights), each apart from those before it.
         """
-        looks = self._unlike(paths, xy[np.arange(len(xy)), frames], frames)
+        looks = self.unlike(paths, xy[np.arange(len(xy)), frames], frames)
         away = length(paths - xy[:, None]) * (REFERENCE_SIDE / min(self.size)) / FAR
         astray = (np.minimum(away, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
         rows, kept, cost = np.arange(len(xy)), list[np.ndarray](), looks + ASTRAY * astray
@@ -249,7 +212,7 @@ class Structure:
             cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE)
         return np.stack(kept, 1)
 
-    def _unlike(self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
+    def unlike(self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
         times = spread_frames(self.weights, LOOKED_AT)
         return path_differences(self.video, paths[:, :, times], times, xy, frames)

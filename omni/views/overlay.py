@@ -12,7 +12,7 @@ import cv2
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import length, rescale
+from omni.maths import length, piecewise_linear, rescale
 from omni.tracking import Tracks
 
 __all__ = ["draw_tracks", "track_colors", "value_colors"]
@@ -59,9 +59,7 @@ def track_colors(query_points: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """
     _, y, x = np.asarray(query_points, np.float32).reshape(-1, 3).T
     place = np.clip(0.8 * y / size[0] + 0.2 * x / size[1], 0, 1) * (len(_RAINBOW) - 1)
-    anchors = np.arange(len(_RAINBOW))
-    channels = [np.interp(place, anchors, _RAINBOW[:, channel]) for channel in range(3)]
-    return np.rint(np.stack(channels, -1)).astype(np.uint8)
+    return np.rint(piecewise_linear(place, np.arange(len(_RAINBOW)), _RAINBOW)).astype(np.uint8)
 
 
 def value_colors(tracks: Tracks, of: Literal["sigma", "speed", "visibility"]) -> np.ndarray:

@@ -12,7 +12,7 @@ from scipy.spatial import cKDTree
 from scipy.special import logit
 
 from omni.maths import REFERENCE_SIDE, inside
-from omni.tracking import Reader, Selection, path_differences
+from omni.tracking import Anchors, Reader, path_differences
 
 __all__ = ["Consensus", "log_odds"]
 
@@ -29,20 +29,24 @@ SAME = 1.0
 TRUSTED = 0.25
 """Least trust of a track that is asked, and least product of its trust in both frames."""
 
-FLOWS = ((2, 2.0), (8, 2.0), (None, 1.0))
-"""Longest gap of the flows that are composed, None for any, and their weight where they are
-certain, beside 1 of the field: short flows follow what turns, long ones drift less."""
+FLOWS = (2, 8, None)
+"""Longest gap of the flows that are composed, None for any: short flows follow what turns, long
+ones drift less. Where they are certain they have the weight of the field."""
 
 DRIFT = 0.3
 """Share of that weight with which they enter the mean of the motions that agree."""
 
-NOISE, POWER = 2.0, 3
-"""Weights fall with this power of the difference in colour, to which that of noise is added; grey
+NOISE = 2.0
+"""Weights fall with the square of the difference in colour, to which that of noise is added; grey
 levels."""
 
-FIELD_SEES, TRACKS_SEE = 0.2, 0.75
-"""Weights of their log-odds that a pixel is seen, by logistic regression on generated scenes.
-Colours are left out, or a shadow would hide what it falls on."""
+FIELD, SHARE, DENSITY = 0.18, 0.75, 1.2
+"""Weights in the log-odds that a pixel is seen, by logistic regression on generated scenes: of the
+field's, of those of the tracks around, and of the logarithm of their density. Colours are left out,
+or a shadow would hide what it falls on."""
+
+STRAY, EVEN, FULL = 0.05, 0.3, 1.5
+"""Densities of tracks: one that is added everywhere, one at even odds, and that of the anchors."""
 
 
 class Consensus:
@@ -50,22 +54,26 @@ class Consensus:
 
     Args:
         reader: of the run, for its frames and flows.
-        tracks: of points all over the picture.
+        anchors: tracks of all points of a frame, best of the source.
         target: frame of the pixels, counted from 0.
         source: frame in which they are looked for.
     """
 
-    def __init__(self, reader: Reader, tracks: Selection, target: int, source: int):
+    def __init__(self, reader: Reader, anchors: Anchors, target: int, source: int):
         self._reader, self._target, self._source = reader, target, source
+        tracks, scale = anchors.selected, min(reader.size) / REFERENCE_SIDE
         here, trust = tracks.xy[:, target], tracks.trust[:, target]
-        shown, scale = trust > TRUSTED, min(reader.size) / REFERENCE_SIDE
-        self._shown = _Scattered(here[shown], trust[shown], REACH_OF_SEEN * scale)
+        self._of_source = anchors.frame == source
+        weight = tracks.visibility[:, target] if self._of_source else trust
+        shown = weight > TRUSTED
+        self._shown = _Scattered(here[shown], weight[shown], REACH_OF_SEEN * scale)
         self._visibility = tracks.visibility[shown, source]
         trust = trust * tracks.trust[:, source]
         both = trust > TRUSTED
         self._followed = _Scattered(here[both], trust[both], REACH * scale)
         self._motion = tracks.xy[both, source] - here[both]
         self._gradient = self._followed.gradient(self._motion)
+        self._scale = np.sqrt(np.abs(np.linalg.det(np.eye(2) + self._gradient))).clip(max=1)
 
     def correct(
         self, points: np.ndarray, estimate: np.ndarray, visibility: np.ndarray
@@ -78,23 +86,35 @@ class Consensus:
             visibility: (N,) its probability that they are seen there.
         """
         links = self._reader.links
-        flows = [links.compose(self._target, self._source, points, gap) for gap, _ in FLOWS]
+        flows = [links.compose(self._target, self._source, points, gap) for gap in FLOWS]
         certain = np.stack([certainty * inside(xy, links.size) for xy, certainty in flows])
         near, weight = self._followed.around(points)
         offset, gradient = points - self._followed.xy[near], self._gradient[near]
         moved = points + self._motion[near]
         moved += offset[..., :1] * gradient[..., 0, :] + offset[..., 1:] * gradient[..., 1, :]
         places = np.concatenate([moved, [estimate, *(xy for xy, _ in flows)]], dtype=np.float32)
-        own = certain * [[most] for _, most in FLOWS]
-        weight = np.concatenate([weight, [np.ones(len(points))], own], dtype=np.float32)
-        weight /= (NOISE + self._unlike(points, places)) ** POWER
+        weight = np.concatenate([weight, [np.ones(len(points))], certain], dtype=np.float32)
+        weight /= (NOISE + self._unlike(points, places)) ** 2
         weight *= _agreement_with_the_best(places, weight)
         weight[-len(FLOWS) :] *= DRIFT
         there = np.einsum("kn,knd->nd", weight / weight.sum(0), places)
+        # On what has come closer since the source the tracks are further apart.
+        scale = np.median(self._scale[near], axis=0) if len(near) else 1.0
+        return there, FIELD * log_odds(visibility) + self._seen(points, scale)
 
-        near, weight = self._shown.around(points)
-        share = ((weight * self._visibility[near]).sum(0) + 0.05) / (weight.sum(0) + 0.1)
-        return there, FIELD_SEES * log_odds(visibility) + TRACKS_SEE * log_odds(share)
+    def _seen(self, points: np.ndarray, scale: np.ndarray | float) -> np.ndarray:
+        """Log-odds (N,) by the tracks that points (N, 2) are seen in the source, where what lies
+        around them is `scale` (N,) times as large.
+
+        Those of the source cover all that it shows, so it does not show where none arrives: the
+        range map of Wang et al., "Occlusion Aware Unsupervised Learning of Optical Flow", 2018.
+        Those of another frame tell only whether they are seen themselves.
+        """
+        near, weight = self._shown.around(points, scale)
+        if self._of_source:
+            return DENSITY * np.log((np.minimum(weight.sum(0), FULL) + STRAY) / EVEN)
+        seen = (weight * self._visibility[near]).sum(0)
+        return SHARE * log_odds((seen + STRAY) / (weight.sum(0) + 2 * STRAY))
 
     def _unlike(self, points: np.ndarray, places: np.ndarray) -> np.ndarray:
         """Grey levels (K, N) between points (N, 2) and places (K, N, 2) in the source."""
@@ -114,10 +134,14 @@ class _Scattered:
     def __init__(self, xy: np.ndarray, weight: np.ndarray, reach: float):
         self.xy, self._weight, self._reach, self._tree = xy, weight, reach, cKDTree(xy)
 
-    def around(self, points: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Indices and weights (K, N) of the nearest to points (N, 2); K is at most M."""
+    def around(
+        self, points: np.ndarray, scale: np.ndarray | float = 1.0
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Indices and weights (K, N) of the nearest to points (N, 2), whose distances are
+        multiplied by `scale` (N,); K is at most M.
+        """
         distance, near = (np.transpose(v)[: len(self.xy)] for v in self._tree.query(points, AROUND))
-        return near, np.exp(-0.5 * (distance / self._reach) ** 2) * self._weight[near]
+        return near, np.exp(-0.5 * (scale * distance / self._reach) ** 2) * self._weight[near]
 
     def gradient(self, motion: np.ndarray) -> np.ndarray:
         """Derivatives (M, 2, 2) of their motion (M, 2) by x and y, by reweighted least squares:

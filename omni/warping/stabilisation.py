@@ -16,7 +16,7 @@ from scipy.ndimage import gaussian_filter1d
 from scipy.spatial import cKDTree
 
 from omni.errors import OmniError
-from omni.maths import inside, length, mapped, pixel_centers
+from omni.maths import inside, length, mapped, piecewise_linear, pixel_centers
 from omni.video import in_type
 from omni.warping.inpainting import continued, nearness, sources
 
@@ -328,8 +328,7 @@ def _between_frames(
 ) -> np.ndarray:
     """Matrices (M, 3, 3) at times (M,) from those of some frames, default all."""
     frames = np.arange(len(matrices)) if frames is None else frames
-    flat = matrices.reshape(len(matrices), 9).T
-    return np.stack([np.interp(times, frames, each) for each in flat], -1).reshape(-1, 3, 3)
+    return piecewise_linear(times, frames, matrices.reshape(-1, 9)).reshape(-1, 3, 3)
 
 
 def _taken(picture: np.ndarray, places: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

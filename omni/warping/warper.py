@@ -7,6 +7,7 @@ Letters: H x W the size of the original video, h x w the processing size, N pixe
 processing pixels unless stated otherwise.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -14,7 +15,7 @@ import cv2
 import numpy as np
 
 from omni.maths import inside, length, pixel_centers, rescale
-from omni.tracking import Reader, Selection
+from omni.tracking import Anchors, Reader
 from omni.warping.consensus import Consensus, log_odds
 
 __all__ = ["Warp", "Warper"]
@@ -75,11 +76,11 @@ class Warper:
 
     Args:
         reader: of a run, with its field; without one, of its flows alone.
-        tracks: of points all over the picture, which correct the field; None without.
+        anchors: of some frames; those nearest to the source of a warp correct the field.
     """
 
-    def __init__(self, reader: Reader, tracks: Selection | None = None):
-        self.reader, self.tracks = reader, tracks
+    def __init__(self, reader: Reader, anchors: Sequence[Anchors] = ()):
+        self.reader, self.anchors = reader, anchors
         self.num_frames, self._pinned = reader.num_frames, reader.control_points()
 
     def warp(self, target: int, source: int, where: np.ndarray | None = None) -> Warp:
@@ -146,8 +147,8 @@ class Warper:
 
     def _follower(self, target: int, source: int) -> partial[tuple[np.ndarray, np.ndarray]]:
         """`_follow` for two frames."""
-        tracks = self.tracks
-        consensus = None if tracks is None else Consensus(self.reader, tracks, target, source)
+        anchors = min(self.anchors, key=lambda each: abs(each.frame - source), default=None)
+        consensus = None if anchors is None else Consensus(self.reader, anchors, target, source)
         return partial(self._follow, target, source, consensus)
 
     def _follow(
@@ -183,9 +184,7 @@ class Warper:
         reader = self.reader
         if reader.field is None:
             return reader.links.compose(target, source, points)
-        original = reader.region.original(points)
-        queries = np.insert(original[:, ::-1], 0, target, axis=1).astype(np.float32)
-        found = reader.follow(queries, np.array([source]))
+        found = reader.follow(reader.region.queries_at(target, points), np.array([source]))
         return found.xy[:, 0], found.visibility[:, 0]
 
 

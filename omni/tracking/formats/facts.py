@@ -26,16 +26,14 @@ _BLOCK = 1 << 18
 
 def facts(tracks: Tracks) -> dict[str, Any]:
     """What is needed to read tracks alone, in plain values."""
-    height, width = tracks.size
+    (height, width), numbers = tracks.size, tracks.timeline.numbers
     return {
         "made_by": "omni",
         "format_version": FORMAT_VERSION,
         "width": width,
         "height": height,
         "fps": None if np.isnan(tracks.fps) else tracks.fps,
-        "frames": [float(number) for number in tracks.timeline.numbers[[0, -1]]]
-        if len(tracks.timeline.numbers)
-        else [],
+        "frames": numbers[[0, -1] if len(numbers) else []].astype(float).tolist(),
         "convention": CONVENTION,
     }
 

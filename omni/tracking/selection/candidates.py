@@ -34,7 +34,7 @@ __all__ = [
     "selected_evidence",
 ]
 
-SOURCES = ("chain", "field", "camera", "still", "node", "anchor")
+SOURCES = ("flow chain", "field", "camera motion", "static", "neighbour", "anchor")
 """What a candidate comes from: the point's own chain; the fitted field; the camera's motion, as of
 a resting background; nothing that moves, as bars, logos and dirt on the lens; the chain of a node
 near the point; the selected track of such a node."""

@@ -191,10 +191,8 @@ class Redetection:
                 message = torch.full_like(message, uniform)
             else:
                 # All points move alike, as the channels of one image.
-                moved = F.grid_sample(
-                    (message * evidence[before])[None], source, align_corners=False
-                )
-                moved = _filtered(moved[0], self._step)
+                known = (message * evidence[before])[None]
+                moved = _filtered(F.grid_sample(known, source, align_corners=False)[0], self._step)
                 total = moved.sum((1, 2), keepdim=True).clamp(min=1e-30)
                 message = (1 - JUMP) * moved / total + JUMP * uniform
             messages[t] = message

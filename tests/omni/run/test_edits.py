@@ -123,11 +123,11 @@ def test_whatever_is_read_heeds_corrections_and_is_as_before_without_them(copied
 
 @pytest.mark.slow
 def test_what_is_painted_makes_nothing_be_read_anew(copied):
-    warper, reader = copied.warper, copied.reader
+    reader = copied.reader
     copied.edits.add_picture("paint", 0, np.full((96, 128, 4), 255, np.uint8))
-    assert copied.warper is warper and copied.reader is reader and not reader.corrections.edits
+    assert copied.reader is reader and not reader.corrections.edits
     copied.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
-    assert copied.warper is not warper
+    assert copied.warper().reader.corrections.edits
 
 
 @pytest.mark.slow

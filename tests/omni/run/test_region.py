@@ -61,7 +61,7 @@ def test_pictures_keep_their_size_and_what_lies_outside(run, clip):
     plates = list(run.video.stored())
     np.testing.assert_array_equal(frames[-1][:, :36], plates[-1][:, :36])
     assert (np.abs(frames[-1].astype(int) - plates[-1]) > 60).any()
-    warp = run.warper.warp(1, 0)
+    warp = run.warper([0]).warp(1, 0)
     assert warp.xy.shape == (*SIZE, 2) and not warp.coverage[:20].any()
 
 

@@ -412,9 +412,10 @@ def fitted_run(run, small_config):
 def test_what_is_painted_after_a_fit_follows_its_field(run, small_config):
     short = replace(small_config, optim=replace(small_config.optim, steps=30))
     opened = runs.preprocessed_run(run, short)
-    by_flow = opened.warper
+    assert opened.warper([0]).reader.field is None
     runs.fit(opened)
-    assert opened.warper is not by_flow
+    warper = opened.warper([1])
+    assert warper.reader.field is not None and [one.frame for one in warper.anchors] == [1]
 
 
 def test_anchors_are_answered_once_until_what_they_come_from_changes(

@@ -9,6 +9,7 @@ import pytest
 from omni.maths import Camera
 from omni.store import Store
 from omni.tracking import Reader, structure
+from omni.tracking.pins import resting_path
 from omni.tracking.structure import Structure
 
 SIZE, FRAMES = (96, 128), 60
@@ -90,7 +91,7 @@ def test_two_places_of_a_resting_point_tell_where_it_is_in_all_frames(filmed, fo
     def through(places):
         straight = (np.interp(np.arange(FRAMES), frames, axis) for axis in places.T)
         path = np.stack(list(straight), -1).astype(np.float32)
-        return found.through(path, np.zeros(FRAMES), frames, places)
+        return resting_path(found, path, np.zeros(FRAMES), frames, places)
 
     for point in points:
         away = np.abs(through(point[frames]) - point)

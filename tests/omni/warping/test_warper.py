@@ -9,7 +9,6 @@ from omni import run as runs
 from omni.errors import OmniError
 from omni.maths import pixel_centers
 from omni.video import open_video
-from omni.warping import Warper
 from tests.footage import pan
 
 HEIGHT, WIDTH = 96, 128
@@ -20,9 +19,9 @@ def plates(plate_run):
     return list(open_video(plate_run.folder.parent / "plate").stored())
 
 
-@pytest.mark.parametrize("corrected", [True, False])
-def test_a_warp_follows_a_surface_and_knows_what_it_hid(plate_run, corrected):
-    warper = plate_run.warper if corrected else Warper(plate_run.reader)
+@pytest.mark.parametrize("anchored", [[], [0], [7], [4]])
+def test_a_warp_follows_a_surface_and_knows_what_it_hid(plate_run, anchored):
+    warper = plate_run.warper(anchored)
     warp = warper.warp(7, 0)
     motion = (warp.xy - pixel_centers((HEIGHT, WIDTH)))[37:47, 71:81]
     assert np.abs(np.median(motion, (0, 1)) - [-21, -7]).max() < 0.3
@@ -31,7 +30,7 @@ def test_a_warp_follows_a_surface_and_knows_what_it_hid(plate_run, corrected):
 
 
 def test_only_what_matters_is_followed_and_alike(plate_run):
-    warper, part = plate_run.warper, np.zeros((HEIGHT, WIDTH), bool)
+    warper, part = plate_run.warper([0]), np.zeros((HEIGHT, WIDTH), bool)
     part[25:45, 45:65] = True
     where = warper.reached(7, 0, part)
     assert where[37:47, 71:81].all() and where.mean() < 0.6

@@ -1,14 +1,20 @@
 import numpy as np
 import pytest
 
-from omni.maths import Timeline
+from omni.maths import Region, Timeline
 from omni.tracking import Corrections, Edit, Tracks, doubt
+from omni.tracking.pins import joined, with_supporters
 
 T = 21
+WHOLE = Region((256, 256), (0, 0), (256, 256), (256, 256))
 
 
-def moves(track, seen):
-    """No pinned point rests."""
+def corrected(corrections, tracks, found, edge=0):
+    """Tracks after one was pinned, from whose places the first of `found` start. The first column
+    of the frames is brighter by `edge`."""
+    frames = np.zeros((T, 256, 256, 3), np.uint8)
+    frames[:, :, 0] = edge
+    return corrections.apply(tracks, lambda *_: joined(found, 2, WHOLE), WHOLE, frames)
 
 
 def tracks_of(x, trust, queries):
@@ -26,13 +32,11 @@ def tracks_of(x, trust, queries):
     )
 
 
-def pinned(first, last):
+def pinned(first, last, *supporters):
     """The track of a point at 0 in frame 0 that is pinned to 200 in the last frame, from the tracks
-    (x, trust) that start at either place."""
-    starts = (0, 0), (T - 1, 200)
-    both = tracks_of(*zip(first, last, strict=True), starts)
-    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=200, y=50)])
-    return corrections.apply(both.subset(slice(0, 1)), lambda *_: both, moves)
+    (x, trust) that start at either place, and around the first."""
+    starts = (0, 0), (T - 1, 200), *((0, x[0]) for x, _ in supporters)
+    return joined(tracks_of(*zip(first, last, *supporters, strict=True), starts), 2, WHOLE).right
 
 
 def test_between_two_true_positions_the_drift_of_a_lost_track_is_taken_back():
@@ -68,7 +72,7 @@ def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one()
     other = lost + 2 + np.where(frames == T - 2, 0, 10 * np.maximum(frames - 10, 0))
     tracks = tracks_of([lost, other], [trust, sure], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
-    found = corrections.apply(tracks, lambda *_: both, moves).tracks
+    found = corrected(corrections, tracks, both).tracks
     np.testing.assert_allclose(found[0, 11:, 0], lost[11:] + 200, atol=5)
     np.testing.assert_array_equal(found[1, 11:], tracks.tracks[1, 11:])
 
@@ -82,8 +86,19 @@ def test_a_pinned_track_leads_what_moved_like_it_but_not_what_only_rested_beside
     both = tracks_of([lost, lost + 200], [trust, 1.09 - trust], [(0, 0), (T - 1, end)])
     tracks = tracks_of([lost, lost + 2], [trust, trust], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=end, y=50)])
-    found = corrections.apply(tracks, lambda *_: both, moves).tracks
+    found = corrected(corrections, tracks, both).tracks
     np.testing.assert_allclose(found[1, -3:, 0] - lost[-3:], 202 if speed else 2, atol=5)
+
+
+@pytest.mark.parametrize("edge, end", [(0, 202), (40, T + 1)])
+def test_a_pin_leads_no_track_beyond_an_edge(edge, end):
+    """Both went with the ground. The pinned point lies on a thing, and the other one beside it."""
+    ground, sure = np.arange(T, dtype=float), np.full(T, 0.9)
+    both = tracks_of([ground, 10 * ground], [sure, sure + 0.09], [(0, 0), (T - 1, 200)])
+    tracks = tracks_of([ground, ground + 2], [sure, sure], [(0, 0), (0, 2)])
+    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=200, y=50)])
+    found = corrected(corrections, tracks, both, edge)
+    np.testing.assert_allclose(found.tracks[:, -1, 0], [200, end], atol=0.1)
 
 
 def test_a_track_without_any_trust_is_not_led_by_a_pin_far_away():
@@ -92,15 +107,50 @@ def test_a_track_without_any_trust_is_not_led_by_a_pin_far_away():
     both = tracks_of([lost, lost + 200], [trust, 1 - trust], [(0, 0), (T - 1, T + 199)])
     tracks = tracks_of([lost, lost + 40], [trust, trust], [(0, 0), (0, 40)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
-    found = corrections.apply(tracks, lambda *_: both, moves).tracks
+    found = corrected(corrections, tracks, both).tracks
     np.testing.assert_array_equal(found[1], tracks.tracks[1])
 
 
-def test_one_place_does_not_tell_where_a_resting_point_is():
-    track = tracks_of([np.arange(T)], [np.full(T, 0.9)], [(0, 0)])
-    corrections = Corrections([Edit("pin", (0, 50, 0), 0, x=0, y=50)])
-    found = corrections.apply(track, lambda *_: track, lambda *_: pytest.fail("was asked"))
-    np.testing.assert_array_equal(found.tracks, track.tracks)
+def test_a_point_moves_with_what_leads_from_its_query_to_its_pin():
+    """It lies on a rod that slides along itself, so flow is sure that it rests, like the wall."""
+    truth, sure = 200 * np.linspace(0, 1, T) ** 3, np.full(T, 0.99)
+    wall, gripper = (np.full(T, 10.0), sure), (truth + 40, sure)
+    found = pinned((np.zeros(T), sure), (np.full(T, 200.0), sure), wall, gripper)
+    np.testing.assert_allclose(found.tracks[0, :, 0], truth, atol=0.5)
+
+
+@pytest.mark.parametrize("missed", [3, 40])
+def test_a_pendulum_that_is_pinned_a_period_later_does_not_stay_with_the_wall(missed):
+    """Its track drifts; the wall behind it meets the pin exactly, and is trusted more."""
+    swing, drift = 100 + 30 * np.sin(np.linspace(0, 2 * np.pi, T)), np.linspace(0, missed, T)
+    wall = (80, 110, 120)
+    x = [swing + drift, swing + drift - missed, *(np.full(T, at) for at in wall)]
+    trust = np.repeat([[0.95]] * 2 + [[0.99]] * len(wall), T, 1)
+    starts = [(0, 100), (T - 1, 100), *((0, at) for at in wall)]
+    found = joined(tracks_of(x, trust, starts), 2, WHOLE)
+    np.testing.assert_allclose(found.right.tracks[0, :, 0], swing, atol=0.01)
+
+
+@pytest.mark.parametrize("frames", [(9,), (9, 2), (9, 20, 0, 10, 3)])
+def test_a_track_leads_through_all_places_in_any_order(frames):
+    random = np.random.default_rng(0)
+    x, trust = random.uniform(0, 256, (8, T)), random.uniform(0, 1, (8, T))
+    starts = [(t, x[k, t]) for k, t in enumerate(np.resize(frames, 8))]
+    trust[np.arange(8), np.resize(frames, 8)] = 1
+    found = joined(tracks_of(x, trust, starts), len(frames), WHOLE)
+    for k, t in enumerate(frames):
+        assert found.right.tracks[0, t, 0] == pytest.approx(x[k, t], abs=1e-3)
+    assert found.part[list(frames)].tolist() == list(range(len(frames)))
+    assert found.part[0] == np.argmin(frames) and found.part[-1] == np.argmax(frames)
+
+
+def test_supporters_lie_in_the_region_and_grow_with_it():
+    region = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
+    places = np.float32([(0, 402, 803), (7, 500, 950)])
+    found = with_supporters(places, region)
+    assert region.contains(found[:, :0:-1]).all() and set(found[2:, 0]) == {0, 7}
+    assert 45 < np.linalg.norm(found[found[:, 0] == 7] - places[1], axis=1).max() < 51
+    assert len(with_supporters(places[:1], region)) == 1
 
 
 def test_doubt_is_where_a_point_is_seen_and_its_position_wrong():
