@@ -103,8 +103,7 @@ def transfer(
         (n, 2) float32 positions and (n,) float32 standard deviations: the inliers' residual plus
         their sigma, growing with the distance to the nearest; inf where there are too few.
     """
-    arrived = xy.astype(np.float32).copy()
-    deviation = np.full(len(xy), np.inf, np.float32)
+    arrived, deviation = xy.astype(np.float32), np.full(len(xy), np.inf, np.float32)
     if len(source) < FEWEST or len(xy) == 0:
         return arrived, deviation
     nearest = cKDTree(source).query(xy, min(NEIGHBOURS, len(source)))

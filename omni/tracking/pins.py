@@ -11,7 +11,7 @@ Letters: S places, K tracks from and around them, N other tracks, T times. Posit
 the original video; the picture is the region that is processed.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -23,7 +23,7 @@ from omni.tracking.appearance import color_contrast
 from omni.tracking.structure import Structure
 from omni.tracking.tracks import Tracks
 
-__all__ = ["HELPED", "ControlPoints", "Pinned", "at_rest", "joined", "lead", "with_supporters"]
+__all__ = ["HELPED", "ControlPoints", "Pinned", "at_rest", "joined", "lead", "supported"]
 
 SUPPORTERS, AROUND = 16, 0.25
 """Points that are followed around each place, and the distance of the farthest, short sides of the
@@ -31,13 +31,12 @@ picture. They lie on a spiral, most densely near the place."""
 
 GOLDEN_ANGLE = np.pi * (3 - np.sqrt(5))
 
-MISSED, AWAY = 1.0, 10.0
-"""Pixels, at a short side of 256, by which a track may miss a place, and by which it may lie beside
-the point, before its steps count half."""
+AWAY = 10.0
+"""Pixels, at a short side of 256, beside the point at which a track's steps count half."""
 
 REFUTED = 16.0
-"""Times MISSED by which the point's own tracks, and most others, must miss before any other counts:
-the wall behind a pendulum leads from one place to the same one a period later, too."""
+"""Pixels, at a short side of 256, by which the point's own tracks, and most others, must miss
+before any other counts: the wall behind a pendulum leads to the same place a period later, too."""
 
 LEAST_VARIANCE, LEAST_TRUST = 1e-3, 0.01
 """The variance of a step of a track grows with the odds that it is wrong; these keep it positive
@@ -99,12 +98,17 @@ class Pinned:
     rests: bool = False
 
 
-def with_supporters(places: np.ndarray, region: Region) -> np.ndarray:
-    """Queries (K, 3) t, y, x: places (S, 3), then points around them if there are several."""
-    turns = np.arange(1, 1 + SUPPORTERS * (len(places) > 1))
-    spiral = AROUND * min(region.extent) * turns / SUPPORTERS * np.exp(1j * GOLDEN_ANGLE * turns)
+def supported(places: np.ndarray, ask: Callable[[np.ndarray], Tracks], region: Region) -> Tracks:
+    """K tracks: those that `ask` reads out from places (S, 3) t, y, x, and then, if they miss one
+    another so widely that others may count, those of points around them.
+    """
+    own, turns, short = ask(places), np.arange(1, 1 + SUPPORTERS), min(region.extent)
+    at = np.abs(own.timeline.times - places[:, :1]).argmin(1)
+    if length(own.tracks[:, at] - places[:, :0:-1]).max() < REFUTED * short / REFERENCE_SIDE:
+        return own
+    spiral = AROUND * short * turns / SUPPORTERS * np.exp(1j * GOLDEN_ANGLE * turns)
     around = (places[:, None] + np.c_[0 * turns, spiral.imag, spiral.real]).reshape(-1, 3)
-    return np.concatenate([places, around[region.contains(around[:, :0:-1])]], dtype=np.float32)
+    return ask(np.vstack([places, around[region.contains(around[:, :0:-1])]], dtype=np.float32))
 
 
 def joined(found: Tracks, count: int, region: Region) -> Pinned:
@@ -135,9 +139,10 @@ def joined(found: Tracks, count: int, region: Region) -> Pinned:
 
 def _support(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
     """Weights (K,) of tracks from which two places are so far (K, 2, 2), pixels at a short side of
-    256; `own` (2,) are those that start there.
+    256; `own` (2,) are those that start there. They fall with the square of what a track misses,
+    and faster for one beside the point, which may meet both by chance.
     """
-    missed = np.hypot(1, length(offset[:, 1] - offset[:, 0]) / MISSED)
+    missed = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
     needed = min(missed[own].min(), np.median(missed)) > REFUTED
     counts = needed | np.isin(np.arange(len(offset)), own)
     return counts / (missed**2 * (1 + length(offset).min(1) / AWAY * missed**3))
@@ -146,13 +151,14 @@ def _support(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
 def at_rest(pinned: Pinned, structure: Structure, region: Region) -> Pinned:
     """The same with the motion of the scene, if the point seems to rest in it.
 
-    A track that meets its pins by itself stays as it is: a slow thing may look as if it rested.
+    A track that meets its pins by itself, to a pixel at a short side of 256, stays as it is: a slow
+    thing may look as if it rested.
     """
     right, moments = pinned.right, pinned.right.timeline.times
     frames, at = np.arange(len(structure.cameras)), np.rint(pinned.places[:, 0]).astype(int)
     every, xy = np.searchsorted(moments, frames), region.position_of(pinned.places)
     own, path = (region.processed(each.tracks[0, every]) for each in (pinned.wrong, right))
-    if length(own[at] - xy)[1:].max(initial=0) < MISSED * min(region.size) / REFERENCE_SIDE:
+    if length(own[at] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE:
         return pinned
     found = resting_path(structure, path, right.trust[0, every], at, xy)
     if found is None:
@@ -177,19 +183,18 @@ def resting_path(
         xy: (S, 2) the places.
     """
     times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
-    known[0, frames] = True
+    known[0, frames], scale = True, min(structure.size) / REFERENCE_SIDE
     # A place counts in full, also in a pause.
     even = replace(structure, weights=structure.weights > 0)
     resting = even.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
-    missed, order = xy - resting[frames], np.argsort(frames)
-    resting += piecewise_linear(times, frames[order], missed[order])
+    missed = xy - resting[frames]
+    resting += piecewise_linear(times, np.sort(frames), missed[np.argsort(frames)])
     near = (np.abs(times[:, None] - frames).min(1) <= NEARBY) & (trust > TRUSTED)
     near[frames] = True
-    away = length(missed).max() + length(resting - path)[near].mean()
+    away = (length(missed).max() + length(resting - path)[near].mean()) / scale
     both = np.stack([resting, path])[None].repeat(len(xy), 0)
     still, moving = structure.unlike(both, xy, frames).mean(0)
-    less = still - moving + away * REFERENCE_SIDE / min(structure.size)
-    return resting if less < BY_CHANCE else None
+    return resting if still - moving + away < BY_CHANCE else None
 
 
 def _along(track: Tracks, path: np.ndarray, region: Region) -> Tracks:

@@ -24,7 +24,7 @@ from omni.tracking.fusion import FieldEstimate, Trajectories, bridged_path, smoo
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.integration import Chains, integrate
 from omni.tracking.links import Links
-from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, with_supporters
+from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, supported
 from omni.tracking.selection import (
     ANCHOR,
     CAMERA,
@@ -247,7 +247,7 @@ class Reader(FieldReader):
 
     def _through(self, places: np.ndarray, times: np.ndarray) -> Pinned:
         """The track through places (S, 3) that were given by hand, in every frame at least."""
-        found = self._uncorrected(with_supporters(places, self.region), times)
+        found = supported(places, lambda points: self._uncorrected(points, times), self.region)
         structure = self.structures.around(round(places[0, 0]))
         return at_rest(joined(found, len(places), self.region), structure, self.region)
 

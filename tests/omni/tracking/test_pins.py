@@ -1,9 +1,11 @@
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
 from omni.maths import Region, Timeline
 from omni.tracking import Corrections, Edit, Tracks, doubt
-from omni.tracking.pins import joined, with_supporters
+from omni.tracking.pins import joined, supported
 
 T = 21
 WHOLE = Region((256, 256), (0, 0), (256, 256), (256, 256))
@@ -144,13 +146,20 @@ def test_a_track_leads_through_all_places_in_any_order(frames):
     assert found.part[0] == np.argmin(frames) and found.part[-1] == np.argmax(frames)
 
 
-def test_supporters_lie_in_the_region_and_grow_with_it():
-    region = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
-    places = np.float32([(0, 402, 803), (7, 500, 950)])
-    found = with_supporters(places, region)
-    assert region.contains(found[:, :0:-1]).all() and set(found[2:, 0]) == {0, 7}
-    assert 45 < np.linalg.norm(found[found[:, 0] == 7] - places[1], axis=1).max() < 51
-    assert len(with_supporters(places[:1], region)) == 1
+@pytest.mark.parametrize("x, farthest", [(955, 0), (990, 50)])
+def test_supporters_are_asked_for_a_lost_track_alone_and_lie_in_the_region(x, farthest):
+    region = Region((1080, 1920), (800, 448), (200, 300), (100, 150))
+
+    def resting(queries):
+        found = tracks_of(queries[:, [2] * T], np.ones((len(queries), T)), [])
+        return replace(found, tracks=queries[:, None, :0:-1].repeat(T, 1), query_points=queries)
+
+    places = np.float32([(0, 450, 950), (7, 450, x)])
+    found = supported(places, resting, region).query_points
+    assert region.contains(found[:, :0:-1]).all()
+    for place in places:
+        away = np.linalg.norm(found[found[:, 0] == place[0]] - place, axis=1)
+        assert away.max() == pytest.approx(farthest, abs=5)
 
 
 def test_doubt_is_where_a_point_is_seen_and_its_position_wrong():
