@@ -435,11 +435,8 @@ class Reader(FieldReader):
 
     def _points(self, queries: np.ndarray) -> "_Points":
         """What is known of queries before any flow is followed."""
-        frames, xy, field = (
-            np.rint(queries[:, 0]).astype(int),
-            self.region.position_of(queries),
-            None,
-        )
+        frames = np.rint(queries[:, 0]).astype(int)
+        xy, field = self.region.position_of(queries), None
         if self.field is not None:
             field = self.follow(queries, np.arange(self.num_frames))
             between = queries[:, 0] != frames
