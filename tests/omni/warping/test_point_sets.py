@@ -38,8 +38,9 @@ def test_points_that_look_alike_are_told_apart_by_their_layout(points):
     alone = points.looks[::2], points.xy[::2], turned[::2]
     unique = PointSet(points.names[::2], alone[1], alone[0])
     assert not unique.find(picture(unique, alone[2]), (0, 0, *SIZE[::-1])).ambiguous.any()
-    nowhere = points.find(picture(points, turned)[:, ::-1], (0, 0, *SIZE[::-1]))
-    assert nowhere.likeness.mean() < found.likeness.mean(), "upside down"
+    mirrored = points.find(picture(points, turned)[..., ::-1], (0, 0, *SIZE[::-1]))
+    away = np.linalg.norm(mirrored.xy - (turned * (-1, 1) + (SIZE[1], 0)), axis=1)
+    assert (away < 10).mean() > 0.9, "an animal that faces the other way"
 
 
 def test_a_set_comes_back_as_it_was_saved(points, tmp_path):
