@@ -103,7 +103,7 @@ def test_chunking_does_not_change_results(reader, fitted, scene, chunk):
     # On some processors the field's last bit depends on the size of a batch. A colour that is
     # sampled there may then be rounded to the next grey level.
     np.testing.assert_allclose(result.tracks, whole.tracks, atol=0.01)
-    np.testing.assert_allclose(result.visibility, whole.visibility, atol=1e-3)
+    np.testing.assert_allclose(result.visibility, whole.visibility, atol=1e-4)
     assert sum(done) == len(queries) and max(done) <= chunk
     for picture, part in zip(reader.render(1.5), parts.render(1.5), strict=True):
         np.testing.assert_allclose(picture, part, atol=1e-5)
