@@ -26,7 +26,7 @@ from scipy.spatial import cKDTree
 
 from omni.maths import REFERENCE_SIDE, Camera, length, pixel_centers, spread_frames
 from omni.store import Store
-from omni.system import digest, keep_arrays, kept_arrays
+from omni.system import digest, keep_arrays, kept_arrays, torch_threads
 from omni.tracking.appearance import path_differences
 from omni.tracking.integration import STRICT, integrate
 from omni.tracking.links import Links
@@ -386,11 +386,13 @@ def _together(
     both = np.stack([(by_cameras * by_points[..., [k]]).sum(2) for k in range(3)], -1)
     both = both.reshape(len(points), wanted.size, 3)
     share = both @ np.linalg.inv(normal)
-    # By torch, which keeps to the threads that it was given.
-    first, second = (torch.from_numpy(np.concatenate(each, 1)) for each in (share, both))
-    reduced = torch.block_diag(*torch.from_numpy(blocks)) - first @ second.T
-    left = torch.from_numpy(wanted.ravel() - (share @ right[..., None]).sum(0)[:, 0])
-    step = torch.linalg.solve(reduced, left).numpy()
+    # The last bits of these sums depend on the number of threads, which torch lets us set, and on
+    # some processors on the alignment of the memory, which is always the same for its own tensors.
+    first, second = (torch.tensor(np.concatenate(each, 1)) for each in (share, both))
+    left = torch.tensor(wanted.ravel() - (share @ right[..., None]).sum(0)[:, 0])
+    with torch_threads(1):
+        reduced = torch.block_diag(*torch.from_numpy(blocks)) - first @ second.T
+        step = torch.linalg.solve(reduced, left).numpy()
     points = _moved(points, np.linalg.solve(normal, (right - step @ both)[..., None])[..., 0])
     return points, _scaled(cameras, step)
 

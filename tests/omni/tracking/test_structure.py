@@ -8,6 +8,7 @@ import pytest
 
 from omni.maths import Camera
 from omni.store import Store
+from omni.system import torch_threads
 from omni.tracking import Reader, structure
 from omni.tracking.pins import resting_path
 from omni.tracking.structure import Structure
@@ -123,3 +124,12 @@ def test_a_run_keeps_what_was_found(small_store, tmp_path):
     store.manifest["stages"]["flow"]["key"] = "other"
     Reader(store, None, 4096).structures.around(0)
     assert file.read_bytes() != written
+
+
+def test_threads_do_not_change_what_is_found(filmed):
+    """To the last bit, for it is kept, and a run must not depend on who asked first."""
+    found = []
+    for count in (1, 2):
+        with torch_threads(count):
+            found.append(structure_of(filmed[:100], np.ones((100, FRAMES), bool)))
+    assert np.array_equal(found[0].cameras, found[1].cameras)
