@@ -1,7 +1,8 @@
 """Commands on one video and its run folder."""
 
+import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NoReturn
 
 from tyro.conf import Positional, UseAppendAction, arg
 
@@ -388,6 +389,7 @@ def board(run: Positional[Path], /, port: int = 6006, host: str = "127.0.0.1") -
     from omni.views import serve
 
     serve(run, port, host)
+    _end_at_once()
 
 
 def paint(
@@ -587,6 +589,14 @@ def view(
     from omni.page import serve
 
     serve(run, port, host, browser)
+    _end_at_once()
+
+
+def _end_at_once() -> NoReturn:
+    """End a server's process. Python's own way stops the threads of requests where they are, which
+    aborts the process if one is inside of torch. No file is damaged: all are replaced atomically.
+    """
+    os._exit(0)
 
 
 def edit(

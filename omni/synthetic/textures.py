@@ -9,6 +9,8 @@ import cv2
 import numpy as np
 from scipy.spatial import cKDTree
 
+from omni.maths import piecewise_linear
+
 __all__ = [
     "Texture",
     "blobs",
@@ -199,4 +201,4 @@ def _palette(value: np.ndarray, colors: list) -> np.ndarray:
     """Map values of roughly unit variance to RGB, evenly through `colors`."""
     palette = np.asarray(colors, np.float64)
     stops = np.linspace(-1.8, 1.8, len(palette))
-    return np.stack([np.interp(value, stops, channel) for channel in palette.T], axis=-1)
+    return piecewise_linear(value, stops, palette)

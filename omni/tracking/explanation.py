@@ -13,11 +13,14 @@ from omni.maths import length
 from omni.tracking.selection import SOURCES
 from omni.tracking.tracks import Tracks
 
-__all__ = ["FOLLOWED", "Explanation"]
+__all__ = ["FOLLOWED", "LED", "Explanation"]
 
 FOLLOWED = (*SOURCES, "re-detected")
 """What a track can follow: the sources of candidates (see `omni.tracking.selection`), and the place
 where it was found again by its looks."""
+
+LED = "pinned neighbour"
+"""What a track follows where the pin of another one has moved it."""
 
 JUMP = 0.04
 """Change of velocity that is a jump, short sides of the picture a frame."""
@@ -31,7 +34,7 @@ class Explanation:
 
     Attributes:
         track: of one point, in every frame.
-        followed: (T,) of FOLLOWED, what it went along with.
+        followed: (T,) what it went along with: one of FOLLOWED, LED, or what `Pinned.led` says.
         second: (T,) of FOLLOWED, what would have been next.
         hidden: (T,) why it is called hidden; empty where it is visible.
         pins: (T,) bool, frames in which it was placed by hand.

@@ -20,6 +20,7 @@ from scipy.ndimage import maximum_filter1d
 
 from omni.maths import REFERENCE_SIDE, Region, length, piecewise_linear
 from omni.tracking.appearance import color_contrast
+from omni.tracking.selection import CAMERA, SOURCES
 from omni.tracking.structure import Structure
 from omni.tracking.tracks import Tracks
 
@@ -88,14 +89,15 @@ class Pinned:
         right: through all of them.
         places: (S, 3) t, y, x: its query, then the pins.
         part: (T,) the place whose track tells how sure it is, and whether it is seen.
-        rests: whether the point rests; then `right` follows the camera's motion.
+        led: (T,) what `right` follows instead of that track: the camera's motion, where the point
+            rests, or its supporters; else empty.
     """
 
     wrong: Tracks
     right: Tracks
     places: np.ndarray
     part: np.ndarray
-    rests: bool = False
+    led: np.ndarray
 
 
 def supported(places: np.ndarray, ask: Callable[[np.ndarray], Tracks], region: Region) -> Tracks:
@@ -103,7 +105,7 @@ def supported(places: np.ndarray, ask: Callable[[np.ndarray], Tracks], region: R
     another so widely that others may count, those of points around them.
     """
     own, turns, short = ask(places), np.arange(1, 1 + SUPPORTERS), min(region.extent)
-    at = np.abs(own.timeline.times - places[:, :1]).argmin(1)
+    at = own.timeline.times.searchsorted(places[:, 0].round())
     if length(own.tracks[:, at] - places[:, :0:-1]).max() < REFUTED * short / REFERENCE_SIDE:
         return own
     spiral = AROUND * short * turns / SUPPORTERS * np.exp(1j * GOLDEN_ANGLE * turns)
@@ -118,10 +120,11 @@ def joined(found: Tracks, count: int, region: Region) -> Pinned:
     would miss is spread over them by their variance, as the error of a closed loop of poses is.
     """
     places, moments = found.query_points[:count], found.timeline.times
-    order, at = np.argsort(places[:, 0]), np.abs(moments - places[:, :1]).argmin(1)
+    order, at = np.argsort(places[:, 0]), moments.searchsorted(places[:, 0].round())
     odds = (1 - found.trust) / (found.trust + LEAST_TRUST)
     variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + LEAST_VARIANCE) * np.diff(moments)
     path, part = found.tracks[order[0]].copy(), np.full(len(moments), order[0])
+    outweighed = np.zeros(len(moments), bool)
     for both in np.c_[order[:-1], order[1:]]:
         (start, end), xy = at[both], found.tracks[both, at[both]]
         offset = (xy - found.tracks[:, at[both]]) * (REFERENCE_SIDE / min(region.extent))
@@ -132,9 +135,10 @@ def joined(found: Tracks, count: int, region: Region) -> Pinned:
         path[start:], part[start:] = found.tracks[both[1], start:], both[1]
         path[start:end] = xy[0] + steps.cumsum(0) - steps
         part[start:end] = both[odds[both, start:end].argmin(0)]
+        outweighed[start + 1 : end] = (weight[both].sum(0) * spread)[:-1, 0] < 0.5
     right = {name: each[part, np.arange(len(part))][None] for name, each in found.arrays.items()}
-    wrong = found.subset(slice(0, 1))
-    return Pinned(wrong, _along(replace(wrong, **right), path, region), places, part)
+    wrong, led = found.subset(slice(0, 1)), np.where(outweighed, "supporters", "")
+    return Pinned(wrong, _along(replace(wrong, **right), path, region), places, part, led)
 
 
 def _support(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
@@ -163,8 +167,8 @@ def at_rest(pinned: Pinned, structure: Structure, region: Region) -> Pinned:
     found = resting_path(structure, path, right.trust[0, every], at, xy)
     if found is None:
         return pinned
-    path = region.original(piecewise_linear(moments, frames, found))
-    return replace(pinned, right=_along(right, path, region), rests=True)
+    right = _along(right, region.original(piecewise_linear(moments, frames, found)), region)
+    return replace(pinned, right=right, led=np.full(len(moments), SOURCES[CAMERA]))
 
 
 def resting_path(
@@ -211,7 +215,7 @@ def lead(tracks: Tracks, pinned: Pinned, region: Region, frames: np.ndarray) -> 
     """
     short, wrong, right = min(region.extent), pinned.wrong.tracks[0], pinned.right.tracks[0]
     away, frame = np.abs(tracks.timeline.times - pinned.places[:, :1]), pinned.places[:1, 0].round()
-    start, early = away[0].argmin(), away[0] <= BEGINNING
+    start, early = tracks.timeline.times.searchsorted(frame[0]), away[0] <= BEGINNING
     offset = tracks.tracks[:, start] - right[start]
     weight = np.exp(-0.5 * (length(offset) / (BESIDE * short)) ** 2)
     rows = np.flatnonzero(weight > LEADING)

@@ -18,7 +18,7 @@ from omni.system import require_memory, run_in_slices
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
-from omni.tracking.explanation import FOLLOWED, Explanation
+from omni.tracking.explanation import FOLLOWED, LED, Explanation
 from omni.tracking.field_reader import FieldReader
 from omni.tracking.fusion import FieldEstimate, Trajectories, bridged_path, smoothed_path
 from omni.tracking.imported import ImportedTracks
@@ -27,7 +27,6 @@ from omni.tracking.links import Links
 from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, supported
 from omni.tracking.selection import (
     ANCHOR,
-    CAMERA,
     NEIGHBOURS,
     NODE,
     SOURCES,
@@ -228,9 +227,9 @@ class Reader(FieldReader):
         found = own.right if own else self._uncorrected(points, frames)
         starts, part = (own.places, own.part) if own else (points, np.zeros_like(frames))
         _, selected = self._answered(starts)
-        followed, second = np.array(FOLLOWED)[selected.source[part, frames].T]
-        if own and own.rests:
-            followed, second = np.full_like(followed, FOLLOWED[CAMERA]), followed
+        best = np.array(FOLLOWED)[selected.source[part, frames].T]
+        led = own.led if own else np.where((track.tracks != found.tracks)[0].any(1), LED, "")
+        followed, second = np.where(led == "", best, (led, best[0]))
         path, shown = self.region.processed(track.tracks), track.visible[0]
         reasons = {"by hand": found.visible[0]}
         reasons |= {name: where[0] for name, where in self._unseen(points, path, frames).items()}

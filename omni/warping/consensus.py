@@ -41,9 +41,10 @@ NOISE = 2.0
 levels."""
 
 FIELD, SHARE, DENSITY = 0.18, 0.75, 1.2
-"""Weights in the log-odds that a pixel is seen, by logistic regression on generated scenes: of the
-field's, of those of the tracks around, and of the logarithm of their density. Colours are left out,
-or a shadow would hide what it falls on."""
+"""Weights in the log-odds that a pixel is seen: of the field's, of those of the tracks around,
+and of the logarithm of their density. They began as a logistic regression on generated scenes; the
+first, and EVEN, were then set by `benchmarks/warping.py`. Colours are left out, or a shadow would
+hide what it falls on."""
 
 STRAY, EVEN, FULL = 0.05, 0.3, 1.5
 """Densities of tracks: one that is added everywhere, one at even odds, and that of the anchors."""

@@ -9,7 +9,7 @@ processing pixels unless stated otherwise.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 
 import cv2
 import numpy as np
@@ -44,6 +44,9 @@ FAINT = 0.2
 
 HIDDEN = -1.0
 """Log-odds below which a pixel is certainly not seen, and its motion need not be exact."""
+
+KEPT = 16
+"""Pairs of frames whose consensus is kept: a warp asks for it more than once, on each thread."""
 
 UNKNOWN = -8.0
 """Log-odds of pixels that are not followed, or hidden for sure."""
@@ -82,6 +85,7 @@ class Warper:
     def __init__(self, reader: Reader, anchors: Sequence[Anchors] = ()):
         self.reader, self.anchors = reader, anchors
         self.num_frames, self._pinned = reader.num_frames, reader.control_points()
+        self._consensus = lru_cache(KEPT)(partial(_consensus, reader, anchors))
 
     def warp(self, target: int, source: int, where: np.ndarray | None = None) -> Warp:
         """Where each pixel of a frame lies in another one.
@@ -93,7 +97,7 @@ class Warper:
         """
         size, region = self.reader.size, self.reader.region
         wanted = np.ones(size, bool) if where is None else _reduced(region.cut(where), size)
-        grid, follow = pixel_centers(size, STEP), self._follower(target, source)
+        grid, follow = pixel_centers(size, STEP), partial(self._follow, target, source)
         some = _reduced(wanted, grid.shape[:2])
         motion, odds = (_enlarged(values, size) for values in follow(grid, some))
         between = (_borders(motion) & (odds > HIDDEN) | _edges(odds > 0)) & wanted
@@ -136,7 +140,7 @@ class Warper:
         """(H, W) bool, the pixels of a frame that may lie in a part (H, W) of another one."""
         size, region = self.reader.size, self.reader.region
         grid = pixel_centers(size, COARSE * STEP)
-        xy = grid + self._follower(target, source)(grid, np.ones(grid.shape[:2], bool))[0]
+        xy = grid + self._follow(target, source, grid, np.ones(grid.shape[:2], bool))[0]
         part = _reduced(region.cut(where), size).astype(np.uint8)
         near = cv2.dilate(part, np.ones((4 * COARSE * STEP + 1,) * 2, np.uint8))
         x, y = np.moveaxis(xy - np.float32(0.5), -1, 0)
@@ -145,19 +149,8 @@ class Warper:
         found = cv2.resize(found, region.extent[::-1], interpolation=cv2.INTER_NEAREST)
         return region.laid(found) > 0
 
-    def _follower(self, target: int, source: int) -> partial[tuple[np.ndarray, np.ndarray]]:
-        """`_follow` for two frames."""
-        anchors = min(self.anchors, key=lambda each: abs(each.frame - source), default=None)
-        consensus = None if anchors is None else Consensus(self.reader, anchors, target, source)
-        return partial(self._follow, target, source, consensus)
-
     def _follow(
-        self,
-        target: int,
-        source: int,
-        consensus: Consensus | None,
-        grid: np.ndarray,
-        where: np.ndarray,
+        self, target: int, source: int, grid: np.ndarray, where: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         """Motion (r, c, 2) of pixels (r, c, 2) from the target to the source, and the log-odds
         (r, c) that they are seen there; nothing is known of those not `where` (r, c).
@@ -168,10 +161,10 @@ class Warper:
         if not len(points):
             return motion, odds
         there, visibility = self._estimated(points, target, source)
-        if consensus is None:
-            found = PRIOR + log_odds(visibility)
+        if self.anchors:
+            there, found = self._consensus(target, source).correct(points, there, visibility)
         else:
-            there, found = consensus.correct(points, there, visibility)
+            found = PRIOR + log_odds(visibility)
         there, known = self._pinned.correct(target, source, points, there)
         found = (1 - np.abs(known)) * found - UNKNOWN * known
         motion[where], odds[where] = there - points, found
@@ -186,6 +179,12 @@ class Warper:
             return reader.links.compose(target, source, points)
         found = reader.follow(reader.region.queries_at(target, points), np.array([source]))
         return found.xy[:, 0], found.visibility[:, 0]
+
+
+def _consensus(reader: Reader, anchors: Sequence[Anchors], target: int, source: int) -> Consensus:
+    """That of two frames, by the anchors nearest to the source."""
+    nearest = min(anchors, key=lambda each: abs(each.frame - source))
+    return Consensus(reader, nearest, target, source)
 
 
 def _borders(motion: np.ndarray) -> np.ndarray:

@@ -23,7 +23,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.maths import decode_flow, gaussian, length, pixel_centers
+from omni.maths import decode_flow, gaussian, length, normalize, pixel_centers, rescale
 from omni.store import UNKNOWN, Store
 from omni.system import run_in_slices
 from omni.tracking.links import Links
@@ -258,8 +258,8 @@ def _source(
     flow = torch.from_numpy(decode_flow(links.fields(t, before)[0]))
     links.release()
     motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0), grid).movedim(0, -1).numpy()
-    source = pixel_centers(grid) / grid[::-1] + motion / links.size[::-1]
-    return torch.from_numpy(2 * source[None] - 1).to(device, torch.float32)
+    source = normalize(pixel_centers(grid) + rescale(motion, links.size, grid), grid)
+    return torch.from_numpy(source[None]).to(device, torch.float32)
 
 
 def _filtered(maps: Tensor, kernel: Tensor) -> Tensor:

@@ -214,6 +214,22 @@ def test_who_looks_at_a_run_sees_its_address_alone_in_the_terminal(client):
         assert process.communicate() == ("", "")
 
 
+@pytest.mark.parametrize("command", [["view", "--no-browser"], ["board"]])
+def test_a_server_stops_quietly_while_one_of_its_threads_computes(client, command):
+    """As that of a request does, or that which finds the anchors of a painted frame."""
+    script = (
+        "import threading, torch; from omni.cli.main import main\n"
+        "def compute():\n    while True: torch.ones(300, 300) @ torch.ones(300, 300)\n"
+        "threading.Thread(target=compute, daemon=True).start(); main()"
+    )
+    command = [sys.executable, "-c", script, *command, str(client.folder), "--port", "0"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, **pipes) as process:
+        urlopen(re.search(r"http://[^ ]+", process.stdout.readline())[0]).close()
+        process.terminate()
+        assert process.communicate() == ("", "") and process.returncode == 0
+
+
 def test_runs_are_found_below_a_folder_and_around_tensorboards(client):
     run, top = client.folder, client.folder.parent.parent
     assert find_runs(top) == {"a/run": run.resolve()}

@@ -42,3 +42,16 @@ def test_pins_and_what_was_hidden_by_hand_are_told(copied, tmp_path):
     assert len(str(found).splitlines()) >= 4
     with Image.open(tmp_path / "why.png") as picture:
         assert picture.width % 256 == picture.height % 256 == 0
+
+
+def test_a_track_that_the_pin_of_another_one_moved_says_so(copied):
+    beside = (0.0, 35.0, 56.0)
+    before = copied.explain(beside)
+    x, y = copied.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
+    copied.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y))
+    after = copied.explain(beside)
+    moved = (after.track.tracks != before.track.tracks)[0].any(1)
+    assert moved[5] and not moved[0]
+    assert set(after.followed[moved]) == {"pinned neighbour"}
+    assert after.second[moved].tolist() == before.followed[moved].tolist()
+    assert after.followed[~moved].tolist() == before.followed[~moved].tolist()
