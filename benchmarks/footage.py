@@ -228,6 +228,8 @@ FORMS: dict[str, Callable[[Form], Form]] = {
     "black and white": developed(lambda f, t: np.repeat(f.mean(-1, keepdims=True), 3, -1)),
     "fades out and in": developed(lambda f, t: f * (0.08 + 0.92 * abs(2 * t - 1))),
     "tint changes": developed(lambda f, t: f * (1 + np.array([0.5, 0, -0.5]) * np.sin(7 * t))),
+    "flickers": developed(lambda f, t: f * (1 + 0.25 * np.sin(90 * t))),
+    "black level jumps": developed(lambda f, t: f + np.array([0, 5, 15]) * (np.sin(20 * t) > 0)),
     "dark": developed(lambda f, t: _noise(0.12 * f, 1.5)),
     "night": developed(_night),
     "noisy": developed(lambda f, t: _noise(f, 20)),

@@ -5,7 +5,7 @@ from functools import reduce
 from itertools import pairwise
 
 import numpy as np
-from omni.preprocess.flow.exposure import colour_quantiles, flickers, relit
+from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.pairs import way
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.resting import Resting
@@ -40,12 +40,11 @@ def compute_flows(
 
     Flow is found at the size of the frames, which may be larger, and averaged to `size` (h, w).
     Far flows start from near ones as stored, quantised, so that an interrupted run continues to
-    the same bytes as an uninterrupted one. Where a video flickers, both frames are compared in the
-    same light. What is known to be `resting` does not move. `shots` as for `schedule`. Near flows
-    start from those of a `draft`, which may have been stored at another size.
+    the same bytes as an uninterrupted one. Both frames are compared in the same light. What is
+    known to be `resting` does not move. `shots` as for `schedule`. Near flows start from those of a
+    `draft`, which may have been stored at another size.
     """
-    flow, light = PairMaps(stage.arrays["flow"], pairs, size), colour_quantiles(frames)
-    uneven = flickers(light)
+    flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
     def inputs(k: int) -> ImagePair:
@@ -58,10 +57,8 @@ def compute_flows(
             flow_init = decode_flow(draft[source, target])
         if flow_init is not None:
             flow_init = resize_flow(flow_init, frames.shape[1:3])
-        images = np.asarray(frames[source]), np.asarray(frames[target])
-        if uneven:
-            images = images[0], relit(images[1], light[target], light[source])
-        return *images, flow_init
+        first, second = np.asarray(frames[source]), np.asarray(frames[target])
+        return first, relit(first, second, flow_init), flow_init
 
     def work(group: Sequence[int]) -> None:
         estimated = provider.estimate_batch(list(map(inputs, group)))
