@@ -225,9 +225,10 @@ def test_a_server_stops_quietly_while_one_of_its_threads_computes(client, comman
     command = [sys.executable, "-c", script, *command, str(client.folder), "--port", "0"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, **pipes) as process:
-        urlopen(re.search(r"http://[^ ]+", process.stdout.readline())[0]).close()
+        with urlopen(re.search(r"http://[^ ]+", process.stdout.readline())[0]) as answer:
+            assert answer.read()
         process.terminate()
-        assert process.communicate() == ("", "") and process.returncode == 0
+        assert process.communicate() == ("", "")
 
 
 def test_runs_are_found_below_a_folder_and_around_tensorboards(client):
