@@ -21,8 +21,12 @@ def picture(seed=0, size=(120, 200)):
     return cv2.normalize(smooth, None, 20, 190, cv2.NORM_MINMAX).astype(np.uint8)
 
 
+def as_bytes(colours):
+    return np.clip(colours, 0, 255).round().astype(np.uint8)
+
+
 def in_light(image, name):
-    return np.clip(LIGHTS[name](image.astype(float)), 0, 255).round().astype(np.uint8)
+    return as_bytes(LIGHTS[name](image.astype(float)))
 
 
 @pytest.mark.parametrize("light", LIGHTS)
@@ -36,9 +40,18 @@ def test_light_is_taken_from_the_other_frame_while_the_camera_moves(light, shift
     assert off.mean() < 1.5
 
 
-def test_a_change_of_the_picture_is_no_change_of_light():
-    first, second = picture(), picture()
-    second[20:90, 30:130] = 240
+@pytest.mark.parametrize("factors", [(1.3, 1.3, 1.3), (0.6, 0.8, 1), (1.6, 1.6, 1.6)])
+def test_a_factor_of_light_is_taken_back_in_every_pixel(factors):
+    first, second = picture()[:, :160], picture()[:, 8:168]
+    lit = as_bytes(second * np.array(factors))
+    assert np.abs(relit(first, lit, None).astype(float) - second)[lit.max(-1) < 255].max() <= 4
+
+
+@pytest.mark.parametrize("width, end, level", [(160, 100, 250), (200, 130, 240)])
+def test_a_change_of_the_picture_is_no_change_of_light(width, end, level):
+    """One thing is so bright that it may be clipped, and the other is not."""
+    first, second = picture()[:, :width], picture()[:, :width].copy()
+    second[20:90, 30:end] = level
     assert relit(first, second, None) is second
     assert relit(first, first, None) is first
 
@@ -64,6 +77,17 @@ def test_frames_of_any_size_that_show_nothing_are_no_fault(size, level):
     for pair in ((blank, shown), (shown, blank), (blank, blank // 2)):
         found = relit(*pair, None)
         assert found.shape == blank.shape and found.dtype == np.uint8
+
+
+def test_flow_does_not_take_light_for_motion():
+    image = picture()
+    first, second = image[:, 4:164].copy(), as_bytes(image[:, :160] * np.array((1.4, 1.3, 1.2)))
+    inner = slice(15, -15), slice(15, -15)
+    errors = [
+        np.abs(DisFlow().estimate(first, other)[inner] - (4, 0)).mean()
+        for other in (relit(first, second, None), second)
+    ]
+    assert errors[0] < 0.1 < errors[1]
 
 
 def test_an_even_wall_does_not_move_when_the_black_level_jumps():
