@@ -80,15 +80,16 @@ def _affine(store: Store, k: int, threshold: float) -> np.ndarray:
         return np.eye(3)
     flow = decode_flow(store.flow[k][::stride, ::stride])
     points = pixel_centers(size)[::stride, ::stride]
-    source = normalize(points, size)[good].astype(np.float64)
-    target = normalize(points + flow, size)[good].astype(np.float64)
-    design = np.concatenate([source, np.ones((len(source), 1))], axis=1)
+    source, target = (normalize(each, size)[good].T for each in (points, points + flow))
+    values = np.ascontiguousarray([*source, np.ones(good.sum()), *target])
+    design, products = values[:3], values[:3, None] * values
     pixels = np.array([size[1], size[0]]) / 2 * (REFERENCE_SIDE / min(size))
-    weight = np.ones(len(source))
+    weight = np.ones(good.sum())
     for _ in range(10):
-        root = np.sqrt(weight)[:, None]
-        solution = np.linalg.lstsq(root * design, root * target, rcond=None)[0]
-        residual = (((design @ solution - target) * pixels) ** 2).sum(1)
+        # Not by BLAS, whose long sums depend on the number of its threads.
+        normal, right = np.hsplit(np.einsum("ijn,n->ij", products, weight), [3])
+        solution = np.linalg.lstsq(normal, right, rcond=None)[0]
+        residual = (((solution.T @ design - values[3:]) * pixels[:, None]) ** 2).sum(0)
         weight = 1 / (1 + residual / 0.25)
     matrix = np.eye(3)
     matrix[:2] = solution.T

@@ -76,9 +76,9 @@ class Camera:
         return np.einsum("tij,ncj->ntci", back, plane)
 
     def _mapped(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
-        place = normalize(np.asarray(xy, np.float64), self.size)
-        moved = np.einsum("tij,ntj->nti", maps[:, :, :2], place) + maps[:, :, 2]
-        return denormalize(moved, self.size)
+        x, y = np.moveaxis(normalize(np.asarray(xy, np.float64), self.size), -1, 0)
+        moved = [a * x + b * y + c for a, b, c in maps.transpose(1, 2, 0)]
+        return denormalize(np.stack(moved, -1), self.size)
 
 
 def _square(maps: np.ndarray) -> np.ndarray:

@@ -14,8 +14,9 @@ from omni.system.memory import available_memory
 
 __all__ = ["map_in_order", "run_in_slices", "single_threaded_opencv", "torch_threads"]
 
-SMALLEST_PART = 64
-"""Items below which another thread saves nothing."""
+SMALLEST_PART = 256
+"""Items below which another thread saves nothing, or costs: threads that work on few points at once
+wait for one another at the interpreter's lock (docs/experiments/cost.md)."""
 
 
 def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: int) -> list[Any]:

@@ -31,6 +31,10 @@ OUTSIDE = 20.0
 RINGS, DIRECTIONS = (4, 6, 8, 11, 16), 8
 """Distances, at a short side of 256, and directions in which a patch is compared with others."""
 
+BLOCK = 2**18
+"""Colour values that are compared at once. More leave the processor's cache; with fewer, as the
+few points of a long video have in one frame, threads wait for one another."""
+
 _LINE_SAMPLES = 8
 
 _GRAY = np.array([0.299, 0.587, 0.114], np.float32)
@@ -65,28 +69,23 @@ def differences(
         patch; the patches' correlation, which a shadow does not change; grey levels from the
         reliable frame, in the mean of the patch.
     """
-    count, num_frames, num_candidates = xy.shape[:3]
+    count, num_frames, candidates = xy.shape[:3]
     square = _offsets(frames, RADIUS)[::2]  # like the black squares of a chessboard
-    middle, points = len(square) // 2, np.arange(count)
-    around = turned(square, turn.T)
-    own = np.stack([sample_colors(frames[t], xy[:, t, 0], around[t]) for t in range(num_frames)])
-    template = own[query_frames, points]
-    texture = np.repeat(_texture(template), num_candidates, axis=0)
-    nearest = _nearest_other(reliable, query_frames)
-    result = np.empty((count, num_frames, num_candidates, 4), np.float32)
-    for t in range(num_frames):
-        patches = np.repeat(around[t], num_candidates, axis=0)
-        colors = sample_colors(frames[t], xy[:, t].reshape(-1, 2), patches)
+    colors = np.empty((num_frames, count, candidates, len(square), 3), np.uint8)
+    for t, around in enumerate(turned(square, turn.T)):
+        colors[t] = sample_colors(frames[t], xy[:, t], around[:, None])
+    own, points = colors[:, :, :1], np.arange(count)
+    template, nearest = own[query_frames, points], _nearest_other(reliable, query_frames).T
+    result = np.empty((count, num_frames, candidates, 4), np.float32)
+    for some in np.array_split(np.arange(num_frames), min(num_frames, 1 + colors.size // BLOCK)):
         from_query, from_recent = (
-            np.minimum(_color_distance(colors, tiled), LARGEST_DIFFERENCE)
-            for tiled in (
-                np.repeat(patch, num_candidates, axis=0)
-                for patch in (template, own[nearest[:, t], points])
-            )
+            np.minimum(_color_distance(colors[some], patches), LARGEST_DIFFERENCE)
+            for patches in (template, own[nearest[some], points])
         )
-        alike = np.einsum("np,np->n", _texture(colors), texture)
-        values = from_query[:, middle], from_query.mean(-1), alike, from_recent.mean(-1)
-        result[:, t] = np.stack(values, -1).reshape(count, num_candidates, 4)
+        alike = np.einsum("tnkp,nkp->tnk", _texture(colors[some]), _texture(template))
+        centre = from_query[..., len(square) // 2]
+        values = centre, from_query.mean(-1), alike, from_recent.mean(-1)
+        result[:, some] = np.stack(values, -1).swapaxes(0, 1)
     return result
 
 
@@ -114,13 +113,10 @@ def path_differences(
     for t in np.unique(query_frames):
         rows = query_frames == t
         template[rows] = sample_colors(frames[t], xy[rows], offsets)
-    template = np.repeat(template, paths.shape[1], axis=0)
     for index, t in enumerate(times):
         places = paths[:, :, index].astype(np.float32)
-        distance = _color_distance(
-            sample_colors(frames[t], places.reshape(-1, 2), offsets), template
-        )
-        distance = np.minimum(distance, LARGEST_DIFFERENCE).mean(-1).reshape(total.shape)
+        distance = _color_distance(sample_colors(frames[t], places, offsets), template[:, None])
+        distance = np.minimum(distance, LARGEST_DIFFERENCE).mean(-1)
         total += np.where(inside(places, frames.shape[1:3]), distance, OUTSIDE)
     return total / len(times)
 
@@ -137,17 +133,22 @@ def _nearest_other(known: np.ndarray, otherwise: np.ndarray) -> np.ndarray:
 
 
 def _texture(colors: np.ndarray) -> np.ndarray:
-    """Zero-mean grey patches `(n, P)` of unit norm from colours `(n, P, 3)` uint8."""
-    gray = (colors.reshape(-1, 3).astype(np.float32) @ _GRAY).reshape(colors.shape[:2])
+    """Zero-mean grey patches `(..., P)` of unit norm from colours `(..., P, 3)` uint8."""
+    gray = (colors.reshape(-1, 3).astype(np.float32) @ _GRAY).reshape(colors.shape[:-1])
     gray -= gray.mean(-1, keepdims=True)
     # Two grey levels of texture are noise: they must not be amplified to full contrast.
-    return gray / np.maximum(np.linalg.norm(gray, axis=-1), 2 * np.sqrt(colors.shape[1]))[:, None]
+    least = 2 * np.sqrt(gray.shape[-1])
+    return gray / np.maximum(np.linalg.norm(gray, axis=-1, keepdims=True), least)
 
 
 def _color_distance(colors: np.ndarray, others: np.ndarray) -> np.ndarray:
-    """Mean absolute difference `(n, P)` float32 over the channels of uint8 colours `(n, P, 3)`."""
+    """Mean absolute difference `(..., P)` float32 over the channels of uint8 colours `(..., P, 3)`,
+    to whose shape the others are broadcast.
+    """
     # Memory traffic dominates the time taken, and bytes need a quarter of that of floats.
-    return cv2.transform(cv2.absdiff(colors, others).astype(np.float32), np.full((1, 3), 1 / 3))
+    both = (each.reshape(1, -1, 3) for each in np.broadcast_arrays(colors, others))
+    apart = cv2.transform(cv2.absdiff(*both).astype(np.float32), np.full((1, 3), 1 / 3))
+    return apart.reshape(colors.shape[:-1])
 
 
 def color_contrast(
@@ -170,8 +171,9 @@ def color_contrast(
     for t in np.unique(query_frames):
         rows = np.flatnonzero(query_frames == t)
         samples = xy[rows, None, None] + fraction * offset[rows, :, None]
-        colors = sample_colors(frames[t], samples.reshape(-1, 2), np.zeros((1, 2), np.float32))
-        colors = colors.reshape(*samples.shape[:3], 3).astype(np.float32)
+        colors = sample_colors(frames[t], samples, _offsets(frames, 0))[..., 0, :].astype(
+            np.float32
+        )
         distance = np.abs(colors - colors[:, :, :1]).mean(-1)
         result[rows] = np.stack([distance.max(-1), distance[..., -1]], -1)
     return result
@@ -199,9 +201,8 @@ def distinctness(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -
     for t in np.unique(query_frames):
         rows = np.flatnonzero(query_frames == t)
         own = sample_colors(frames[t], xy[rows], offsets)
-        others = sample_colors(frames[t], (xy[rows] + around).reshape(-1, 2), offsets)
-        distance = _color_distance(others, np.tile(own, (len(around), 1, 1)))
-        result[rows] = distance.mean(-1).reshape(len(around), -1).min(0)
+        others = sample_colors(frames[t], xy[rows] + around, offsets)
+        result[rows] = _color_distance(others, own).mean(-1).min(0)
     return result
 
 
@@ -212,19 +213,20 @@ def _offsets(frames: np.ndarray, radius: int) -> np.ndarray:
 
 
 def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
-    """Bilinear colours `(n, P, 3)` uint8 of patches around points, whose offsets are `(P, 2)`, or
-    `(n, P, 2)` where each has its own.
+    """Bilinear colours `(..., P, 3)` uint8 of patches around points `(..., 2)`, whose offsets are
+    `(P, 2)`, or `(..., P, 2)` where each has its own.
     """
     image = np.ascontiguousarray(image)
     x, y = (
-        (xy[:, [axis]] + (offsets[..., axis] - 0.5)).astype(np.float32, copy=False)
+        (xy[..., axis, None] + (offsets[..., axis] - 0.5)).astype(np.float32, copy=False)
         for axis in range(2)
     )
+    shape, x, y = x.shape, x.reshape(-1, x.shape[-1]), y.reshape(-1, x.shape[-1])
     colors = np.empty((*x.shape, 3), np.uint8)
     # OpenCV refuses maps of no rows and of more than 2^15.
-    for start in range(0, len(xy), 16384):
+    for start in range(0, len(x), 16384):
         rows = slice(start, start + 16384)
         colors[rows] = cv2.remap(
             image, x[rows], y[rows], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
         )
-    return colors
+    return colors.reshape(*shape, 3)

@@ -283,4 +283,4 @@ def _composite(frame: np.ndarray, layer: np.ndarray) -> np.ndarray:
     """Lay a premultiplied RGBA layer over an opaque frame."""
     rest = cv2.cvtColor(255 - layer[..., 3], cv2.COLOR_GRAY2RGB)
     under = cv2.multiply(frame, rest, scale=1 / 255)
-    return cv2.add(under, np.ascontiguousarray(layer[..., :3]))
+    return cv2.add(under, cv2.cvtColor(layer, cv2.COLOR_RGBA2RGB))

@@ -30,6 +30,7 @@ _COARSE_SCALES = (0.35, 0.5)  # of the start
 _SCALES, _FINE_SCALE = (0.5, 0.6), 0.7  # coarser ones would discard details of the start
 _SMALLEST_SIDE = 32  # DIS refuses less than about 12 pixels, and the coarsest scale is a third
 _STRONG, _LIGHT = (5, 15), (3, 5)  # fixed-point and relaxation iterations
+_THOROUGH, _QUICK = (4, 25), (6, 12)  # pixels between the search's patches, and steps for each
 
 # Grey levels of photo-consistency cost by which a later candidate must win over the earlier ones.
 _MATCHED = 0.5  # block matching over search
@@ -78,7 +79,7 @@ class DisFlow:
             other, penalty = block_match(*(frame.image for frame in frames)), _MATCHED
         else:
             other, penalty = _pad(flow_init, pad), 0.0
-        found = _search(frames, consistency, None if flow_init is None else other)
+        found = _start(frames, consistency, None if flow_init is None else other)
         flow = consistency.choose([found, other], [0, penalty])
         if self._learned is not None:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
@@ -119,6 +120,9 @@ class DisFlow:
 class SearchFlow:
     """The start of `DisFlow` alone: for a first look (a `FlowProvider`).
 
+    Far flows get less still, a quick search that is refined lightly: the near ones from which they
+    start have filled the textureless areas already.
+
     Args:
         workers: number of `estimate` calls the caller may run at the same time.
     """
@@ -135,8 +139,10 @@ class SearchFlow:
         """As `DisFlow.estimate`."""
         height, width = image1.shape[:2]
         frames, pad = _padded(image1, image2)
-        start = None if flow_init is None else _pad(flow_init, pad)
-        flow = _search(frames, PhotoConsistency(*frames), start)
+        if flow_init is None:
+            flow = _start(frames, PhotoConsistency(*frames), None)
+        else:
+            flow = _smoothed(frames, _search(frames, _pad(flow_init, pad), *_QUICK), *_LIGHT)
         return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -144,21 +150,27 @@ class SearchFlow:
         return [self.estimate(*pair) for pair in pairs]
 
 
-def _search(
+def _start(
     frames: Frames, consistency: PhotoConsistency, flow_init: np.ndarray | None
 ) -> np.ndarray:
-    """Flow `(h, w, 2)` by dense inverse search from `flow_init`, if given, refined lightly."""
+    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse, and refined lightly."""
+    flow = _search(frames, flow_init, *_THOROUGH)
+    smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
+    return _smoothed(frames, consistency.choose([flow, smooth], [0, _SMOOTHED]), *_LIGHT)
+
+
+def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
+    """Flow `(h, w, 2)` by dense inverse search from `flow_init`, if given."""
     # A new object each time: after a guided search OpenCV's object keeps its initial flow for the
     # plain ones that follow, and crashes when their size differs.
     search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
     search.setFinestScale(0)
     search.setVariationalRefinementIterations(0)  # what follows refines it anyway
-    search.setPatchStride(4)
+    search.setPatchStride(stride)
+    search.setGradientDescentIterations(steps)
     # A copy, for the search overwrites it. OpenCV takes None, against its stubs.
     start = None if flow_init is None else flow_init.copy()
-    flow = _finite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
-    smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
-    return _smoothed(frames, consistency.choose([flow, smooth], [0, _SMOOTHED]), *_LIGHT)
+    return _finite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
 
 
 def _coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
