@@ -1,5 +1,6 @@
 import cv2
 import numpy as np
+import pytest
 
 from omni.tracking.appearance import differences, distinctness
 
@@ -29,3 +30,19 @@ def test_a_patch_is_compared_as_it_has_turned():
     )
     assert turned[1] < 0.5 and turned[2] > 0.99
     assert still[1] > 10 and still[2] < 0.7
+
+
+@pytest.mark.parametrize("block", [1, 2000, 2**18], ids=["a frame", "some", "all"])
+def test_candidates_are_compared_with_the_query_and_the_nearest_reliable_frame(block, monkeypatch):
+    """Each frame has four even stripes, so that a difference is that of two grey levels."""
+    monkeypatch.setattr("omni.tracking.appearance.BLOCK", block)
+    rng, points = np.random.default_rng(0), np.arange(3)
+    levels, stripe = rng.integers(100, 125, (9, 4)), rng.integers(0, 4, (3, 9, 5))
+    frames = np.tile(levels.repeat(16, 1)[:, None, :, None], (1, 64, 1, 3)).astype(np.uint8)
+    xy = np.stack(np.broadcast_arrays(16 * stripe + 8, 32), -1).astype(np.float32)
+    query, reliable = np.array([0, 4, 8]), np.tile(np.isin(np.arange(9), [1, 6]), (3, 1))
+    found = differences(frames, xy, query, reliable, np.ones((3, 9), np.complex64))
+    seen, nearest = levels[np.arange(9)[:, None], stripe], [1, 6, 1, 1, 6, 6, 1, 6, 6]
+    from_query = abs(seen - seen[points, query, 0][:, None, None])
+    expected = [from_query, from_query, 0 * seen, abs(seen - seen[:, nearest, :1])]
+    np.testing.assert_allclose(found, np.stack(expected, -1), atol=1e-4)
