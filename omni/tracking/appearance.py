@@ -171,9 +171,8 @@ def color_contrast(
     for t in np.unique(query_frames):
         rows = np.flatnonzero(query_frames == t)
         samples = xy[rows, None, None] + fraction * offset[rows, :, None]
-        colors = sample_colors(frames[t], samples, _offsets(frames, 0))[..., 0, :].astype(
-            np.float32
-        )
+        colors = sample_colors(frames[t], samples, np.zeros((1, 2), np.float32))
+        colors = colors[..., 0, :].astype(np.float32)
         distance = np.abs(colors - colors[:, :, :1]).mean(-1)
         result[rows] = np.stack([distance.max(-1), distance[..., -1]], -1)
     return result
