@@ -137,7 +137,7 @@ def _texture(colors: np.ndarray) -> np.ndarray:
     gray = (colors.reshape(-1, 3).astype(np.float32) @ _GRAY).reshape(colors.shape[:-1])
     gray -= gray.mean(-1, keepdims=True)
     # Two grey levels of texture are noise: they must not be amplified to full contrast.
-    least = 2 * np.sqrt(gray.shape[-1])
+    least = 2 * np.sqrt(colors.shape[-2])
     return gray / np.maximum(np.linalg.norm(gray, axis=-1, keepdims=True), least)
 
 
