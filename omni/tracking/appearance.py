@@ -76,13 +76,14 @@ def differences(
         colors[t] = sample_colors(frames[t], xy[:, t], around[:, None])
     own, points = colors[:, :, :1], np.arange(count)
     template, nearest = own[query_frames, points], _nearest_other(reliable, query_frames).T
+    texture = _texture(template)
     result = np.empty((count, num_frames, candidates, 4), np.float32)
     for some in np.array_split(np.arange(num_frames), min(num_frames, 1 + colors.size // BLOCK)):
         from_query, from_recent = (
             np.minimum(_color_distance(colors[some], patches), LARGEST_DIFFERENCE)
             for patches in (template, own[nearest[some], points])
         )
-        alike = np.einsum("tnkp,nkp->tnk", _texture(colors[some]), _texture(template))
+        alike = np.einsum("tnkp,nkp->tnk", _texture(colors[some]), texture)
         centre = from_query[..., len(square) // 2]
         values = centre, from_query.mean(-1), alike, from_recent.mean(-1)
         result[:, some] = np.stack(values, -1).swapaxes(0, 1)
