@@ -78,7 +78,7 @@ class PairMaps:
         if len(self.values) == len(pairs) * size[0] * size[1]:
             self.spacing = np.ones_like(self.spacing)
         self.starts = _starts(self.spacing, size)
-        self._shapes = _shapes(self.spacing, size).tolist()
+        self._shapes, self._starts = _shapes(self.spacing, size), np.array(self.starts)
 
     @staticmethod
     def layout(pairs: np.ndarray, size: tuple[int, int]) -> list[int]:
@@ -95,6 +95,10 @@ class PairMaps:
         """A view of map k: (h, w, ...), or (ceil(h / 2), ceil(w / 2), ...)."""
         part = self.values[self.starts[k] : self.starts[k + 1]]
         return part.reshape(*self._shapes[k], *part.shape[1:])
+
+    def located(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """Of maps k (...): where they begin in `values`, rows and columns (2, ...), and spacing."""
+        return self._starts[k], self._shapes.T[:, k], self.spacing[k]
 
     def __setitem__(self, k: int, values: np.ndarray) -> None:
         """Keep those of map k's pixels among the values `(h, w, ...)` of every pixel."""

@@ -152,31 +152,23 @@ class _Integration:
     def advance(self, target: int, step: int, rows: np.ndarray) -> None:
         """Fuse all candidates for points `rows` in frame `target`; adopt where the level rises."""
         chains, links = self.chains, self.links
+        chains.occluded[target, rows] = 0
         sources = [target - step * gap for gap in links.gaps]
         sources = [source for source in sources if links.stored(source, target)]
-        shape = len(sources) + (self.imported is not None), len(rows)
-        if 0 in shape:
-            chains.occluded[target, rows] = 0
+        if not len(rows) or not (sources or self.imported):
             return
-        xy, level = np.zeros((*shape, 2), np.float32), np.zeros(shape, np.uint8)
-        sigma, error, stretch = np.full((3, *shape), np.inf, np.float32)
-        occluded, before = np.zeros(shape, bool), chains.level[sources][:, rows]
-        for k, source in enumerate(sources):
-            # A quarter of the points is lost in a typical source, and leads nowhere.
-            known = k, np.flatnonzero(before[k] > LOST)
-            found = self._after_flow(source, target, rows[known[1]])
-            xy[known], sigma[known], level[known], error[known], stretch[known] = found[:-1]
-            occluded[known] = found[-1]
+        found = [self._after_flows(sources, target, rows)] if sources else []
         if self.imported is not None:
             frames = self.frames[rows]
-            xy[-1], sigma[-1], seen = self.imported.follow(frames, chains.xy[frames, rows], target)
-            level[-1] = np.where(np.isfinite(sigma[-1]), np.where(seen, STRICT, LOOSE), LOST)
-            error[-1], stretch[-1] = sigma[-1], 1
+            told = self.imported.follow(frames, chains.xy[frames, rows], target)
+            xy, sigma, seen = (each[None] for each in told)
+            level = np.where(np.isfinite(sigma), np.where(seen, STRICT, LOOSE), LOST)
+            found.append((xy, sigma, level, sigma, np.ones_like(sigma)))
+        xy, sigma, level, error, stretch = map(np.concatenate, zip(*found, strict=True))
         # No link leads out of the frame, or to another masked object.
         label, expected = links.labels(target, xy), self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN) | (expected == UNKNOWN)
         level *= inside(xy, links.size)
-        chains.occluded[target, rows] = occluded.sum(0) / np.maximum((before == STRICT).sum(0), 1)
         self.covered[rows] |= chains.occluded[target, rows] > 0.5
         chosen = elected(xy, sigma, level, self.covered[rows])
         best_level = np.where(chosen, level, LOST).max(0)
@@ -190,25 +182,24 @@ class _Integration:
         chains.num_fused[target, updated] = num_fused[better]
         chains.stretch[target, updated] = stretch[best_link]
 
-    def _after_flow(self, source: int, target: int, rows: np.ndarray) -> tuple[np.ndarray, ...]:
-        """Position (n, 2), sigma, level, forward-backward error and stretch (n,) of points `rows`
-        after one more link, and whether it finds those occluded that were strict.
+    def _after_flows(self, sources: list[int], target: int, rows: np.ndarray) -> tuple:
+        """Position (K, n, 2), sigma, level, forward-backward error and stretch (K, n) of points
+        `rows` after one more link from each of K frames; notes how many find them occluded.
         """
-        chains, links, gap = self.chains, self.links, abs(target - source)
-        start, highest = chains.xy[source, rows], chains.level[source, rows]
-        arrived, error = links.follow(source, target, start)
-        stretch = links.stretch(source, target, start)
-        loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(arrived - start))
+        chains, states = self.chains, np.ix_(sources, rows)
+        start, highest = chains.xy[states], chains.level[states]
+        link = self.links.into(sources, target, start)
+        loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(link.xy - start))
         # A longer flow that is not cycle consistent may end anywhere, as for a point that has left
         # the frame.
-        level = np.where(error < loose, LOOSE, UNVERIFIED if gap == 1 else LOST)
-        level[error < STRICT_ERROR] = STRICT
-        before, link = chains.sigma[source, rows], links.sigma(gap, error)
-        before = before * np.clip(stretch, 1, LARGEST_STRETCH)
-        sigma = np.sqrt(before**2 + link**2 + 2 * DRIFT * before * link)
-        stretch = np.maximum(stretch, chains.stretch[source, rows])
-        occluded = links.occluded(source, target, start) & (highest == STRICT)
-        return arrived, sigma, np.minimum(level, highest), error, stretch, occluded
+        otherwise = np.where(np.abs(states[0] - target) == 1, UNVERIFIED, LOST)
+        level = np.where(link.error < loose, LOOSE, otherwise)
+        level[link.error < STRICT_ERROR] = STRICT
+        before = chains.sigma[states] * np.clip(link.stretch, 1, LARGEST_STRETCH)
+        sigma = np.sqrt(before**2 + link.sigma**2 + 2 * DRIFT * before * link.sigma)
+        stretch, strict = np.maximum(link.stretch, chains.stretch[states]), highest == STRICT
+        chains.occluded[target, rows] = (link.occluded & strict).sum(0) / strict.sum(0).clip(1)
+        return link.xy, sigma, np.minimum(level, highest).astype(np.uint8), link.error, stretch
 
 
 def elected(

@@ -4,7 +4,9 @@ Raster pixels of the processing resolution. The forward-backward error of a link
 point itself, which is more exact than a look-up in a stored error map. Letters: n points.
 """
 
+from collections.abc import Sequence
 from itertools import pairwise
+from typing import NamedTuple
 
 import numpy as np
 
@@ -26,7 +28,29 @@ SETTLED = 4
 SPREAD = 8.0
 """Sum of squared forward-backward errors by which the certainty of composed flows falls, pixels."""
 
-_STENCIL = np.float32(STENCIL) * np.array([(1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)
+_STENCIL = STENCIL * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)[:, None, None]
+_IDENTITY = np.eye(2, dtype=np.float32)[:, None, None]
+_OCCLUDED = unpack_evidence(np.arange(256, dtype=np.uint8)).occluded
+
+
+class Followed(NamedTuple):
+    """Points after one link each.
+
+    Attributes:
+        xy: (K, n, 2) where they arrive, pixels; all others are (K, n).
+        error: forward-backward error, pixels.
+        sigma: standard deviation of the link, pixels, by its gap and that error.
+        stretch: rms factor by which the flow's Jacobian J scales an error. `|J| / sqrt(2)`
+            (Frobenius) keeps the trace of `J S J^T` for an isotropic covariance S: the scalar
+            approximation of its propagation. 1 for rotations, high at motion borders.
+        occluded: bool, the double cycle detects that they are occluded there.
+    """
+
+    xy: np.ndarray
+    error: np.ndarray
+    sigma: np.ndarray
+    stretch: np.ndarray
+    occluded: np.ndarray
 
 
 class Links:
@@ -101,25 +125,29 @@ class Links:
             squared, source = squared + error**2, stored[-1]
         return xy, np.exp(-squared / SPREAD)
 
-    def stretch(self, source: int, target: int, xy: np.ndarray) -> np.ndarray:
-        """Rms factor `(n,)` by which the flow's Jacobian J scales an error at points `(n, 2)`.
+    def into(self, sources: Sequence[int], target: int, xy: np.ndarray) -> Followed:
+        """Follow points `(K, n, 2)` of K frames, whose flows to `target` are stored, all at once.
 
-        `|J| / sqrt(2)` (Frobenius) keeps the trace of `J S J^T` for an isotropic covariance S: the
-        scalar approximation of its propagation. 1 for rotations, high at motion borders.
+        A sweep over a long video has few points in each of many frames: what it takes is the number
+        of operations, not their size.
         """
-        forward, _ = self.fields(source, target)
-        ends = np.concatenate([xy + offset for offset in _STENCIL])
-        motion = sample_flow(forward, ends, self._spacing(forward))
-        ahead, behind = motion.reshape(2, 2, -1, 2)
-        jacobian = (ahead - behind) / np.float32(2 * STENCIL) + np.eye(2, dtype=np.float32)[:, None]
-        return length(length(jacobian).T) / np.float32(np.sqrt(2))
-
-    def occluded(self, source: int, target: int, xy: np.ndarray) -> np.ndarray:
-        """`(n,)` bool: the double cycle detects that points are occluded in frame `target`."""
+        forth = np.array([[self._index[source, target]] for source in sources])
+        back = np.array([[self._index[target, source]] for source in sources])
+        motion, *around = self._sampled(forth, xy + _STENCIL)
+        error = length(motion + self._sampled(back, xy + motion))
+        right, down, left, up = around
+        slopes = np.stack([right - left, down - up]) / np.float32(2 * STENCIL) + _IDENTITY
+        stretch = length(np.moveaxis(length(slopes), 0, -1)) / np.float32(np.sqrt(2))
+        start, (_, width), spacing = self._evidence.located(forth)
         row, column = self.pixels(xy)
-        code = self._evidence[self._index[source, target]]
-        spacing = self._spacing(code)
-        return unpack_evidence(code[row // spacing, column // spacing]).occluded
+        code = self._evidence.values[start + row // spacing * width + column // spacing]
+        lines = np.array([self._sigma[abs(target - source)] for source in sources], np.float32)
+        sigma = lines[:, :1] + lines[:, 1:] * error
+        return Followed(xy + motion, error, sigma, stretch, _OCCLUDED[code])
+
+    def _sampled(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """The flows number `pairs` (K, 1) at points `(..., K, n, 2)`."""
+        return _bilinear(self._flow.values, xy, *self._flow.located(pairs))
 
     def connected(self, skipped: np.ndarray) -> np.ndarray:
         """Groups `(T,)` of frames between which points can be followed, as numbers.
@@ -164,11 +192,6 @@ class Links:
         checked = unpack_evidence(code[::stride, ::stride])
         return bool((checked.valid & (checked.error < RELIABLE)).mean() > LEAST_SHARE)
 
-    def sigma(self, gap: int, error: np.ndarray) -> np.ndarray:
-        """Standard deviation in pixels of a link, by its gap and its forward-backward error."""
-        floor, slope = self._sigma[gap]
-        return floor + slope * error
-
     def labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Mask labels `(...)` uint8 at points `(..., 2)` of one frame, or each of its own;
         UNKNOWN everywhere without masks.
@@ -195,23 +218,31 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     Returns:
         (N, 2) float32 pixels.
     """
-    height, width = flow.shape[:2]
-    place = (np.ascontiguousarray(xy.T, np.float32) - np.float32(0.5)) / np.float32(spacing)
-    x, y = place[0].clip(0, width - 1), place[1].clip(0, height - 1)
-    column = np.minimum(x.astype(np.int32), max(width - 2, 0))
-    row = np.minimum(y.astype(np.int32), max(height - 2, 0))
-    right, down = (x - column).astype(np.float32), (y - row).astype(np.float32)
-    index = row.astype(np.int64) * width + column
+    values = np.ascontiguousarray(flow).reshape(-1, 2)
+    return _bilinear(values, xy, np.array(0), np.array(flow.shape[:2]), np.array(spacing))
+
+
+def _bilinear(
+    values: np.ndarray, xy: np.ndarray, start: np.ndarray, shape: np.ndarray, spacing: np.ndarray
+) -> np.ndarray:
+    """As `sample_flow`, of flows among `values` (P, 2) that lie where `PairMaps.located` says."""
+    width, (last_row, last_column) = shape[1], (shape - 1).astype(np.float32)
+    x, y = ((xy[..., axis] - 0.5).astype(np.float32) / np.float32(spacing) for axis in (0, 1))
+    x, y = np.minimum(np.maximum(x, 0), last_column), np.minimum(np.maximum(y, 0), last_row)
+    # In the last column and row what follows them has no weight, whatever it is.
+    column, row = np.floor(x), np.floor(y)
+    right, down = x - column, y - row
+    index = start + row.astype(np.int64) * width + column.astype(np.int64)
     # One pixel is one machine word: gathering words is several times faster than gathering rows.
-    packed = np.ascontiguousarray(flow).view(np.int32 if flow.dtype == np.int16 else np.int64)
-    across, along = min(width - 1, 1), min(height - 1, 1) * width
+    packed = values.view(np.int32 if values.dtype == np.int16 else np.int64)[:, 0]
 
-    def gather(offset: int) -> np.ndarray:
+    def gather(at: np.ndarray) -> np.ndarray:
         """As complex numbers, of which both axes are weighted in one pass."""
-        pixels = packed.take(index + offset, mode="clip").view(flow.dtype)
-        return as_complex(pixels.reshape(-1, 2))
+        return as_complex(packed.take(at, mode="clip")[..., None].view(values.dtype))
 
-    upper, lower = (gather(at) * (1 - right) + gather(at + across) * right for at in (0, along))
-    found = (upper * (1 - down) + lower * down).view(np.float32).reshape(-1, 2)
+    upper, lower = (
+        gather(at) * (1 - right) + gather(at + 1) * right for at in (index, index + width)
+    )
+    found = (upper * (1 - down) + lower * down)[..., None].view(np.float32)
     # Decoding is a division by a power of two: it may as well come last.
-    return decode_flow(found) if flow.dtype == np.int16 else found
+    return decode_flow(found) if values.dtype == np.int16 else found

@@ -3,7 +3,7 @@ import pytest
 import torch
 
 from omni.maths.coords import pixel_centers, sample_image
-from omni.maths.quantisation import SPACING, decode_flow, encode_flow
+from omni.maths.quantisation import SPACING, decode_flow, encode_flow, unpack_evidence
 from omni.tracking.links import Links, sample_flow
 
 ENCODING = 1 / 64
@@ -82,11 +82,39 @@ def evidence_of(pairs, size):
 
 
 def test_sigma_grows_with_the_cycle_error_by_the_line_in_the_store(links, small_store):
-    error = np.array([0, 0.5, 4], np.float32)
-    for gap in links.gaps:
+    sources = [0, links.gaps[-1] - 1]
+    xy = np.stack([pixel_centers(links.size).reshape(-1, 2)] * 2).astype(np.float32)
+    found = links.into(sources, links.gaps[-1], xy)
+    for gap, error, sigma in zip((links.gaps[-1], 1), found.error, found.sigma, strict=True):
         floor, slope = small_store.meta("evidence")["sigma"][str(gap)]
-        np.testing.assert_allclose(links.sigma(gap, error), floor + slope * error, rtol=1e-6)
-        assert (np.diff(links.sigma(gap, error)) > 0).all()
+        assert slope > 0 and np.ptp(error) > 0.5
+        np.testing.assert_allclose(sigma, floor + slope * error, rtol=1e-6)
+
+
+def test_links_from_several_frames_at_once_are_those_from_each(write_store, tmp_path):
+    """Near and far maps differ in size, and lie one after the other: none may read its neighbour,
+    not even for points on the border or beyond it.
+    """
+    rng, size = np.random.default_rng(5), (21, 26)
+    pairs = [(3, 4), (4, 3), (0, 4), (4, 0), (2, 4), (4, 2)]
+    flows = {pair: rng.uniform(-6, 6, (*size, 2)).astype(np.float32) for pair in pairs}
+    store = write_store(tmp_path, np.zeros((5, *size, 3), np.uint8), pairs, flows)
+    xy = rng.uniform(-3, 29, (3, 500, 2)).astype(np.float32)
+    found = Links(store).into([3, 0, 2], 4, xy)
+
+    def motion(k, at):
+        spacing, kept = store.flow.spacing[k], decode_flow(store.flow[k])
+        place = torch.from_numpy((at - 0.5) / np.float32(spacing) + 0.5)
+        return sample_image(torch.from_numpy(kept), place).numpy()
+
+    for k, start in enumerate(xy):
+        arrived = start + motion(2 * k, start)
+        np.testing.assert_allclose(found.xy[k], arrived, atol=1e-3)
+        back = arrived + motion(2 * k + 1, arrived)
+        np.testing.assert_allclose(found.error[k], np.hypot(*(back - start).T), atol=1e-2)
+        column, row = start.clip(0, (25, 20)).astype(int).T // store.flow.spacing[2 * k]
+        occluded = unpack_evidence(store.evidence[2 * k]).occluded[row, column]
+        assert occluded.any() and np.array_equal(found.occluded[k], occluded)
 
 
 def test_a_rotation_does_not_stretch_an_error_and_a_zoom_does(write_store, tmp_path):
@@ -97,9 +125,9 @@ def test_a_rotation_does_not_stretch_an_error_and_a_zoom_does(write_store, tmp_p
     flows |= {(1, 0): -flows[0, 1], (2, 1): -flows[1, 2]}
     frames = np.zeros((3, *size, 3), np.uint8)
     links = Links(write_store(tmp_path, frames, list(flows), flows))
-    points = np.random.default_rng(4).uniform(12, 28, (50, 2)).astype(np.float32)
-    np.testing.assert_allclose(links.stretch(0, 1, points), 1, atol=0.03)
-    np.testing.assert_allclose(links.stretch(1, 2, points), 1.5, atol=0.03)
+    points = np.random.default_rng(4).uniform(12, 28, (1, 50, 2)).astype(np.float32)
+    np.testing.assert_allclose(links.into([0], 1, points).stretch, 1, atol=0.03)
+    np.testing.assert_allclose(links.into([1], 2, points).stretch, 1.5, atol=0.03)
 
 
 @pytest.mark.parametrize("shape", [(7, 9), (1, 9), (7, 1), (1, 1), (2, 2)])
