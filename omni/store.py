@@ -6,7 +6,8 @@
     RUN/store/flow.npy         (P, 2) int16, pixels x FLOW_SCALE, source to target, see `PairMaps`
     RUN/store/evidence.npy     (P,) uint8 of the same P pixels, see `pack_evidence`
     RUN/store/descriptors.npy  (T, C, r, c) int8, what patches look like (only with weights)
-    RUN/store/structure-*.npz  what rests and how the camera moved, found from all this on first use
+    RUN/store/motion.npz       global motion of the frames, found from all this on first use
+    RUN/store/structure-*.npz  what rests and how the camera moved, likewise
 
 Letters: T frames, K ordered frame pairs, h x w processing size, P pixels with flow. A stage writes
 `NAME.partial.npy` and the checksum of every finished item, so that an interrupted one continues
@@ -24,7 +25,7 @@ import math
 import re
 import traceback
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -36,8 +37,11 @@ from omni.errors import DamagedError, OmniError
 from omni.maths import PairMaps, Region, Timeline
 from omni.system import (
     Stage,
+    digest,
     forget_pages,
     is_intact,
+    keep_arrays,
+    kept_arrays,
     read_json,
     require_lock,
     unwritable,
@@ -238,6 +242,32 @@ class Store:
         require_lock(self.run)
         self._record(name, key, stage.close(), stage.meta)
         stage.forget()
+
+    def derived(
+        self,
+        name: str,
+        settings: object,
+        shapes: dict[str, tuple[int, ...]],
+        find: Callable[[], Sequence[np.ndarray]],
+    ) -> Sequence[np.ndarray]:
+        """Arrays that follow from the stages, found once and then kept beside them.
+
+        They are found anew where their file is damaged, or was made from something else.
+
+        Args:
+            name: of the file, without its ending.
+            settings: whatever else they depend on, as `digest` takes it.
+            shapes: of the arrays by their names, in their order; -1 for any length.
+            find: computes them.
+        """
+        path = self.folder / f"{name}.npz"
+        key = digest(settings, {name: one["key"] for name, one in self.manifest["stages"].items()})
+        with suppress(KeyError, ValueError):
+            kept = kept_arrays(path, key)
+            return [kept[each].reshape(shape) for each, shape in shapes.items()]
+        found = find()
+        keep_arrays(path, key, dict(zip(shapes, found, strict=True)))
+        return found
 
     def release(self) -> None:
         """Give back the memory of what was read of the arrays: see `forget_pages`."""

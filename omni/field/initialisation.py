@@ -11,6 +11,9 @@ from omni.store import Store
 
 __all__ = ["global_motion", "surface_depth"]
 
+VERSION = 1
+"""Raised when another global motion is found than before, for that which runs keep."""
+
 LARGEST_ZOOM = 16.0
 """Factor by which global motion enlarges or shrinks a frame at most. A camera that goes forward
 zooms without end, and after a minute a frame would be smaller than the rounding of its place."""
@@ -51,12 +54,19 @@ def global_motion(store: Store, threshold: float) -> np.ndarray:
     """Affine maps `(T, 2, 3)`, normalised coordinates, from each frame to the middle frame.
 
     Adjacent flows are fitted by iteratively reweighted least squares, so that the dominant
-    motion (the background's) is found, and composed outwards from the middle frame.
+    motion (the background's) is found, and composed outwards from the middle frame. The store keeps
+    the maps: the fit and every read-out need them, and those of a minute take seconds.
 
     Args:
         store: finished preprocessing.
         threshold: forward-backward error in pixels up to which a flow counts.
     """
+    shapes = {"maps": (store.num_frames, 2, 3)}
+    settings = VERSION, threshold
+    return store.derived("motion", settings, shapes, lambda: [_composed(store, threshold)])[0]
+
+
+def _composed(store: Store, threshold: float) -> np.ndarray:
     middle = store.num_frames // 2
     links = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
     maps = np.tile(np.eye(3), (store.num_frames, 1, 1))

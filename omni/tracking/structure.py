@@ -26,7 +26,7 @@ from scipy.spatial import cKDTree
 
 from omni.maths import REFERENCE_SIDE, Camera, length, pixel_centers, spread_frames
 from omni.store import Store
-from omni.system import digest, keep_arrays, kept_arrays, torch_threads
+from omni.system import torch_threads
 from omni.tracking.appearance import path_differences
 from omni.tracking.integration import STRICT, integrate
 from omni.tracking.links import Links
@@ -289,16 +289,13 @@ def _structure(store: Store, motion: Camera, first: int, end: int) -> Structure:
     nearest = times.clip(first, end - 1)
     weights = motion.weights * (store.shots == store.shots[first]) * (nearest == times)
     weights /= weights.max()
-    path = store.folder / f"structure-{first}-{end}.npz"
-    key = digest(VERSION, {name: one["key"] for name, one in store.manifest["stages"].items()})
-    try:
-        kept = kept_arrays(path, key)
-        cameras = kept["cameras"].reshape(end - first, 3, 4)
-        points = kept["points"].reshape(-1, 4)
-    except (KeyError, ValueError):
+
+    def find() -> tuple[np.ndarray, np.ndarray]:
         observed, weight = _observed(Links(store, span), weights[span])
-        cameras, points = _explained(observed, weight, motion.part(span), weights[span])
-        keep_arrays(path, key, {"cameras": cameras, "points": points})
+        return _explained(observed, weight, motion.part(span), weights[span])
+
+    shapes = {"cameras": (end - first, 3, 4), "points": (-1, 4)}
+    cameras, points = store.derived(f"structure-{first}-{end}", VERSION, shapes, find)
     return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
 
 

@@ -110,3 +110,17 @@ def test_a_static_scene_starts_at_one_depth(write_store, tmp_path):
     store = write_store(tmp_path, np.zeros((2, *SIZE, 3), np.uint8), pairs, flows)
     depth = surface_depth(store, global_motion(store, THRESHOLD), 8)
     assert np.allclose(depth, 1.3, atol=1e-3)
+
+
+def test_global_motion_is_kept_for_the_flow_and_the_threshold_it_was_found_with(store_with):
+    store = store_with(scattered)
+    motion, file = global_motion(store, THRESHOLD), store.folder / "motion.npz"
+    store.flow.values[:] = 0  # in this process alone: what is found anew stands still
+    assert np.array_equal(global_motion(store, THRESHOLD), motion)
+    written, still = file.read_bytes(), np.tile(np.eye(3)[:2], (FRAMES, 1, 1))
+    assert np.allclose(global_motion(store, 2 * THRESHOLD), still, atol=1e-6)
+    file.write_bytes(written[:-40])
+    assert np.allclose(global_motion(store, THRESHOLD), still, atol=1e-6)
+    file.write_bytes(written)
+    store.manifest["stages"]["flow"]["key"] = "other"
+    assert np.allclose(global_motion(store, THRESHOLD), still, atol=1e-6)
