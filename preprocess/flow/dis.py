@@ -29,7 +29,8 @@ Frames = tuple[Frame, Frame]
 _COARSE_SCALES = (0.35, 0.5)  # of the start
 _SCALES, _FINE_SCALE = (0.5, 0.6), 0.7  # coarser ones would discard details of the start
 _SMALLEST_SIDE = 32  # DIS refuses less than about 12 pixels, and the coarsest scale is a third
-_STRONG, _LIGHT = (5, 15), (3, 5)  # fixed-point and relaxation iterations
+# Fixed-point iterations, relaxation iterations, and the weight of smoothness.
+_STRONG, _LIGHT, _BRIEF = (5, 15, 3.0), (3, 5, 3.0), (2, 3, 1.5)
 _THOROUGH, _QUICK = (4, 25), (6, 12)  # pixels between the search's patches, and steps for each
 
 # Grey levels of photo-consistency cost by which a later candidate must win over the earlier ones.
@@ -80,7 +81,7 @@ class DisFlow:
         else:
             other, penalty = _pad(flow_init, pad), 0.0
         found = _start(frames, consistency, None if flow_init is None else other)
-        flow = consistency.choose([found, other], [0, penalty])
+        flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
         if self._learned is not None:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
         flow = consistency.propagate(_coarse_to_fine(frames, flow))
@@ -118,10 +119,10 @@ class DisFlow:
 
 
 class SearchFlow:
-    """The start of `DisFlow` alone: for a first look (a `FlowProvider`).
+    """The start of `DisFlow` alone, refined briefly: for a first look (a `FlowProvider`).
 
-    Far flows get less still, a quick search that is refined lightly: the near ones from which they
-    start have filled the textureless areas already.
+    Far flows get less still, a quick search: the near ones from which they start have filled the
+    textureless areas already.
 
     Args:
         workers: number of `estimate` calls the caller may run at the same time.
@@ -142,8 +143,8 @@ class SearchFlow:
         if flow_init is None:
             flow = _start(frames, PhotoConsistency(*frames), None)
         else:
-            flow = _smoothed(frames, _search(frames, _pad(flow_init, pad), *_QUICK), *_LIGHT)
-        return np.ascontiguousarray(flow[:height, :width])
+            flow = _search(frames, _pad(flow_init, pad), *_QUICK)
+        return np.ascontiguousarray(_smoothed(frames, flow, *_BRIEF)[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
@@ -153,10 +154,10 @@ class SearchFlow:
 def _start(
     frames: Frames, consistency: PhotoConsistency, flow_init: np.ndarray | None
 ) -> np.ndarray:
-    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse, and refined lightly."""
+    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse."""
     flow = _search(frames, flow_init, *_THOROUGH)
     smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
-    return _smoothed(frames, consistency.choose([flow, smooth], [0, _SMOOTHED]), *_LIGHT)
+    return consistency.choose([flow, smooth], [0, _SMOOTHED])
 
 
 def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
@@ -191,7 +192,9 @@ def _at_scale(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
     return resize_flow(flow, (round(scale * height), round(scale * width)))
 
 
-def _smoothed(frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: int) -> np.ndarray:
+def _smoothed(
+    frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: int, smoothness: float
+) -> np.ndarray:
     """OpenCV's quick refinement of a flow of any size, which it overwrites.
 
     Its energy is convex: it blurs motion borders, but removes the islands of wrong flow on even
@@ -200,7 +203,7 @@ def _smoothed(frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: in
     solver = cv2.VariationalRefinement.create()
     solver.setFixedPointIterations(fixed_point)
     solver.setSorIterations(relaxation)
-    solver.setAlpha(3 * frames[0].contrast)
+    solver.setAlpha(smoothness * frames[0].contrast)
     solver.setDelta(0.5)
     solver.setGamma(5)
     solver.setOmega(1.6)
