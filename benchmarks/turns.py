@@ -6,11 +6,13 @@
 A shared machine changes its speed from one minute to the next, so each clip is run by both, one
 right after the other, and who begins alternates. Every run is a process of its own and starts from
 nothing; its seconds include the imports. Both use this environment: an older checkout may look for
-pretrained weights elsewhere, so the table says whether a run described its frames.
+pretrained weights elsewhere, so the table says whether a run described its frames. All this
+takes hours: the same command goes on with the turns that its JSON does not hold yet.
 """
 
 import argparse
 import itertools
+import json
 import os
 import resource
 import subprocess
@@ -37,23 +39,26 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--config", default="cpu", help="preset or YAML file")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     parser.add_argument("--runs", type=Path, default=Path("runs/turns"), help="working folder")
-    parser.add_argument("-o", "--out", type=Path, help="JSON to write")
+    parser.add_argument("-o", "--out", type=Path, help="JSON to write, or to go on with")
     options = parser.parse_args(arguments)
     if not (options.before / "omni" / "__init__.py").is_file():
         raise OmniError(f"{options.before} is no checkout of omni: make one by `git worktree add`")
     options.runs.mkdir(parents=True, exist_ok=True)
     checkouts, rows = [("before", options.before.resolve()), ("now", HERE)], list[Row]()
+    if options.out and options.out.is_file():
+        rows = json.loads(options.out.read_text(encoding="utf-8"))["results"]
     settings = ["--config", options.config, *(f"--set={each}" for each in options.set)]
     clips = find_clips(options.data, options.runs)
-    for turn, clip in itertools.product(range(options.turns), clips):
-        for name, checkout in checkouts:
+    for count, (turn, clip) in enumerate(itertools.product(range(options.turns), clips)):
+        if any((row["turn"], row["clip"]) == (turn, clip.name) for row in rows):
+            continue
+        for name, checkout in checkouts[:: -1 if count % 2 else 1]:
             with tempfile.TemporaryDirectory(dir=options.runs) as folder:
                 taken = optimized(checkout, clip.frames, Path(folder) / "run", settings)
             rows.append({"clip": clip.name, "turn": turn, "checkout": name, **taken})
             print(rows[-1], file=sys.stderr, flush=True)
-            if options.out:
-                write_record(options.out, results=rows)
-        checkouts.reverse()
+        if options.out:  # both or none: a run alone could not be compared with a later one
+            write_record(options.out, results=rows)
     print(table(rows))
 
 
