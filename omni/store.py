@@ -250,7 +250,7 @@ class Store:
         shapes: dict[str, tuple[int, ...]],
         find: Callable[[], Sequence[np.ndarray]],
     ) -> Sequence[np.ndarray]:
-        """Arrays that follow from the stages, found once and then kept beside them.
+        """Arrays of floats that follow from the stages, found once and then kept beside them.
 
         They are found anew where their file is damaged, or was made from something else.
 
@@ -264,7 +264,9 @@ class Store:
         key = digest(settings, {name: one["key"] for name, one in self.manifest["stages"].items()})
         with suppress(KeyError, ValueError):
             kept = kept_arrays(path, key)
-            return [kept[each].reshape(shape) for each, shape in shapes.items()]
+            read = [kept[each].reshape(shape) for each, shape in shapes.items()]
+            if all(each.dtype.kind == "f" and np.isfinite(each).all() for each in read):
+                return read
         found = find()
         keep_arrays(path, key, dict(zip(shapes, found, strict=True)))
         return found

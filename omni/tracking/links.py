@@ -128,8 +128,8 @@ class Links:
     def into(self, sources: Sequence[int], target: int, xy: np.ndarray) -> Followed:
         """Follow points `(K, n, 2)` of K frames, whose flows to `target` are stored, all at once.
 
-        A sweep over a long video has few points in each of many frames: what it takes is the number
-        of operations, not their size.
+        A sweep over a long video has few points in each of many frames: its time depends on the
+        number of operations more than on their size.
         """
         forth = np.array([[self._index[source, target]] for source in sources])
         back = np.array([[self._index[target, source]] for source in sources])

@@ -124,3 +124,13 @@ def test_global_motion_is_kept_for_the_flow_and_the_threshold_it_was_found_with(
     file.write_bytes(written)
     store.manifest["stages"]["flow"]["key"] = "other"
     assert np.allclose(global_motion(store, THRESHOLD), still, atol=1e-6)
+
+
+@pytest.mark.parametrize("value", [np.nan, "text", 0])
+def test_kept_global_motion_that_is_no_finite_floats_is_found_anew(store_with, value):
+    store = store_with(scattered)
+    motion, file = global_motion(store, THRESHOLD), store.folder / "motion.npz"
+    with np.load(file) as kept:
+        arrays = dict(kept) | {"maps": np.full(motion.shape, value)}
+    np.savez(file, **arrays)
+    assert np.array_equal(global_motion(store, THRESHOLD), motion)
