@@ -25,7 +25,7 @@ import math
 import re
 import traceback
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -247,7 +247,7 @@ class Store:
         self,
         name: str,
         settings: object,
-        shapes: dict[str, tuple[int, ...]],
+        shapes: Mapping[str, tuple[int, ...]],
         find: Callable[[], Sequence[np.ndarray]],
     ) -> Sequence[np.ndarray]:
         """Arrays of floats that follow from the stages, found once and then kept beside them.

@@ -186,7 +186,7 @@ class _Integration:
         """Position (K, n, 2), sigma, level, forward-backward error and stretch (K, n) of points
         `rows` after one more link from each of K frames; notes how many find them occluded.
         """
-        chains, states = self.chains, np.ix_(sources, rows)
+        chains, states = self.chains, np.ix_(np.array(sources), rows)
         start, highest = chains.xy[states], chains.level[states]
         link = self.links.into(sources, target, start)
         loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(link.xy - start))
