@@ -26,7 +26,7 @@ import uninstalled  # noqa: F401 - before omni
 from omni.errors import OmniError
 from omni.system import read_report, timed
 
-__all__ = ["STAGES", "measure"]
+__all__ = ["STAGES", "cpu_seconds", "measure"]
 
 STAGES = ("preprocess", "chains", "fit", "export", "visualize")
 """Stages of `omni.optimize` in their order, by their names in `report.json`."""
@@ -133,12 +133,12 @@ def main() -> None:
     assert omni.preprocess.prepare
     fitted = options.action in ("anchors", "export", "visualize", "dense")
     run = runs.load(options.run, options.device) if fitted else None
-    before, details = _cpu_seconds(), {}
+    before, details = cpu_seconds(), {}
     if options.action == "dense":
         details = _dense(run, options)
     else:
         _stage(run, options)
-    cpu = _cpu_seconds() - before
+    cpu = cpu_seconds() - before
     stage = read_report(options.run)["stages"]["export" if details else options.action]
     record = {"seconds": stage["seconds"], "cpu_seconds": round(cpu, 2)}
     record |= {"peak_mb": stage["peak_memory_mb"]}
@@ -198,7 +198,7 @@ def _dense(run, options: argparse.Namespace) -> dict[str, int]:
     return {"pixels": grid.shape[0] * grid.shape[1], "times": count}
 
 
-def _cpu_seconds() -> float:
+def cpu_seconds() -> float:
     """Of this process and of those it waited for."""
     usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     return sum(usage.ru_utime + usage.ru_stime for usage in usages)

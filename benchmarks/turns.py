@@ -14,7 +14,6 @@ import argparse
 import itertools
 import json
 import os
-import resource
 import subprocess
 import sys
 import tempfile
@@ -24,10 +23,10 @@ from pathlib import Path
 
 from record import markdown, write_record
 from runner import Row, find_clips
+from stages import cpu_seconds
+from uninstalled import REPO
 
 from omni.errors import OmniError
-
-HERE = Path(__file__).resolve().parents[1]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -44,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if not (options.before / "omni" / "__init__.py").is_file():
         raise OmniError(f"{options.before} is no checkout of omni: make one by `git worktree add`")
     options.runs.mkdir(parents=True, exist_ok=True)
-    checkouts, rows = [("before", options.before.resolve()), ("now", HERE)], list[Row]()
+    checkouts, rows = [("before", options.before.resolve()), ("now", REPO)], list[Row]()
     if options.out and options.out.is_file():
         rows = json.loads(options.out.read_text(encoding="utf-8"))["results"]
     settings = ["--config", options.config, *(f"--set={each}" for each in options.set)]
@@ -71,20 +70,15 @@ def optimized(checkout: Path, video: Path, run: Path, settings: Sequence[str]) -
     script = Path(sys.executable).with_name("omni")
     command = [script, "optimize", video, "-o", run, *settings]
     environment = os.environ | {"PYTHONPATH": str(checkout)}
-    began, used = time.monotonic(), _cpu_seconds()
+    began, used = time.monotonic(), cpu_seconds()
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         raise OmniError(f"{checkout} failed on {video}: {done.stderr.strip()[-300:]}")
     return {
         "seconds": round(time.monotonic() - began, 1),
-        "cpu_seconds": round(_cpu_seconds() - used, 1),
+        "cpu_seconds": round(cpu_seconds() - used, 1),
         "described": (run / "store" / "descriptors.npy").is_file(),
     }
-
-
-def _cpu_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
 
 
 def table(rows: Sequence[Row]) -> str:

@@ -134,7 +134,8 @@ class Links:
         forth = np.array([[self._index[source, target]] for source in sources])
         back = np.array([[self._index[target, source]] for source in sources])
         motion, *around = self._sampled(forth, xy + _STENCIL)
-        error = length(motion + self._sampled(back, xy + motion))
+        arrived = xy + motion
+        error = length(motion + self._sampled(back, arrived))
         right, down, left, up = around
         slopes = np.stack([right - left, down - up]) / np.float32(2 * STENCIL) + _IDENTITY
         stretch = length(np.moveaxis(length(slopes), 0, -1)) / np.float32(np.sqrt(2))
@@ -143,7 +144,7 @@ class Links:
         code = self._evidence.values[start + row // spacing * width + column // spacing]
         lines = np.array([self._sigma[abs(target - source)] for source in sources], np.float32)
         sigma = lines[:, :1] + lines[:, 1:] * error
-        return Followed(xy + motion, error, sigma, stretch, _OCCLUDED[code])
+        return Followed(arrived, error, sigma, stretch, _OCCLUDED[code])
 
     def _sampled(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """The flows number `pairs` (K, 1) at points `(..., K, n, 2)`."""

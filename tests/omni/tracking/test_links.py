@@ -82,13 +82,14 @@ def evidence_of(pairs, size):
 
 
 def test_sigma_grows_with_the_cycle_error_by_the_line_in_the_store(links, small_store):
-    sources = [0, links.gaps[-1] - 1]
-    xy = np.stack([pixel_centers(links.size).reshape(-1, 2)] * 2).astype(np.float32)
-    found = links.into(sources, links.gaps[-1], xy)
-    for gap, error, sigma in zip((links.gaps[-1], 1), found.error, found.sigma, strict=True):
+    last = links.gaps[-1]
+    xy = np.stack([pixel_centers(links.size).reshape(-1, 2)] * len(links.gaps)).astype(np.float32)
+    found = links.into([last - gap for gap in links.gaps], last, xy)
+    for gap, error, sigma in zip(links.gaps, found.error, found.sigma, strict=True):
         floor, slope = small_store.meta("evidence")["sigma"][str(gap)]
         assert slope > 0 and np.ptp(error) > 0.5
         np.testing.assert_allclose(sigma, floor + slope * error, rtol=1e-6)
+        assert sigma[error.argmax()] > sigma[error.argmin()]
 
 
 def test_links_from_several_frames_at_once_are_those_from_each(write_store, tmp_path):
