@@ -7,7 +7,7 @@ A shared machine changes its speed from one minute to the next, so each clip is 
 right after the other, and who begins alternates. Every run is a process of its own and starts from
 nothing; its seconds include the imports. Both use this environment: an older checkout may look for
 pretrained weights elsewhere, so the table says whether a run described its frames. All this
-takes hours: the same command goes on with the turns that its JSON does not hold yet.
+takes hours: at the same commit, the same command goes on with the turns that its JSON lacks.
 """
 
 import argparse
@@ -27,6 +27,7 @@ from stages import cpu_seconds
 from uninstalled import REPO
 
 from omni.errors import OmniError
+from omni.system import commit
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -44,9 +45,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
         raise OmniError(f"{options.before} is no checkout of omni: make one by `git worktree add`")
     options.runs.mkdir(parents=True, exist_ok=True)
     checkouts, rows = [("before", options.before.resolve()), ("now", REPO)], list[Row]()
-    if options.out and options.out.is_file():
-        rows = json.loads(options.out.read_text(encoding="utf-8"))["results"]
     settings = ["--config", options.config, *(f"--set={each}" for each in options.set)]
+    compared = [options.before.name, commit().removesuffix("-dirty"), *settings]
+    if options.out and options.out.is_file():
+        record = json.loads(options.out.read_text(encoding="utf-8"))
+        if record.get("compared") != compared:
+            raise OmniError(f"{options.out} is of other checkouts or settings: name another file")
+        rows = record["results"]
     clips = find_clips(options.data, options.runs)
     for count, (turn, clip) in enumerate(itertools.product(range(options.turns), clips)):
         if any((row["turn"], row["clip"]) == (turn, clip.name) for row in rows):
@@ -57,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             rows.append({"clip": clip.name, "turn": turn, "checkout": name, **taken})
             print(rows[-1], file=sys.stderr, flush=True)
         if options.out:  # both or none: a run alone could not be compared with a later one
-            write_record(options.out, results=rows)
+            write_record(options.out, compared=compared, results=rows)
     print(table(rows))
 
 

@@ -15,6 +15,7 @@ import numpy as np
 from omni.field.sampling import LongTracks
 from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
 from omni.store import Store
+from omni.system import progress_bar
 
 __all__ = ["find_layers"]
 
@@ -41,6 +42,10 @@ REACH = 8.0
 
 RIDGE = np.diag([0.3, 0.3, 0.03])
 """Holds the motion of few tracks near that of the background; squares of normalised coordinates."""
+
+BLOCK = 128
+"""Frames, or tracks, that are computed at once: each copy of all tracks through a minute of video
+takes a fifth of a gigabyte."""
 
 
 @dataclass(frozen=True)
@@ -80,50 +85,73 @@ def find_layers(
     kept = np.flatnonzero(tracks.seen.sum(1).numpy() > 1)
     kept = kept[:: max(1, len(kept) // MOST_TRACKS)]
     seen = tracks.seen.numpy()[kept] > 0
-    xy = normalize(tracks.xy.numpy()[kept].astype(np.float64), store.size)
-    stable = _Tracks((whole[:, :2, :2] @ xy[..., None])[..., 0] + whole[:, :2, 2], seen, pixels)
     if len(kept) <= layers:
         still = np.tile(np.eye(3, dtype=np.float32)[:2], (layers, store.num_frames, 1, 1))
         return still, np.full((store.num_frames, cells, cells), layers - 1, np.uint8)
+
+    def positions(frames: slice | int) -> np.ndarray:
+        return normalize(tracks.xy.numpy()[kept, frames].astype(np.float64), store.size)
+
+    stable = _Tracks(np.empty((*seen.shape, 2)), seen, pixels)
+    for some in _blocks(store.num_frames):
+        turned = whole[some, :2, :2] @ positions(some)[..., None]
+        stable.xy[:, some] = turned[..., 0] + whole[some, :2, 2]
     label = _grouped(stable, layers)
     maps = _composed(_steps(stable, label, layers, 1))
     for p in range(layers):
         mine = label == p
         maps[p] = _adjusted(maps[p], _Tracks(stable.xy[mine], seen[mine], pixels))
-    shown = np.stack(
-        [
-            _shown(store, t, maps @ whole, xy[seen[:, t], t], label[seen[:, t]], cells)
-            for t in range(store.num_frames)
-        ]
-    )
+    to_rest, shown = maps @ whole, np.empty((store.num_frames, cells, cells), np.uint8)
+    with progress_bar("layer maps", store.num_frames, unit="frames") as bar:
+        for t in range(store.num_frames):
+            shown[t] = _shown(store, t, to_rest, positions(t)[seen[:, t]], label[seen[:, t]], cells)
+            bar.update()
     return maps[:, :, :2].astype(np.float32), shown
+
+
+def _blocks(count: int) -> list[slice]:
+    return [slice(first, first + BLOCK) for first in range(0, count, BLOCK)]
+
+
+def _means(tracks: _Tracks, some: slice) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Mean step `(N, 2)` and speed `(N,)`, pixels a frame, and place `(N, 2)` of some tracks."""
+    xy, seen = tracks.xy[some], tracks.seen[some]
+    both = (seen[:, 1:] & seen[:, :-1])[..., None]
+    count = np.maximum(both.sum(1), 1)
+    steps = np.diff(xy, axis=1) * tracks.pixels * both
+    place = (xy * seen[..., None]).sum(1) / seen.sum(1, keepdims=True)
+    return steps.sum(1) / count, np.linalg.norm(steps, axis=-1).sum(1) / count[:, 0], place
 
 
 def _grouped(tracks: _Tracks, layers: int) -> np.ndarray:
     """Layer `(M,)` of each track: alternately fit every layer's motion and reassign tracks."""
-    both = (tracks.seen[:, 1:] & tracks.seen[:, :-1])[..., None]
-    count = np.maximum(both.sum(1), 1)
-    steps = np.diff(tracks.xy, axis=1) * tracks.pixels * both
-    place = (tracks.xy * tracks.seen[..., None]).sum(1) / tracks.seen.sum(1, keepdims=True)
-    feature = np.column_stack([np.arcsinh(2 * steps.sum(1) / count), place]).astype(np.float32)
+    means = [_means(tracks, some) for some in _blocks(len(tracks.xy))]
+    step, speed, place = map(np.concatenate, zip(*means, strict=True))
+    feature = np.column_stack([np.arcsinh(2 * step), place]).astype(np.float32)
     rule = (cv2.TERM_CRITERIA_MAX_ITER, 20, 0.0)
     cv2.setRNGSeed(0)
     label = np.zeros((len(feature), 1), np.int32)
     cv2.kmeans(feature, layers, label, rule, 3, cv2.KMEANS_PP_CENTERS)
     label = label[:, 0]
-    for _ in range(ROUNDS):
-        error, pairs = np.zeros((len(label), layers)), np.zeros((len(label), 1))
-        for gap in (1, STRIDE):
-            found = _steps(tracks, label, layers, gap)
-            for start, step in zip(_starts(tracks, gap), found, strict=True):
-                index, before, after = _both_ends(tracks, start, gap)
-                error[index] += _errors(step, before, after, tracks.pixels)
-                pairs[index] += 1
-        label = (error / np.maximum(pairs, 1)).argmin(1)
-    speed = np.linalg.norm(steps, axis=-1).sum(1) / count[:, 0]
+    with progress_bar("motion layers", ROUNDS, unit="rounds") as bar:
+        for _ in range(ROUNDS):
+            label = _reassigned(tracks, label, layers)
+            bar.update()
     total = np.bincount(label, minlength=layers)
     order = np.argsort(-np.bincount(label, speed, layers) / np.maximum(total, 1), kind="stable")
     return np.argsort(order)[label]
+
+
+def _reassigned(tracks: _Tracks, label: np.ndarray, layers: int) -> np.ndarray:
+    """The layer `(M,)` that explains each track best, of those fitted to the tracks of `label`."""
+    error, pairs = np.zeros((len(label), layers)), np.zeros((len(label), 1))
+    for gap in (1, STRIDE):
+        found = _steps(tracks, label, layers, gap)
+        for start, step in zip(_starts(tracks, gap), found, strict=True):
+            index, before, after = _both_ends(tracks, start, gap)
+            error[index] += _errors(step, before, after, tracks.pixels)
+            pairs[index] += 1
+    return (error / np.maximum(pairs, 1)).argmin(1)
 
 
 def _starts(tracks: _Tracks, gap: int) -> range:
@@ -206,16 +234,24 @@ def _adjusted(maps: np.ndarray, tracks: _Tracks) -> np.ndarray:
     Alternately every track comes to rest where its frames put it, and every frame's map is fitted
     to those places. The map of the middle frame stays the identity.
     """
-    point = np.concatenate([tracks.xy, np.ones((*tracks.seen.shape, 1))], axis=-1).swapaxes(0, 1)
+    maps, blocks = maps.copy(), _blocks(len(maps))
     weight = tracks.seen.T.astype(np.float64)
+
+    def place(some: slice) -> np.ndarray:
+        xy = tracks.xy[:, some]
+        point = np.concatenate([xy, np.ones((*xy.shape[:2], 1))], axis=-1).swapaxes(0, 1)
+        return point @ maps[some].mT  # (frames, M, 3)
+
     for _ in range(ADJUSTMENTS):
-        placed = point @ maps.mT  # (T, M, 3)
-        rest = (placed * weight[..., None]).sum(0) / np.maximum(weight.sum(0), 1e-9)[:, None]
-        error = np.linalg.norm((placed - rest)[..., :2] * tracks.pixels, axis=-1)
-        weight = tracks.seen.T / (1 + (error / NOISE) ** 2)
-        left = placed.mT @ (placed * weight[..., None]) + RIDGE
-        right = placed.mT @ ((rest - placed) * weight[..., None])
-        maps = maps + np.linalg.solve(left, right).mT @ maps
+        rest = np.sum([(place(some) * weight[some, :, None]).sum(0) for some in blocks], axis=0)
+        rest /= np.maximum(weight.sum(0), 1e-9)[:, None]
+        for some in blocks:
+            placed = place(some)
+            error = np.linalg.norm((placed - rest)[..., :2] * tracks.pixels, axis=-1)
+            weight[some] = tracks.seen.T[some] / (1 + (error / NOISE) ** 2)
+            left = placed.mT @ (placed * weight[some, :, None]) + RIDGE
+            right = placed.mT @ ((rest - placed) * weight[some, :, None])
+            maps[some] += np.linalg.solve(left, right).mT @ maps[some]
     return np.linalg.inv(maps[len(maps) // 2]) @ maps
 
 
@@ -239,14 +275,13 @@ def _shown(
     point, threshold = normalize(centers, store.size), store.meta("evidence")["threshold"]
     cost = np.zeros((len(point), layers), np.float32)
     count = np.full((len(point), 1), 1e-6, np.float32)
-    for k, (source, target) in enumerate(store.pairs.tolist()):
-        if source != t or abs(source - target) not in (1, STRIDE):
-            continue
+    sources, targets = store.pairs.T
+    for k in np.flatnonzero((sources == t) & np.isin(np.abs(targets - t), (1, STRIDE))).tolist():
         pixel = row // store.flow.spacing[k], column // store.flow.spacing[k]
         evidence = unpack_evidence(store.evidence[k][pixel])
         good = evidence.valid & (evidence.error <= threshold)
         flow = decode_flow(store.flow[k][pixel]) * (2 / corner)
-        step = np.linalg.inv(maps[:, target]) @ maps[:, t] - np.eye(3)
+        step = np.linalg.inv(maps[:, targets[k]]) @ maps[:, t] - np.eye(3)
         errors = _errors(step[:, :2], point, point + flow, pixels)
         errors *= good[:, None]
         cost += errors
@@ -260,4 +295,4 @@ def _shown(
         far = cv2.distanceTransform(free, cv2.DIST_L2, 5) if len(row) else 4.0 * cells
         near = np.minimum(far * (REFERENCE_SIDE / cells) / REACH, 2 * CAP)
         total[p] = cv2.blur(errors.reshape(cells, cells), (3, 3)) + near
-    return total.argmin(0).astype(np.uint8)  # as 64 bits, a minute of video takes half a gigabyte
+    return total.argmin(0).astype(np.uint8)

@@ -436,7 +436,9 @@ class Trainer:
                 planes, cells = config.model.planes, config.model.surface
                 maps, shown = find_layers(store, motion, self.tracks, planes, cells)
                 field.planes.start_from(torch.from_numpy(maps))
-                field.surface.depth.copy_((torch.from_numpy(shown) + 0.5) * (FAR - NEAR) / planes)
+                # In place: the maps of a minute of video take a fifth of a gigabyte.
+                indices = field.surface.depth.copy_(torch.from_numpy(shown))
+                indices.add_(0.5).mul_(FAR - NEAR).div_(planes)
             else:
                 depth = surface_depth(store, motion, config.model.surface)
                 field.surface.depth.copy_(torch.from_numpy(depth))

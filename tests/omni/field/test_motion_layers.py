@@ -71,3 +71,14 @@ def test_frames_that_share_no_track_leave_layers_where_they_are(store):
     none.seen[:, 3:5] = 0
     maps, shown = find_layers(store, STILL, none, LAYERS, CELLS)
     assert np.isfinite(maps).all() and shown.max() < LAYERS
+
+
+def test_layers_do_not_depend_on_how_much_is_computed_at_once(store, monkeypatch):
+    noisy = tracks(hidden=(5,))
+    noisy.xy.add_(0.2 * torch.randn(noisy.xy.shape, generator=torch.Generator().manual_seed(0)))
+    drifting = STILL + np.arange(FRAMES)[:, None, None] * 0.01
+    maps, shown = find_layers(store, drifting, noisy, LAYERS, CELLS)
+    monkeypatch.setattr("omni.field.motion_layers.BLOCK", 3)
+    in_blocks = find_layers(store, drifting, noisy, LAYERS, CELLS)
+    np.testing.assert_allclose(in_blocks[0], maps, atol=1e-6)
+    np.testing.assert_array_equal(in_blocks[1], shown)
