@@ -15,7 +15,7 @@ import numpy as np
 from omni.field.sampling import LongTracks
 from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
 from omni.store import Store
-from omni.system import progress_bar
+from omni.system import progress_bar, slices
 
 __all__ = ["find_layers"]
 
@@ -93,7 +93,7 @@ def find_layers(
         return normalize(tracks.xy.numpy()[kept, frames].astype(np.float64), store.size)
 
     stable = _Tracks(np.empty((*seen.shape, 2)), seen, pixels)
-    for some in _blocks(store.num_frames):
+    for some in slices(store.num_frames, BLOCK):
         turned = whole[some, :2, :2] @ positions(some)[..., None]
         stable.xy[:, some] = turned[..., 0] + whole[some, :2, 2]
     label = _grouped(stable, layers)
@@ -109,10 +109,6 @@ def find_layers(
     return maps[:, :, :2].astype(np.float32), shown
 
 
-def _blocks(count: int) -> list[slice]:
-    return [slice(first, first + BLOCK) for first in range(0, count, BLOCK)]
-
-
 def _means(tracks: _Tracks, some: slice) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Mean step `(N, 2)` and speed `(N,)`, pixels a frame, and place `(N, 2)` of some tracks."""
     xy, seen = tracks.xy[some], tracks.seen[some]
@@ -125,7 +121,7 @@ def _means(tracks: _Tracks, some: slice) -> tuple[np.ndarray, np.ndarray, np.nda
 
 def _grouped(tracks: _Tracks, layers: int) -> np.ndarray:
     """Layer `(M,)` of each track: alternately fit every layer's motion and reassign tracks."""
-    means = [_means(tracks, some) for some in _blocks(len(tracks.xy))]
+    means = [_means(tracks, some) for some in slices(len(tracks.xy), BLOCK)]
     step, speed, place = map(np.concatenate, zip(*means, strict=True))
     feature = np.column_stack([np.arcsinh(2 * step), place]).astype(np.float32)
     rule = (cv2.TERM_CRITERIA_MAX_ITER, 20, 0.0)
@@ -234,7 +230,7 @@ def _adjusted(maps: np.ndarray, tracks: _Tracks) -> np.ndarray:
     Alternately every track comes to rest where its frames put it, and every frame's map is fitted
     to those places. The map of the middle frame stays the identity.
     """
-    maps, blocks = maps.copy(), _blocks(len(maps))
+    maps, blocks = maps.copy(), slices(len(maps), BLOCK)
     weight = tracks.seen.T.astype(np.float64)
 
     def place(some: slice) -> np.ndarray:

@@ -31,7 +31,13 @@ from omni.system.report import commit, read_report, timed
 from omni.system.schema import Shorthand, apply_settings, digest, parse_yaml, shorten, to_dict
 from omni.system.signals import Interrupted, interruptible, stop_signals
 from omni.system.stage import Stage
-from omni.system.threads import map_in_order, run_in_slices, single_threaded_opencv, torch_threads
+from omni.system.threads import (
+    map_in_order,
+    run_in_slices,
+    single_threaded_opencv,
+    slices,
+    torch_threads,
+)
 
 __all__ = [
     "Finding",
@@ -73,6 +79,7 @@ __all__ = [
     "run_in_slices",
     "shorten",
     "single_threaded_opencv",
+    "slices",
     "stop_signals",
     "sync_folder",
     "timed",

@@ -12,11 +12,16 @@ from typing import Any
 
 from omni.system.memory import available_memory
 
-__all__ = ["map_in_order", "run_in_slices", "single_threaded_opencv", "torch_threads"]
+__all__ = ["map_in_order", "run_in_slices", "single_threaded_opencv", "slices", "torch_threads"]
 
 SMALLEST_PART = 256
 """Items below which another thread saves nothing, or costs: threads that work on few points at once
 wait for one another at the interpreter's lock (docs/experiments/cost.md)."""
+
+
+def slices(count: int, size: int) -> list[slice]:
+    """Slices that cover `count` items, `size` at most in each."""
+    return [slice(start, start + size) for start in range(0, count, size)]
 
 
 def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: int) -> list[Any]:
@@ -37,14 +42,14 @@ def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: i
     threads = min(allowed, fitting, max(1, count // SMALLEST_PART))
     rounds = -(-count // (threads * max(1, most))) or 1
     bounds = [count * k // (threads * rounds) for k in range(threads * rounds + 1)]
-    slices = map(slice, bounds[:-1], bounds[1:])
+    parts = map(slice, bounds[:-1], bounds[1:])
     torch.set_num_threads(1)
     pool = ThreadPoolExecutor(threads)
     # One thread is this one: another's stack is memory that may not be there.
     each = pool.map if threads > 1 else map
     try:
         with single_threaded_opencv():
-            return list(each(work, slices))
+            return list(each(work, parts))
     finally:
         pool.shutdown(cancel_futures=True)
         torch.set_num_threads(allowed)

@@ -14,7 +14,7 @@ from omni.errors import OmniError
 from omni.field import Field, global_motion
 from omni.maths import REFERENCE_SIDE, Camera, find_overlay, inside, pixel_centers
 from omni.store import Store
-from omni.system import require_memory, run_in_slices
+from omni.system import require_memory, run_in_slices, slices
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
@@ -286,7 +286,7 @@ class Reader(FieldReader):
         See `omni.tracking.selection`. Arguments and errors are those of `tracks`.
         """
         points = self._points(self._checked(query_points))
-        for rows in _parts(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
+        for rows in slices(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
             yield from self._candidates_of(points.subset(rows))
 
     def _track_at(self, queries: np.ndarray, times: np.ndarray) -> tuple[np.ndarray, ...]:
@@ -417,7 +417,7 @@ class Reader(FieldReader):
         else:
             others, source = anchors.tracked(nodes % len(grid), self.size), ANCHOR
         shots = self._store.shots
-        for rows in _parts(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
+        for rows in slices(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
             some, near, mine = points.subset(rows), around.subset(rows), tracked.subset(rows)
             resting = np.empty((len(some.xy), self.num_frames, 0, 2), np.float32)
             if source == NODE:
@@ -468,8 +468,3 @@ class _Points:
         """Some of the points."""
         field = None if self.field is None else self.field.subset(rows)
         return _Points(self.frames[rows], self.xy[rows], field)
-
-
-def _parts(count: int, size: int) -> Iterator[slice]:
-    """Slices that cover `count` rows, `size` at most."""
-    return (slice(start, start + size) for start in range(0, count, size))
