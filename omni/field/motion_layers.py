@@ -2,25 +2,29 @@
 
 Everything happens in the stabilised plane, where the global motion is removed. Distances are in
 pixels at a short side of REFERENCE_SIDE. Letters: M tracks, T frames, P layers, C cells along a
-side of a layer map, N points.
+side of a layer map, N points. Points lie along the last axis, so that operations run over
+contiguous memory.
 
 Source: Wang and Adelson, Representing moving images with layers, 1994.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
+from typing import NamedTuple
 
 import cv2
 import numpy as np
 
 from omni.field.sampling import LongTracks
-from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
+from omni.maths import REFERENCE_SIDE, decode_flow, normalize, unpack_evidence
 from omni.store import Store
-from omni.system import progress_bar, slices
+from omni.system import map_in_order, progress_bar, slices
 
 __all__ = ["find_layers"]
 
-MOST_TRACKS = 4000
-"""Tracks that are grouped, at most: more of them make no difference."""
+ENOUGH_TRACKS = 4000
+"""More make no difference: of n times as many every n-th is grouped."""
 
 STRIDE = 4
 """Frames, besides 1, over which motions are compared: long enough to tell slow ones apart."""
@@ -43,9 +47,23 @@ REACH = 8.0
 RIDGE = np.diag([0.3, 0.3, 0.03])
 """Holds the motion of few tracks near that of the background; squares of normalised coordinates."""
 
-BLOCK = 128
-"""Frames, or tracks, that are computed at once: each copy of all tracks through a minute of video
-takes a fifth of a gigabyte."""
+BLOCK = 64
+"""Frames that are computed at once: each copy of all tracks through a minute of video takes a fifth
+of a gigabyte."""
+
+
+class _Steps(NamedTuple):
+    """Steps of N tracks from B frames to later ones.
+
+    Attributes:
+        points: (B, 3, N) where they begin, as in `_Tracks`.
+        motion: (B, 2, N) pixels.
+        seen: (B, N) bool, at both ends.
+    """
+
+    points: np.ndarray
+    motion: np.ndarray
+    seen: np.ndarray
 
 
 @dataclass(frozen=True)
@@ -53,20 +71,35 @@ class _Tracks:
     """Tracks in the stabilised plane.
 
     Attributes:
-        xy: (M, T, 2) normalised.
-        seen: (M, T).
-        pixels: (2,) pixels per normalised unit.
+        points: (T, 3, M) float32, normalised and homogeneous.
+        seen: (T, M) bool.
+        pixels: (2, 1) pixels per normalised unit.
     """
 
-    xy: np.ndarray
+    points: np.ndarray
     seen: np.ndarray
     pixels: np.ndarray
+
+    def subset(self, chosen: np.ndarray) -> "_Tracks":
+        """The tracks that are `chosen` (M,) bool."""
+        points, seen = (each.compress(chosen, axis=-1) for each in (self.points, self.seen))
+        return _Tracks(points, seen, self.pixels)
+
+    def steps(self, gap: int) -> Iterator[_Steps]:
+        """From every `gap`-th frame to the one `gap` later, block by block."""
+        points, seen = self.points[::gap], self.seen[::gap]
+        for some in slices(len(points) - 1, BLOCK):
+            before, after = points[:-1][some], points[1:][some]
+            motion = (after[:, :2] - before[:, :2]) * self.pixels
+            yield _Steps(before, motion, seen[:-1][some] & seen[1:][some])
 
 
 def find_layers(
     store: Store, motion: np.ndarray, tracks: LongTracks, layers: int, cells: int
 ) -> tuple[np.ndarray, np.ndarray]:
     """Motion of every layer, and where it is visible; the fastest is the first and the nearest.
+
+    As many threads work as torch may use; the result does not depend on their number.
 
     Args:
         store: finished preprocessing.
@@ -81,49 +114,54 @@ def find_layers(
     """
     whole = np.tile(np.eye(3), (store.num_frames, 1, 1))
     whole[:, :2] = motion
-    pixels = np.array(store.size[::-1]) / 2 * (REFERENCE_SIDE / min(store.size))
     kept = np.flatnonzero(tracks.seen.sum(1).numpy() > 1)
-    kept = kept[:: max(1, len(kept) // MOST_TRACKS)]
-    seen = tracks.seen.numpy()[kept] > 0
+    kept = kept[:: max(1, len(kept) // ENOUGH_TRACKS)]
     if len(kept) <= layers:
         still = np.tile(np.eye(3, dtype=np.float32)[:2], (layers, store.num_frames, 1, 1))
         return still, np.full((store.num_frames, cells, cells), layers - 1, np.uint8)
+    seen = np.ascontiguousarray(tracks.seen.numpy()[kept].T > 0)
 
-    def positions(frames: slice | int) -> np.ndarray:
-        return normalize(tracks.xy.numpy()[kept, frames].astype(np.float64), store.size)
+    def positions(t: int) -> np.ndarray:
+        return normalize(tracks.xy.numpy()[kept, t].astype(np.float64), store.size)
 
-    stable = _Tracks(np.empty((*seen.shape, 2)), seen, pixels)
-    for some in slices(store.num_frames, BLOCK):
-        turned = whole[some, :2, :2] @ positions(some)[..., None]
-        stable.xy[:, some] = turned[..., 0] + whole[some, :2, 2]
+    stable = _Tracks(np.ones((len(seen), 3, len(kept)), np.float32), seen, _pixels(store))
+    for t, points in enumerate(stable.points):
+        points[:2] = whole[t, :2, :2] @ positions(t).T + whole[t, :2, 2:]
     label = _grouped(stable, layers)
-    maps = _composed(_steps(stable, label, layers, 1))
-    for p in range(layers):
-        mine = label == p
-        maps[p] = _adjusted(maps[p], _Tracks(stable.xy[mine], seen[mine], pixels))
+    members = (stable.subset(label == p) for p in range(layers))
+    maps = np.stack(list(map_in_order(lambda mine: _adjusted(_composed(mine), mine), members)))
     to_rest, shown = maps @ whole, np.empty((store.num_frames, cells, cells), np.uint8)
+
+    def layer_map(t: int) -> np.ndarray:
+        return _shown(store, t, to_rest, positions(t)[seen[t]], label[seen[t]], cells)
+
     with progress_bar("layer maps", store.num_frames, unit="frames") as bar:
-        for t in range(store.num_frames):
-            shown[t] = _shown(store, t, to_rest, positions(t)[seen[:, t]], label[seen[:, t]], cells)
+        for t, found in enumerate(map_in_order(layer_map, range(store.num_frames))):
+            shown[t] = found
             bar.update()
     return maps[:, :, :2].astype(np.float32), shown
 
 
-def _means(tracks: _Tracks, some: slice) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Mean step `(N, 2)` and speed `(N,)`, pixels a frame, and place `(N, 2)` of some tracks."""
-    xy, seen = tracks.xy[some], tracks.seen[some]
-    both = (seen[:, 1:] & seen[:, :-1])[..., None]
-    count = np.maximum(both.sum(1), 1)
-    steps = np.diff(xy, axis=1) * tracks.pixels * both
-    place = (xy * seen[..., None]).sum(1) / seen.sum(1, keepdims=True)
-    return steps.sum(1) / count, np.linalg.norm(steps, axis=-1).sum(1) / count[:, 0], place
+def _pixels(store: Store) -> np.ndarray:
+    """Pixels `(2, 1)` per normalised unit, along x and y."""
+    return np.array(store.size, np.float32)[::-1, None] / 2 * (REFERENCE_SIDE / min(store.size))
+
+
+def _means(tracks: _Tracks) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Mean step `(2, M)` and speed `(M,)`, pixels a frame, and place `(2, M)` of the tracks."""
+    step, speed = np.zeros(tracks.points[0, :2].shape), np.zeros(tracks.seen.shape[1])
+    for _, motion, both in tracks.steps(1):
+        step += motion.sum(0, np.float64, where=both[:, None])
+        speed += np.linalg.norm(motion, axis=1).sum(0, np.float64, where=both)
+    count = np.maximum((tracks.seen[:-1] & tracks.seen[1:]).sum(0), 1)
+    place = tracks.points[:, :2].mean(0, np.float64, where=tracks.seen[:, None])
+    return step / count, speed / count, place
 
 
 def _grouped(tracks: _Tracks, layers: int) -> np.ndarray:
     """Layer `(M,)` of each track: alternately fit every layer's motion and reassign tracks."""
-    means = [_means(tracks, some) for some in slices(len(tracks.xy), BLOCK)]
-    step, speed, place = map(np.concatenate, zip(*means, strict=True))
-    feature = np.column_stack([np.arcsinh(2 * step), place]).astype(np.float32)
+    step, speed, place = _means(tracks)
+    feature = np.column_stack([*np.arcsinh(2 * step), *place]).astype(np.float32)
     rule = (cv2.TERM_CRITERIA_MAX_ITER, 20, 0.0)
     cv2.setRNGSeed(0)
     label = np.zeros((len(feature), 1), np.int32)
@@ -140,87 +178,70 @@ def _grouped(tracks: _Tracks, layers: int) -> np.ndarray:
 
 def _reassigned(tracks: _Tracks, label: np.ndarray, layers: int) -> np.ndarray:
     """The layer `(M,)` that explains each track best, of those fitted to the tracks of `label`."""
-    error, pairs = np.zeros((len(label), layers)), np.zeros((len(label), 1))
-    for gap in (1, STRIDE):
-        found = _steps(tracks, label, layers, gap)
-        for start, step in zip(_starts(tracks, gap), found, strict=True):
-            index, before, after = _both_ends(tracks, start, gap)
-            error[index] += _errors(step, before, after, tracks.pixels)
-            pairs[index] += 1
-    return (error / np.maximum(pairs, 1)).argmin(1)
+    members = [np.flatnonzero(label == p) for p in range(layers)]
+
+    def summed_errors(steps: _Steps) -> np.ndarray:
+        own = (_Steps(*(each.take(mine, axis=-1) for each in steps)) for mine in members)
+        fitted = np.stack(list(map(_displacements, own)), axis=1)
+        total = np.zeros((layers, len(label)), np.float32)
+        for step, points, motion, seen in zip(fitted, *steps, strict=True):
+            errors = _errors(step, points, motion)
+            total += np.multiply(errors, seen.astype(np.float32), out=errors)
+        return total
+
+    blocks = chain(tracks.steps(1), tracks.steps(STRIDE))
+    return np.argmin(sum(map_in_order(summed_errors, blocks)), axis=0)
 
 
-def _starts(tracks: _Tracks, gap: int) -> range:
-    return range(0, tracks.seen.shape[1] - gap, gap)
+def _displacements(steps: _Steps) -> np.ndarray:
+    """Robust affine displacements `(B, 2, 3)` of one layer, pixels; NaN with too few tracks."""
+    points, motion, seen = steps
+    error = _errors(_fitted(points, motion, seen), points, motion)
+    step = _fitted(points, motion, seen / (1 + (error / NOISE) ** 2))
+    step[seen.sum(1) < FEWEST] = np.nan
+    return step
 
 
-def _both_ends(tracks: _Tracks, start: int, gap: int) -> tuple[np.ndarray, ...]:
-    """Indices `(N,)` of the tracks seen at both ends of a step, and both positions `(N, 2)`."""
-    index = np.flatnonzero(tracks.seen[:, start] & tracks.seen[:, start + gap])
-    return index, tracks.xy[index, start], tracks.xy[index, start + gap]
-
-
-def _steps(tracks: _Tracks, label: np.ndarray, layers: int, gap: int) -> list[np.ndarray]:
-    """Robust affine displacements `(P, 2, 3)` from every `gap`-th frame to the one `gap` later.
-
-    NaN where a layer has too few tracks.
+def _fitted(points: np.ndarray, motion: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Affine displacements `(B, 2, 3)` of points `(B, 3, N)` that come nearest to their motion
+    `(B, 2, N)`, by least squares with weights `(B, N)`.
     """
-    member = (label[:, None] == np.arange(layers)).astype(np.float64)
-    result = []
-    for start in _starts(tracks, gap):
-        index, before, after = _both_ends(tracks, start, gap)
-        design = np.column_stack([before, np.ones(len(before))])
-        square = (design[:, :, None] * design[:, None]).reshape(-1, 9)
-        target = (design[:, :, None] * (after - before)[:, None]).reshape(-1, 6)
-        share = member[index]
-        step = _displacements(share, square, target)
-        error = _errors(step, before, after, tracks.pixels)
-        step = _displacements(share / (1 + (error / NOISE) ** 2), square, target)
-        step[share.sum(0) < FEWEST] = np.nan
-        result.append(step)
-    return result
+    weighted = np.multiply(points, weight[:, None], dtype=np.float64)
+    return np.linalg.solve(weighted @ points.mT + RIDGE, weighted @ motion.mT).mT
 
 
-def _displacements(share: np.ndarray, square: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """Least squares `(P, 2, 3)` under weights `(N, P)` of equations `(N, 9)` and `(N, 6)`."""
-    left = (share.T @ square).reshape(-1, 3, 3) + RIDGE
-    return np.linalg.solve(left, (share.T @ target).reshape(-1, 3, 2)).swapaxes(1, 2)
-
-
-def _errors(
-    step: np.ndarray, before: np.ndarray, after: np.ndarray, pixels: np.ndarray
-) -> np.ndarray:
-    """Errors `(N, P)`, at most CAP, of displacing points `(N, 2)` by each layer's `(P, 2, 3)`."""
-    displacement = (after - before) * pixels
-    design = np.column_stack([before, np.ones(len(before)), displacement]).astype(np.float32)
-    scaled = (step * pixels[:, None]).astype(np.float32)
-    x = design[:, :3] @ scaled[:, 0].T - design[:, 3:4]
-    y = design[:, :3] @ scaled[:, 1].T - design[:, 4:]
+def _errors(step: np.ndarray, points: np.ndarray, motion: np.ndarray) -> np.ndarray:
+    """Pixels `(..., N)`, at most CAP, by which displacements `(..., 2, 3)` of points `(..., 3, N)`
+    miss their motion `(..., 2, N)`; CAP where a displacement is unknown.
+    """
+    miss = step.astype(np.float32) @ points
     # In place: these arrays are large, and time goes into moving them.
-    np.square(x, out=x)
-    np.square(y, out=y)
-    np.add(x, y, out=x)
-    return np.fmin(np.sqrt(x, out=x), np.float32(CAP), out=x)  # CAP where it is unknown
+    miss -= motion
+    miss *= miss
+    error = miss[..., 0, :] + miss[..., 1, :]
+    return np.fmin(np.sqrt(error, out=error), np.float32(CAP), out=error)
 
 
-def _composed(steps: list[np.ndarray]) -> np.ndarray:
-    """Maps `(P, T, 3, 3)` to the middle frame from the displacements between adjacent frames.
+def _composed(tracks: _Tracks) -> np.ndarray:
+    """Maps `(T, 3, 3)` of one layer to the middle frame, from its motion between adjacent frames.
 
-    Where a layer is not seen they are interpolated: it moves on behind what hides it.
+    Where it is not seen that motion is interpolated: it moves on behind what hides it.
     """
-    known = np.stack(steps, axis=1)
-    layers, count = known.shape[:2]
-    times, full = np.arange(count), np.tile(np.eye(3), (layers, count, 1, 1))
-    for p in range(layers):
-        seen = np.isfinite(known[p, :, 0, 0])
+    known = np.concatenate(list(map(_displacements, tracks.steps(1)))) / tracks.pixels
+    count, seen = len(known), np.isfinite(known[:, 0, 0])
+    times, full = np.arange(count), np.tile(np.eye(3), (count, 1, 1))
+    if seen.any():
         for i, j in np.ndindex(2, 3):
-            if seen.any():
-                full[p, :, i, j] += np.interp(times, times[seen], known[p, seen, i, j])
-    maps, middle = np.tile(np.eye(3), (layers, count + 1, 1, 1)), (count + 1) // 2
+            full[:, i, j] += np.interp(times, times[seen], known[seen, i, j])
+    maps, middle, back = (
+        np.tile(np.eye(3), (count + 1, 1, 1)),
+        (count + 1) // 2,
+        np.linalg.inv(full),
+    )
     for t in range(middle, count):
-        maps[:, t + 1] = maps[:, t] @ np.linalg.inv(full[:, t])
+        maps[t + 1] = maps[t] @ back[t]
     for t in range(middle - 1, -1, -1):
-        maps[:, t] = maps[:, t + 1] @ full[:, t]
+        maps[t] = maps[t + 1] @ full[t]
     return maps
 
 
@@ -231,23 +252,18 @@ def _adjusted(maps: np.ndarray, tracks: _Tracks) -> np.ndarray:
     to those places. The map of the middle frame stays the identity.
     """
     maps, blocks = maps.copy(), slices(len(maps), BLOCK)
-    weight = tracks.seen.T.astype(np.float64)
-
-    def place(some: slice) -> np.ndarray:
-        xy = tracks.xy[:, some]
-        point = np.concatenate([xy, np.ones((*xy.shape[:2], 1))], axis=-1).swapaxes(0, 1)
-        return point @ maps[some].mT  # (frames, M, 3)
-
+    weight = tracks.seen.astype(np.float64)
     for _ in range(ADJUSTMENTS):
-        rest = np.sum([(place(some) * weight[some, :, None]).sum(0) for some in blocks], axis=0)
-        rest /= np.maximum(weight.sum(0), 1e-9)[:, None]
+        rest = np.zeros(tracks.points[0, :2].shape)
         for some in blocks:
-            placed = place(some)
-            error = np.linalg.norm((placed - rest)[..., :2] * tracks.pixels, axis=-1)
-            weight[some] = tracks.seen.T[some] / (1 + (error / NOISE) ** 2)
-            left = placed.mT @ (placed * weight[some, :, None]) + RIDGE
-            right = placed.mT @ ((rest - placed) * weight[some, :, None])
-            maps[some] += np.linalg.solve(left, right).mT @ maps[some]
+            rest += np.einsum("bcm,bm->cm", maps[some, :2] @ tracks.points[some], weight[some])
+        rest /= np.maximum(weight.sum(0), 1e-9)
+        for some in blocks:
+            placed = maps[some] @ tracks.points[some]
+            apart = rest - placed[:, :2]
+            squared = np.square(apart * (tracks.pixels / NOISE)).sum(1)
+            weight[some] = tracks.seen[some] / (1 + squared)
+            maps[some, :2] += _fitted(placed, apart, weight[some]) @ maps[some]
     return np.linalg.inv(maps[len(maps) // 2]) @ maps
 
 
@@ -264,31 +280,37 @@ def _shown(
         label: `(N,)` their layers.
         cells: C.
     """
-    corner, layers = np.array(store.size[::-1]), len(maps)
-    pixels = corner / 2 * (REFERENCE_SIDE / min(store.size))
-    centers = pixel_centers((cells, cells)).reshape(-1, 2) * corner / cells
-    column, row = np.minimum(centers.astype(int), corner - 1).T
-    point, threshold = normalize(centers, store.size), store.meta("evidence")["threshold"]
-    cost = np.zeros((len(point), layers), np.float32)
-    count = np.full((len(point), 1), 1e-6, np.float32)
+    corner, pixels = np.array(store.size[::-1]), _pixels(store)
+    centers = (np.arange(cells)[:, None] + 0.5) * corner / cells  # of the cells on the diagonal
+    columns, rows = np.minimum(centers.astype(int), corner - 1).T
+    x, y = normalize(centers, store.size).T
+    points = np.array([np.tile(x, cells), y.repeat(cells), np.ones(cells**2)], np.float32)
     sources, targets = store.pairs.T
-    for k in np.flatnonzero((sources == t) & np.isin(np.abs(targets - t), (1, STRIDE))).tolist():
-        pixel = row // store.flow.spacing[k], column // store.flow.spacing[k]
-        evidence = unpack_evidence(store.evidence[k][pixel])
-        good = evidence.valid & (evidence.error <= threshold)
-        flow = decode_flow(store.flow[k][pixel]) * (2 / corner)
-        step = np.linalg.inv(maps[:, targets[k]]) @ maps[:, t] - np.eye(3)
-        errors = _errors(step[:, :2], point, point + flow, pixels)
-        errors *= good[:, None]
-        cost += errors
-        count += good[:, None]
+    pairs = np.flatnonzero(sources == t)
+    pairs = pairs[np.isin(np.abs(targets[pairs] - t), (1, STRIDE))]
+    motion = np.empty((len(pairs), 2, cells**2), np.float32)
+    share, evidence = np.empty_like(motion[:, 0]), unpack_evidence(np.arange(256, dtype=np.uint8))
+    reliable = evidence.valid & (evidence.error <= store.meta("evidence")["threshold"])
+    for n, k in enumerate(pairs.tolist()):
+        spacing = store.flow.spacing[k]
+        code, flow = (
+            each[k].take(rows // spacing, axis=0).take(columns // spacing, axis=1)
+            for each in (store.evidence, store.flow)
+        )
+        share[n] = reliable[code.ravel()]
+        motion[n] = decode_flow(flow.reshape(-1, 2).T) * (REFERENCE_SIDE / min(store.size))
+    share /= share.sum(0) + 1e-6
+    steps = (np.linalg.inv(maps[:, targets[pairs]]) @ maps[:, t, None] - np.eye(3))[..., :2, :]
     place = np.clip((xy + 1) * cells / 2, 0, cells - 1).astype(int)
-    total = np.empty((layers, cells, cells), np.float32)
-    for p, errors in enumerate((cost / count).T):
+    least, shown = np.full((cells, cells), np.inf, np.float32), np.zeros((cells, cells), np.uint8)
+    for p, step in enumerate(steps * pixels):
+        error = np.einsum("kn,kn->n", _errors(step, points, motion), share)
         free = np.ones((cells, cells), np.uint8)
         column, row = place[label == p].T
         free[row, column] = 0
         far = cv2.distanceTransform(free, cv2.DIST_L2, 5) if len(row) else 4.0 * cells
         near = np.minimum(far * (REFERENCE_SIDE / cells) / REACH, 2 * CAP)
-        total[p] = cv2.blur(errors.reshape(cells, cells), (3, 3)) + near
-    return total.argmin(0).astype(np.uint8)
+        cost = cv2.blur(error.reshape(cells, cells), (3, 3)) + near
+        np.maximum(shown, (cost < least) * np.uint8(p), out=shown)
+        np.minimum(least, cost, out=least)
+    return shown

@@ -147,6 +147,9 @@ class Trainer:
         self.imported = imported
         self.generator = torch.Generator(device).manual_seed(config.seed)
         self.field = self._new_field(config.seed)
+        # In a long video this takes minutes, and a checkpoint would replace all that it finds.
+        if not fit_progress(checkpoint, store, config, imported)[0]:
+            self._initialise()
         self.sampler = CorrespondenceSampler(
             store,
             config.sampling,
@@ -297,6 +300,7 @@ class Trainer:
         )
         self.restarts, self.step, self.history = 1, 0, []
         self.field = self._new_field(self.config.seed + 1000003)
+        self._initialise()
         if result["in_front"] > LARGEST_IN_FRONT:
             with torch.no_grad():
                 self.field.surface.depth.neg_().add_(NEAR + FAR)
@@ -425,22 +429,26 @@ class Trainer:
         return len(means) > PATIENCE and min(means[-PATIENCE:]) > 0.99 * min(means[:-PATIENCE])
 
     def _new_field(self, seed: int) -> Field:
-        """Random weights; motion and surface maps from the flows and the long tracks."""
-        config, store = self.config, self.store
+        """Random weights."""
+        config = self.config
         torch.manual_seed(seed)
-        field = Field(store.num_frames, config.model, config.render, self.device)
-        motion = global_motion(store, config.flow.cycle_threshold)
-        with torch.no_grad():
-            field.motion.matrices.copy_(torch.from_numpy(motion))
-            if field.planes is not None and self.tracks is not None:
-                planes, cells = config.model.planes, config.model.surface
-                maps, shown = find_layers(store, motion, self.tracks, planes, cells)
-                field.planes.start_from(torch.from_numpy(maps))
-                # In place: the maps of a minute of video take a fifth of a gigabyte.
-                indices = field.surface.depth.copy_(torch.from_numpy(shown))
-                indices.add_(0.5).mul_(FAR - NEAR).div_(planes)
-            else:
-                depth = surface_depth(store, motion, config.model.surface)
-                field.surface.depth.copy_(torch.from_numpy(depth))
+        field = Field(self.store.num_frames, config.model, config.render, self.device)
         field.surface.requires_grad_(config.loss.surface.weight > 0)
         return field.to(self.device)
+
+    @torch.no_grad()
+    def _initialise(self) -> None:
+        """Give the field its motion and surface maps, from the flows and the long tracks."""
+        config, store, field = self.config, self.store, self.field
+        motion = global_motion(store, config.flow.cycle_threshold)
+        field.motion.matrices.copy_(torch.from_numpy(motion))
+        if field.planes is not None and self.tracks is not None:
+            planes, cells = config.model.planes, config.model.surface
+            maps, shown = find_layers(store, motion, self.tracks, planes, cells)
+            field.planes.start_from(torch.from_numpy(maps))
+            # In place: the maps of a minute of video take a fifth of a gigabyte.
+            indices = field.surface.depth.copy_(torch.from_numpy(shown))
+            indices.add_(0.5).mul_(FAR - NEAR).div_(planes)
+        else:
+            depth = surface_depth(store, motion, config.model.surface)
+            field.surface.depth.copy_(torch.from_numpy(depth))

@@ -180,12 +180,10 @@ def fit(
             Edits(folder).keep(pins)
         return
     pinned = opened.tracks(np.array([pin.query for pin in pins])) if pins else None
-    # Its operations are so small that threads spend their time waiting for each other, and many
-    # times more where another process needs a core.
+    opened.use_threads()
     with (
         locked(opened.folder),
         locked(folder),
-        torch_threads(settings.threads or 1),
         timed(opened.folder, folder.name if refit else "fit") as record,
         Summaries(folder / "tensorboard", settings, step) as summaries,
     ):
@@ -193,7 +191,10 @@ def fit(
         remove(opened.folder / "refit" / "edits.json")  # that fit no longer answers
         trainer = make_trainer(store, settings, checkpoint, device, matches, pins, pinned)
         trainer.on_scalars, trainer.on_images = summaries.scalars, summaries.images
-        trainer.run()
+        # Its operations are so small that threads spend their time waiting for each other, and
+        # many times more where another process needs a core.
+        with torch_threads(settings.threads or 1):
+            trainer.run()
         record["steps"] = trainer.step
         if settings.sampling.held_out:
             record["held_out"] = trainer.history

@@ -12,10 +12,13 @@ from omni.tracking import Tracks
 
 __all__ = ["forecast", "quality"]
 
-_STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 3.3e-5, 0.04, 1.9e-4
+_STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 3.3e-5, 0.07, 1.9e-4
 """Of the fit for each sample, and before it for each frame, and of the read-out for each point in
 each frame, on a CPU whose `_matrix_seconds` are _REFERENCE."""
 _REFERENCE = 0.05
+
+_READ_OUTS = 3
+"""Of about as many points each: by flow alone, after the fit, and for the overlay."""
 
 _FLAT, _UNRELIABLE = 1.5, 0.75
 """Mean difference of neighbouring pixels in grey levels, and share of reliable flow between
@@ -34,7 +37,7 @@ def forecast(config: Config, num_frames: int, points: int) -> str:
     sampling, samples = config.sampling, config.render.samples
     fit = config.optim.steps * sampling.pairs * sampling.points * samples * _STEP_SECONDS
     fit += num_frames * _START_SECONDS
-    tracks = points * num_frames * _TRACK_SECONDS
+    tracks = _READ_OUTS * points * num_frames * _TRACK_SECONDS
     return f"fit about {_words(speed * fit)}, tracks about {_words(speed * tracks)}"
 
 

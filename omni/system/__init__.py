@@ -26,7 +26,7 @@ from omni.system.files import (
 )
 from omni.system.lock import is_locked, locked, require_lock
 from omni.system.memory import available_memory, forget_pages, out_of_memory, require_memory
-from omni.system.progress import progress_bar
+from omni.system.progress import Progress, progress_bar, unwatched
 from omni.system.report import commit, read_report, timed
 from omni.system.schema import Shorthand, apply_settings, digest, parse_yaml, shorten, to_dict
 from omni.system.signals import Interrupted, interruptible, stop_signals
@@ -65,7 +65,9 @@ __all__ = [
     "map_in_order",
     "out_of_memory",
     "parse_yaml",
+    "Progress",
     "progress_bar",
+    "unwatched",
     "read_arrays",
     "read_json",
     "read_report",

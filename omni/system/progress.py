@@ -5,10 +5,14 @@ import logging
 import sys
 import time
 import warnings
+from collections.abc import Callable
 
 from tqdm import tqdm
 
-__all__ = ["progress_bar"]
+__all__ = ["Progress", "progress_bar", "unwatched"]
+
+Progress = Callable[[int], object]
+"""Called with the number of items finished since the last call, as `update` of a bar is."""
 
 PERIOD = 20.0
 """Seconds of silence after which a line of log is due, whatever bar it comes from."""
@@ -66,6 +70,10 @@ def progress_bar(
         bar_format=_LINE,
         leave=False,
     )
+
+
+def unwatched(count: int) -> None:
+    """The `Progress` of work for which nobody shows any."""
 
 
 def _in_notebook() -> bool:

@@ -5,7 +5,6 @@ Letters: R rows of C anchors, T frames or times, H' x W' grid points.
 
 import shutil
 import zipfile
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -15,6 +14,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import pixel_centers
 from omni.system import (
+    Progress,
     Stage,
     locked,
     progress_bar,
@@ -22,6 +22,7 @@ from omni.system import (
     replace,
     replacing,
     sync_folder,
+    unwatched,
     unwritable,
 )
 from omni.tracking.anchors import Anchors
@@ -58,10 +59,7 @@ def anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int)
 
 
 def answer_anchors(
-    reader: Reader,
-    frame: int,
-    stage: Stage,
-    progress: Callable[[int], object] = lambda done: None,
+    reader: Reader, frame: int, stage: Stage, progress: Progress = unwatched
 ) -> Anchors:
     """Answer the anchors of a frame among all their candidates, but for those already finished.
 
@@ -69,7 +67,7 @@ def answer_anchors(
         reader: of the run, without anchors.
         frame: whose pixels will be asked for.
         stage: of `anchor_stage`.
-        progress: called with the number of anchors that each step has finished.
+        progress: counts the anchors.
     """
     grid, _ = node_grid(reader.size)
     columns, values = grid.shape[1], stage.arrays["anchors"]

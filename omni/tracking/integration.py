@@ -19,6 +19,7 @@ import numpy as np
 
 from omni.maths import inside, length
 from omni.store import UNKNOWN
+from omni.system import Progress, unwatched
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.links import Links
 
@@ -48,6 +49,9 @@ stencil crosses a motion border."""
 
 GATE = 2.5
 """Candidates further from the best than this many joint standard deviations are not fused."""
+
+SWEEPS = (1, 1), (-1, -1), (1, -1), (-1, 1)
+"""The side of the query and the direction in time of each sweep: away from it, then back."""
 
 
 @dataclass
@@ -97,7 +101,11 @@ class Chains:
 
 
 def integrate(
-    links: Links, frames: np.ndarray, xy: np.ndarray, imported: ImportedTracks | None = None
+    links: Links,
+    frames: np.ndarray,
+    xy: np.ndarray,
+    imported: ImportedTracks | None = None,
+    progress: Progress = unwatched,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
 
@@ -108,6 +116,7 @@ def integrate(
         frames: (N,) query frame of each point.
         xy: (N, 2) query positions, pixels of the processing resolution.
         imported: another tracker's tracks, if any.
+        progress: counts the T frames of each of the SWEEPS.
 
     Returns:
         States of the N points in all T frames.
@@ -116,16 +125,12 @@ def integrate(
     sweep = _Integration(
         chains, links, imported, frames, links.labels(frames, xy), np.zeros(len(xy), bool)
     )
-    times = range(links.num_frames)
-    for step in (1, -1):
-        for target in times[::step]:
-            sweep.advance(target, step, np.flatnonzero((target - frames) * step > 0))
+    for side, step in SWEEPS:
+        for target in range(links.num_frames)[::step]:
+            wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
+            sweep.advance(target, step, np.flatnonzero(wanted))
             links.release()
-    for step in (1, -1):
-        for target in times[::-step]:
-            later = np.flatnonzero((target - frames) * step > 0)
-            sweep.advance(target, -step, later[chains.level[target, later] < STRICT])
-            links.release()
+            progress(1)
     return chains
 
 

@@ -3,7 +3,7 @@
 Letters: N points, T times or frames, M times, K candidates.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -14,7 +14,7 @@ from omni.errors import OmniError
 from omni.field import Field, global_motion
 from omni.maths import REFERENCE_SIDE, Camera, find_overlay, inside, pixel_centers
 from omni.store import Store
-from omni.system import require_memory, run_in_slices, slices
+from omni.system import Progress, require_memory, run_in_slices, slices, unwatched
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
@@ -149,14 +149,14 @@ class Reader(FieldReader):
         self,
         query_points: np.ndarray,
         times: np.ndarray | None = None,
-        progress: Callable[[int], object] = lambda done: None,
+        progress: Progress = unwatched,
     ) -> Tracks:
         """Trajectories of points, forward and backward from their query time.
 
         Args:
             query_points: (N, 3) t, y, x; raster pixels of the original video, t may be fractional.
             times: (T,) times in frames, fractional or not; None: every frame.
-            progress: called with the number of points finished in each chunk.
+            progress: counts the points, a few at a time, and from several threads.
 
         Raises:
             OmniError: a query outside the video's time range or frame, or a time outside it.
@@ -179,10 +179,7 @@ class Reader(FieldReader):
         return self.corrections.apply(tracks, self._through, self.region, self.frames)
 
     def _uncorrected(
-        self,
-        points: np.ndarray,
-        times: np.ndarray,
-        progress: Callable[[int], object] = lambda done: None,
+        self, points: np.ndarray, times: np.ndarray, progress: Progress = unwatched
     ) -> Tracks:
         """As `tracks`, of what is checked, without corrections."""
         shape = (len(points), len(times))
@@ -197,9 +194,8 @@ class Reader(FieldReader):
 
         def track(rows: slice) -> None:
             for some in self._alike(points, rows):
-                xy[some], visible[some], *rest = self._track_at(points[some], times)
+                xy[some], visible[some], *rest = self._track_at(points[some], times, progress)
                 trust[some], visibility[some], sigma[some] = rest
-                progress(len(some))
 
         self._in_chunks(len(points), track)
         return Tracks(
@@ -289,11 +285,13 @@ class Reader(FieldReader):
         for rows in slices(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
             yield from self._candidates_of(points.subset(rows))
 
-    def _track_at(self, queries: np.ndarray, times: np.ndarray) -> tuple[np.ndarray, ...]:
+    def _track_at(
+        self, queries: np.ndarray, times: np.ndarray, progress: Progress
+    ) -> tuple[np.ndarray, ...]:
         """Positions (N, M, 2), visible, trust, visibility and sigma (N, M) of queries at real
         times, processing pixels; all queries or none are of the anchors' frame.
         """
-        path, selected = self._answered(queries)
+        path, selected = self._answered(queries, progress)
         # Smoothing moves the query a little; it is exact, so the path is moved back to it.
         nearness = np.clip(1 - np.abs(times - queries[:, :1]), 0, 1)[..., None]
         correction = self.region.position_of(queries) - path.each_at(queries[:, 0])
@@ -339,16 +337,20 @@ class Reader(FieldReader):
         near = queries[index, 0] == frame
         return (index[some] for some in (near, ~near) if some.any())
 
-    def _answered(self, queries: np.ndarray) -> tuple[Trajectories, Selection]:
+    def _answered(
+        self, queries: np.ndarray, progress: Progress = unwatched
+    ) -> tuple[Trajectories, Selection]:
         """Trajectories of queries, and what was selected in every frame; processing pixels."""
         if self.anchors is not None and queries[0, 0] == self.anchors.frame:
-            return self._answered_by_pixels(self.region.position_of(queries), self.anchors)
+            answers = self._answered_by_pixels(self.region.position_of(queries), self.anchors)
+            progress(len(queries))
+            return answers
         points = self._points(queries)
         # Structures are found before the threads begin, or each would find them.
         self.structures.of(np.unique(points.frames))
 
         def select(rows: slice) -> Selection:
-            return self._select(points.subset(rows))
+            return self._select(points.subset(rows), progress)
 
         most = self._at_once(CHAINED, 1 + NEIGHBOURS)
         selected = Selection.joined(run_in_slices(select, len(queries), most, THREAD_BYTES))
@@ -384,13 +386,14 @@ class Reader(FieldReader):
         """One smooth trajectory for each point through what was selected."""
         return smoothed_path(selected.xy, selected.sigma, points.frames, points.xy, self.camera)
 
-    def _select(self, points: "_Points") -> Selection:
+    def _select(self, points: "_Points", progress: Progress = unwatched) -> Selection:
         """The positions selected among all candidates of points."""
         parts, done = list[Selection](), 0
         scale = min(self.size) / REFERENCE_SIDE
         for candidates, features in self._candidates_of(points):
             frames = points.frames[done : (done := done + len(features))]
             parts.append(select_candidates(self.network, features, candidates, frames, scale))
+            progress(len(features))
         return Selection.joined(parts)
 
     def _candidates_of(self, points: "_Points") -> Iterator[tuple[Candidates, torch.Tensor]]:

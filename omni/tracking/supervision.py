@@ -6,8 +6,9 @@ import torch
 from omni.field import LongTracks
 from omni.maths import pixel_centers
 from omni.store import Store
+from omni.system import progress_bar
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.integration import STRICT, integrate
+from omni.tracking.integration import STRICT, SWEEPS, integrate
 from omni.tracking.links import Links
 from omni.tracking.tracks import Tracks
 
@@ -55,16 +56,13 @@ def chain_tracks(store: Store) -> LongTracks:
     area = store.size[0] * store.size[1]
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_TRACKS))))
     points = pixel_centers(store.size, stride).reshape(-1, 2)
-    chains = integrate(
-        Links(store), np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
-    )
+    queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
+    with progress_bar("long tracks", len(SWEEPS) * store.num_frames, unit="steps") as bar:
+        chains = integrate(Links(store), *queries, progress=bar.update)
     seen = chains.level == STRICT
-    sigma = np.where(seen, chains.sigma, 1.0)
-    return LongTracks(
-        xy=torch.from_numpy(chains.xy).transpose(0, 1).contiguous(),
-        sigma=torch.from_numpy(np.maximum(sigma, LEAST_SIGMA).astype(np.float32).T.copy()),
-        seen=torch.from_numpy(seen.T.astype(np.float32)),
-    )
+    sigma = np.where(seen, np.maximum(chains.sigma, LEAST_SIGMA), 1)
+    arrays = (each.swapaxes(0, 1).astype(np.float32, "C") for each in (chains.xy, sigma, seen))
+    return LongTracks(*map(torch.from_numpy, arrays))
 
 
 def imported_tracks(tracks: Tracks, store: Store) -> LongTracks:

@@ -6,6 +6,7 @@ from omni.field.motion_layers import find_layers
 from omni.field.sampling import LongTracks
 from omni.maths.coords import normalize, pixel_centers
 from omni.maths.quantisation import Evidence
+from omni.system import torch_threads
 
 SIZE, FRAMES, LAYERS, CELLS = (48, 64), 8, 3, 16
 PATCH = slice(10, 26), slice(8, 24)
@@ -46,6 +47,12 @@ def tracks(stride=2, hidden=()):
     return LongTracks(path, torch.ones_like(seen), seen)
 
 
+def noisy_tracks():
+    noisy = tracks(hidden=(5,))
+    noisy.xy.add_(0.2 * torch.randn(noisy.xy.shape, generator=torch.Generator().manual_seed(0)))
+    return noisy
+
+
 @pytest.mark.parametrize("hidden", [(), (5,)])
 def test_a_patch_that_moves_is_a_layer_of_its_own_even_while_it_is_hidden(store, hidden):
     maps, shown = find_layers(store, STILL, tracks(hidden=hidden), LAYERS, CELLS)
@@ -74,11 +81,30 @@ def test_frames_that_share_no_track_leave_layers_where_they_are(store):
 
 
 def test_layers_do_not_depend_on_how_much_is_computed_at_once(store, monkeypatch):
-    noisy = tracks(hidden=(5,))
-    noisy.xy.add_(0.2 * torch.randn(noisy.xy.shape, generator=torch.Generator().manual_seed(0)))
+    noisy = noisy_tracks()
     drifting = STILL + np.arange(FRAMES)[:, None, None] * 0.01
     maps, shown = find_layers(store, drifting, noisy, LAYERS, CELLS)
     monkeypatch.setattr("omni.field.motion_layers.BLOCK", 3)
     in_blocks = find_layers(store, drifting, noisy, LAYERS, CELLS)
     np.testing.assert_allclose(in_blocks[0], maps, atol=1e-6)
     np.testing.assert_array_equal(in_blocks[1], shown)
+
+
+def test_layers_do_not_depend_on_the_number_of_threads(store, monkeypatch):
+    monkeypatch.setattr("omni.field.motion_layers.BLOCK", 2)
+    found = []
+    for count in (1, 3):
+        with torch_threads(count):
+            found.append(find_layers(store, STILL, noisy_tracks(), LAYERS, CELLS))
+    for one, three in zip(*found, strict=True):
+        np.testing.assert_array_equal(one, three)
+
+
+def test_where_tracks_lie_while_they_are_not_seen_does_not_matter(store):
+    astray = noisy_tracks()
+    astray.xy[astray.seen == 0] = 1e4
+    expected, found = (
+        find_layers(store, STILL, t, LAYERS, CELLS) for t in (noisy_tracks(), astray)
+    )
+    for one, other in zip(expected, found, strict=True):
+        np.testing.assert_array_equal(one, other)

@@ -76,6 +76,22 @@ def test_a_stopped_and_resumed_fit_equals_an_uninterrupted_one_bit_for_bit(
     assert differences(load_checkpoint(path), uninterrupted) == []
 
 
+def test_a_resumed_fit_takes_its_layers_from_the_checkpoint(
+    small_store, tiny_config, tmp_path, monkeypatch
+):
+    """Finding them again would take minutes in a long video."""
+    config = replace(tiny_config, model=replace(tiny_config.model, planes=3))
+    whole, parts = tmp_path / "whole.pt", tmp_path / "parts.pt"
+    trainer(small_store, config, whole, steps=20).run()
+    first = trainer(small_store, config, parts, steps=20)
+    first.on_scalars = at_step(10, lambda: os.kill(os.getpid(), signal.SIGTERM))
+    with pytest.raises(Interrupted):
+        first.run()
+    monkeypatch.setattr("omni.field.trainer.find_layers", lambda *_: pytest.fail("found again"))
+    trainer(small_store, config, parts, steps=20).run()
+    assert differences(load_checkpoint(parts), load_checkpoint(whole)) == []
+
+
 def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
     scene, write_store, small_config, tmp_path, monkeypatch, caplog
 ):

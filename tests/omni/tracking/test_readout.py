@@ -122,6 +122,14 @@ def test_how_many_candidates_are_scored_at_once_does_not_change_results(
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
 
 
+def test_progress_counts_points_while_a_chunk_is_under_way(reader, scene, monkeypatch):
+    """In a long video a few hundred points, which are one chunk, take minutes."""
+    monkeypatch.setattr("omni.tracking.readout.SCORED", 1)
+    queries, done = queries_in(scene, 0, True), []
+    reader.tracks(queries, progress=done.append)
+    assert len(queries) > 1 and done == [1] * len(queries)
+
+
 def test_threads_do_not_change_results(reader, scene, monkeypatch):
     queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
     monkeypatch.setattr("omni.system.threads.SMALLEST_PART", 1)
