@@ -48,8 +48,8 @@ RIDGE = np.diag([0.3, 0.3, 0.03])
 """Holds the motion of few tracks near that of the background; squares of normalised coordinates."""
 
 BLOCK = 64
-"""Frames that are computed at once: each copy of all tracks through a minute of video takes a fifth
-of a gigabyte."""
+"""Frames that are computed at once: each copy of all tracks through a minute of video takes a tenth
+of a gigabyte or more."""
 
 
 class _Steps(NamedTuple):
@@ -233,13 +233,9 @@ def _composed(tracks: _Tracks) -> np.ndarray:
     if seen.any():
         for i, j in np.ndindex(2, 3):
             full[:, i, j] += np.interp(times, times[seen], known[seen, i, j])
-    maps, middle, back = (
-        np.tile(np.eye(3), (count + 1, 1, 1)),
-        (count + 1) // 2,
-        np.linalg.inv(full),
-    )
-    for t in range(middle, count):
-        maps[t + 1] = maps[t] @ back[t]
+    maps, middle = np.tile(np.eye(3), (count + 1, 1, 1)), (count + 1) // 2
+    for t, back in enumerate(np.linalg.inv(full[middle:]), middle):
+        maps[t + 1] = maps[t] @ back
     for t in range(middle - 1, -1, -1):
         maps[t] = maps[t + 1] @ full[t]
     return maps

@@ -42,6 +42,7 @@ from omni.system.threads import (
 __all__ = [
     "Finding",
     "Interrupted",
+    "Progress",
     "Shorthand",
     "Stage",
     "apply_settings",
@@ -65,9 +66,7 @@ __all__ = [
     "map_in_order",
     "out_of_memory",
     "parse_yaml",
-    "Progress",
     "progress_bar",
-    "unwatched",
     "read_arrays",
     "read_json",
     "read_report",
@@ -87,6 +86,7 @@ __all__ = [
     "timed",
     "to_dict",
     "torch_threads",
+    "unwatched",
     "unwritable",
     "write_atomic",
 ]

@@ -16,12 +16,18 @@ _SHORT_SIDE = 128  # pixels of the image in which blocks are matched, about
 _REACH = 16  # pixels there
 _BLOCK = 7  # pixels there
 
-_NUMBERS = 2048.0  # a power of two above the number of displacements
+_SHIFTS = np.arange(-_REACH, _REACH + 1)
+_AT_ONCE = 11
+"""Shifts along x that are compared in one call: threads wait for one another between calls, so that
+two with small ones are no faster than one."""
 
-_OFFSETS = np.moveaxis(np.mgrid[-_REACH : _REACH + 1, -_REACH : _REACH + 1][::-1], 0, -1)
-_STEPS = _OFFSETS.reshape(-1, 2)
-_DISPLACEMENTS = _STEPS[np.argsort((_STEPS**2).sum(-1), kind="stable")]
+_STEPS = np.stack(np.meshgrid(_SHIFTS, _SHIFTS), -1).reshape(-1, 2)
+_ORDER = np.argsort((_STEPS**2).sum(-1), kind="stable")
+_DISPLACEMENTS = _STEPS[_ORDER]
 """Shortest first: of equally good ones, as where there is no texture, the shortest is chosen."""
+
+_NUMBERS = 2048  # a power of two above the number of displacements
+_RANKS = np.argsort(_ORDER).reshape(len(_SHIFTS), -1)  # by the shift along y, and along x
 
 
 def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
@@ -41,30 +47,24 @@ def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
 
 
 def _best(source: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """Number `(h, w)` of the displacement under which blocks of two `features` differ least.
+    """Rank `(h, w)` of the displacement under which blocks of two `features` differ least.
 
-    The channels lie below each other with `2 _REACH` rows between them, so that one call compares
-    all four. A block's sum is an integer below 2^12, and a displacement's number adds less than
-    one in steps of 2^-11, which float32 holds exactly: the least of these sums is the first of
-    equals, and its fraction is its number.
+    Copies of the images lie side by side, one for each of some shifts along x, with the columns
+    that a block reaches beyond the border mirrored. A block's sum is an integer below 2^12, and a
+    rank adds less than one in steps of 2^-11, which float32 holds exactly: the least of these sums
+    is the first of equals, and its fraction is its rank.
     """
-    height, width = source.shape[:2]
-    pitch = height + 2 * _REACH
-    still = _stacked(source, 0, 2 * _REACH, 0)
-    moving = _stacked(target, _REACH, _REACH, _REACH)
-    rows = len(still) - 2 * _REACH
-    still = still[:rows]
-    least = np.full((height, width), np.inf, np.float32)
-    for number, (dx, dy) in enumerate((_DISPLACEMENTS + _REACH).tolist()):
-        apart = cv2.absdiff(still, moving[dy : dy + rows, dx : dx + width])
-        parts = [apart[top : top + height] for top in range(0, rows, pitch)]
-        sums = cv2.boxFilter(mismatch(parts), cv2.CV_32F, (_BLOCK, _BLOCK), normalize=False)
-        np.minimum(np.add(sums, number / _NUMBERS, out=sums), least, out=least)
-    return (np.modf(least)[0] * _NUMBERS).astype(np.int32)
-
-
-def _stacked(image: np.ndarray, above: int, below: int, beside: int) -> np.ndarray:
-    """The channels of an image below each other, each with its border pixels repeated around."""
-    margins = above, below, beside, beside
-    channels = cv2.split(image)
-    return cv2.vconcat([cv2.copyMakeBorder(c, *margins, cv2.BORDER_REPLICATE) for c in channels])
+    (height, width), margin, ones = source.shape[:2], _BLOCK // 2, np.ones(_BLOCK, np.float32)
+    columns = np.pad(np.arange(width), margin, "reflect")
+    target = cv2.copyMakeBorder(target, _REACH, _REACH, _REACH, _REACH, cv2.BORDER_REPLICATE)
+    still = cv2.split(source.take(np.tile(columns, _AT_ONCE), axis=1))
+    least = np.full(still[0].shape, np.inf, np.float32)
+    for shifts in np.arange(len(_SHIFTS)).reshape(-1, _AT_ONCE):
+        moving = cv2.split(target.take((shifts[:, None] + columns).ravel(), axis=1))
+        fractions = np.repeat(_RANKS[:, shifts] / _NUMBERS, len(columns), 1).astype(np.float32)
+        for top, fraction in enumerate(fractions):
+            apart = list(map(cv2.absdiff, still, (each[top : top + height] for each in moving)))
+            sums = cv2.sepFilter2D(mismatch(apart), cv2.CV_32F, ones, ones)
+            np.minimum(np.add(sums, fraction, out=sums), least, out=least)
+    best = least.reshape(height, _AT_ONCE, -1).min(1)[:, margin:-margin]
+    return (np.modf(best)[0] * _NUMBERS).astype(np.int32)
