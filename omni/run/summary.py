@@ -17,8 +17,8 @@ _STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 3.3e-5, 0.07, 1.9e-4
 each frame, on a CPU whose `_matrix_seconds` are _REFERENCE."""
 _REFERENCE = 0.05
 
-_READ_OUTS = 3
-"""Of about as many points each: by flow alone, after the fit, and for the overlay."""
+_READ_OUTS = 2
+"""By flow alone, and after the fit; the overlay draws mostly the same tracks."""
 
 _FLAT, _UNRELIABLE = 1.5, 0.75
 """Mean difference of neighbouring pixels in grey levels, and share of reliable flow between
