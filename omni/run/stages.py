@@ -180,10 +180,10 @@ def fit(
             Edits(folder).keep(pins)
         return
     pinned = opened.tracks(np.array([pin.query for pin in pins])) if pins else None
-    opened.use_threads()
     with (
         locked(opened.folder),
         locked(folder),
+        torch_threads(settings.threads or torch.get_num_threads()),
         timed(opened.folder, folder.name if refit else "fit") as record,
         Summaries(folder / "tensorboard", settings, step) as summaries,
     ):
