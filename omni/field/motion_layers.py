@@ -17,7 +17,7 @@ import cv2
 import numpy as np
 
 from omni.field.sampling import LongTracks
-from omni.maths import REFERENCE_SIDE, decode_flow, normalize, unpack_evidence
+from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
 from omni.store import Store
 from omni.system import map_in_order, progress_bar, slices
 
@@ -277,7 +277,7 @@ def _shown(
         cells: C.
     """
     corner, pixels = np.array(store.size[::-1]), _pixels(store)
-    centers = (np.arange(cells)[:, None] + 0.5) * corner / cells  # of the cells on the diagonal
+    centers = pixel_centers((cells, cells)).diagonal().T * corner / cells
     columns, rows = np.minimum(centers.astype(int), corner - 1).T
     x, y = normalize(centers, store.size).T
     points = np.array([np.tile(x, cells), y.repeat(cells), np.ones(cells**2)], np.float32)
@@ -307,6 +307,6 @@ def _shown(
         far = cv2.distanceTransform(free, cv2.DIST_L2, 5) if len(row) else 4.0 * cells
         near = np.minimum(far * (REFERENCE_SIDE / cells) / REACH, 2 * CAP)
         cost = cv2.blur(error.reshape(cells, cells), (3, 3)) + near
-        np.maximum(shown, (cost < least) * np.uint8(p), out=shown)
+        np.maximum(shown, (cost < least) * np.uint8(p), out=shown)  # p exceeds all before it
         np.minimum(least, cost, out=least)
     return shown
