@@ -17,7 +17,7 @@ import cv2
 import numpy as np
 
 from omni.field.sampling import LongTracks
-from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
+from omni.maths import EVIDENCE_BY_CODE, REFERENCE_SIDE, decode_flow, normalize, pixel_centers
 from omni.store import Store
 from omni.system import map_in_order, progress_bar, slices
 
@@ -285,7 +285,7 @@ def _shown(
     pairs = np.flatnonzero(sources == t)
     pairs = pairs[np.isin(np.abs(targets[pairs] - t), (1, STRIDE))]
     motion = np.empty((len(pairs), 2, cells**2), np.float32)
-    share, evidence = np.empty_like(motion[:, 0]), unpack_evidence(np.arange(256, dtype=np.uint8))
+    share, evidence = np.empty_like(motion[:, 0]), EVIDENCE_BY_CODE
     reliable = evidence.valid & (evidence.error <= store.meta("evidence")["threshold"])
     for n, k in enumerate(pairs.tolist()):
         spacing = store.flow.spacing[k]

@@ -25,6 +25,7 @@ from omni.maths.kernels import gaussian
 from omni.maths.overlay import find_overlay
 from omni.maths.pauses import frame_weights, frames_since, spread_frames
 from omni.maths.quantisation import (
+    EVIDENCE_BY_CODE,
     FLOW_SCALE,
     SPACING,
     Evidence,
@@ -48,6 +49,7 @@ from omni.maths.timeline import Timeline
 
 __all__ = [
     "Camera",
+    "EVIDENCE_BY_CODE",
     "Evidence",
     "FLOW_SCALE",
     "PairMaps",

@@ -10,6 +10,7 @@ import numpy as np
 from omni.maths.coords import Array
 
 __all__ = [
+    "EVIDENCE_BY_CODE",
     "FLOW_SCALE",
     "Evidence",
     "PairMaps",
@@ -180,3 +181,7 @@ def unpack_evidence(code: Array) -> Evidence[Array]:
         occluded=(code & _OCCLUDED_BIT) > 0,
         valid=(code & _VALID_BIT) > 0,
     )
+
+
+EVIDENCE_BY_CODE = unpack_evidence(np.arange(256, dtype=np.uint8))
+"""(256,) what each code stands for: to look a map up in it is faster than to unpack the map."""

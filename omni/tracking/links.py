@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from omni.maths import SPACING, as_complex, decode_flow, length, unpack_evidence
+from omni.maths import EVIDENCE_BY_CODE, SPACING, as_complex, decode_flow, length, unpack_evidence
 from omni.store import UNKNOWN, Store
 
 __all__ = ["Links", "sample_flow"]
@@ -30,7 +30,6 @@ SPREAD = 8.0
 
 _STENCIL = STENCIL * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)[:, None, None]
 _IDENTITY = np.eye(2, dtype=np.float32)[:, None, None]
-_OCCLUDED = unpack_evidence(np.arange(256, dtype=np.uint8)).occluded
 
 
 class Followed(NamedTuple):
@@ -144,7 +143,7 @@ class Links:
         code = self._evidence.values[start + row // spacing * width + column // spacing]
         lines = np.array([self._sigma[abs(target - source)] for source in sources], np.float32)
         sigma = lines[:, :1] + lines[:, 1:] * error
-        return Followed(arrived, error, sigma, stretch, _OCCLUDED[code])
+        return Followed(arrived, error, sigma, stretch, EVIDENCE_BY_CODE.occluded[code])
 
     def _sampled(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """The flows number `pairs` (K, 1) at points `(..., K, n, 2)`."""

@@ -7,7 +7,7 @@ import cv2
 import numpy as np
 from omni.preprocess.flow import compose, sample
 
-from omni.maths import Evidence, PairMaps, inside, length, pixel_centers, unpack_evidence
+from omni.maths import EVIDENCE_BY_CODE, Evidence, PairMaps, inside, length, pixel_centers
 from omni.store import UNKNOWN
 
 __all__ = [
@@ -77,7 +77,7 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
         threshold: pixels up to which a valid correspondence counts as reliable.
     """
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
-    meaning = unpack_evidence(np.arange(256, dtype=np.uint8))
+    meaning = EVIDENCE_BY_CODE
     statistics = []
     for gap in np.unique(gaps):
         counts = np.zeros(256, np.int64)

@@ -18,8 +18,8 @@ _BLOCK = 7  # pixels there
 
 _SHIFTS = np.arange(-_REACH, _REACH + 1)
 _AT_ONCE = 11
-"""Shifts along x that are compared in one call: threads wait for one another between calls, so that
-two with small ones are no faster than one."""
+"""Shifts along x that are compared in one call, a divisor of their number. Threads wait for one
+another between calls, so that two with small ones are no faster than one."""
 
 _STEPS = np.stack(np.meshgrid(_SHIFTS, _SHIFTS), -1).reshape(-1, 2)
 _ORDER = np.argsort((_STEPS**2).sum(-1), kind="stable")
