@@ -80,7 +80,7 @@ class DisFlow:
             other, penalty = block_match(*(frame.image for frame in frames)), _MATCHED
         else:
             other, penalty = _pad(flow_init, pad), 0.0
-        found = _start(frames, consistency, None if flow_init is None else other)
+        found = _start(frames, None if flow_init is None else other)
         flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
         if self._learned is not None:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
@@ -121,9 +121,6 @@ class DisFlow:
 class SearchFlow:
     """The start of `DisFlow` alone, refined briefly: for a first look (a `FlowProvider`).
 
-    Far flows get less still, a quick search: the near ones from which they start have filled the
-    textureless areas already.
-
     Args:
         workers: number of `estimate` calls the caller may run at the same time.
     """
@@ -140,10 +137,7 @@ class SearchFlow:
         """As `DisFlow.estimate`."""
         height, width = image1.shape[:2]
         frames, pad = _padded(image1, image2)
-        if flow_init is None:
-            flow = _start(frames, PhotoConsistency(*frames), None)
-        else:
-            flow = _search(frames, _pad(flow_init, pad), *_QUICK)
+        flow = _start(frames, None if flow_init is None else _pad(flow_init, pad))
         return np.ascontiguousarray(_smoothed(frames, flow, *_BRIEF)[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -151,13 +145,16 @@ class SearchFlow:
         return [self.estimate(*pair) for pair in pairs]
 
 
-def _start(
-    frames: Frames, consistency: PhotoConsistency, flow_init: np.ndarray | None
-) -> np.ndarray:
-    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse."""
-    flow = _search(frames, flow_init, *_THOROUGH)
+def _start(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
+    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse.
+
+    From an initial flow a quick search does as well: that has filled the textureless areas already.
+    """
+    if flow_init is not None:
+        return _search(frames, flow_init, *_QUICK)
+    flow = _search(frames, None, *_THOROUGH)
     smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
-    return consistency.choose([flow, smooth], [0, _SMOOTHED])
+    return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED])
 
 
 def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
