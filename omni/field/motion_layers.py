@@ -285,8 +285,8 @@ def _shown(
     pairs = np.flatnonzero(sources == t)
     pairs = pairs[np.isin(np.abs(targets[pairs] - t), (1, STRIDE))]
     motion = np.empty((len(pairs), 2, cells**2), np.float32)
-    share, evidence = np.empty_like(motion[:, 0]), EVIDENCE_BY_CODE
-    reliable = evidence.valid & (evidence.error <= store.meta("evidence")["threshold"])
+    share, threshold = np.empty_like(motion[:, 0]), store.meta("evidence")["threshold"]
+    reliable = EVIDENCE_BY_CODE.valid & (EVIDENCE_BY_CODE.error <= threshold)
     for n, k in enumerate(pairs.tolist()):
         spacing = store.flow.spacing[k]
         code, flow = (

@@ -77,19 +77,20 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
         threshold: pixels up to which a valid correspondence counts as reliable.
     """
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
-    meaning = EVIDENCE_BY_CODE
+    reliable = EVIDENCE_BY_CODE.valid & (EVIDENCE_BY_CODE.error <= threshold)
     statistics = []
     for gap in np.unique(gaps):
         counts = np.zeros(256, np.int64)
         for k in np.flatnonzero(gaps == gap).tolist():
             counts += np.bincount(evidence[k].ravel(), minlength=256)
-        reliable = meaning.valid & (meaning.error <= threshold)
         statistics.append(
             {
                 "gap": int(gap),
                 "reliable": float(counts[reliable].sum() / counts.sum()),
-                "occluded": float(counts[meaning.occluded].sum() / counts.sum()),
-                "median_error": _weighted_median(meaning.error, counts * meaning.valid),
+                "occluded": float(counts[EVIDENCE_BY_CODE.occluded].sum() / counts.sum()),
+                "median_error": _weighted_median(
+                    EVIDENCE_BY_CODE.error, counts * EVIDENCE_BY_CODE.valid
+                ),
             }
         )
     return statistics
