@@ -5,6 +5,7 @@ differs. Unknown keys and wrong types are errors that name the nearest valid key
 """
 
 import typing
+from dataclasses import is_dataclass
 from pathlib import Path
 from typing import Any
 
@@ -70,7 +71,8 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
 
     Args:
         base: a Config, a preset's name, a path to a YAML file, or empty for the defaults.
-        overrides: `section.key=value` texts; the value is read as YAML.
+        overrides: `section.key=value` texts; the value is read as YAML, but that of a setting which
+            is text is taken as it stands, unless it is quoted.
 
     Raises:
         OmniError: file missing or unreadable, unknown key, wrong type.
@@ -85,8 +87,11 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
         key, equals, value = text.partition("=")
         if not equals:
             raise OmniError(f"--set {shorten(text)} is not of the form section.key=value")
-        tree: Any = parse_yaml(value, f"--set {shorten(text)}")
-        for part in reversed(key.strip().split(".")):
+        parts, value = key.strip().split("."), value.strip()
+        # To YAML 2:10 is the number 130, and a path ends before " #".
+        is_plain_text = _type_of(parts) is str and not value.startswith(("'", '"'))
+        tree: Any = value if is_plain_text else parse_yaml(value, f"--set {shorten(text)}")
+        for part in reversed(parts):
             tree = {part: tree}
         config = apply_settings(config, _of_today(tree, "--set"), where="--set")
     check_limits(config)
@@ -120,6 +125,14 @@ def parse_config(tree: Any, where: str) -> Config:
     config = apply_settings(Config(), _of_today(tree, where), where)
     check_limits(config)
     return config
+
+
+def _type_of(parts: list[str]) -> Any:
+    """The type of the setting that a section and a key name; None where there is none."""
+    hint: Any = Config
+    for part in parts:
+        hint = typing.get_type_hints(hint).get(part) if is_dataclass(hint) else None
+    return hint
 
 
 def _of_today(tree: Any, where: str) -> Any:
