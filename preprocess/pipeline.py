@@ -225,8 +225,9 @@ class _Job:
         outdated = [n for n, key in self.keys.items() if n in stages and stages[n]["key"] != key]
         if "flow" in outdated and self._finished_provider() == SearchFlow.name:
             # Its file stays until it is replaced by the flow that starts from it.
-            draft = stages["flow"] | {"fingerprint": self.store.manifest["source"]["fingerprint"]}
-            self.store.manifest["draft"] = draft
+            manifest = self.store.manifest
+            of = [manifest["source"]["fingerprint"], *manifest["video"].get("region", ())]
+            manifest["draft"] = stages["flow"] | {"of": of}
         for name in outdated:
             del stages[name]
         if outdated:
@@ -341,9 +342,9 @@ class _Job:
             self.store.note()
 
     def _draft(self) -> dict[tuple[int, int], np.ndarray]:
-        """Adjacent flows of a quick search of the same video, if there was one, by their frames."""
-        record = self.store.manifest.get("draft")
-        if not isinstance(record, dict) or record["fingerprint"] != self.source.fingerprint:
+        """Adjacent flows of a draft of the same video and region, if any, by their frames."""
+        record = self.store.manifest.get("draft", {})
+        if record.get("of") != [self.source.fingerprint, *(self.source.part or ())]:
             return {}
         ((name, file),) = record["files"].items()
         path = self.store.folder / name

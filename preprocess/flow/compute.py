@@ -5,6 +5,7 @@ from functools import reduce
 from itertools import pairwise
 
 import numpy as np
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.pairs import way
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
@@ -41,8 +42,8 @@ def compute_flows(
     Flow is found at the size of the frames, which may be larger, and averaged to `size` (h, w).
     Far flows start from near ones as stored, quantised, so that an interrupted run continues to
     the same bytes as an uninterrupted one. Both frames are compared in the same light. What is
-    known to be `resting` does not move. `shots` as for `schedule`. Near flows start from those of a
-    `draft`, which may have been stored at another size.
+    known to be `resting` does not move. `shots` as for `schedule`. The flows of a `draft`, which
+    may have been stored at another size, shorten the search of `DisFlow`; no other method has one.
     """
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
@@ -53,15 +54,19 @@ def compute_flows(
         if len(steps) > 1:
             along = (decode_flow(flow[index[step]]) for step in steps)
             flow_init = reduce(compose, (interpolated(each, size) for each in along))
-        elif draft and (source, target) in draft:
-            flow_init = decode_flow(draft[source, target])
-        if flow_init is not None:
             flow_init = resize_flow(flow_init, frames.shape[1:3])
         first, second = np.asarray(frames[source]), np.asarray(frames[target])
         return first, relit(first, second, flow_init), flow_init
 
+    def drafted(k: int) -> np.ndarray | None:
+        stored = (draft or {}).get(tuple(pairs[k].tolist()))
+        return None if stored is None else resize_flow(decode_flow(stored), frames.shape[1:3])
+
     def work(group: Sequence[int]) -> None:
-        estimated = provider.estimate_batch(list(map(inputs, group)))
+        if draft and isinstance(provider, DisFlow):
+            estimated = [provider.estimate(*inputs(k), drafted(k)) for k in group]
+        else:
+            estimated = provider.estimate_batch(list(map(inputs, group)))
         for k, values in zip(group, estimated, strict=True):
             stored = resize_flow(values, size)
             if resting is not None:

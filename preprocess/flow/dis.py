@@ -63,7 +63,11 @@ class DisFlow:
             self.name = f"mixed-{learned.name}"
 
     def estimate(
-        self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
+        self,
+        image1: np.ndarray,
+        image2: np.ndarray,
+        flow_init: np.ndarray | None = None,
+        draft: np.ndarray | None = None,
     ) -> np.ndarray:
         """Flow `(h, w, 2)` float32 pixels from `image1` to `image2`, both `(h, w, 3)` uint8 RGB.
 
@@ -72,15 +76,18 @@ class DisFlow:
             image2: target frame.
             flow_init: `(h, w, 2)` initial flow in pixels for distant frames, None for adjacent
                 ones.
+            draft: `(h, w, 2)` pixels, what `SearchFlow` found for these adjacent frames. It
+                shortens the search; what that loses, block matching has to find all the same.
         """
         height, width = image1.shape[:2]
         frames, pad = _padded(image1, image2)
         consistency = PhotoConsistency(*frames)
         if flow_init is None:
             other, penalty = block_match(*(frame.image for frame in frames)), _MATCHED
+            found = _start(frames, None) if draft is None else _resumed(frames, _pad(draft, pad))
         else:
             other, penalty = _pad(flow_init, pad), 0.0
-        found = _start(frames, None if flow_init is None else other)
+            found = _start(frames, other)
         flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
         if self._learned is not None:
             flow = self._with_learned(flow, (image1, image2), frames, consistency)
@@ -155,6 +162,15 @@ def _start(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
     flow = _search(frames, None, *_THOROUGH)
     smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
     return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED])
+
+
+def _resumed(frames: Frames, draft: np.ndarray) -> np.ndarray:
+    """As `_start` without an initial flow, sooner: a draft is the smoothed search.
+
+    A quick one from there brings back what it lost by being made and stored at a smaller size.
+    """
+    flow = _search(frames, draft, *_QUICK)
+    return PhotoConsistency(*frames).choose([flow, draft], [0, _SMOOTHED])
 
 
 def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:

@@ -28,6 +28,11 @@ from omni.tracking import Reader
 
 NUM_FRAMES, SIZE = 10, (60, 80)
 
+DRAFT = Config(
+    data=DataConfig(resolution=30),
+    flow=FlowConfig("search", resolution=60, pairs="sparse", max_gap=4, workers=1),
+)
+
 
 def write_clip(folder, num_frames=NUM_FRAMES, speed=2, seed=0):
     noise = np.random.default_rng(seed).uniform(0, 255, (100, 200, 3)).astype(np.float32)
@@ -160,20 +165,16 @@ def test_only_what_a_change_touches_is_redone(clip, tmp_path):
 
 
 def test_near_flow_starts_from_a_draft_also_after_an_interruption(clip, tmp_path, monkeypatch):
-    draft = Config(
-        data=DataConfig(resolution=30),
-        flow=FlowConfig("search", resolution=60, pairs="sparse", max_gap=4, workers=1),
-    )
     starts, estimate, run = [], DisFlow.estimate, tmp_path / "run"
 
-    def seen(self, first, second, start=None):
+    def seen(self, first, second, start=None, draft=None):
         if len(starts) == 5:
             starts.append(None)
             raise KeyboardInterrupt
-        starts.append(start)
-        return estimate(self, first, second, start)
+        starts.append(draft if start is None else start)
+        return estimate(self, first, second, start, draft)
 
-    prepare(clip, run, draft, progress=False)
+    prepare(clip, run, DRAFT, progress=False)
     monkeypatch.setattr(DisFlow, "estimate", seen)
     monkeypatch.setattr("omni.preprocess.pipeline.estimate_cost", lambda *_: "it calls that too")
     with pytest.raises(KeyboardInterrupt):
@@ -182,10 +183,36 @@ def test_near_flow_starts_from_a_draft_also_after_an_interruption(clip, tmp_path
     assert len(starts) > 18 and sum(start is None for start in starts) == 1, "only the interruption"
     assert starts[0].shape == (60, 80, 2) and 1.5 < abs(np.median(starts[0][..., 0])) < 2.5
     assert store.meta("flow")["provider"] == "dis-wide" and "draft" not in store.manifest
-    prepare(write_clip(tmp_path / "other", speed=3), run, draft, progress=False)
+    prepare(write_clip(tmp_path / "other", speed=3), run, DRAFT, progress=False)
     before = len(starts)
     prepare(clip, run, settings(workers=1, pairs="sparse"), progress=False)
     assert starts[before] is None, "the draft is of another video"
+
+
+def test_going_on_from_a_draft_finds_the_small_fast_thing_that_the_draft_lost(tmp_path):
+    video = write_clip(tmp_path / "frames", 2, speed=0)
+    thing = np.kron(np.random.default_rng(1).integers(0, 2, (4, 4, 3)), np.full((3, 3, 1), 255))
+    for path, left in zip(sorted(video.iterdir()), (20, 35), strict=True):
+        frame = np.array(Image.open(path))
+        frame[24:36, left : left + 12] = thing
+        Image.fromarray(frame).save(path)
+
+    def error(config):
+        store = prepare(video, tmp_path / "run", config, progress=False)
+        flow = decode_flow(store.flow[store.pairs.tolist().index([0, 1])])
+        scale = len(flow) / SIZE[0]
+        return np.linalg.norm(flow[round(30 * scale), round(26 * scale)] / scale - (15, 0))
+
+    assert error(DRAFT) > 5
+    assert error(settings(resolution=60)) < 0.5
+
+
+def test_the_draft_of_the_whole_picture_is_no_start_for_a_region(clip, tmp_path):
+    region = replace(settings(), data=DataConfig(resolution=40, region="30,10,48,40"))
+    prepare(clip, tmp_path / "run", DRAFT, progress=False)
+    prepare(clip, tmp_path / "run", region, progress=False)
+    prepare(clip, tmp_path / "fresh", region, progress=False)
+    assert contents(tmp_path / "run") == contents(tmp_path / "fresh")
 
 
 def test_another_video_in_the_same_run_folder_leaves_nothing_of_the_old_one(tmp_path):
