@@ -21,7 +21,7 @@ from omni.maths import inside, length
 from omni.store import UNKNOWN
 from omni.system import Progress, unwatched
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.links import Links
+from omni.tracking.links import Followed, Links
 
 __all__ = ["Chains", "fuse", "integrate"]
 
@@ -122,9 +122,8 @@ def integrate(
         States of the N points in all T frames.
     """
     chains = Chains.start(links.num_frames, frames, xy)
-    sweep = _Integration(
-        chains, links, imported, frames, links.labels(frames, xy), np.zeros(len(xy), bool)
-    )
+    labels, outside = links.labels(frames, xy), np.zeros(chains.level.shape, bool)
+    sweep = _Integration(chains, links, imported, frames, labels, np.zeros(len(xy), bool), outside)
     for side, step in SWEEPS:
         for target in range(links.num_frames)[::step]:
             wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
@@ -145,6 +144,8 @@ class _Integration:
         frames: (N,) query frames.
         labels: (N,) mask label of each query, which its track must keep.
         covered: (N,) bool, points that most flows into some frame found occluded there.
+        outside: (T, N) bool, from where adjacent flow leads a strict chain out of the picture, on
+            its way from the query, until the point is found again.
     """
 
     chains: Chains
@@ -153,6 +154,7 @@ class _Integration:
     frames: np.ndarray
     labels: np.ndarray
     covered: np.ndarray
+    outside: np.ndarray
 
     def advance(self, target: int, step: int, rows: np.ndarray) -> None:
         """Fuse all candidates for points `rows` in frame `target`; adopt where the level rises."""
@@ -195,16 +197,52 @@ class _Integration:
         start, highest = chains.xy[states], chains.level[states]
         link = self.links.into(sources, target, start)
         loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(link.xy - start))
-        # A longer flow that is not cycle consistent may end anywhere, as for a point that has left
-        # the frame.
+        # A longer flow that is not cycle consistent may end anywhere.
         otherwise = np.where(np.abs(states[0] - target) == 1, UNVERIFIED, LOST)
         level = np.where(link.error < loose, LOOSE, otherwise)
         level[link.error < STRICT_ERROR] = STRICT
+        level = np.minimum(level, highest).astype(np.uint8)
+        level[self._false_returns(sources[0], target, rows, link, level > LOST)] = LOST
         before = chains.sigma[states] * np.clip(link.stretch, 1, LARGEST_STRETCH)
         sigma = np.sqrt(before**2 + link.sigma**2 + 2 * DRIFT * before * link.sigma)
         stretch, strict = np.maximum(link.stretch, chains.stretch[states]), highest == STRICT
         chains.occluded[target, rows] = (link.occluded & strict).sum(0) / strict.sum(0).clip(1)
-        return link.xy, sigma, np.minimum(level, highest).astype(np.uint8), link.error, stretch
+        return link.xy, sigma, level, link.error, stretch
+
+    def _false_returns(
+        self, nearest: int, target: int, rows: np.ndarray, link: Followed, usable: np.ndarray
+    ) -> np.ndarray:
+        """Links (K, n) bool that wrongly bring back points which have left; notes where they have.
+
+        The far flow of a thing that leaves has no right place to end. It often takes the motion of
+        the background, both ways, and closes its cycle. So a point comes back by a strict link
+        only, and not to a place that adjacent flows show to have been in the picture all the while.
+
+        Args:
+            nearest: frame from which the first of the links come.
+            target: frame to which all lead.
+            rows: (n,) points.
+            link: of these, from K frames.
+            usable: (K, n) bool, the links that are worth following back.
+        """
+        outside, size, step = self.outside, self.links.size, target - nearest
+        outward = abs(step) == 1 and (target - self.frames[rows[0]]) * step > 0
+        if outward:
+            level = self.chains.level[nearest, rows]
+            # What is loose may have moved onto a thing that passed over it, and left with that.
+            leaves = (level == STRICT) & ~inside(link.xy[0], size)
+            outside[target, rows] = leaves | (outside[nearest, rows] & (level == LOST))
+        false = outside[target, rows] & (link.error >= STRICT_ERROR)
+        k, n = np.nonzero(outward & outside[target, rows] & usable & ~false)
+        xy, frame = link.xy[k, n], target
+        while len(k):
+            # Nearer to the border, the flow that led out may be the one that erred.
+            within = inside(xy - LOOSE_ERROR, size) & inside(xy + LOOSE_ERROR, size)
+            has_just_left = ~outside[frame - step, rows[n]]
+            false[k, n] = within & has_just_left
+            k, n, xy = (each[within & ~has_just_left] for each in (k, n, xy))
+            xy, frame = self.links.follow(frame, frame - step, xy)[0], frame - step
+        return false
 
 
 def elected(

@@ -346,6 +346,38 @@ def test_a_point_that_leaves_the_frame_is_lost(small_links, scene):
     assert (chains.level[outside, 0] == LOST).all()
 
 
+@pytest.mark.parametrize("slack", [0, 2 * STRICT_ERROR])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_thing_that_leaves_is_not_found_again_on_the_ground(order, slack, write_store, tmp_path):
+    """It moves by 6 px a frame over resting ground, which is all that flow over 4 frames sees."""
+    size, frames, pairs = (16, 48), range(12)[::order], log_pairs(12, 4)
+    pairs = [(i, j) for i, j in pairs if abs(i - j) != 2]
+    flows = {pair: np.zeros((*size, 2)) for pair in pairs}
+    for i, j in pairs:
+        if abs(i - j) == 1:
+            left = 23 + 6 * frames[i]
+            flows[i, j][:, left : left + 8, 0] = 6 * (frames[j] - frames[i])
+        else:
+            flows[i, j][..., 1] = slack / 2
+    links = Links(write_store(tmp_path, np.zeros((12, *size, 3), np.uint8), pairs, flows))
+    chains = integrate(links, np.array([frames[0]]), np.array([[26, 8]], np.float32))
+    assert chains.level[frames, 0].tolist() == [STRICT] * 4 + [LOST] * 8
+
+
+@pytest.mark.parametrize(("slack", "level"), [(0, STRICT), (2 * STRICT_ERROR, LOST)])
+def test_what_a_swinging_camera_brings_back_is_found_by_a_strict_link(
+    slack, level, write_store, tmp_path
+):
+    size, swing, pairs = (16, 48), np.array([0, 0, 8, 16, 24, 4, -4]), log_pairs(7, 4)
+    motion = {(i, j): (swing[j] - swing[i], slack / 2 * (abs(i - j) > 1)) for i, j in pairs}
+    flows = {pair: np.full((*size, 2), each, float) for pair, each in motion.items()}
+    links = Links(write_store(tmp_path, np.zeros((7, *size, 3), np.uint8), pairs, flows))
+    chains = integrate(links, np.zeros(1, int), np.array([[36, 8]], np.float32))
+    assert chains.level[:, 0].tolist() == [STRICT] * 3 + [LOST] * 2 + [level] * 2
+    if level:
+        np.testing.assert_allclose(chains.xy[5:, 0, 0], 36 + swing[5:], atol=1e-3)
+
+
 def test_no_points_give_empty_chains(small_links):
     chains = integrate(small_links, np.zeros(0, int), np.zeros((0, 2), np.float32))
     assert chains.xy.shape == (6, 0, 2) and chains.level.shape == (6, 0)
