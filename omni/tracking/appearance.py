@@ -110,10 +110,7 @@ def path_differences(
         (N, D) float32 grey levels.
     """
     offsets, total = _offsets(frames, 1), np.zeros(paths.shape[:2], np.float32)
-    template = np.empty((len(xy), len(offsets), 3), np.uint8)
-    for t in np.unique(query_frames):
-        rows = query_frames == t
-        template[rows] = sample_colors(frames[t], xy[rows], offsets)
+    template = _in_query_frames(frames, query_frames, xy, offsets)
     for index, t in enumerate(times):
         places = paths[:, :, index].astype(np.float32)
         distance = _color_distance(sample_colors(frames[t], places, offsets), template[:, None])
@@ -168,15 +165,10 @@ def color_contrast(
         at its end.
     """
     fraction = np.linspace(0, 1, _LINE_SAMPLES, dtype=np.float32)[:, None]
-    result = np.empty(offset.shape, np.float32)
-    for t in np.unique(query_frames):
-        rows = np.flatnonzero(query_frames == t)
-        samples = xy[rows, None, None] + fraction * offset[rows, :, None]
-        colors = sample_colors(frames[t], samples, np.zeros((1, 2), np.float32))
-        colors = colors[..., 0, :].astype(np.float32)
-        distance = np.abs(colors - colors[:, :, :1]).mean(-1)
-        result[rows] = np.stack([distance.max(-1), distance[..., -1]], -1)
-    return result
+    samples = xy[:, None, None] + fraction * offset[:, :, None]
+    colors = _in_query_frames(frames, query_frames, samples, np.zeros((1, 2), np.float32))
+    distance = np.abs(colors.astype(np.float32) - colors[:, :, :1]).mean(-1)[..., 0]
+    return np.stack([distance.max(-1), distance[..., -1]], -1)
 
 
 def distinctness(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -> np.ndarray:
@@ -196,14 +188,20 @@ def distinctness(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -
     offsets = _offsets(frames, RADIUS)
     angle = 2 * np.pi * np.arange(DIRECTIONS) / DIRECTIONS
     ring = np.stack([np.cos(angle), np.sin(angle)], axis=-1)
-    around = np.multiply.outer(RINGS, ring).reshape(-1, 1, 2) * min(frames.shape[1:3]) / 256
-    result = np.empty(len(xy), np.float32)
+    around = np.multiply.outer(RINGS, ring).reshape(-1, 2) * min(frames.shape[1:3]) / 256
+    own = _in_query_frames(frames, query_frames, xy[:, None], offsets)
+    others = _in_query_frames(frames, query_frames, xy[:, None] + around, offsets)
+    return _color_distance(others, own).mean(-1).min(1)
+
+
+def _in_query_frames(
+    frames: np.ndarray, query_frames: np.ndarray, xy: np.ndarray, offsets: np.ndarray
+) -> np.ndarray:
+    """As `sample_colors`, of points `(N, ..., 2)` that lie each in its own one of frames (N,)."""
+    colors = np.empty((*xy.shape[:-1], len(offsets), 3), np.uint8)
     for t in np.unique(query_frames):
-        rows = np.flatnonzero(query_frames == t)
-        own = sample_colors(frames[t], xy[rows], offsets)
-        others = sample_colors(frames[t], xy[rows] + around, offsets)
-        result[rows] = _color_distance(others, own).mean(-1).min(0)
-    return result
+        colors[query_frames == t] = sample_colors(frames[t], xy[query_frames == t], offsets)
+    return colors
 
 
 def _offsets(frames: np.ndarray, radius: int) -> np.ndarray:

@@ -33,7 +33,7 @@ from omni.tracking.links import Links
 
 __all__ = ["Structure", "Structures"]
 
-VERSION = 2
+VERSION = 3
 """Raised when other structures are found than before, for those that runs keep."""
 
 POINTS, POSITIONS, BETWEEN = 1500, 10**6, 24

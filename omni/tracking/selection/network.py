@@ -192,10 +192,8 @@ class SelectionNetwork(nn.Module):
         told = torch.cat([F.silu(self.tell(code)), torch.ones_like(code[..., :1])], -1)
         told = told * weight[..., None]
         total = weight.sum(-1)[..., None, None] + 1e-3
-        x, y = xy.unbind(-1)
-        squared = (x[..., None] - x[..., None, :]).square() + (
-            y[..., None] - y[..., None, :]
-        ).square()
+        x, y = (along[..., None] - along[..., None, :] for along in xy.unbind(-1))
+        squared = x.square() + y.square()
         found = []
         for radius in POOL_RADII:
             near = gaussian(squared, radius) @ told
