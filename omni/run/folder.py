@@ -434,8 +434,9 @@ class Run:
             store, chains = self.store, self._chains
             some = slice(None, None, -(-len(chains.xy) // MOST_CHAINS))
             xy = store.region.original(chains.xy[some].numpy())
-            sigma = chains.sigma[some].numpy() / store.region.scale
-            return hold_still(xy, chains.seen[some].numpy() > 0, sigma, frame, model)
+            seen = chains.seen[some].numpy() > 0
+            sigma = np.where(seen, chains.sigma[some].numpy() / store.region.scale, np.inf)
+            return hold_still(xy, seen, sigma, frame, model)
         tracks = self.tracks(query_points)
         return hold_still(tracks.tracks, tracks.visible, tracks.sigma, frame, model)
 

@@ -14,6 +14,7 @@ import numpy as np
 from scipy.interpolate import RBFInterpolator
 from scipy.ndimage import gaussian_filter1d
 from scipy.spatial import cKDTree
+from scipy.spatial.distance import cdist
 
 from omni.errors import OmniError
 from omni.maths import inside, length, mapped, piecewise_linear, pixel_centers
@@ -37,13 +38,22 @@ OUTLIER = 3.0
 LEAST_SIGMA = 0.05
 """Pixels; no point is more certain than that."""
 
-AROUND, FOLD, ALONE = 9, 0.5, 4.0
-"""Points that are compared with a point of a warp, the share of their distance by which they may
-come closer without a fold, and how many usual distances the nearest ones may be away."""
+MOST_ANCHORS = 1000
+"""Points of a warp; the time of a spline grows with the cube of their number."""
 
-SMOOTHING, FADE = 1.0, 6.0
-"""Of the spline between those points, and the usual distances over which a bend fades beside
-them."""
+LEAST_SHOWN = 0.25
+"""Share of those below which a frame's hidden points count as well."""
+
+FOLDS, ALONE = 0.05, 4.0
+"""Share of the others with which a point of a warp may fold the picture, and how many usual
+distances the nearest ones may be away."""
+
+SMOOTHING, PASSES = 30.0, 6
+"""Of the spline at a point of the usual certainty, and how often it is fitted, each time with less
+weight for the points that it missed."""
+
+FADE = 6.0
+"""Usual distances of the points over which a bend fades beside them, at least."""
 
 STEP = 8
 """Distance of the pixels at which a warp is evaluated; between them it is interpolated."""
@@ -64,7 +74,7 @@ class Transforms:
         views: (T, 3, 3) of the latter to what is shown, which may move calmly, or be cropped.
         anchors: (N, 2) places at which `bends` are known; none unless what holds still bends.
         bends: (N, T, 2) by how much each frame shows them beside the place that its matrix gives;
-            NaN where a point is hidden.
+            NaN where it is not known.
     """
 
     matrices: np.ndarray
@@ -149,21 +159,19 @@ class Transforms:
         """
         known = np.isfinite(self.bends[:, t, 0])
         anchors, bends = self.anchors[known], self.bends[known, t]
-        if len(anchors) >= AROUND:
-            away, near = cKDTree(anchors).query(anchors, AROUND)
-            distance = np.asarray(away)
-            usual = float(np.median(distance[:, 1]))
-            apart = length(bends - np.median(bends[near], axis=1))
-            kept = (apart <= FOLD * distance[:, -1]) & (distance[:, 2] < ALONE * usual)
-            anchors, bends = anchors[kept], bends[kept]
-        if len(anchors) < AROUND:
+        if len(anchors) < NEEDED["warp"]:
             return np.zeros_like
-        spline, tree = RBFInterpolator(anchors, bends, smoothing=SMOOTHING), cKDTree(anchors)
+        # Two points may rest in one place, which no spline passes through exactly.
+        spline, tree = RBFInterpolator(anchors, bends, smoothing=1.0), cKDTree(anchors)
+        usual = float(np.median(np.asarray(tree.query(anchors, 2)[0])[:, 1]))
+        # A Gaussian is as steep as 0.61 over its width: a narrower one would fold the picture.
+        width = max(FADE * usual, 0.7 * float(length(bends).max()))
 
         def bent(xy: np.ndarray) -> np.ndarray:
             points = xy.reshape(-1, 2)
-            beside = np.asarray(tree.query(points)[0]) / (FADE * usual)
-            return (np.exp(-0.5 * beside[:, None] ** 2) * spline(points)).reshape(xy.shape)
+            beside = np.asarray(tree.query(points)[0]) / width
+            found = spline(points).clip(bends.min(0), bends.max(0))  # it grows beyond the points
+            return (np.exp(-0.5 * beside[:, None] ** 2) * found).reshape(xy.shape)
 
         return bent
 
@@ -175,12 +183,13 @@ def hold_still(
 
     Frames are fitted in the order of their distance from that one; points that it does not show
     rest where the first frame that does puts them. Then places and transforms are fitted in turns.
-    Where a frame shows too few points, it moves as between the frames around it.
+    Where a frame shows too few points, it moves as between the frames around it; a warp goes by
+    where the hidden ones are thought to be.
 
     Args:
         xy: (N, T, 2) their positions.
         visible: (N, T) bool.
-        sigma: (N, T) standard deviations, pixels.
+        sigma: (N, T) standard deviations, pixels; not finite where nothing is known of them.
         frame: the one whose picture is kept, counted from 0.
         model: of their motion.
 
@@ -195,8 +204,11 @@ def hold_still(
             f"{model} needs {NEEDED[model]}: give more, or choose another with --model"
         )
     if model == "warp":  # a guess where others would be is wrong by more than they bend
-        shown = visible[:, frame]
+        shown = np.flatnonzero(visible[:, frame])
+        shown = shown[np.unique(np.linspace(0, len(shown) - 1, MOST_ANCHORS).round().astype(int))]
         xy, visible, sigma = xy[shown], visible[shown], sigma[shown]
+        placed = np.isfinite(xy).all(-1) & np.isfinite(sigma)
+        visible = visible | (placed & (visible.mean(0) < LEAST_SHOWN))
     count, xy = xy.shape[1], np.where(visible[..., None], xy, np.nan).astype(np.float64)
     sigma = np.where(np.isfinite(sigma), sigma, 1.0).clip(LEAST_SIGMA)
     matrices, found = np.tile(np.eye(3), (count, 1, 1)), np.zeros(count, bool)
@@ -211,8 +223,8 @@ def hold_still(
         found[t] = found_now
     for _ in range(ROUNDS):
         weight = np.where(visible & found, 1 / sigma**2, 0)
-        placed = np.nan_to_num(mapped(matrices, xy))
-        rest = (placed * weight[..., None]).sum(1) / np.maximum(weight.sum(1), 1e-9)[:, None]
+        still = np.nan_to_num(mapped(matrices, xy))
+        rest = (still * weight[..., None]).sum(1) / np.maximum(weight.sum(1), 1e-9)[:, None]
         for t in np.flatnonzero(found).tolist():
             seen = visible[:, t]
             matrices[t] = _fitted(xy[seen, t], rest[seen], sigma[seen, t], model, matrices[t], 1)
@@ -224,7 +236,8 @@ def hold_still(
         return rigid
     rest = xy[:, frame]
     bends = xy - mapped(np.linalg.inv(matrices), np.repeat(rest[:, None], count, 1))
-    return replace(rigid, anchors=rest, bends=bends)
+    smooth = [_smooth_bends(rest, bends[:, t], sigma[:, t]) for t in range(count)]
+    return replace(rigid, anchors=rest, bends=np.stack(smooth, 1))
 
 
 def still_picture(
@@ -289,6 +302,35 @@ def _fitted(
         weight = 1 / sigma**2 / (1 + (away / scale) ** 2) ** 2
         matrix = _least_squares(here, there, weight, model)
     return matrix
+
+
+def _smooth_bends(anchors: np.ndarray, bends: np.ndarray, sigma: np.ndarray) -> np.ndarray:
+    """Bends (N, 2) of one frame without the errors of their tracks, by a robust smoothing spline.
+
+    They are NaN where they were, and where a point lies alone or would fold the picture.
+    """
+    smooth, kept = np.full_like(bends, np.nan), np.flatnonzero(np.isfinite(bends[:, 0]))
+    if len(kept) < NEEDED["warp"]:
+        return smooth
+    nearest = np.asarray(cKDTree(anchors[kept]).query(anchors[kept], 3)[0])
+    kept = kept[nearest[:, 2] < ALONE * np.median(nearest[:, 1])]
+    # Two points whose bends differ by less than their distance cannot pass each other.
+    folds = cdist(bends[kept], bends[kept]) > cdist(anchors[kept], anchors[kept])
+    number, left = folds.sum(1), np.ones(len(kept), bool)
+    while number.max(initial=0) > FOLDS * left.sum():
+        worst = number.argmax()
+        left[worst] = False
+        number = (number - folds[worst]) * left
+    if len(kept := kept[left]) < NEEDED["warp"]:
+        return smooth
+    anchors, bends, doubt = anchors[kept], bends[kept], np.ones(len(kept))
+    smoothing = SMOOTHING * (sigma[kept] / np.median(sigma[kept])) ** 2
+    for _ in range(PASSES):
+        smooth[kept] = RBFInterpolator(anchors, bends, smoothing=smoothing * doubt)(anchors)
+        missed = length(smooth[kept] - bends)
+        scale = OUTLIER * max(float(np.median(missed)), LEAST_SIGMA)
+        doubt = (1 + (missed / scale) ** 2) ** 2
+    return smooth
 
 
 def _least_squares(

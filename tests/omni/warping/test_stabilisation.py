@@ -50,15 +50,20 @@ def test_a_third_of_the_points_may_move_on_its_own(model):
     np.testing.assert_allclose(between[:, 0], still[:, 5], atol=1e-9)
 
 
+def lattice(step):
+    """(N, 2) points all over a cloth."""
+    return np.stack(np.mgrid[40.0:600:step, 40.0:450:step], -1).reshape(-1, 2)
+
+
+def bent(points):
+    """(N, T, 2) where points (N, 2) of the kept frame are on the cloth, which waves."""
+    wave = np.sin(points[:, None, ::-1] / 90 + 0.3 * np.arange(COUNT)[:, None])
+    start = np.sin(points[:, None, ::-1] / 90 + 0.3 * FRAME)
+    return points[:, None] + 6 * (wave - start) + 3 * (np.arange(COUNT) - FRAME)[:, None]
+
+
 def test_a_warp_holds_what_bends():
-    rest = np.stack(np.meshgrid(np.arange(40, 600, 40.0), np.arange(40, 450, 40.0)), -1)
-    rest = rest.reshape(-1, 2)
-
-    def bent(points):
-        wave = np.sin(points[:, None, ::-1] / 90 + 0.3 * np.arange(COUNT)[:, None])
-        start = np.sin(points[:, None, ::-1] / 90 + 0.3 * FRAME)
-        return points[:, None] + 6 * (wave - start) + 3 * (np.arange(COUNT) - FRAME)[:, None]
-
+    rest = lattice(40)
     shown = np.ones((len(rest), COUNT), bool)
     found = hold_still(bent(rest), shown, np.full(shown.shape, 0.05), FRAME, "warp")
     others = rest[(rest < (540, 420)).all(1)] + 17
@@ -67,6 +72,42 @@ def test_a_warp_holds_what_bends():
     places = found.places(9, (480, 640))
     column, row = others.astype(int).T
     np.testing.assert_allclose(places[row, column], bent(np.floor(others) + 0.5)[:, 9], atol=0.3)
+
+
+@pytest.mark.parametrize("sigma", [0.1, 3.0], ids=["called certain", "known to be uncertain"])
+def test_a_warp_does_not_follow_wrong_tracks(sigma):
+    rest, rng = lattice(20), np.random.default_rng(0)
+    wrong = (rng.random((len(rest), 1)) < 0.1) & (np.arange(COUNT) != FRAME)
+    paths = bent(rest) + wrong[..., None] * rng.normal(size=(len(rest), COUNT, 2)) * 3
+    found = hold_still(paths, np.ones_like(wrong), np.where(wrong, sigma, 0.1), FRAME, "warp")
+    away = np.linalg.norm(found.apply(bent(rest)) - rest[:, None], axis=-1)
+    assert np.quantile(away[wrong], 0.9) < 0.5
+
+
+@pytest.mark.parametrize("width", [500, 600], ids=["most", "all"])
+def test_a_warp_goes_by_hidden_points_where_few_are_seen(width):
+    rest = lattice(40)
+    shown = (rest[:, :1] > width) | (np.arange(COUNT) < 8)
+    found = hold_still(bent(rest), shown, np.where(shown, 0.1, 0.5), FRAME, "warp")
+    assert np.abs(found.apply(bent(rest)) - rest[:, None]).max() < 0.25
+    lost = np.where(shown[..., None], bent(rest), 1e4)
+    found = hold_still(lost, shown, np.where(shown, 0.1, np.inf), FRAME, "warp")
+    assert np.abs(found.apply(bent(rest)) - rest[:, None])[shown].max() < 0.25
+
+
+@pytest.mark.parametrize("shift", [(-90, 0), (90, 0), (0, 90)])
+def test_a_limb_that_swings_far_does_not_fold_the_picture(shift):
+    grids = np.mgrid[220.0:420:5, 150.0:200:5], np.mgrid[310.0:330:5, 200.0:300:5]
+    body, limb = (np.stack(grid, -1).reshape(-1, 2) for grid in grids)
+    rest = np.concatenate([body, limb])
+    swing = np.clip((rest[:, 1:] - 200) / 60, 0, 1) * shift
+    paths = np.stack([rest, rest + swing], 1)
+    shown = np.ones(paths.shape[:2], bool)
+    found = hold_still(paths, shown, np.full(shown.shape, 0.5), 0, "warp")
+    down, across = np.gradient(found.places(1, (480, 640)), axis=(0, 1))
+    assert np.linalg.det(np.stack([across, down], -1)).min() > 0
+    upper = body[:, 1] < 180
+    assert np.abs(found.apply(paths)[: len(body)][upper, 1] - body[upper]).max() < 1
 
 
 def test_points_that_come_later_carry_on_where_the_first_are_gone():
