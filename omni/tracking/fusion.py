@@ -16,31 +16,15 @@ import numpy as np
 from omni.maths import Camera
 from omni.tracking.gaps import NEVER, known_around
 from omni.tracking.integration import UNVERIFIED, Chains
-from omni.tracking.smoothing import Curves, fit_curves
+from omni.tracking.smoothing import Trajectories, fit_curves
 
-__all__ = ["FieldEstimate", "Trajectories", "bridge", "bridged_path", "smoothed_path"]
+__all__ = ["FieldEstimate", "bridge", "bridged_path", "smoothed_path"]
 
 SMALLEST_SIGMA = 0.3
 """Least standard deviation that a position is weighted with, pixels."""
 
 QUERY_WEIGHT = 100.0
 """Weight of the query itself: its position is given, not measured."""
-
-
-@dataclass(frozen=True)
-class Trajectories:
-    """Trajectories of N points: splines in the stabilised plane, and the camera's motion."""
-
-    curves: Curves
-    camera: Camera
-
-    def at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, M, 2)` in processing pixels at `(M,)` real times in frames."""
-        return self.camera.restore(self.curves.at(times), times)
-
-    def each_at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, 2)` in processing pixels, every point at its own one of `(N,)` times."""
-        return self.camera.restore(self.curves.each_at(times)[None], times)[0]
 
 
 @dataclass
@@ -101,7 +85,7 @@ def smoothed_path(
     queried, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SMALLEST_SIGMA, sigma)
     xy = xy.copy()
     xy[queried], weight[queried] = query, QUERY_WEIGHT
-    return Trajectories(fit_curves(camera.stabilize(xy), weight), camera)
+    return fit_curves(xy, weight, camera)
 
 
 def bridge(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.ndarray:

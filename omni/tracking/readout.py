@@ -20,7 +20,7 @@ from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
 from omni.tracking.explanation import FOLLOWED, LED, Explanation
 from omni.tracking.field_reader import FieldReader
-from omni.tracking.fusion import FieldEstimate, Trajectories, bridged_path, smoothed_path
+from omni.tracking.fusion import FieldEstimate, bridged_path, smoothed_path
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.integration import Chains, integrate
 from omni.tracking.links import Links
@@ -43,7 +43,7 @@ from omni.tracking.selection import (
     select_candidates,
     trained_network,
 )
-from omni.tracking.smoothing import Curves
+from omni.tracking.smoothing import Trajectories
 from omni.tracking.structure import Structures
 from omni.tracking.tracks import Tracks, check_queries
 
@@ -373,13 +373,13 @@ class Reader(FieldReader):
             if len(some):
                 found = self._select(points.subset(some))
                 selected.update(some, ~enough[some], found)
-            return self._smoothed(points, selected).curves.control, selected
+            return self._smoothed(points, selected).control, selected
 
         parts = run_in_slices(answer, len(pixels), self._at_once(SCORED, 4), THREAD_BYTES)
         control = np.concatenate([part for part, _ in parts])[inverse]
         ends = np.stack([pixels[inverse], xy])[:, :, None]
         pixel, point = (self.camera.stabilize(each, anchors.frame) for each in ends)
-        path = Trajectories(Curves(control + point - pixel), self.camera)
+        path = Trajectories(control + point - pixel, self.camera)
         return path, Selection.joined([part for _, part in parts]).subset(inverse)
 
     def _smoothed(self, points: "_Points", selected: Selection) -> Trajectories:

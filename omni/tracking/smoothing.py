@@ -13,9 +13,9 @@ import numpy as np
 import torch
 from scipy.linalg import solveh_banded
 
-from omni.maths import bspline_weights, length
+from omni.maths import Camera, bspline_weights, length
 
-__all__ = ["Curves", "fit_curves"]
+__all__ = ["Trajectories", "fit_curves"]
 
 ROUGHNESS = 0.2
 """Weight of the second differences of control points, squared where they are small."""
@@ -36,23 +36,30 @@ SECOND = np.array([1, -2, 1])
 """Weights of their second difference."""
 
 
-@dataclass
-class Curves:
-    """Cubic B-splines of N tracks by their control points `(N, C, 2)`, one per frame."""
+@dataclass(frozen=True)
+class Trajectories:
+    """Trajectories of N points: cubic B-splines in the stabilised plane, and the camera's motion.
+
+    Attributes:
+        control: (N, C, 2) control points, one per frame.
+        camera: global motion, whose shake is real and must not be smoothed.
+    """
 
     control: np.ndarray
+    camera: Camera
 
     def at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, M, 2)` at `(M,)` real times in frames."""
+        """Positions `(N, M, 2)` in processing pixels at `(M,)` real times in frames."""
         index, weight = self._weights(times)
         parts = (self.control[:, index[:, k]] * weight[:, k, None] for k in range(4))
-        return sum(parts).astype(np.float32)
+        return self.camera.restore(sum(parts).astype(np.float32), times)
 
     def each_at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, 2)`, every track at its own one of `(N,)` times."""
+        """Positions `(N, 2)` in processing pixels, every point at its own one of `(N,)` times."""
         index, weight = self._weights(times)
         some = self.control[np.arange(len(times))[:, None], index]
-        return np.einsum("nk,nkd->nd", weight, some).astype(np.float32)
+        stabilised = np.einsum("nk,nkd->nd", weight, some).astype(np.float32)
+        return self.camera.restore(stabilised[None], times)[0]
 
     def _weights(self, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         moments = torch.as_tensor(np.asarray(times, np.float64))
@@ -60,22 +67,23 @@ class Curves:
         return index.numpy(), weight.numpy()
 
 
-def fit_curves(xy: np.ndarray, weight: np.ndarray) -> Curves:
+def fit_curves(xy: np.ndarray, weight: np.ndarray, camera: Camera) -> Trajectories:
     """Robust in data and roughness: `min sum_t w_t rho(|B_t c - x_t|) + r sum_i rho(|D2_i c|)`.
 
     Huber's rho, in units of `1 / sqrt(weight)` and of `TURN`, by iteratively reweighted least
     squares.
 
     Args:
-        xy: (N, T, 2) measured positions.
+        xy: (N, T, 2) measured positions, processing pixels.
         weight: (N, T) inverse variances, positive.
+        camera: global motion, in whose stabilised plane the curves are smooth.
 
     Source: P-splines, Eilers and Marx 1996; Huber 1964; linear far out, the penalty of l1 trend
     filtering, Kim et al. 2009.
     """
     # All are solved together, so a track that holds no numbers must be kept from the others.
     frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
-    xy, weight = np.where(finite, xy, 0), np.where(finite[..., 0], weight, 1)
+    xy, weight = np.where(finite, camera.stabilize(xy), 0), np.where(finite[..., 0], weight, 1)
     robust, straight = np.ones_like(weight), np.ones_like(weight)
     for _ in range(ITERATIONS):
         w = (weight * robust).astype(np.float64)
@@ -86,7 +94,7 @@ def fit_curves(xy: np.ndarray, weight: np.ndarray) -> Curves:
         residual = length(_applied(BASIS, control) - xy)
         robust = np.minimum(1, HUBER / np.maximum(residual * np.sqrt(weight), 1e-9))
         straight = np.minimum(1, TURN / np.maximum(length(_applied(SECOND, control)), 1e-9))
-    return Curves(np.where(finite, control, np.nan))
+    return Trajectories(np.where(finite, control, np.nan), camera)
 
 
 def _applied(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:

@@ -275,10 +275,4 @@ def select_candidates(
     mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
     trust, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
     sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
-    return Selection(
-        mean.astype(np.float32),
-        trust,
-        visibility,
-        sigma.astype(np.float32),
-        source.astype(np.uint8),
-    )
+    return Selection(mean, trust, visibility, sigma, source.astype(np.uint8))

@@ -1,10 +1,16 @@
 import numpy as np
 import pytest
 
+from omni.maths import Camera
 from omni.tracking.smoothing import BASIS, HUBER, ROUGHNESS, TURN, _solve, fit_curves
 
 FRAMES = 24
 TIMES = np.arange(FRAMES)
+
+
+def fitted(xy, weight):
+    """Before a camera that rests."""
+    return fit_curves(xy, weight, Camera(np.tile(np.eye(2, 3), (xy.shape[1], 1, 1)), (100, 100)))
 
 
 def line(count=3, frames=FRAMES):
@@ -43,7 +49,7 @@ def test_the_curve_solves_the_dense_normal_equations_where_nothing_is_an_outlier
     xy = line()[0]
     weight = any_weights(xy.shape[:2])
     noise = rng.uniform(-1, 1, xy.shape) * np.minimum(0.02 * HUBER, 0.05 * TURN)
-    curves = fit_curves(xy + noise, weight)
+    curves = fitted(xy + noise, weight)
     count = curves.control.shape[1]
     basis, second = np.zeros((FRAMES, count)), np.diff(np.eye(count), 2, axis=0)
     for t in range(FRAMES):
@@ -57,7 +63,7 @@ def test_the_curve_solves_the_dense_normal_equations_where_nothing_is_an_outlier
 @pytest.mark.parametrize("frames", [2, 3, 4, 5, FRAMES])
 def test_a_straight_line_is_reproduced_exactly_with_any_weights_and_between_frames(frames):
     xy, speed = line(frames=frames)
-    curves = fit_curves(xy, any_weights(xy.shape[:2]))
+    curves = fitted(xy, any_weights(xy.shape[:2]))
     times = np.linspace(0, frames - 1, 41)
     expected = xy[:, :1] + speed * times[:, None]
     np.testing.assert_allclose(curves.at(times), expected, atol=1e-3)
@@ -66,7 +72,7 @@ def test_a_straight_line_is_reproduced_exactly_with_any_weights_and_between_fram
 def test_a_cubic_is_reproduced_where_measurements_outweigh_roughness():
     t = TIMES[:, None] / FRAMES
     xy = (np.array([50, -30]) * t**3 + np.array([-60, 40]) * t**2 + np.array([20, 5]) * t)[None]
-    curves = fit_curves(xy, 1e3 * any_weights((1, FRAMES)))
+    curves = fitted(xy, 1e3 * any_weights((1, FRAMES)))
     np.testing.assert_allclose(curves.at(TIMES), xy, atol=5e-3)
 
 
@@ -75,7 +81,7 @@ def test_smoothing_removes_jitter():
     angle = TIMES[:, None] / 6
     truth = np.concatenate([40 * np.cos(angle), 25 * np.sin(angle)], 1)[None].repeat(50, 0)
     noisy = truth + rng.normal(0, 0.5, truth.shape)
-    smooth = fit_curves(noisy, np.full(truth.shape[:2], 2.0)).at(TIMES)
+    smooth = fitted(noisy, np.full(truth.shape[:2], 2.0)).at(TIMES)
     assert np.square(smooth - truth).mean() < 0.8 * np.square(noisy - truth).mean()
 
 
@@ -83,7 +89,7 @@ def test_a_sharp_turn_is_kept():
     """With a squared penalty of the same weight the curve would cut the corner by 4.4 px."""
     away = np.abs(TIMES - FRAMES // 2)[:, None]
     xy = (away * np.array([[6.0, -4.0]]))[None]
-    off = np.linalg.norm(fit_curves(xy, np.ones((1, FRAMES))).at(TIMES) - xy, axis=-1)
+    off = np.linalg.norm(fitted(xy, np.ones((1, FRAMES))).at(TIMES) - xy, axis=-1)
     assert off.max() < 1
 
 
@@ -93,7 +99,7 @@ def test_ten_percent_gross_outliers_hardly_move_the_curve():
     xy, _ = line(200)
     wrong = rng.uniform(size=xy.shape[:2]) < 0.1
     spoilt = xy + wrong[..., None] * rng.normal(0, 40, xy.shape)
-    curves = fit_curves(spoilt, np.full(xy.shape[:2], 10.0))
+    curves = fitted(spoilt, np.full(xy.shape[:2], 10.0))
     distance = np.linalg.norm(curves.at(TIMES) - xy, axis=-1)
     assert np.linalg.norm(spoilt - xy, axis=-1)[wrong].mean() > 40
     assert np.median(distance) < 0.15 and distance[~wrong].mean() < 1.5
@@ -105,15 +111,15 @@ def test_an_unweighted_measurement_does_not_matter():
     weight[:, 9:12] = 1e-9
     spoilt = xy.copy()
     spoilt[:, 9:12] += 300
-    np.testing.assert_allclose(fit_curves(spoilt, weight).at(TIMES), xy, atol=0.01)
+    np.testing.assert_allclose(fitted(spoilt, weight).at(TIMES), xy, atol=0.01)
 
 
 def test_tracks_do_not_influence_each_other():
     rng = np.random.default_rng(5)
     xy, weight = rng.uniform(0, 50, (5, FRAMES, 2)), any_weights((5, FRAMES))
-    together = fit_curves(xy, weight).at(TIMES)
+    together = fitted(xy, weight).at(TIMES)
     for n in range(5):
-        alone = fit_curves(xy[n : n + 1], weight[n : n + 1])
+        alone = fitted(xy[n : n + 1], weight[n : n + 1])
         np.testing.assert_allclose(alone.at(TIMES)[0], together[n], atol=1e-4)
 
 
@@ -121,7 +127,7 @@ def test_tracks_do_not_influence_each_other():
 def winding():
     """Curves through random positions: as uneven as curves get."""
     xy = np.random.default_rng(6).uniform(0, 50, (5, FRAMES, 2))
-    return fit_curves(xy, np.full(xy.shape[:2], 100.0))
+    return fitted(xy, np.full(xy.shape[:2], 100.0))
 
 
 def test_a_curve_and_its_slope_are_continuous_at_frames(winding):
@@ -144,6 +150,6 @@ def test_each_at_takes_every_track_at_its_own_time(winding):
 def test_a_track_that_holds_no_number_leaves_the_others_as_they_are():
     xy, weight = line(5)[0], np.ones((5, FRAMES))
     xy[1, 4], weight[3, 7] = np.nan, np.nan
-    found = fit_curves(xy, weight).at(TIMES)
+    found = fitted(xy, weight).at(TIMES)
     assert np.isnan(found[1::2]).all()
     np.testing.assert_allclose(found[::2], xy[::2], atol=1e-4)
