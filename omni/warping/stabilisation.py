@@ -29,6 +29,9 @@ Model = Literal["translation", "similarity", "affine", "perspective", "warp"]
 NEEDED: dict[Model, int] = dict(zip(get_args(Model), (1, 2, 3, 4, 9), strict=True))
 """Points that a model takes at least."""
 
+LEAST_SPREAD = 0.5
+"""Pixels, root mean square, by which they must lie apart, or beside a line, to tell anything."""
+
 ROUNDS = 10
 """Of the reweighted least squares, of the places where points rest, and of finding a bend."""
 
@@ -194,7 +197,8 @@ def hold_still(
         model: of their motion.
 
     Raises:
-        OmniError: the frame shows too few of them.
+        OmniError: the frame shows too few of them, or they lie in one place or on one line where
+            the model needs more.
 
     Source: generalised Procrustes analysis (Gower, 1975), with the weights of Geman and McClure.
     """
@@ -202,6 +206,11 @@ def hold_still(
         raise OmniError(
             f"{visible[:, frame].sum()} points are seen in the frame that is kept, but the model "
             f"{model} needs {NEEDED[model]}: give more, or choose another with --model"
+        )
+    if not _determined(xy[visible[:, frame], frame], model):
+        raise OmniError(
+            f"the points lie in one place or on one line, which does not tell the model {model} "
+            "how the picture moves: give some beside them, or choose a simpler --model"
         )
     if model == "warp":  # a guess where others would be is wrong by more than they bend
         shown = np.flatnonzero(visible[:, frame])
@@ -215,7 +224,7 @@ def hold_still(
     rest = xy[:, frame].copy()
     for t in sorted(range(count), key=lambda t: abs(t - frame)):
         known = visible[:, t] & np.isfinite(rest[:, 0])
-        if found_now := known.sum() >= NEEDED[model]:
+        if found_now := all(_determined(at[known], model) for at in (rest, xy[:, t])):
             nearest = matrices[min(np.flatnonzero(found), key=lambda s: abs(s - t), default=t)]
             matrices[t] = _fitted(xy[known, t], rest[known], sigma[known, t], model, nearest)
             new = visible[:, t] & ~known
@@ -287,6 +296,18 @@ def still_picture(
     return in_type(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
 
 
+def _determined(xy: np.ndarray, model: Model) -> bool:
+    """Whether points (N, 2) are enough for a model, and spread as it needs them."""
+    if len(xy) < NEEDED[model] or model == "translation":
+        return len(xy) >= NEEDED[model]
+    away = xy - xy.mean(0)
+    scatter = (away.T @ away)[None]
+    if model == "perspective":  # one point beside a line is not enough: each is left out in turn
+        scatter = scatter - away[:, :, None] * away[:, None] * len(xy) / (len(xy) - 1)
+    across, along = np.linalg.eigvalsh(scatter).min(0) / len(xy)
+    return bool((along if model == "similarity" else across) > LEAST_SPREAD**2)
+
+
 def _fitted(
     here: np.ndarray,
     there: np.ndarray,
@@ -321,7 +342,8 @@ def _smooth_bends(anchors: np.ndarray, bends: np.ndarray, sigma: np.ndarray) -> 
         worst = number.argmax()
         left[worst] = False
         number = (number - folds[worst]) * left
-    if len(kept := kept[left]) < NEEDED["warp"]:
+    kept = kept[left]
+    if not _determined(anchors[kept], "warp"):
         return smooth
     anchors, bends, doubt = anchors[kept], bends[kept], np.ones(len(kept))
     smoothing = SMOOTHING * (sigma[kept] / np.median(sigma[kept])) ** 2

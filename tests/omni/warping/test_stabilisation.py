@@ -110,6 +110,34 @@ def test_a_limb_that_swings_far_does_not_fold_the_picture(shift):
     assert np.abs(found.apply(paths)[: len(body)][upper, 1] - body[upper]).max() < 1
 
 
+ROD = np.linspace((100.0, 100), (300, 200), 12)
+
+
+@pytest.mark.parametrize(
+    ("model", "rest"),
+    [
+        ("similarity", ROD[[0] * 12]),
+        ("affine", ROD),
+        ("perspective", np.vstack([ROD, (100, 300)])),
+        ("warp", ROD),
+    ],
+)
+def test_points_that_do_not_determine_a_model_are_refused(model, rest):
+    paths = mapped(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
+    shown = np.ones(paths.shape[:2], bool)
+    with pytest.raises(OmniError, match="one place or on one line"):
+        hold_still(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
+
+
+@pytest.mark.parametrize("model", ["similarity", "affine", "perspective", "warp"])
+def test_a_frame_may_show_nothing_but_points_on_a_line(model):
+    rest = np.vstack([ROD, [(100, 300), (400, 50), (350, 400)]])
+    paths = mapped(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
+    shown = (np.arange(len(rest))[:, None] < len(ROD)) | (np.arange(COUNT) != 8)
+    found = hold_still(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
+    assert np.abs(found.apply(paths) - rest[:, None]).max() < 0.5
+
+
 def test_points_that_come_later_carry_on_where_the_first_are_gone():
     """No point is seen for more than five frames."""
     maps, begin = motion("similarity"), np.arange(90) % COUNT
