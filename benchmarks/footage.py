@@ -217,6 +217,7 @@ FORMS: dict[str, Callable[[Form], Form]] = {
     "something passes before the camera": passed_by,
     "every 4th frame repeated": lambda c: c.played([3 * t // 4 for t in range(len(c.video))]),
     "every 3rd frame": lambda c: c.played(range(0, len(c.video), 3)),
+    "every 4th frame": lambda c: c.played(range(0, len(c.video), 4)),
     "after a pause": after_a_pause,
     "after another shot": after_another_shot,
     "shaken": shaken,
