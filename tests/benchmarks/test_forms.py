@@ -43,7 +43,7 @@ def change_of_colour(path):
 
 
 def test_points_keep_their_colour_in_every_form_that_moves_them(forms):
-    assert len(forms) == 25
+    assert len(forms) == 26
     plain, others = change_of_colour(next(p for p in forms if "as-it-is" in p.name))
     assert others > 3 * plain
     for start in (*MOVED, "after-a-pause", "after-another-shot"):
