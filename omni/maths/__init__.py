@@ -21,7 +21,7 @@ from omni.maths.coords import (
     sample_image,
     turned,
 )
-from omni.maths.kernels import gaussian
+from omni.maths.kernels import gaussian, geman_mcclure
 from omni.maths.overlay import find_overlay
 from omni.maths.pauses import frame_weights, frames_since, spread_frames
 from omni.maths.quantisation import (
@@ -45,6 +45,7 @@ from omni.maths.splines import (
     piecewise_linear,
     table_at,
 )
+from omni.maths.thinning import evenly
 from omni.maths.timeline import Timeline
 
 __all__ = [
@@ -65,10 +66,12 @@ __all__ = [
     "denormalize",
     "encode_descriptors",
     "encode_flow",
+    "evenly",
     "find_overlay",
     "frame_weights",
     "frames_since",
     "gaussian",
+    "geman_mcclure",
     "grid_queries",
     "inside",
     "interpolated",

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import decode_descriptors
+from omni.maths import decode_descriptors, evenly
 from omni.preprocess.descriptors import Describer
 from omni.run.folder import Run, load
 from omni.run.inputs import default_folder
@@ -106,7 +106,7 @@ def _placed(points: PointSet, run: Run, frames: Sequence[int] | None) -> tuple[i
     (left, top), (height, width) = store.region.corner, store.region.extent
     whole = left, top, left + width, top + height
     every = np.arange(store.num_frames) if frames is None else np.asarray(frames)
-    some = np.unique(np.linspace(0, len(every) - 1, LOOKED_AT).round().astype(int))
+    some = evenly(len(every), LOOKED_AT)
     seen = []
     with progress_bar("looking for points", len(some), unit="frames") as bar:
         for t in every[some].tolist():
@@ -203,7 +203,7 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
     opened = run if isinstance(run, Run) else load(run)
     names, tracks = named_tracks(opened)
     pinned = [edit.first for edit in opened.edits.active if edit.kind == "pin"]
-    spread = np.linspace(0, opened.store.num_frames - 1, count).round().astype(int).tolist()
+    spread = evenly(opened.store.num_frames, count).tolist()
     frames = sorted(list(dict.fromkeys([*pinned, *spread]))[:count])
     shown = np.where(tracks.visible[..., None], tracks.tracks, np.nan)[:, frames].swapaxes(0, 1)
     pictures = _some(plate(opened), frames)  # as DeepLabCut will see them

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import rescale
+from omni.maths import evenly, rescale
 from omni.run.folder import Run
 from omni.store import UNKNOWN
 from omni.system import progress_bar
@@ -85,8 +85,7 @@ def cover(run: Run, stride: int, first: Tracks | None = None) -> Tracks:
         stride: of the grid, original pixels.
         first: tracks to begin with; default the grid of the first frame.
     """
-    region, last = run.store.region, run.store.num_frames - 1
-    frames = np.unique(np.linspace(0, last, ROUNDS).round().astype(int))[::-1].tolist()
+    region, frames = run.store.region, evenly(run.store.num_frames, ROUNDS)[::-1].tolist()
     with progress_bar("tracks everywhere", None, unit="tracks") as bar:
 
         def ask(points: np.ndarray) -> Tracks:
@@ -133,12 +132,11 @@ def object_queries(
             "no mask" if frame is None else f"the mask of frame {store.timeline.numbers[frame]:g}"
         )
         raise OmniError(f"the object is in {where}: choose another label or frame")
-    others = [shown[k] for k in np.linspace(0, len(shown) - 1, ROUNDS).round().astype(int)]
+    others = [shown[k] for k in evenly(len(shown), ROUNDS)]
     parts = []
     for t in dict.fromkeys([first, *others]):
         rows, columns = np.nonzero(things[t])
-        some = np.linspace(0, len(rows) - 1, ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
-        some = np.unique(some.round().astype(int))
+        some = evenly(len(rows), ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
         xy = np.stack([columns[some], rows[some]], -1) + 0.5
         xy = rescale(xy, things[t].shape, region.extent) + region.corner
         parts.append(np.insert(xy[:, ::-1], 0, t, axis=1))

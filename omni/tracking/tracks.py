@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import Region, Timeline, inside, rescale
+from omni.maths import Region, Timeline, evenly, inside, rescale
 from omni.system import read_arrays, require_arrays, require_memory
 
 __all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "frame_size"]
@@ -139,7 +139,7 @@ class Tracks:
         """How tracks show themselves in a notebook: their paths, broken where they are hidden."""
         height, width = self.size
         lines = []
-        for index in np.linspace(0, len(self.tracks) - 1, min(len(self.tracks), _SHOWN), dtype=int):
+        for index in evenly(len(self.tracks), _SHOWN):
             path, shown = self.tracks[index], self.visible[index]
             steps = [
                 f"{'ML'[int(t > 0 and shown[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"

@@ -22,6 +22,7 @@ from tensorboard.compat.proto.summary_pb2 import Summary
 from torch.utils.tensorboard import SummaryWriter
 
 from omni.errors import OmniError
+from omni.maths import evenly
 from omni.system import is_locked
 from omni.views.pictures import animation_png
 
@@ -107,9 +108,7 @@ class Board:
         rows = np.flatnonzero(np.isfinite(vertices).all(1))
         if not len(rows):
             return
-        if len(rows) > _MAX_POINTS:
-            # Evenly spaced over the rows, so that the same points are kept at every step.
-            rows = rows[np.linspace(0, len(rows) - 1, _MAX_POINTS).astype(np.int64)]
+        rows = rows[evenly(len(rows), _MAX_POINTS)]  # the same points at every step
         # The viewer's y points up and its z towards the eye.
         upright = np.asarray(vertices, np.float32)[rows] * np.array([1, -1, -1], np.float32)
         # Its default points are specks; as large as their spacing they close to a surface.

@@ -17,7 +17,15 @@ from scipy.spatial import cKDTree
 from scipy.spatial.distance import cdist
 
 from omni.errors import OmniError
-from omni.maths import inside, length, mapped, piecewise_linear, pixel_centers
+from omni.maths import (
+    evenly,
+    geman_mcclure,
+    inside,
+    length,
+    mapped,
+    piecewise_linear,
+    pixel_centers,
+)
 from omni.video import in_type
 from omni.warping.inpainting import continued, nearness, sources
 
@@ -55,8 +63,14 @@ SMOOTHING, PASSES = 30.0, 6
 """Of the spline at a point of the usual certainty, and how often it is fitted, each time with less
 weight for the points that it missed."""
 
-FADE = 6.0
-"""Usual distances of the points over which a bend fades beside them, at least."""
+LEAST_SMOOTHING = 1.0
+"""Of the spline through bends that are smooth already: two points may rest in one place, and no
+spline passes through both exactly."""
+
+FADE, LEAST_FADE = 6.0, 0.7
+"""Width over which a bend fades beside the points, in usual distances between them, and at least in
+lengths of the largest bend: a Gaussian is as steep as 0.61 over its width, and a narrower one would
+fold the picture."""
 
 STEP = 8
 """Distance of the pixels at which a warp is evaluated; between them it is interpolated."""
@@ -164,11 +178,9 @@ class Transforms:
         anchors, bends = self.anchors[known], self.bends[known, t]
         if len(anchors) < NEEDED["warp"]:
             return np.zeros_like
-        # Two points may rest in one place, which no spline passes through exactly.
-        spline, tree = RBFInterpolator(anchors, bends, smoothing=1.0), cKDTree(anchors)
+        spline, tree = RBFInterpolator(anchors, bends, smoothing=LEAST_SMOOTHING), cKDTree(anchors)
         usual = float(np.median(np.asarray(tree.query(anchors, 2)[0])[:, 1]))
-        # A Gaussian is as steep as 0.61 over its width: a narrower one would fold the picture.
-        width = max(FADE * usual, 0.7 * float(length(bends).max()))
+        width = max(FADE * usual, LEAST_FADE * float(length(bends).max()))
 
         def bent(xy: np.ndarray) -> np.ndarray:
             points = xy.reshape(-1, 2)
@@ -214,7 +226,7 @@ def hold_still(
         )
     if model == "warp":  # a guess where others would be is wrong by more than they bend
         shown = np.flatnonzero(visible[:, frame])
-        shown = shown[np.unique(np.linspace(0, len(shown) - 1, MOST_ANCHORS).round().astype(int))]
+        shown = shown[evenly(len(shown), MOST_ANCHORS)]
         xy, visible, sigma = xy[shown], visible[shown], sigma[shown]
         placed = np.isfinite(xy).all(-1) & np.isfinite(sigma)
         visible = visible | (placed & (visible.mean(0) < LEAST_SHOWN))
@@ -320,7 +332,7 @@ def _fitted(
     for _ in range(rounds):
         away = length(mapped(matrix, here) - there)
         scale = OUTLIER * max(1.5 * float(np.median(away)), float(np.median(sigma)))
-        weight = 1 / sigma**2 / (1 + (away / scale) ** 2) ** 2
+        weight = geman_mcclure(away, scale) / sigma**2
         matrix = _least_squares(here, there, weight, model)
     return matrix
 
@@ -345,13 +357,12 @@ def _smooth_bends(anchors: np.ndarray, bends: np.ndarray, sigma: np.ndarray) -> 
     kept = kept[left]
     if not _determined(anchors[kept], "warp"):
         return smooth
-    anchors, bends, doubt = anchors[kept], bends[kept], np.ones(len(kept))
+    anchors, bends, weight = anchors[kept], bends[kept], np.ones(len(kept))
     smoothing = SMOOTHING * (sigma[kept] / np.median(sigma[kept])) ** 2
     for _ in range(PASSES):
-        smooth[kept] = RBFInterpolator(anchors, bends, smoothing=smoothing * doubt)(anchors)
+        smooth[kept] = RBFInterpolator(anchors, bends, smoothing=smoothing / weight)(anchors)
         missed = length(smooth[kept] - bends)
-        scale = OUTLIER * max(float(np.median(missed)), LEAST_SIGMA)
-        doubt = (1 + (missed / scale) ** 2) ** 2
+        weight = geman_mcclure(missed, OUTLIER * max(float(np.median(missed)), LEAST_SIGMA))
     return smooth
 
 

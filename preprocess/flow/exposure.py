@@ -10,6 +10,8 @@ import cv2
 import numpy as np
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
+from omni.maths import geman_mcclure
+
 __all__ = ["relit"]
 
 SIZE, BLOCK = (128, 128), 3
@@ -84,7 +86,7 @@ def _colour_map(found: np.ndarray, wanted: np.ndarray) -> np.ndarray:
     fit = np.c_[np.zeros((3, 3)), np.median(difference, axis=1)]
     for _ in range(ROUNDS):
         residual = np.linalg.norm(difference - fit @ mean, axis=0)
-        weight = 1 / (1 + (residual / (2 * np.median(residual) + NOISE)) ** 2) ** 2
+        weight = geman_mcclure(residual, 2 * np.median(residual) + NOISE)
         weighted = mean * (weight / weight.sum())
         # Not by BLAS, whose long sums depend on the number of its threads.
         normal, right = (np.einsum("in,jn->ij", weighted, each) for each in (mean, difference))
