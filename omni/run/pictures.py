@@ -14,7 +14,7 @@ from omni.maths import inside
 from omni.run.exports import export
 from omni.run.folder import Run, held, load, video_of
 from omni.run.points import cover
-from omni.system import make_folder, replacing, timed
+from omni.system import make_folder, progress_bar, replacing, timed, watched
 from omni.tracking import Explanation, Tracks
 from omni.video import VideoSource, check_pictures, write_pictures, write_video
 from omni.views import Summaries, draw_moments, draw_tracks, render_videos, value_colors
@@ -49,13 +49,14 @@ def visualize(
         if opened.fitted and not (folder / "tracks.npz").is_file():
             export(opened, folder / "tracks.npz", edits=False)
         with timed(folder, "visualize"):
+            rate = store.timeline.played
             if video is not None:
                 # The video as it is shown, for the page on which tracks are seen.
-                rate = store.timeline.played
-                write_video(folder / "plate.mp4", iter(video), rate, crf=20)
+                with progress_bar("plate.mp4", len(video), unit="frames") as bar:
+                    write_video(folder / "plate.mp4", watched(video, bar.update), rate, crf=20)
             shown = _overlay_tracks(opened, SHOWN, answered) if tracks is None else tracks
             drawn = draw_tracks(plate(opened, video), shown)
-            write_pictures(folder / "overlay.mp4", drawn, store.timeline.played)
+            write_pictures(folder / "overlay.mp4", drawn, rate, store.timeline.numbers)
             if opened.fitted is None:
                 return
             render_videos(opened.reader, folder, output.render_side, output.render_frames)

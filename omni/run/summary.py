@@ -1,21 +1,21 @@
 """What a run will take, and how good it became: one line each."""
 
-import time
+import timeit
 
 import numpy as np
-import torch
 
 from omni.config import Config
+from omni.preprocess.flow import DisFlow
 from omni.run.folder import Run
-from omni.system import torch_threads
+from omni.system import single_threaded_opencv
 from omni.tracking import Tracks
 
 __all__ = ["forecast", "quality"]
 
-_STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 3.3e-5, 0.07, 1.9e-4
+_STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 4e-5, 0.07, 1.1e-4
 """Of the fit for each sample, and before it for each frame, and of the read-out for each point in
-each frame, on a CPU whose `_matrix_seconds` are _REFERENCE."""
-_REFERENCE = 0.05
+each frame, on a CPU whose `_flow_seconds` are _REFERENCE."""
+_REFERENCE = 0.08
 
 _READ_OUTS = 2
 """By flow alone, and after the fit; the overlay draws mostly the same tracks."""
@@ -33,7 +33,7 @@ def forecast(config: Config, num_frames: int, points: int) -> str:
         num_frames: of the video.
         points: whose tracks are exported.
     """
-    speed = _matrix_seconds() / _REFERENCE
+    speed = _flow_seconds() / _REFERENCE
     sampling, samples = config.sampling, config.render.samples
     fit = config.optim.steps * sampling.pairs * sampling.points * samples * _STEP_SECONDS
     fit += num_frames * _START_SECONDS
@@ -41,14 +41,17 @@ def forecast(config: Config, num_frames: int, points: int) -> str:
     return f"fit about {_words(speed * fit)}, tracks about {_words(speed * tracks)}"
 
 
-def _matrix_seconds() -> float:
-    """How long products of the sizes of the fit take."""
-    values, weight = torch.ones(1024, 64), torch.full((64, 64), 1.5 / 64)
-    with torch_threads(1):  # as the fit
-        began = time.perf_counter()
-        for _ in range(500):
-            values = torch.tanh(values @ weight)
-        return time.perf_counter() - began
+def _flow_seconds() -> float:
+    """How long a small flow takes.
+
+    Like fit and read-out it consists of many small operations on arrays, and on the processors that
+    were measured all three are slower by about the same factor. Products of matrices are not
+    (docs/experiments/cost.md).
+    """
+    picture = np.random.default_rng(0).integers(0, 256, (128, 130, 3), np.uint8)
+    first, second = picture[:, 2:].copy(), picture[:, :-2].copy()
+    with single_threaded_opencv():
+        return min(timeit.repeat(lambda: DisFlow().estimate(first, second), repeat=3, number=1))
 
 
 def _words(seconds: float) -> str:

@@ -26,7 +26,7 @@ from omni.system.files import (
 )
 from omni.system.lock import is_locked, locked, require_lock
 from omni.system.memory import available_memory, forget_pages, out_of_memory, require_memory
-from omni.system.progress import Progress, progress_bar, unwatched
+from omni.system.progress import Progress, in_shares, progress_bar, unwatched, watched
 from omni.system.report import commit, read_report, timed
 from omni.system.schema import Shorthand, apply_settings, digest, parse_yaml, shorten, to_dict
 from omni.system.signals import Interrupted, interruptible, stop_signals
@@ -52,6 +52,7 @@ __all__ = [
     "commit",
     "crc32_of",
     "has_idle_gpu",
+    "in_shares",
     "is_intact",
     "is_locked",
     "interruptible",
@@ -88,5 +89,6 @@ __all__ = [
     "torch_threads",
     "unwatched",
     "unwritable",
+    "watched",
     "write_atomic",
 ]

@@ -5,14 +5,17 @@ import logging
 import sys
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
 
 from tqdm import tqdm
 
-__all__ = ["Progress", "progress_bar", "unwatched"]
+__all__ = ["Progress", "in_shares", "progress_bar", "unwatched", "watched"]
 
 Progress = Callable[[int], object]
 """Called with the number of items finished since the last call, as `update` of a bar is."""
+
+Item = TypeVar("Item")
 
 PERIOD = 20.0
 """Seconds of silence after which a line of log is due, whatever bar it comes from."""
@@ -72,8 +75,37 @@ def progress_bar(
     )
 
 
-def unwatched(count: int) -> None:
+def unwatched(count: float) -> None:
     """The `Progress` of work for which nobody shows any."""
+
+
+def watched(items: Iterable[Item], progress: Progress) -> Iterator[Item]:
+    """The same items, each of which counts as finished when the next one is asked for."""
+    for item in items:
+        yield item
+        progress(1)
+
+
+def in_shares(progress: Progress, count: int) -> Callable[[float], None]:
+    """For work on `count` items at once: a function that is told each further share of it.
+
+    >>> done = []
+    >>> advance = in_shares(done.append, 4)
+    >>> for share in (0.05, 0.7, 0.25):
+    ...     advance(share)
+    >>> done
+    [3, 1]
+    """
+    done, told = 0.0, 0
+
+    def advance(share: float) -> None:
+        nonlocal done, told
+        done += share
+        if more := round(done * count) - told:
+            told += more
+            progress(more)
+
+    return advance
 
 
 def _in_notebook() -> bool:

@@ -78,13 +78,13 @@ def answer_anchors(
         missing = np.flatnonzero(~stage.done)
         for start in range(0, len(missing), max(1, AT_ONCE // columns)):
             rows = missing[start : start + max(1, AT_ONCE // columns)]
-            found = reader.select(reader.region.queries_at(frame, grid[rows].reshape(-1, 2)))
+            queries = reader.region.queries_at(frame, grid[rows].reshape(-1, 2))
+            found = reader.select(queries, progress)
             confidence = np.stack([found.trust, found.visibility, found.sigma], -1)
             every = np.concatenate([found.xy, confidence, found.source], -1)
             values[rows] = every.reshape(values[rows].shape)
             for row in rows.tolist():
                 stage.mark(row)
-            progress(len(every))
     finally:
         stage.release()
     flat = np.array(values).reshape(-1, *values.shape[2:])

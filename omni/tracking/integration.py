@@ -12,6 +12,7 @@ Source: "Probabilistic Integration for Robust and Accurate Point Tracking" (ProT
 published correlation rule, which can be worse than its best source, replaced by the exact one.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Self
 
@@ -19,7 +20,7 @@ import numpy as np
 
 from omni.maths import inside, length
 from omni.store import UNKNOWN
-from omni.system import Progress, unwatched
+from omni.system import unwatched
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.links import Followed, Links
 
@@ -105,7 +106,7 @@ def integrate(
     frames: np.ndarray,
     xy: np.ndarray,
     imported: ImportedTracks | None = None,
-    progress: Progress = unwatched,
+    progress: Callable[[float], None] = unwatched,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
 
@@ -116,7 +117,7 @@ def integrate(
         frames: (N,) query frame of each point.
         xy: (N, 2) query positions, pixels of the processing resolution.
         imported: another tracker's tracks, if any.
-        progress: counts the T frames of each of the SWEEPS.
+        progress: is told each further share of the work (see `omni.system.in_shares`).
 
     Returns:
         States of the N points in all T frames.
@@ -124,12 +125,13 @@ def integrate(
     chains = Chains.start(links.num_frames, frames, xy)
     labels, outside = links.labels(frames, xy), np.zeros(chains.level.shape, bool)
     sweep = _Integration(chains, links, imported, frames, labels, np.zeros(len(xy), bool), outside)
-    for side, step in SWEEPS:
-        for target in range(links.num_frames)[::step]:
-            wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
-            sweep.advance(target, step, np.flatnonzero(wanted))
-            links.release()
-            progress(1)
+    moves = [(side, step, t) for side, step in SWEEPS for t in range(links.num_frames)[::step]]
+    moves = [(side, step, t) for side, step, t in moves if ((t - frames) * side > 0).any()]
+    for side, step, target in moves:
+        wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
+        sweep.advance(target, step, np.flatnonzero(wanted))
+        links.release()
+        progress(1 / len(moves))
     return chains
 
 

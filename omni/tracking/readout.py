@@ -14,7 +14,7 @@ from omni.errors import OmniError
 from omni.field import Field, global_motion
 from omni.maths import REFERENCE_SIDE, Camera, find_overlay, inside, pixel_centers
 from omni.store import Store
-from omni.system import Progress, require_memory, run_in_slices, slices, unwatched
+from omni.system import Progress, in_shares, require_memory, run_in_slices, slices, unwatched
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
@@ -76,6 +76,9 @@ DIM = 0.75
 LOST_SIGMA = 0.15
 """Standard deviation of a point in a frame that no flow leads to, short sides of the picture for a
 step of one frame; it grows with the square root of the frames."""
+
+_Part = tuple[Candidates, torch.Tensor]
+"""Candidates of some points, and their features."""
 
 
 class Reader(FieldReader):
@@ -259,7 +262,7 @@ class Reader(FieldReader):
         first, second = np.split(path, 2, axis=1)
         return (second - first) / (after - before)[:, None].astype(np.float32)
 
-    def select(self, query_points: np.ndarray) -> Selection:
+    def select(self, query_points: np.ndarray, progress: Progress = unwatched) -> Selection:
         """Smoothed positions and predicted confidence in every frame, processing pixels.
 
         Arguments and errors are those of `tracks`.
@@ -267,7 +270,7 @@ class Reader(FieldReader):
         points, parts = self._checked(query_points), list[Selection]()
 
         def select(rows: slice) -> None:
-            path, selected = self._answered(points[rows])
+            path, selected = self._answered(points[rows], progress)
             queried = np.arange(len(selected.xy)), np.rint(points[rows, 0]).astype(int)
             xy = path.at(np.arange(self.num_frames))
             xy[queried] = self.region.position_of(points[rows])
@@ -276,14 +279,14 @@ class Reader(FieldReader):
         self._in_chunks(len(points), select)
         return Selection.joined(parts)
 
-    def candidates(self, query_points: np.ndarray) -> Iterator[tuple[Candidates, torch.Tensor]]:
+    def candidates(self, query_points: np.ndarray) -> Iterator[_Part]:
         """Candidates and their features, part by part of the points; processing pixels.
 
         See `omni.tracking.selection`. Arguments and errors are those of `tracks`.
         """
         points = self._points(self._checked(query_points))
         for rows in slices(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
-            yield from self._candidates_of(points.subset(rows))
+            yield from self._candidates_of(points.subset(rows), unwatched)
 
     def _track_at(
         self, queries: np.ndarray, times: np.ndarray, progress: Progress
@@ -390,30 +393,28 @@ class Reader(FieldReader):
         """The positions selected among all candidates of points."""
         parts, done = list[Selection](), 0
         scale = min(self.size) / REFERENCE_SIDE
-        for candidates, features in self._candidates_of(points):
+        for candidates, features in self._candidates_of(points, progress):
             frames = points.frames[done : (done := done + len(features))]
             parts.append(select_candidates(self.network, features, candidates, frames, scale))
-            progress(len(features))
         return Selection.joined(parts)
 
-    def _candidates_of(self, points: "_Points") -> Iterator[tuple[Candidates, torch.Tensor]]:
-        """Candidates and features of points, part by part."""
+    def _candidates_of(self, points: "_Points", progress: Progress) -> Iterator[_Part]:
+        """Candidates and features of points, part by part.
+
+        Half of the points count while the chains of all are followed, which takes about as long as
+        the rest, and the others as their parts are used.
+        """
         frames, xy, count = points.frames, points.xy, len(points.xy)
+        chained, used = (in_shares(progress, half) for half in (count // 2, count - count // 2))
         around = neighbours(self.links, self.frames, frames, xy)
         grid = node_grid(self.size)[0].reshape(-1, 2)
         nodes, index = np.unique(frames[:, None] * len(grid) + around.index, return_inverse=True)
         around = replace(around, index=index.reshape(count, -1))
-        anchors = self.anchors
-        if anchors is not None and (frames != anchors.frame).any():
-            anchors = None
+        anchors = self.anchors if self.anchors and (frames == self.anchors.frame).all() else None
         followed = nodes if anchors is None else nodes[:0]
-        chains = integrate(
-            self.links,
-            np.concatenate([frames, followed // len(grid)]),
-            np.concatenate([xy, grid[followed % len(grid)]]),
-            self.imported,
-        )
-        own, of_nodes = chains.split(count)
+        starts = np.concatenate([frames, followed // len(grid)])
+        places = np.concatenate([xy, grid[followed % len(grid)]])
+        own, of_nodes = integrate(self.links, starts, places, self.imported, chained).split(count)
         tracked = self._tracked(own, points.field)
         if anchors is None:
             others, source = self._tracked(of_nodes), NODE
@@ -430,6 +431,7 @@ class Reader(FieldReader):
                 mine, some.field, others, source, near, some.frames, self.camera, resting, shots
             )
             yield candidates, candidate_features(candidates, self.frames, some.frames)
+            used(len(some.xy) / count)
 
     def _tracked(self, chains: Chains, field: FieldEstimate | None = None) -> Tracked:
         path = bridged_path(chains, self.camera, field)

@@ -6,9 +6,9 @@ import torch
 from omni.field import LongTracks
 from omni.maths import pixel_centers
 from omni.store import Store
-from omni.system import progress_bar
+from omni.system import in_shares, progress_bar
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.integration import STRICT, SWEEPS, integrate
+from omni.tracking.integration import STRICT, integrate
 from omni.tracking.links import Links
 from omni.tracking.tracks import Tracks
 
@@ -57,8 +57,8 @@ def chain_tracks(store: Store) -> LongTracks:
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_TRACKS))))
     points = pixel_centers(store.size, stride).reshape(-1, 2)
     queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
-    with progress_bar("long tracks", len(SWEEPS) * store.num_frames, unit="steps") as bar:
-        chains = integrate(Links(store), *queries, progress=bar.update)
+    with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
+        chains = integrate(Links(store), *queries, progress=in_shares(bar.update, len(queries[0])))
     seen = chains.level == STRICT
     sigma = np.where(seen, np.maximum(chains.sigma, LEAST_SIGMA), 1)
     arrays = (each.swapaxes(0, 1).astype(np.float32, "C") for each in (chains.xy, sigma, seen))

@@ -7,7 +7,7 @@ import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.system import make_folder, replacing, unwritable
+from omni.system import make_folder, progress_bar, replacing, unwritable, watched
 from omni.video.names import numbered_name
 from omni.video.writing import write_video
 
@@ -34,13 +34,20 @@ def write_pictures(
         path: `.mp4`; `.gif` or `.webp`, which repeat; or `NAME.####.png`, a file for each.
         pictures: at least one.
         fps: frames per second.
-        numbers: of the frames, for `NAME.####.png`; default from 0.
+        numbers: of the frames, for `NAME.####.png` and the progress; default from 0.
 
     Raises:
         OmniError: another extension, or it cannot be written.
     """
     check_pictures(path)
     make_folder(path.parent)
+    with progress_bar(path.name, None if numbers is None else len(numbers), unit="frames") as bar:
+        _write(path, watched(pictures, bar.update), fps, numbers)
+
+
+def _write(
+    path: Path, pictures: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None
+) -> None:
     suffix = path.suffix.lower()
     if suffix == ".mp4":
         write_video(path, pictures, fps)

@@ -29,11 +29,11 @@ def test_interrupted_anchors_are_continued_and_finished_ones_read(reader, tmp_pa
     rows, calls, select = len(node_grid(reader.size)[0]), [], reader.select
     assert rows >= 4
 
-    def interrupted(queries):
+    def interrupted(queries, progress):
         calls.append(queries)
         if len(calls) == 3:
             raise KeyboardInterrupt
-        return select(queries)
+        return select(queries, progress)
 
     monkeypatch.setattr(reader, "select", interrupted)
     with pytest.raises(KeyboardInterrupt):
