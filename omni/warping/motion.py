@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.maths import evenly, inside, length, pixel_centers
+from omni.maths import inside, length, pixel_centers
 from omni.tracking import Links
 from omni.warping.refinement import discounted
 
@@ -107,7 +107,7 @@ def _departures(
     """For each stored flow: its gap, where (n,) it counts, and how far (n,) points (n, 2) are in
     pixels from where they would be if they moved as those `beside` do.
     """
-    some = beside[evenly(len(beside), POINTS)]
+    some = beside[np.linspace(0, len(beside) - 1, min(POINTS, len(beside))).astype(int)]
     for other in (t + step for gap in links.gaps for step in (-gap, gap)):
         if not (0 <= other < links.num_frames and links.stored(t, other)):
             continue

@@ -38,9 +38,11 @@ _MATCHED = 0.5  # block matching over search
 _SMOOTHED = -0.3  # the smoothed search may even be worse, for it is more cycle consistent
 _NARROW = 1.0  # flow propagated in narrow windows
 
-# Of a learned method's flow: largest cycle error, in pixels and as a share of its length; pixels
-# from the other flow beyond which it may cost so many grey levels more.
-_CYCLE, _CYCLE_SHARE, _APART, _RELIABLE = 1.5, 0.05, 4.0, 8.0
+# Of a learned method's flow: largest cycle error, in pixels and as a share of its length, and least
+# distance in pixels from the other flow.
+_CYCLE, _CYCLE_SHARE, _APART = 1.5, 0.05, 4.0
+# Grey levels: the cost below which it is taken in any case, and by which it must win otherwise.
+_ALIKE, _LEARNED = 6.0, 1.0
 
 
 class DisFlow:
@@ -109,8 +111,10 @@ class DisFlow:
     ) -> np.ndarray:
         """`flow` with the learned method's, refined, where that is better.
 
-        Wrong flow often looks right, which photometric cost cannot tell. So where the learned flow
-        leads forth and back, and is far from the other, it may cost more.
+        It counts where it leads forth and back, and is far from the other. Wrong flow often looks
+        right, so the learned one need not look better, only alike. Where it does not even do that
+        it must win: a network's flow leads forth and back for hidden points, too, and they would be
+        called visible.
         """
         assert self._learned is not None
         with self._turn:  # one pair at a time, which uses all cores by itself
@@ -122,7 +126,9 @@ class DisFlow:
         # Coarse as it is, it would lose to any wrong flow.
         learned = _coarse_to_fine(frames, forth)
         apart = length(learned - flow) > _APART
-        return consistency.choose([flow, learned], [0, -_RELIABLE * (reliable & apart)])
+        cost = consistency.cost(learned)
+        better = (cost < _ALIKE) | (cost + _LEARNED < consistency.cost(flow))
+        return np.where((reliable & apart & better)[..., None], learned, flow)
 
 
 class SearchFlow:

@@ -92,6 +92,16 @@ def test_a_learned_flow_that_leads_forth_and_back_wins_over_one_that_only_looks_
     assert abs(unreliable + 2) < 0.5
 
 
+def test_a_learned_flow_gives_hidden_points_no_way_forth_and_back():
+    """A network finds one for anything. By it they would be called visible."""
+    first = texture((128, 160))
+    second, hidden = shifted(first, 2, 0), np.s_[40:88, 56:104]
+    second[hidden] = texture((128, 160), 1)[hidden]
+    flow = DisFlow(learned=Learned(first, [12, 0], [-12, 0])).estimate(first, second)
+    taken = np.abs(flow[46:82, 60:86] - np.float32([12, 0])).max(-1) < 4
+    assert taken.mean() < 0.2
+
+
 def test_a_bad_initial_flow_does_no_harm():
     image = texture((96, 128))
     images = image, shifted(image, 2, 0)
