@@ -423,7 +423,7 @@ def test_anchors_are_answered_once_until_what_they_come_from_changes(
 ):
     answered, select = [], Reader.select
     monkeypatch.setattr(
-        Reader, "select", lambda self, q: answered.append(q[0, 0]) or select(self, q)
+        Reader, "select", lambda self, q, *rest: answered.append(q[0, 0]) or select(self, q, *rest)
     )
     first = fitted_run.dense(0)
     assert first.tracks.shape == (48 * 64, 6, 2)
