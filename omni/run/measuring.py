@@ -27,7 +27,7 @@ from omni.run.folder import Run
 from omni.run.painting import footage_of, open_run
 from omni.run.points import object_queries, parse_points
 from omni.run.tables import TABLES, write_table
-from omni.system import map_in_order, progress_bar, write_atomic
+from omni.system import map_in_order, progress_bar, watched, write_atomic
 from omni.tracking import read_queries
 from omni.video import check_pictures, load_masks, numbered_name, write_pictures
 from omni.views import check_pattern, draw_measures, draw_values, plot, write_maps
@@ -224,10 +224,7 @@ def measure_strain(
         raise OmniError(f"{source.path} has one frame: nothing is strained in it")
     opened = open_run(folder, source)
     with progress_bar("strain", len(source), unit="frames") as bar:
-        found = []
-        for one in strain_maps(opened, points, first, window, tensor):
-            found.append(one)
-            bar.update()
+        found = list(watched(strain_maps(opened, points, first, window, tensor), bar.update))
     maps = {name: np.stack([one[name] for one in found]) for name in found[0]}
     numbers = source.timeline.numbers
     facts = {

@@ -1,14 +1,13 @@
 """Commands that carry pictures and masks through a video by the motion of a run, or undo it."""
 
 import logging
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
 
 import cv2
 import numpy as np
-from tqdm import tqdm
 
 from omni.errors import OmniError
 from omni.maths import Timeline, mapped
@@ -20,7 +19,14 @@ from omni.run.points import object_queries, things_in
 from omni.run.stages import optimize
 from omni.run.tables import write_table
 from omni.store import UNKNOWN, Store, shots_of
-from omni.system import choose_device, make_folder, map_in_order, progress_bar, write_atomic
+from omni.system import (
+    choose_device,
+    make_folder,
+    map_in_order,
+    progress_bar,
+    watched,
+    write_atomic,
+)
 from omni.tracking import corner_pin
 from omni.video import (
     VideoSource,
@@ -38,7 +44,6 @@ from omni.video import (
 from omni.warping import Model, Propagation, Transforms, paintings, soft_mask
 
 __all__ = [
-    "counted",
     "footage_of",
     "inpaint_video",
     "open_run",
@@ -96,7 +101,7 @@ def paint_video(
         kind = next(source.stored()).dtype
         frames = (_alone(each, kind, out) for each in frames)
     with progress_bar("painting", len(source), unit="frames") as bar:
-        write_plates(out, counted(frames, bar), source)
+        write_plates(out, watched(frames, bar.update), source)
 
 
 def inpaint_video(
@@ -143,21 +148,20 @@ def inpaint_video(
         log.warning("%d of %d frames have no mask and stay as they are", left, len(source))
     opened, kind, unseen = open_run(folder, source), next(source.stored()).dtype, 0
 
-    def frames(bar: tqdm) -> Iterator[np.ndarray]:
+    def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
         for result in opened.inpaint(things, wanted):
             unseen += int(result.unseen.sum())
             alpha = (~result.unseen)[..., None].astype(np.float32)
             layer = np.concatenate([result.picture * alpha, alpha], -1) if holes else None
             yield result.picture if layer is None else _alone(layer, kind, out)
-            bar.update()
 
     with progress_bar("inpainting", len(wanted), unit="frames") as bar:
         if plate is None:
-            write_plates(out, frames(bar), source)
+            write_plates(out, watched(frames(), bar.update), source)
         else:
             make_folder(out.parent)
-            (still,) = frames(bar)
+            (still,) = watched(frames(), bar.update)
             write_image(out, still, source.files[wanted[0]])
     masked = sum(int(things[t].sum()) for t in wanted if t in things)
     return unseen / max(1, masked)
@@ -281,15 +285,14 @@ def stabilise_video(
         return 0.0
     unseen = 0.0
 
-    def frames(bar: tqdm) -> Iterator[np.ndarray]:
+    def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
         for picture, missing in opened.stabilise(transforms, fill=not crop):
             unseen += float(missing.mean()) / len(source)
             yield picture
-            bar.update()
 
     with progress_bar("stabilising", len(source), unit="frames") as bar:
-        write_plates(out, frames(bar), source)
+        write_plates(out, watched(frames(), bar.update), source)
     return unseen
 
 
@@ -352,13 +355,6 @@ def open_run(folder: Path, source: VideoSource) -> Run:
     found = load(folder)
     found.video = source
     return found
-
-
-def counted(frames: Iterable[np.ndarray], bar: tqdm) -> Iterator[np.ndarray]:
-    """The same frames, each told to a progress bar once it is used."""
-    for frame in frames:
-        yield frame
-        bar.update()
 
 
 def _alone(layer: np.ndarray, kind: np.dtype, out: Path) -> np.ndarray:

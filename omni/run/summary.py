@@ -5,7 +5,6 @@ import timeit
 import numpy as np
 
 from omni.config import Config
-from omni.preprocess.flow import DisFlow
 from omni.run.folder import Run
 from omni.system import single_threaded_opencv
 from omni.tracking import Tracks
@@ -48,6 +47,8 @@ def _flow_seconds() -> float:
     were measured all three are slower by about the same factor. Products of matrices are not
     (docs/experiments/cost.md).
     """
+    from omni.preprocess.flow import DisFlow  # commands that only read a run do without it
+
     picture = np.random.default_rng(0).integers(0, 256, (128, 130, 3), np.uint8)
     first, second = picture[:, 2:].copy(), picture[:, :-2].copy()
     with single_threaded_opencv():

@@ -106,7 +106,7 @@ def integrate(
     frames: np.ndarray,
     xy: np.ndarray,
     imported: ImportedTracks | None = None,
-    progress: Callable[[float], None] = unwatched,
+    share_done: Callable[[float], None] = unwatched,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
 
@@ -117,7 +117,7 @@ def integrate(
         frames: (N,) query frame of each point.
         xy: (N, 2) query positions, pixels of the processing resolution.
         imported: another tracker's tracks, if any.
-        progress: is told each further share of the work (see `omni.system.in_shares`).
+        share_done: is told each further share of the work (see `omni.system.in_shares`).
 
     Returns:
         States of the N points in all T frames.
@@ -126,12 +126,13 @@ def integrate(
     labels, outside = links.labels(frames, xy), np.zeros(chains.level.shape, bool)
     sweep = _Integration(chains, links, imported, frames, labels, np.zeros(len(xy), bool), outside)
     moves = [(side, step, t) for side, step in SWEEPS for t in range(links.num_frames)[::step]]
+    # Frames on whose side no query lies take no time, and must not count as work.
     moves = [(side, step, t) for side, step, t in moves if ((t - frames) * side > 0).any()]
     for side, step, target in moves:
         wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
         sweep.advance(target, step, np.flatnonzero(wanted))
         links.release()
-        progress(1 / len(moves))
+        share_done(1 / len(moves))
     return chains
 
 

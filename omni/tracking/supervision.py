@@ -58,7 +58,7 @@ def chain_tracks(store: Store) -> LongTracks:
     points = pixel_centers(store.size, stride).reshape(-1, 2)
     queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
     with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
-        chains = integrate(Links(store), *queries, progress=in_shares(bar.update, len(queries[0])))
+        chains = integrate(Links(store), *queries, None, in_shares(bar.update, len(queries[0])))
     seen = chains.level == STRICT
     sigma = np.where(seen, np.maximum(chains.sigma, LEAST_SIGMA), 1)
     arrays = (each.swapaxes(0, 1).astype(np.float32, "C") for each in (chains.xy, sigma, seen))

@@ -80,14 +80,12 @@ class PhotoConsistency:
     def _box_mean(self, values: np.ndarray) -> np.ndarray:
         return cv2.blur(values, self._box)
 
-    def choose(
-        self, flows: Sequence[np.ndarray], penalties: Sequence[float | np.ndarray]
-    ) -> np.ndarray:
+    def choose(self, flows: Sequence[np.ndarray], penalties: Sequence[float]) -> np.ndarray:
         """Per pixel the flow `(h, w, 2)` of least cost; the first of equals.
 
         Args:
             flows: candidates, `(h, w, 2)` float32 pixels each.
-            penalties: grey levels added to the cost of each, one or `(h, w)`.
+            penalties: grey levels added to the cost of each.
         """
         chosen = flows[0].copy()
         least = self.cost(flows[0]) + penalties[0]
