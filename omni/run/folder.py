@@ -87,6 +87,10 @@ log = logging.getLogger(__name__)
 MOST_CHAINS = 4000
 """Tracks by which the camera's motion is found."""
 
+LOST = 0.04
+"""Share of the short side of the picture from which the median sigma of a thing's points says that
+it is lost (docs/experiments/measurement.md)."""
+
 ANCHORED = 600
 """Most frames that all anchors of a warper together are followed through, if there are several."""
 
@@ -419,6 +423,8 @@ class Run:
     ) -> Transforms:
         """The transforms by which something is where one frame shows it.
 
+        A warning tells of frames in which most of the points are lost.
+
         Args:
             frame: counted from 0.
             model: of the motion that is taken out.
@@ -438,7 +444,15 @@ class Run:
             sigma = np.where(seen, chains.sigma[some].numpy() / store.region.scale, np.inf)
             return hold_still(xy, seen, sigma, frame, model)
         tracks = self.tracks(query_points)
-        return hold_still(tracks.tracks, tracks.visible, tracks.sigma, frame, model)
+        held = hold_still(tracks.tracks, tracks.visible, tracks.sigma, frame, model)
+        sure = np.median(tracks.sigma, axis=0) < LOST * min(self.store.region.extent)
+        if not sure.all():
+            log.warning(
+                "what shall hold still is lost in %d of %d frames, first in frame %g, and may move "
+                "there: hold it by a few points, and pin these where they are (omni edit --pin)",
+                *((~sure).sum(), len(sure), self.store.timeline.numbers[sure.argmin()]),
+            )
+        return held
 
     def stabilise(
         self, transforms: Transforms, fill: bool = True

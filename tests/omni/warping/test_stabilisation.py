@@ -1,6 +1,7 @@
 """Pictures that hold still: transforms from points whose motion is known, and what a run makes."""
 
 import csv
+import re
 
 import cv2
 import numpy as np
@@ -11,7 +12,8 @@ from PIL import Image
 from omni import run as runs
 from omni.cli.main import main
 from omni.errors import OmniError
-from omni.maths import mapped
+from omni.maths import length, mapped
+from omni.synthetic import make_clip
 from omni.warping import Transforms, hold_still, still_picture
 
 COUNT, FRAME = 12, 4
@@ -213,3 +215,26 @@ def test_transforms_are_written_for_tables_and_for_nuke(plate_run, tmp_path):
         main([*command, "--model", "warp"])
     with pytest.raises(OmniError, match="is no span of time"):
         runs.stabilise_video(plate_run.folder, tmp_path / "x.mp4", smooth="soon")
+
+
+@pytest.mark.slow
+def test_a_thing_that_is_lost_is_told_of_and_pins_hold_it(plate_run, tmp_path, caplog):
+    plate_run.transforms(0, "similarity", runs.object_queries(plate_run, None, 1))
+    assert "is lost" not in caplog.text
+    make_clip("shake", 8, (96, 128), 9001).save_clip(tmp_path / "clip.npz")
+    clip, folder = np.load(tmp_path / "clip.npz"), tmp_path / "run"
+    for t, frame in enumerate(clip["video"]):
+        Image.fromarray(frame).save(tmp_path / f"{101 + t}.png")
+    main(["preprocess", str(tmp_path), "-o", str(folder), "--config", "draft"])
+    point = (clip["dense_query"] == (0, 18, 26)).all(1)  # on a thing that is thrown about
+    query, truth = clip["dense_query"][point], clip["dense_tracks"][point]
+
+    def moved():
+        caplog.clear()
+        held = runs.load(folder).transforms(0, "translation", query)
+        return length(held.apply(truth) - truth[:, :1]).max()
+
+    assert moved() > 8 and re.search(r"is lost in \d of 8 frames, first in frame 10\d", caplog.text)
+    for t, (x, y) in enumerate(truth[0, 1:], 1):
+        main(["edit", str(folder), "--pin", f"0,18,26:{t},{y},{x}"])
+    assert moved() < 0.5 and "is lost" not in caplog.text
