@@ -11,7 +11,6 @@
 """
 
 import base64
-import hashlib
 import html
 import io
 import logging
@@ -38,6 +37,7 @@ from omni.store import Store
 from omni.system import (
     choose_device,
     digest,
+    digest_files,
     locked,
     make_folder,
     map_in_order,
@@ -302,10 +302,8 @@ class Run:
 
     def _inputs_of_tracks(self) -> str:
         """Hash of what tracks are computed from."""
-        paths = [self.checkpoint, self.folder / "matches.npz", WEIGHTS]
-        found = [path.read_bytes() if path.is_file() else b"" for path in paths]
         stages = {name: stage["key"] for name, stage in self.store.manifest["stages"].items()}
-        return digest(stages, [hashlib.sha256(data).hexdigest() for data in found])
+        return digest(stages, digest_files(self.checkpoint, self.folder / "matches.npz", WEIGHTS))
 
     def warper(self, frames: Iterable[int] = ()) -> Warper:
         """Where each pixel of a frame lies in any other one; see `omni.warping`.

@@ -13,6 +13,7 @@ from pathlib import Path
 import numpy as np
 import torch
 
+from omni import __version__
 from omni.config import Config
 from omni.evaluation import Method, baseline
 from omni.field import Trainer, fit_progress
@@ -24,7 +25,9 @@ from omni.run.pictures import visualize
 from omni.run.summary import forecast
 from omni.store import Store
 from omni.system import (
+    commit,
     digest,
+    digest_files,
     has_idle_gpu,
     locked,
     progress_bar,
@@ -33,7 +36,7 @@ from omni.system import (
     timed,
     torch_threads,
 )
-from omni.tracking import Edit, Reader, Tracks, long_tracks
+from omni.tracking import WEIGHTS, Edit, Reader, Tracks, long_tracks
 from omni.views import Summaries
 
 __all__ = [
@@ -63,8 +66,9 @@ def optimize(
 
     All of it goes into one run folder, which then answers any point of any frame.
 
-    Stages already finished with the same inputs and settings are skipped; an interrupted one
-    continues.
+    Preprocessing, chains and fit are skipped where they are finished with the same inputs and
+    settings; preprocessing and fit go on where they were interrupted. Tracks and videos are
+    written again.
 
     Args:
         video: a video file or a folder of frames.
@@ -270,14 +274,25 @@ def track(
 
 
 def _integrate_chains(run: Run, queries: Queries = None) -> Path:
-    """Write RUN/chains.npz, the tracks of integrated flows alone."""
+    """Write RUN/chains.npz, the tracks of integrated flows alone, unless it holds them already."""
     path, points = run.folder / "chains.npz", run.queries(queries)
+
+    def key() -> str:
+        # With the file itself, so that one which was damaged or replaced is written again.
+        stored = [run.store.manifest[part] for part in ("stages", "video")]
+        files = digest_files(path, run.folder / "matches.npz", WEIGHTS)
+        return digest(__version__, commit(), stored, points.tolist(), files)
+
     run.use_threads()
+    if run.report.get("stages", {}).get("chains", {}).get("key") == key():
+        log.info("the tracks of flow alone are finished")
+        return path
     with timed(run.folder, "chains") as record:
         reader = Reader(run.store, None, run.config.output.chunk, run.matches)
         with progress_bar("tracks of flow alone", len(points), unit="tracks") as bar:
             tracks = reader.tracks(points, None, bar.update)
         tracks.save(path)
+        record["key"] = key()
         record["visible"] = round(float(tracks.visible.mean()), 4)
         record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)
     return path

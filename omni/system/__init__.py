@@ -28,7 +28,15 @@ from omni.system.lock import is_locked, locked, require_lock
 from omni.system.memory import available_memory, forget_pages, out_of_memory, require_memory
 from omni.system.progress import Progress, in_shares, progress_bar, unwatched, watched
 from omni.system.report import commit, read_report, timed
-from omni.system.schema import Shorthand, apply_settings, digest, parse_yaml, shorten, to_dict
+from omni.system.schema import (
+    Shorthand,
+    apply_settings,
+    digest,
+    digest_files,
+    parse_yaml,
+    shorten,
+    to_dict,
+)
 from omni.system.signals import Interrupted, interruptible, stop_signals
 from omni.system.stage import Stage
 from omni.system.threads import (
@@ -59,6 +67,7 @@ __all__ = [
     "keep_arrays",
     "kept_arrays",
     "digest",
+    "digest_files",
     "examine_machine",
     "forget_pages",
     "locked",

@@ -11,13 +11,22 @@ import math
 import reprlib
 import types
 import typing
+from pathlib import Path
 from typing import Any, Literal
 
 import yaml
 
 from omni.errors import OmniError
 
-__all__ = ["Shorthand", "apply_settings", "digest", "parse_yaml", "shorten", "to_dict"]
+__all__ = [
+    "Shorthand",
+    "apply_settings",
+    "digest",
+    "digest_files",
+    "parse_yaml",
+    "shorten",
+    "to_dict",
+]
 
 
 class Shorthand:
@@ -73,6 +82,12 @@ def digest(*parts: Any) -> str:
     """
     text = json.dumps(parts, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def digest_files(*paths: Path) -> list[str]:
+    """The SHA-256 of each file, as a part for `digest`; a missing one counts as empty."""
+    contents = (path.read_bytes() if path.is_file() else b"" for path in paths)
+    return [hashlib.sha256(data).hexdigest() for data in contents]
 
 
 def parse_yaml(text: str, where: str) -> Any:

@@ -300,6 +300,15 @@ def test_settings_of_the_output_take_effect_in_a_finished_run(optimized, clip, t
     np.testing.assert_array_equal(omni.load(run, "cpu").at(1.5).query_points, queries)
 
 
+def test_chains_are_followed_again_only_where_they_would_differ(clip, tmp_path):
+    path = runs.track(clip, tmp_path / "run", "cpu", TINY)
+    first, written = path.read_bytes(), path.stat().st_mtime_ns
+    assert runs.track(clip, path.parent, None, ["optim.steps=7"]).stat().st_mtime_ns == written
+    path.write_bytes(first[:-9])
+    assert runs.track(clip, path.parent).read_bytes() == first
+    assert Tracks.load(runs.track(clip, path.parent, None, ["data.fps=7"])).timeline.fps == 7
+
+
 def contents(folder):
     """Every file of a folder with its bytes and time of change, but the report of the stages."""
     files = [path for path in folder.rglob("*") if path.is_file() and path.name != "report.json"]
