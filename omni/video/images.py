@@ -76,9 +76,9 @@ def list_images(path: Path) -> list[Path]:
     except OSError as error:
         raise OmniError(f"folder {path} cannot be read ({error.strerror})") from None
     if not files:
-        raise OmniError(
-            f"folder {path} holds no images: give a folder of frames (jpg, png, exr, ...)"
-        )
+        inner = [file.parent for file in path.glob("*/*") if file.suffix.lower() in SUFFIXES]
+        example = f", such as {min(inner)}" if inner else " (jpg, png, exr, ...)"
+        raise OmniError(f"folder {path} holds no images: give a folder of frames{example}")
     return one_sequence(sorted(files, key=natural_key), path)
 
 

@@ -250,6 +250,7 @@ def test_folders_without_frames_are_named(tmp_path):
     check_error(lambda: open_video(tmp_path / "empty"), "empty holds no images")
     one = write_folder(tmp_path / "one", ["0.png"])
     check_error(lambda: open_video(one), "fewer than 2")
+    check_error(lambda: open_video(tmp_path), "holds no images: .* such as .*one$")
 
 
 def test_frames_of_different_sizes_name_the_file_and_both_sizes(tmp_path):
