@@ -4,7 +4,8 @@ Features of both images at an eighth of their size are matched globally, the flo
 what has no match, and refined at a quarter by matching within a window. Parameters have the names
 of the published checkpoints.
 
-Letters: B pairs, C channels, H x W size of features, W windows along a side.
+Letters: B pairs, C channels, H x W size of features, W windows along a side, N features
+of a window.
 
 Source: Xu et al., GMFlow: Learning Optical Flow via Global Matching, CVPR 2022; two scales.
 """
@@ -14,6 +15,8 @@ import math
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
+
+from omni.system import slices
 
 __all__ = ["MULTIPLE", "GMFlow"]
 
@@ -31,6 +34,9 @@ numbers of windows make those of a square image too narrow, and its flow up to 1
 
 MATCHING_RADIUS, PROPAGATION_RADIUS = 4, 1
 """Radii of the windows at a quarter, in its pixels."""
+
+CACHED = 1024
+"""Features that a CPU takes through a block at once: those of whole images exceed its cache."""
 
 UPSAMPLING = 4
 MEAN, STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
@@ -98,29 +104,16 @@ class Attention(nn.Module):
             )
             self.norm2 = nn.LayerNorm(CHANNELS)
 
-    def forward(
-        self, source: Tensor, target: Tensor, windows: Windows, mask: Tensor | None
-    ) -> Tensor:
-        """Of features `(B, H, W, C)`.
+    def forward(self, source: Tensor, target: Tensor, mask: Tensor | None) -> Tensor:
+        """Of the features `(M, N, C)` of M windows.
 
         Args:
             source: which attend.
             target: to which.
-            windows: within which they attend.
-            mask: of `_shifted_mask`, with windows moved by half their size; None without.
+            mask: `(M, N, N)` added to the scores; None without.
         """
         parts = self.q_proj(source), self.k_proj(target), self.v_proj(target)
-        height, width = (s // n for s, n in zip(source.shape[1:3], windows, strict=True))
-        if mask is not None:
-            shift = height // 2, width // 2
-            parts = tuple(part.roll((-shift[0], -shift[1]), (1, 2)) for part in parts)
-        q, k, v = (_split(part, windows).flatten(1, 2) for part in parts)
-        if mask is not None:
-            mask = mask.repeat(len(source), 1, 1)
-        message = F.scaled_dot_product_attention(q, k, v, mask)
-        message = _merged(message.unflatten(1, (height, width)), windows)
-        if mask is not None:
-            message = message.roll(shift, (1, 2))
+        message = F.scaled_dot_product_attention(*parts, mask)
         message = self.norm1(self.merge(message))
         if self.deep:
             message = self.norm2(self.mlp(torch.cat([source, message], dim=-1)))
@@ -134,12 +127,25 @@ class TransformerBlock(nn.Module):
         super().__init__()
         self.self_attn, self.cross_attn_ffn = Attention(deep=False), Attention(deep=True)
 
-    def forward(
-        self, source: Tensor, target: Tensor, windows: Windows, mask: Tensor | None
-    ) -> Tensor:
-        """Of features `(B, H, W, C)`; arguments as `Attention`."""
-        source = self.self_attn(source, source, windows, mask)
-        return self.cross_attn_ffn(source, target, windows, mask)
+    def forward(self, both: Tensor, windows: Windows, mask: Tensor | None) -> Tensor:
+        """Of features `(2 B, H, W, C)`, the first images of all pairs and then the second ones.
+
+        Args:
+            both: the features.
+            windows: within which they attend.
+            mask: of `_shifted_mask` for every image, with windows moved by half their size; None
+                without.
+        """
+        size = [side // number for side, number in zip(both.shape[1:3], windows, strict=True)]
+        down, right = (0 if mask is None else side // 2 for side in size)
+        sources = _split(both.roll((-down, -right), (1, 2)), windows).flatten(1, 2)
+        targets, found = sources.roll(len(sources) // 2, 0), torch.empty_like(sources)
+        at_once = max(1, CACHED // sources.shape[1]) if both.device.type == "cpu" else len(sources)
+        for some in slices(len(sources), at_once):
+            source, barred = sources[some], None if mask is None else mask[some]
+            source = self.self_attn(source, source, barred)
+            found[some] = self.cross_attn_ffn(source, targets[some], barred)
+        return _merged(found.unflatten(1, size), windows).roll((down, right), (1, 2))
 
 
 class Transformer(nn.Module):
@@ -155,10 +161,9 @@ class Transformer(nn.Module):
         position = _positions((size[0] // windows[0], size[1] // windows[1]), first)
         position = position.repeat(*windows, 1)
         both = torch.cat([first, second]).movedim(1, -1) + position
-        mask = _shifted_mask(size, windows, both)
+        mask = _shifted_mask(size, windows, both).repeat(len(both), 1, 1)
         for number, layer in enumerate(self.layers):
-            others = torch.cat(both.chunk(2)[::-1])
-            both = layer(both, others, windows, mask if number % 2 else None)
+            both = layer(both, windows, mask if number % 2 else None)
         first, second = both.movedim(-1, 1).chunk(2)
         return first, second
 
@@ -218,16 +223,17 @@ class GMFlow(nn.Module):
         windows = _windows(first[0].shape[-2:], WINDOW_EIGHTH, MOST_EIGHTH)
         source, target = self.transformer(first[0], second[0], windows)
         source, target = torch.cat([source, target]), torch.cat([target, source])
-        flow = self.feature_flow_attn.everywhere(source, _matched_globally(source, target))
+        with _single_precision(source):
+            flow = self.feature_flow_attn.everywhere(source, _matched_globally(source, target))
         if not refine:
             return _enlarged(flow, 8)
         flow = _enlarged(flow, 2)
         source, target = torch.cat([first[1], second[1]]), torch.cat([second[1], first[1]])
         windows = _windows(source.shape[-2:], WINDOW_QUARTER, MOST_QUARTER)
         source, target = self.transformer(source, _warped(target, flow), windows)
-        flow = flow + _matched_nearby(source, target)
-        flow = self.feature_flow_attn.nearby(source, flow)
-        return self._upsampled(flow, source)
+        with _single_precision(source):
+            flow = flow + _matched_nearby(source, target)
+            return self._upsampled(self.feature_flow_attn.nearby(source, flow), source)
 
     def _upsampled(self, flow: Tensor, features: Tensor) -> Tensor:
         """Convex combinations of neighbours, as in RAFT, section 3.3."""
@@ -237,6 +243,11 @@ class GMFlow(nn.Module):
         around = around.unflatten(1, (2, 9)).unflatten(-1, flow.shape[-2:])
         fine = torch.einsum("bkijhw,bckhw->bchiwj", weight, around)
         return fine.flatten(4, 5).flatten(2, 3)
+
+
+def _single_precision(like: Tensor) -> torch.autocast:
+    """For positions and flow, which half precision would round by up to pixels."""
+    return torch.autocast(like.device.type, enabled=False)
 
 
 def _windows(size: torch.Size, window: tuple[int, int], most: int) -> Windows:
@@ -324,10 +335,12 @@ def _matched_nearby(source: Tensor, target: Tensor) -> Tensor:
 
 def _window_products(source: Tensor, target: Tensor, radius: int) -> Tensor:
     """Products `(B, (2 r + 1)^2, H, W)` of features with those around them, row by row."""
-    height, width = source.shape[-2:]
+    height = source.shape[2]
     padded, side = F.pad(target, [radius] * 4), range(2 * radius + 1)
-    moved = (padded[..., y : y + height, x : x + width] for y in side for x in side)
-    return torch.stack([(source * one).sum(1) for one in moved], dim=1)
+    # One product of whole rows, of which a band is kept, is faster than one for each shift.
+    rows = (source.movedim(1, -1) @ padded[:, :, y : y + height].movedim(1, 2) for y in side)
+    bands = [torch.stack([row.diagonal(x, 2, 3) for x in side], dim=1) for row in rows]
+    return torch.cat(bands, dim=1)
 
 
 def _warped(features: Tensor, flow: Tensor) -> Tensor:

@@ -72,7 +72,7 @@ class GmFlow(NetworkFlow):
             self._flows.popitem(last=False)
         return flows
 
-    @torch.inference_mode()
+    @torch.no_grad()
     def _match(self, pairs: list[Pair], images: dict[bytes, np.ndarray]) -> dict[Pair, np.ndarray]:
         """Flow of pairs in both directions."""
         first, second = (self._stack([images[pair[side]] for pair in pairs]) for side in (0, 1))
@@ -86,12 +86,12 @@ class GmFlow(NetworkFlow):
         return {key: one.copy() for key, one in zip(keys, flows, strict=True)}
 
     def _half(self) -> torch.autocast:
-        """Also where a CPU multiplies such matrices at once: a start need not be exact."""
-        if self._device.type != "cpu" or self._refine:
+        """Also where a CPU has instructions for it."""
+        if self._device.type != "cpu":
             return super()._half()
         # Older versions of torch cannot tell.
         capabilities: dict[str, bool] = getattr(torch.cpu, "get_capabilities", dict)()
-        return torch.autocast("cpu", torch.bfloat16, bool(capabilities.get("amx_bf16")))
+        return torch.autocast("cpu", torch.bfloat16, bool(capabilities.get("avx512_bf16")))
 
     def _prepared(self, batch: Tensor) -> Tensor:
         size = self._enlarged((batch.shape[2], batch.shape[3]))
