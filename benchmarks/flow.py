@@ -21,7 +21,7 @@ import cv2
 import numpy as np
 import torch
 from omni.preprocess.evidence import NOISE, assess, calibrated
-from omni.preprocess.flow import DisFlow, FlowProvider, compute_flows
+from omni.preprocess.flow import DisFlow, FlowProvider, compute_flows, resolve_provider
 from omni.preprocess.flow.gmflow import GmFlow
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.parallel import worker_count
@@ -29,6 +29,7 @@ from omni.preprocess.weights import Weights, find_weights
 from record import write_record
 from tqdm import tqdm
 
+from omni.config import FlowConfig
 from omni.errors import OmniError
 from omni.maths import PairMaps, decode_flow, grid_queries, interpolated, pixel_centers
 from omni.synthetic import filmed_frames, make_clip
@@ -131,8 +132,8 @@ def find_providers(options: argparse.Namespace) -> dict[str, FlowProvider]:
     if "gmflow" in options.methods:
         providers["gmflow"] = GmFlow(find_weights("gmflow"), options.device)
     if "mixed" in options.methods:
-        coarse = GmFlow(find_weights("gmflow"), options.device, refine=False)
-        providers["mixed"] = DisFlow(worker_count(options.threads), coarse)
+        mixed = FlowConfig("mixed", workers=options.threads)
+        providers["mixed"] = resolve_provider(mixed, options.device)
     short = [f"{path.parent.name}/{path.stem}" for path in options.weights]
     for path, label in zip(options.weights, short, strict=True):
         label = f"raft {label if short.count(label) == 1 else path}"

@@ -63,7 +63,7 @@ class FlowConfig:
 
     provider: str = "auto"
     """dis, raft, gmflow, mixed (dis and a network), search (a quick and rough dis), or that of a
-    package; auto: dis, or a network's where a run has that already"""
+    package; auto: mixed with CUDA and GMFlow's weights, else dis, or what a run has already"""
     weights: str = ""
     """of raft or gmflow (.pth or .safetensors); empty: see `omni weights`"""
     raft: Literal["large", "small"] = "large"

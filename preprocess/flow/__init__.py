@@ -1,9 +1,9 @@
 """Dense flow between two frames, and between all scheduled pairs of a video.
 
 `provider` is the interface that every flow method implements, `dis`, `raft` and `gmflow` are the
-methods, `weights` finds what they need, and `registry` selects one of them. May import
-`omni.errors`, `omni.config`, `omni.maths`, `omni.system`, `omni.store`, and
-`omni.preprocess.parallel`.
+methods, `mixed` joins the first with another, and `registry` selects one of them. May import
+`omni.errors`, `omni.config`, `omni.maths`, `omni.system`, `omni.store`, `omni.preprocess.weights`
+and `omni.preprocess.parallel`.
 """
 
 from omni.preprocess.flow.compute import compute_flows

@@ -3,23 +3,19 @@
 The constants were selected by measurement (docs/experiments/flow.md). A quick search gives a start,
 and smoothing from coarse to fine fills textureless areas. Block matching finds small objects that
 move far, composed initial flows make far flows usable, sharpening takes back what smoothing smears
-across borders, and a refinement that keeps borders makes it exact. The flow of a learned method may
-be one more start: it finds motion that all of these miss, less exactly where they find it.
+across borders, and a refinement that keeps borders makes it exact.
 """
 
 from collections.abc import Sequence
-from threading import Lock
 
 import cv2
 import numpy as np
 from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
-from omni.preprocess.flow.provider import FlowProvider, ImagePair
+from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.variational import refine
-from omni.preprocess.flow.warp import median, resize_flow, sample
-
-from omni.maths import length
+from omni.preprocess.flow.warp import median, resize_flow
 
 __all__ = ["DisFlow", "SearchFlow"]
 
@@ -38,12 +34,6 @@ _MATCHED = 0.5  # block matching over search
 _SMOOTHED = -0.3  # the smoothed search may even be worse, for it is more cycle consistent
 _NARROW = 1.0  # flow propagated in narrow windows
 
-# Of a learned method's flow: largest cycle error, in pixels and as a share of its length, and least
-# distance in pixels from the other flow.
-_CYCLE, _CYCLE_SHARE, _APART = 1.5, 0.05, 4.0
-# Grey levels: the cost below which it is taken in any case, and by which it must win otherwise.
-_ALIKE, _LEARNED = 6.0, 1.0
-
 
 class DisFlow:
     """Flow by dense inverse search plus variational refinement (a `FlowProvider`).
@@ -53,16 +43,13 @@ class DisFlow:
 
     Args:
         workers: number of `estimate` calls the caller may run at the same time.
-        learned: a method whose flow is one more start.
     """
 
     name = "dis-wide"
     batch = 1
 
-    def __init__(self, workers: int = 1, learned: FlowProvider | None = None):
-        self.workers, self._learned, self._turn = workers, learned, Lock()
-        if learned is not None:
-            self.name = f"mixed-{learned.name}"
+    def __init__(self, workers: int = 1):
+        self.workers = workers
 
     def estimate(
         self,
@@ -91,8 +78,6 @@ class DisFlow:
             other, penalty = _pad(flow_init, pad), 0.0
             found = _start(frames, other)
         flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
-        if self._learned is not None:
-            flow = self._with_learned(flow, (image1, image2), frames, consistency)
         flow = consistency.propagate(_coarse_to_fine(frames, flow))
         flow = consistency.with_radius(1).propagate(flow, _NARROW)
         flow = refine(*frames, median(flow, 3))
@@ -101,34 +86,6 @@ class DisFlow:
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
         return [self.estimate(*pair) for pair in pairs]
-
-    def _with_learned(
-        self,
-        flow: np.ndarray,
-        images: tuple[np.ndarray, np.ndarray],
-        frames: Frames,
-        consistency: PhotoConsistency,
-    ) -> np.ndarray:
-        """`flow` with the learned method's, refined, where that is better.
-
-        It counts where it leads forth and back, and is far from the other. Wrong flow often looks
-        right, so the learned one need not look better, only alike. Where it does not even do that
-        it must win: a network's flow leads forth and back for hidden points, too, and they would be
-        called visible.
-        """
-        assert self._learned is not None
-        with self._turn:  # one pair at a time, which uses all cores by itself
-            both = [self._learned.estimate(*pair) for pair in (images, images[::-1])]
-        pad = flow.shape[0] - images[0].shape[0], flow.shape[1] - images[0].shape[1]
-        forth, back = (_pad(one, pad) for one in both)
-        cycle = length(forth + sample(back, forth))
-        reliable = cycle < np.maximum(_CYCLE, _CYCLE_SHARE * length(forth))
-        # Coarse as it is, it would lose to any wrong flow.
-        learned = _coarse_to_fine(frames, forth)
-        apart = length(learned - flow) > _APART
-        cost = consistency.cost(learned)
-        better = (cost < _ALIKE) | (cost + _LEARNED < consistency.cost(flow))
-        return np.where((reliable & apart & better)[..., None], learned, flow)
 
 
 class SearchFlow:

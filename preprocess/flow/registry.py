@@ -5,6 +5,7 @@ from importlib.metadata import entry_points
 from pathlib import Path
 
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
+from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
 from omni.preprocess.weights import cached_weights, find_weights, weights_digest
@@ -25,11 +26,16 @@ that name, or by it, a hyphen and whatever identifies its settings and weights."
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     """The provider that `config.provider` names; networks compute on the torch device `device`.
 
-    `auto` is DIS, on a GPU too: a network beside it gains next to nothing for tracks.
+    `auto` is `mixed` on a CUDA device where GMFlow's weights are given or cached, and DIS
+    otherwise: on a CPU the network takes several times as long as all the rest.
 
     Raises:
         OmniError: there is none of that name, or its weights cannot be had.
     """
+    if config.provider == "auto" and device.startswith("cuda"):
+        if config.weights or cached_weights("gmflow"):
+            return _mixed(config, device)
+        logger.info("with a GPU, tracks are more exact after `omni weights get gmflow`")
     if config.provider in ("auto", "dis"):
         logger.info("flow: DIS%s", ", without flow.weights" if config.weights else "")
         return DisFlow(worker_count(config.workers))
@@ -47,7 +53,7 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
 def accepts(config: FlowConfig, name: str) -> bool:
     """Whether finished flow by the provider called `name` satisfies `config`.
 
-    Under `auto` finished flow of a network is kept as well: such a run can be continued anywhere,
+    Under `auto` finished flow of DIS or of a network is kept: a run can be continued anywhere,
     without weights, without a network, and without the file `config.weights`.
     """
     if config.provider in ("auto", "dis") and name == DisFlow.name:
@@ -68,11 +74,10 @@ def accepts(config: FlowConfig, name: str) -> bool:
 def _mixed(config: FlowConfig, device: str) -> FlowProvider:
     """DIS with GMFlow, or with RAFT where only its weights are at hand."""
     only_raft = cached_weights("gmflow") is None and cached_weights(f"raft-{config.raft}")
-    if only_raft and not config.weights:
-        learned = _raft(config, device)
-    else:
-        learned = _gmflow(config, device, refine=False)
-    return DisFlow(worker_count(config.workers), learned)
+    network = _raft if only_raft and not config.weights else _gmflow
+    mixed = MixedFlow(network(config, device), worker_count(config.workers))
+    logger.info("flow: refined, and mixed with that of DIS")
+    return mixed
 
 
 def _raft(config: FlowConfig, device: str) -> FlowProvider:
@@ -85,13 +90,12 @@ def _raft(config: FlowConfig, device: str) -> FlowProvider:
     return raft
 
 
-def _gmflow(config: FlowConfig, device: str, refine: bool = True) -> FlowProvider:
+def _gmflow(config: FlowConfig, device: str) -> FlowProvider:
     from omni.preprocess.flow.gmflow import GmFlow
 
     weights = find_weights("gmflow", config.weights)
-    gmflow = GmFlow(weights, device, refine)
-    kind = "GMFlow" if refine else "GMFlow as a start"
-    logger.info("flow: %s, %s weights (%s) on %s", kind, weights.origin, weights.path, device)
+    gmflow = GmFlow(weights, device)
+    logger.info("flow: GMFlow, %s weights (%s) on %s", weights.origin, weights.path, device)
     return gmflow
 
 

@@ -119,6 +119,8 @@ def _affine(flow: np.ndarray) -> np.ndarray:
     pixels, pitch = pixel_grid(flow.shape[:2]), max(1, min(flow.shape[:2]) // _FITTED)
     some = (slice(pitch // 2, None, pitch),) * 2
     start, motion = pixels[some].reshape(-1, 2), flow[some].reshape(-1, 2)
+    if len(start) < 3:
+        return np.zeros_like(flow)
     matrix, _ = cv2.estimateAffine2D(start, start + motion, method=cv2.LMEDS)
     return np.zeros_like(flow) if matrix is None else cv2.transform(pixels, matrix) - pixels
 

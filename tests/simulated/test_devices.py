@@ -28,7 +28,8 @@ from omni.field import CapturedUpdate
 from omni.field.model import GridEncoding, grid_encoding
 from omni.field.model.networks import TcnnGridEncoding
 from omni.page.app import Application
-from omni.run import make_trainer, settings_of
+from omni.run import make_trainer, preprocess_video, settings_of
+from omni.store import Store
 from omni.system import choose_device
 
 pytestmark = pytest.mark.simulated
@@ -159,7 +160,9 @@ def test_without_room_on_the_device_flow_stays_on_the_disk(
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
-def test_networks_find_the_flow_and_descriptors_of_the_cpu(weights, clip, device):
+def test_networks_find_the_flow_and_descriptors_of_the_cpu(weights, clip, device, monkeypatch):
+    # The simulated device computes in single precision, as a CPU without bfloat16 does.
+    monkeypatch.setattr(torch.cpu, "get_capabilities", dict, raising=False)
     frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
     flow, expected = (GmFlow(weights["gmflow"], one).estimate(*frames) for one in (device, "cpu"))
     np.testing.assert_allclose(flow, expected, atol=CLOSE)
@@ -167,6 +170,21 @@ def test_networks_find_the_flow_and_descriptors_of_the_cpu(weights, clip, device
         load_describer(weights["dinov2"], one).describe(frames[0]) for one in (device, "cpu")
     )
     np.testing.assert_allclose(flow, expected, atol=1e-3)
+
+
+def test_auto_is_mixed_flow_with_a_gpu_and_weights_and_is_kept_without(
+    weights, clip, tmp_path, caplog
+):
+    def provider(run, *settings):
+        config = load_config("cpu", [*SMALL, "flow.provider=auto", "flow.workers=2", *settings])
+        preprocess_video(clip, tmp_path / run, config)
+        return Store.open(tmp_path / run).meta("flow")["provider"]
+
+    caplog.set_level("INFO", "omni.preprocess")
+    assert provider("plain", "device=cuda") == "dis-wide"
+    assert "omni weights get gmflow" in caplog.text
+    mixed = provider("run", "device=cuda:1", f"flow.weights={weights['gmflow'].path}")
+    assert mixed.startswith("mixed-gmflow-") and provider("run", "device=cpu") == mixed
 
 
 class Encoding(torch.nn.Module):

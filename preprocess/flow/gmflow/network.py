@@ -212,22 +212,19 @@ class GMFlow(nn.Module):
         mean, std = (images.new_tensor(values).view(3, 1, 1) for values in (MEAN, STD))
         return self.backbone((images - mean) / std)
 
-    def forward(self, first: Features, second: Features, refine: bool = True) -> Tensor:
+    def forward(self, first: Features, second: Features) -> Tensor:
         """Flow `(2 B, 2, H, W)` in pixels of the images, first to second and then back.
 
         Args:
             first: features of B images.
             second: of those that they are matched to.
-            refine: at a quarter of the size; else the flow is interpolated from an eighth.
         """
         windows = _windows(first[0].shape[-2:], WINDOW_EIGHTH, MOST_EIGHTH)
         source, target = self.transformer(first[0], second[0], windows)
         source, target = torch.cat([source, target]), torch.cat([target, source])
         with _single_precision(source):
             flow = self.feature_flow_attn.everywhere(source, _matched_globally(source, target))
-        if not refine:
-            return _enlarged(flow, 8)
-        flow = _enlarged(flow, 2)
+        flow = 2 * F.interpolate(flow, scale_factor=2, mode="bilinear", align_corners=True)
         source, target = torch.cat([first[1], second[1]]), torch.cat([second[1], first[1]])
         windows = _windows(source.shape[-2:], WINDOW_QUARTER, MOST_QUARTER)
         source, target = self.transformer(source, _warped(target, flow), windows)
@@ -349,7 +346,3 @@ def _warped(features: Tensor, flow: Tensor) -> Tensor:
     place = (_grid(flow) + flow).movedim(1, -1)
     place = 2 * place / place.new_tensor([width - 1, height - 1]) - 1
     return F.grid_sample(features, place, align_corners=True)
-
-
-def _enlarged(flow: Tensor, factor: int) -> Tensor:
-    return factor * F.interpolate(flow, scale_factor=factor, mode="bilinear", align_corners=True)

@@ -20,9 +20,11 @@ __all__ = ["GmFlow"]
 
 SHORT_SIDE, LARGEST_FACTOR = 320, 2
 """Frames are enlarged to this short side in pixels, at most by this factor: flow of smaller ones is
-less exact, and larger ones hold motion farther than the network was trained for
-(docs/experiments/flow.md). A start for another method is matched at this size whatever the frames'.
-"""
+less exact (docs/experiments/flow.md)."""
+
+MOST_PIXELS = 480 * 864
+"""Larger frames are reduced to so many: they hold motion farther than the network was trained for,
+and its memory grows with the square of their area."""
 
 CACHED_FRAMES, CACHED_FLOWS = 40, 80
 """Kept for the pairs to come: a gap-32 level alternates between frames 32 apart."""
@@ -35,24 +37,19 @@ class GmFlow(NetworkFlow):
     """Flow by global matching (a `FlowProvider`); an initial flow makes no difference to it.
 
     Args:
-        weights: which ones; None leaves the network untrained, to measure what it costs.
+        weights: which ones.
         device: torch device; half precision and batches on CUDA.
-        refine: at a quarter of the size, which takes most of the time; else the flow of the global
-            matching at an eighth, as a start for another method.
 
     Raises:
         OmniError: the weights are missing, unreadable or of another network.
     """
 
-    def __init__(self, weights: Weights | None, device: str = "cpu", refine: bool = True):
-        self.name = f"{weights.name if weights else 'untrained'}{'' if refine else '-coarse'}"
-        network = GMFlow()
-        if weights:
-            remedy = "flow.weights, run `omni weights get gmflow`, or use flow.provider=dis"
-            with expecting(weights.path, "GMFlow", remedy):
-                network.load_state_dict(read_weights(weights.path))
+    def __init__(self, weights: Weights, device: str = "cpu"):
+        self.name, network = weights.name, GMFlow()
+        remedy = "flow.weights, run `omni weights get gmflow`, or use flow.provider=dis"
+        with expecting(weights.path, "GMFlow", remedy):
+            network.load_state_dict(read_weights(weights.path))
         super().__init__(network, device, "GMFlow", CACHED_FRAMES)
-        self._refine = refine
         self._flows: OrderedDict[Pair, np.ndarray] = OrderedDict()
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -72,12 +69,12 @@ class GmFlow(NetworkFlow):
             self._flows.popitem(last=False)
         return flows
 
-    @torch.no_grad()
+    @torch.no_grad()  # in inference mode autocast would convert the weights anew at every use
     def _match(self, pairs: list[Pair], images: dict[bytes, np.ndarray]) -> dict[Pair, np.ndarray]:
         """Flow of pairs in both directions."""
         first, second = (self._stack([images[pair[side]] for pair in pairs]) for side in (0, 1))
         with self._half():
-            flow = self._network(first, second, self._refine).float()
+            flow = self._network(first, second)
         size = images[pairs[0][0]].shape[:2]
         scale = flow.new_tensor([size[1] / flow.shape[3], size[0] / flow.shape[2]])
         flow = F.interpolate(flow, size, mode="bilinear") * scale[:, None, None]
@@ -94,12 +91,12 @@ class GmFlow(NetworkFlow):
         return torch.autocast("cpu", torch.bfloat16, bool(capabilities.get("avx512_bf16")))
 
     def _prepared(self, batch: Tensor) -> Tensor:
-        size = self._enlarged((batch.shape[2], batch.shape[3]))
+        size = self._matching_size((batch.shape[2], batch.shape[3]))
         return F.interpolate(batch / 255, size, mode="bilinear")
 
-    def _enlarged(self, size: tuple[int, int]) -> tuple[int, int]:
+    def _matching_size(self, size: tuple[int, int]) -> tuple[int, int]:
         """Size (h, w) at which frames of `size` are matched: multiples of MULTIPLE."""
-        least = 1.0 if self._refine else 0.0
-        factor = min(LARGEST_FACTOR, max(least, SHORT_SIDE / min(size)))
+        factor = min(LARGEST_FACTOR, max(1.0, SHORT_SIDE / min(size)))
+        factor = min(factor, (MOST_PIXELS / (size[0] * size[1])) ** 0.5)
         height, width = (max(1, round(side * factor / MULTIPLE)) * MULTIPLE for side in size)
         return height, width

@@ -6,17 +6,11 @@ import numpy as np
 import pytest
 from omni.preprocess.flow.dis import DisFlow, SearchFlow, _coarse_to_fine
 from omni.preprocess.flow.frame import Frame
-from pictures import texture
+from pictures import pale_cells, shifted, texture
 
 from omni.system.threads import single_threaded_opencv
 
 CLIP = Path(__file__).parents[3].parent / "shared/data/synthetic/dev/stack.npz"
-
-
-def shifted(image, dx, dy):
-    matrix = np.float32([[1, 0, dx], [0, 1, dy]])
-    size = image.shape[1::-1]
-    return cv2.warpAffine(image, matrix, size, borderMode=cv2.BORDER_REFLECT)
 
 
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
@@ -37,69 +31,6 @@ def test_a_good_initial_flow_rescues_a_motion_too_large_to_search(provider):
         for given in (None, flow_init)
     ]
     assert error[0] > 5 and error[1] < 0.2
-
-
-class Learned:
-    """Stands in for a learned method: one flow from the first image, another from all others."""
-
-    name, workers, batch = "learned-1", 1, 1
-
-    def __init__(self, first, forth, back):
-        self.first, self.forth, self.back = first, np.float32(forth), np.float32(back)
-
-    def estimate(self, image1, image2, flow_init=None):
-        flow = self.forth if np.array_equal(image1, self.first) else self.back
-        return np.broadcast_to(flow, (*image1.shape[:2], 2)).copy()
-
-
-@pytest.mark.parametrize("flow_init", [None, np.zeros((96, 128, 2), np.float32)])
-def test_a_learned_flow_is_a_start_for_what_nothing_else_finds(flow_init):
-    image = texture((96, 128))
-    images = image, shifted(image, 40, 0)
-    mixed = DisFlow(learned=Learned(image, [38.5, 1], [-38, -1]))
-    flow = mixed.estimate(*images, None if flow_init is None else flow_init.copy())
-    assert np.median(np.abs(flow[20:-20, :70] - np.float32([40, 0]))) < 0.2
-    assert mixed.name == "mixed-learned-1" and DisFlow().name == "dis-wide"
-
-
-@pytest.mark.parametrize("wrong", [([25, -25], [25, -25]), ([25, -25], [-25, 25])])
-@pytest.mark.parametrize("flow_init", [None, np.full((96, 128, 2), 2, np.float32)])
-def test_a_wrong_learned_flow_does_no_harm(flow_init, wrong):
-    image = texture((96, 128))
-    images = image, shifted(image, 2, 0)
-    flows = [
-        provider.estimate(*images, None if flow_init is None else flow_init.copy())
-        for provider in (DisFlow(), DisFlow(learned=Learned(image, *wrong)))
-    ]
-    error = [np.abs(flow[20:-20, 20:-20] - np.float32([2, 0])).mean() for flow in flows]
-    assert error[1] < error[0] + 0.02
-
-
-def test_a_learned_flow_that_leads_forth_and_back_wins_over_one_that_only_looks_right():
-    """Stripes moved by nearly a period look the same as if they had moved back a little."""
-    x = np.arange(160) + np.zeros((96, 1))
-    image = (127 + 100 * np.sin(2 * np.pi * x / 16))[..., None].repeat(3, 2).astype(np.uint8)
-    images = image, shifted(image, 14, 0)
-    plain, mixed, unreliable = (
-        np.median(provider.estimate(*images)[20:-20, 30:-30, 0])
-        for provider in (
-            DisFlow(),
-            DisFlow(learned=Learned(image, [13, 0], [-13, 0])),
-            DisFlow(learned=Learned(image, [13, 0], [5, 0])),
-        )
-    )
-    assert abs(plain + 2) < 0.5 and abs(mixed - 14) < 0.5
-    assert abs(unreliable + 2) < 0.5
-
-
-def test_a_learned_flow_gives_hidden_points_no_way_forth_and_back():
-    """A network finds one for anything. By it they would be called visible."""
-    first = texture((128, 160))
-    second, hidden = shifted(first, 2, 0), np.s_[40:88, 56:104]
-    second[hidden] = texture((128, 160), 1)[hidden]
-    flow = DisFlow(learned=Learned(first, [12, 0], [-12, 0])).estimate(first, second)
-    taken = np.abs(flow[46:82, 60:86] - np.float32([12, 0])).max(-1) < 4
-    assert taken.mean() < 0.2
 
 
 def test_a_bad_initial_flow_does_no_harm():
@@ -180,21 +111,5 @@ def test_refinement_leaves_the_shared_parts_of_a_frame_and_the_initial_flow_alon
 @pytest.mark.parametrize("gain", [1, 7], ids=["as filmed", "stretched with their noise"])
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
 def test_pale_cells_move_over_a_ground_whose_dust_rests(provider, gain):
-    random, (rows, columns) = np.random.default_rng(0), np.indices((128, 128))
-    ground = cv2.GaussianBlur(110 - 150.0 * (random.random(rows.shape) < 0.002), (0, 0), 1)
-    places = np.array([(32, 32), (96, 32), (32, 96), (96, 96)])
-    motion = np.array([(2, 0), (0, 2), (0, -2), (-2, 0)])
-
-    def picture(cells):
-        gray = ground + random.normal(0, 1, rows.shape)
-        gray += sum(20 * np.exp(-((columns - x) ** 2 + (rows - y) ** 2) / 60) for x, y in cells)
-        return (
-            (110 + gain * (gray - 110))
-            .clip(0, 255)
-            .round()
-            .astype(np.uint8)[..., None]
-            .repeat(3, -1)
-        )
-
-    flow = provider.estimate(picture(places), picture(places + motion))
-    assert np.linalg.norm(flow[places[:, 1], places[:, 0]] - motion, axis=1).mean() < 0.5
+    images, where, motion = pale_cells(gain)
+    assert np.linalg.norm(provider.estimate(*images)[where] - motion, axis=1).mean() < 0.5

@@ -77,7 +77,7 @@ def test_motion_is_right_in_a_square_picture(published_weights):
     noise = torch.from_numpy(rng.uniform(size=(1, 3, 80, 80))).float()
     first = F.interpolate(noise, (320, 320), mode="bicubic")
     network, second = published(published_weights), first.roll(3, dims=3)
-    flow = network(network.encode(first), network.encode(second), refine=False)
+    flow = network(network.encode(first), network.encode(second))
     assert abs(flow[0, 0, 40:-40, 40:-40].median() - 3) < 0.5
 
 
@@ -104,7 +104,19 @@ def test_swapped_images_swap_the_directions():
 
 
 @torch.no_grad()
-def test_an_early_stop_has_the_size_of_the_images():
+def test_windows_may_go_through_a_block_in_any_groups(monkeypatch):
+    network, (first, second) = generated(), frames((128, 192))
+    features, flows = (network.encode(first), network.encode(second)), []
+    for at_once in (1, 10**6):
+        monkeypatch.setattr("omni.preprocess.flow.gmflow.network.CACHED", at_once)
+        flows.append(network(*features))
+    torch.testing.assert_close(*flows, rtol=1e-3, atol=1e-2)
+
+
+@torch.no_grad()
+def test_half_precision_does_not_round_the_flow():
     network, (first, second) = generated(), frames()
     features = network.encode(first), network.encode(second)
-    assert network(*features, refine=False).shape == network(*features).shape == (2, 2, 64, 96)
+    with torch.autocast("cpu", torch.bfloat16):
+        flow = network(*features)
+    assert (flow != flow.bfloat16()).float().mean() > 0.9

@@ -33,7 +33,7 @@ def test_flow_has_the_size_and_pixels_of_the_frames(gmflow, frames, monkeypatch)
     """The network sees 64 x 96; a flow of one of its pixels is so many of the frames'."""
     network = gmflow._network
 
-    def shifted(first, second, refine):
+    def shifted(first, second):
         size = 2 * len(first[0]), 2, *(8 * side for side in first[0].shape[-2:])
         assert size[2:] == (64, 96)
         return torch.tensor([9.6, 6.4]).view(2, 1, 1).expand(size)
@@ -77,11 +77,11 @@ def test_out_of_memory_halves_the_batch(gmflow, frames, monkeypatch):
     network, tries = gmflow._network, []
     forward = type(network).forward
 
-    def scarce(first, second, refine):
+    def scarce(first, second):
         tries.append(len(first[0]))
         if tries[-1] > 1:
             raise torch.OutOfMemoryError("CUDA out of memory")
-        return forward(network, first, second, refine)
+        return forward(network, first, second)
 
     monkeypatch.setattr(network, "forward", scarce)
     found = gmflow.estimate_batch([(frames[0], frames[1], None), (frames[1], frames[2], None)])
@@ -95,17 +95,11 @@ def test_few_flows_are_kept(gmflow, frames, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "size, expected", [((256, 256), (320, 320)), ((480, 854), (480, 864)), ((1080, 1920), None)]
+    "size, expected",
+    [((256, 256), (320, 320)), ((480, 854), (480, 864)), ((2160, 3840), (480, 864))],
 )
-def test_small_frames_are_enlarged(gmflow, size, expected):
-    expected = expected or (1088, 1920)
-    assert gmflow._enlarged(size) == expected
-
-
-def test_a_start_for_another_method_is_matched_at_one_size():
-    coarse = GmFlow(None, refine=False)
-    assert coarse._enlarged((256, 256)) == coarse._enlarged((1080, 1080)) == (320, 320)
-    assert coarse._enlarged((480, 854)) == (320, 576)
+def test_small_frames_are_enlarged_and_large_ones_reduced(gmflow, size, expected):
+    assert gmflow._matching_size(size) == expected
 
 
 @pytest.mark.parametrize("content", [b"", b"no weights"])
@@ -124,16 +118,15 @@ def test_weights_of_another_network_are_refused(tmp_path):
         resolve_provider(FlowConfig("gmflow", weights=str(path)), "cpu")
 
 
-def test_mixed_is_dis_with_the_global_matching_as_a_further_start(weights, frames, caplog):
+def test_mixed_is_dis_with_gmflow(weights, frames, caplog):
     caplog.set_level("INFO", "omni.preprocess")
     config = FlowConfig("mixed", weights=str(weights))
     mixed = resolve_provider(config, "cpu")
-    assert "flow: GMFlow as a start, given weights" in caplog.text
+    assert "flow: GMFlow, given weights" in caplog.text
     assert mixed.name.startswith("mixed-gmflow-") and accepts(config, mixed.name)
     assert accepts(FlowConfig("mixed"), mixed.name) and not accepts(FlowConfig("mixed"), "dis-wide")
     flow = mixed.estimate(*frames[:2])
     assert flow.shape == (34, 50, 2) and np.isfinite(flow).all()
-    assert not mixed._learned._refine
 
 
 def test_finished_flow_is_kept_by_its_weights(weights, tmp_path):

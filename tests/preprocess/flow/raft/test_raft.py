@@ -137,9 +137,9 @@ def test_a_batch_gives_what_its_pairs_give_alone(weights):
     np.testing.assert_array_equal(alone, provider.estimate(*pairs[1]))
 
 
-def test_auto_is_dis_with_weights_and_a_gpu_too(weights, caplog):
+def test_auto_is_dis_on_a_cpu_with_weights_too(weights, caplog):
     caplog.set_level("INFO", "omni.preprocess")
-    provider = resolve_provider(FlowConfig("auto", weights=str(weights), raft="small"), "cuda")
+    provider = resolve_provider(FlowConfig("auto", weights=str(weights), raft="small"), "cpu")
     assert provider.name == "dis-wide" and "flow: DIS, without flow.weights" in caplog.text
 
 
