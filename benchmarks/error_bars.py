@@ -5,7 +5,8 @@
 Points of generated scenes, measured without a filter: shares of their positions, speeds, distances
 and angles that lie within one and two standard errors of the truth. *After 1* and *after 6* tell
 how the errors of positions that are so many frames apart in a track are correlated, on which the
-errors of speeds depend.
+errors of speeds depend. As in `omni evaluate`, positions count along x and along y, and not in the
+frame of their query, where they have no error.
 """
 
 import argparse
@@ -22,33 +23,35 @@ SEVERAL = 3.0
 """Standard errors as which every larger error counts in a correlation."""
 
 QUANTITIES = {
-    "position": ("_x_px", "_x_se_px"),
-    "speed": ("_speed_px", "_speed_se_px"),
-    "distance": ("_distance_px", "_distance_se_px"),
-    "angle": ("_angle_deg", "_angle_se_deg"),
+    "position": ("x", "y"),
+    "speed": ("speed",),
+    "distance": ("distance",),
+    "angle": ("angle",),
 }
-"""And how the columns of their values and of their standard errors are named."""
+"""And how their columns are named."""
 
 
 def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
     """A row for each quantity."""
     run, truth = fitted(clip, options.runs, config), clip.truth
     given = run.tracks(truth.query_points)
-    visible = truth.known & given.visible
-    names = [f"p{k}" for k in np.flatnonzero(visible.any(1))]
+    seen = (truth.known & given.visible).any(1)
+    given, visible = given.subset(seen), (truth.known & given.visible)[seen]
+    names, times = [f"p{k}" for k in range(seen.sum())], given.timeline.times
     groups = [names[k : k + 3] for k in range(0, len(names) - 2, 3)]
 
     def measured(xy: np.ndarray) -> dict[str, np.ndarray]:
-        arrays = (each[visible.any(1)] for each in (np.nan_to_num(xy), visible, given.sigma))
-        points = Points(names, *arrays, np.arange(xy.shape[1], dtype=np.float64), "frame")
+        shape = given.aspect, given.correlation
+        points = Points(names, np.nan_to_num(xy), visible, given.sigma, times, "frame", *shape)
         pairs = [group[:2] for group in groups]
         return measure(points, Plane.of_picture(run.store.video_size), 0, pairs, groups)[0]
 
-    found, true = measured(given.tracks), measured(truth.tracks)
-    for quantity, (value, error) in QUANTITIES.items():
-        spread = {name: name.replace(value, error) for name in found if value in name}
-        columns = [name for name in spread if spread[name] in found]
-        off = np.array([(found[name] - true[name]) / found[spread[name]] for name in columns])
+    found, true = measured(given.tracks), measured(truth.tracks[seen])
+    for quantity, kinds in QUANTITIES.items():
+        spread = {se.replace("_se_", "_"): se for k in kinds for se in found if f"_{k}_se_" in se}
+        off = np.array([(found[name] - true[name]) / found[se] for name, se in spread.items()])
+        if quantity == "position":
+            off[np.tile(times == given.query_points[:, :1], (2, 1))] = np.nan
         row: Row = {"of": quantity}
         for count in (1, 2):
             row[f"within {count}"] = float((np.abs(off[np.isfinite(off)]) < count).mean())

@@ -7,7 +7,7 @@ Makes the clips first (`scripts/training_clips.py`), then writes the weights tha
 any moment; the same command continues. Each clip gives examples of every way in which the network
 is asked: after a fit, by flow alone, and for all pixels of a frame, from anchors that the network
 has selected itself. Clips that nothing is trained on show what it is worth. The evaluation clips
-are not used.
+are not used. At last the errors of its tracks are learned (`scripts/train_uncertainty.py`).
 
 Letters: N points, T frames, K candidates, F features.
 """
@@ -27,6 +27,7 @@ from safetensors.torch import load_file, save, save_file
 from torch import Tensor
 from torch.optim.swa_utils import AveragedModel
 from tqdm import tqdm
+from train_uncertainty import calibrate
 from training_clips import HELD_OUT, POINTS, TRAINING, add_arguments, make_clips, read_truth
 
 from omni import run as runs
@@ -108,6 +109,7 @@ def main() -> None:
     for name in clips[0]:
         examples = [clip[name] for clip in clips[:held_out]]
         print(f"held out, {name}:", score(network, examples))
+    calibrate(network, options)
     write_atomic(options.out, save(network.state_dict()))
 
 

@@ -32,6 +32,7 @@ from omni.system import commit, read_json, to_dict, write_atomic
 from omni.video import write_video
 
 __all__ = [
+    "CALIBRATION",
     "NAMED",
     "POINTS",
     "SIZE",
@@ -61,7 +62,8 @@ QUALITY = 17, 33
 @dataclass(frozen=True)
 class Recipe:
     """How a clip is made: its scene, how many of its frames and every how many, whether it goes
-    through a camera and a codec, and its flow.
+    through a camera and a codec, its flow, and for how many of the scene's frames the shutter is
+    open (None: as the scene has it).
     """
 
     scene: str
@@ -70,6 +72,7 @@ class Recipe:
     every: int = 1
     filmed: bool = True
     flow: str = "dis"
+    shutter: float | None = None
 
     @property
     def name(self) -> str:
@@ -131,6 +134,29 @@ HELD_OUT = [
 """Clips that decide what is shipped; nothing is trained on them."""
 
 
+def _in_turns(scenes: str, seed: int, filmed: int = 1, **how: Any) -> list[Recipe]:
+    """Scenes of consecutive seeds; every other one is filmed, from number `filmed` on."""
+    named = enumerate(scenes.split())
+    return [Recipe(scene, seed + k, filmed=k % 2 == filmed, **how) for k, scene in named]
+
+
+_ALL = "mixed outdoors walk tripod wheels patterns cloth bars blocks desk shake blank"
+_FAST = "mixed outdoors wheels tripod blocks cloth outdoors mixed tripod wheels"
+_BLURRED = "shake mixed outdoors blocks wheels cloth bars "
+CALIBRATION = [
+    *_in_turns(_ALL, 300),
+    *_in_turns(_ALL, 312, filmed=0),
+    *_in_turns(_ALL, 324),
+    *_in_turns(_FAST, 340, frames=24, every=3),
+    *_in_turns("mixed outdoors wheels tripod cloth walk", 350, flow="search"),
+    *_in_turns("mixed rests tripod outdoors", 360, frames=RESTING),
+    *_in_turns(_BLURRED * 2, 370, frames=16, every=2, shutter=1.2),
+    *_in_turns("cloth bars mixed blank blocks patterns demo tripod shake " * 2, 390, frames=20),
+]
+"""Clips from which the size of errors is learned: on those that the selection was trained on they
+are too small. Many short ones tell more than few long ones."""
+
+
 def main() -> None:
     """Make all clips."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
@@ -190,7 +216,7 @@ def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
     if not truth.is_file():
         folder.mkdir(parents=True, exist_ok=True)
         every = recipe.every
-        clip = make_clip(recipe.scene, recipe.frames * every, SIZE, recipe.seed)
+        clip = make_clip(recipe.scene, recipe.frames * every, SIZE, recipe.seed, recipe.shutter)
         shown = film_clip(clip, recipe.seed) if recipe.filmed else clip
         queries = shown.queries(PIXELS * len(clip.video))
         queries = np.random.default_rng((recipe.seed, 5)).permutation(queries)  # objects come first
@@ -204,7 +230,7 @@ def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
             queries, tracks = queries * (1, scale, scale), tracks * scale
         else:
             video.mkdir(exist_ok=True)
-            for t, image in enumerate(clip.video):
+            for t, image in enumerate(clip.video[::every]):
                 iio.imwrite(video / f"{t:04d}.png", image)
         partial = folder / "truth.partial.npz"
         np.savez(partial, queries=queries, tracks=tracks, visible=visible)

@@ -19,7 +19,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.evaluation.truth import Truth
-from omni.maths import rescale
+from omni.maths import deviations, rescale
 from omni.tracking import Tracks
 
 __all__ = [
@@ -86,7 +86,7 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
     own = rescale(true, truth.size, prediction.size)
     result["sigma"] = sigma_calibration(
-        prediction.tracks, prediction.sigma, own, scored & truth.visible
+        prediction.tracks, deviations(prediction.covariance), own, scored & truth.visible
     )
     result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
     if truth.mask_area is not None:
@@ -256,12 +256,12 @@ def sigma_calibration(
 
     `sigma` is a standard deviation per axis, so each axis is one observation: a calibrated
     Gaussian has `within_1` 0.68, `within_2` 0.95 and a mean standardised error of 0.80. `sigma`
-    is (N, T), where entries that are not finite do not count; `chosen` (N, T) bool are the entries
-    to score, such as the scored visible ones.
+    is (N, T, 2), along x and y, where entries that are not finite do not count; `chosen` (N, T)
+    bool are the entries to score, such as the scored visible ones.
     """
-    chosen = chosen & np.isfinite(sigma)
+    chosen = chosen & np.isfinite(sigma).all(-1)
     error = np.abs(predicted[chosen] - true[chosen])
-    ratio = error / np.maximum(sigma[chosen], 1e-6)[:, None]
+    ratio = error / np.maximum(sigma[chosen], 1e-6)
     return {
         "within_1": _mean(ratio < 1),
         "within_2": _mean(ratio < 2),

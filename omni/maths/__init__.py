@@ -21,6 +21,7 @@ from omni.maths.coords import (
     sample_image,
     turned,
 )
+from omni.maths.ellipses import covariance, deviations
 from omni.maths.kernels import gaussian, geman_mcclure
 from omni.maths.overlay import find_overlay
 from omni.maths.pauses import frame_weights, frames_since, spread_frames
@@ -61,9 +62,11 @@ __all__ = [
     "as_complex",
     "bspline_weights",
     "catmull_rom_weights",
+    "covariance",
     "decode_descriptors",
     "decode_flow",
     "denormalize",
+    "deviations",
     "encode_descriptors",
     "encode_flow",
     "evenly",

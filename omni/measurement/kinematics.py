@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.ndimage import maximum_filter1d
+from scipy.ndimage import convolve1d, distance_transform_edt
 from scipy.optimize import minimize_scalar
 
 from omni.errors import OmniError
-from omni.maths import length
+from omni.maths import covariance, deviations, length
 from omni.measurement.plane import Plane
 
 __all__ = ["Points", "check_names", "measure"]
@@ -31,6 +31,13 @@ SHORTEST = 8
 
 CUBIC = np.array([1, -4, 6, -4, 1]) / 6
 """Weights of five frames that tell how far the third is from the cubic through the others."""
+
+JITTER, CALMEST, NEARBY = 0.3, 0.03, 7
+"""Errors of speeds grow with this power of a track's jitter over what its standard deviations
+explain; the least such ratio; and the frames in which it is measured."""
+
+JUMP = 20.0
+"""How many times a track's usual jitter, and what its standard deviations explain, is a jump."""
 
 CUTOFFS = np.geomspace(0.02, 0.3, 25)
 """Cycles per frame among which the cutoff is chosen."""
@@ -54,6 +61,7 @@ class Points:
         sigma: (N, T) standard deviations, pixels.
         times: (T,) seconds, or frames where the rate is unknown.
         moment: unit of the times, `s` or `frame`.
+        aspect, correlation: (N, T) shape of the error ellipses, as `Tracks` have it.
     """
 
     names: Sequence[str]
@@ -62,6 +70,8 @@ class Points:
     sigma: np.ndarray
     times: np.ndarray
     moment: str = "s"
+    aspect: np.ndarray | float = 1.0
+    correlation: np.ndarray | float = 0.0
 
 
 def measure(
@@ -93,27 +103,32 @@ def measure(
     if hidden:
         raise OmniError(f"{hidden[0]} is hidden in every frame: place it where it is seen")
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
-    errors = plane.errors(points.xy.astype(np.float64), points.sigma)
+    given = covariance(points.sigma, points.aspect, points.correlation)
+    errors = plane.errors(points.xy.astype(np.float64), given)
     step = float(np.median(np.diff(points.times))) if len(points.times) > 1 else 1.0
-    share = HEADROOM * _least_cutoff(raw, errors) if cutoff is None else cutoff * step
-    errors *= _jumping(raw, errors)[..., None]
+    share = HEADROOM * _least_cutoff(raw, deviations(errors)) if cutoff is None else cutoff * step
     places, moment, unit = _filtered(raw, share), points.moment, plane.unit
     velocity = _central(places, points.times)
     acceleration = _central(velocity, points.times)
     weights = _impulse(share)
-    position_error = errors * _spread(weights)
-    speed_error = errors * _spread(_difference(weights)) / step
-    acceleration_error = errors * _spread(_difference(_difference(weights))) / step**2
+    roots = _roots(errors, points.visible)
+    jitter, jump = (each[..., None, None] for each in _roughness(raw, roots))
+    position_error = _propagated(roots * np.maximum(1, jump), weights)
+    # Jitter counts as far as the filter lets it pass: the middle weight is its mean gain.
+    roots *= np.maximum(jitter ** (JITTER * weights.max()), jump)
+    speed_error = _propagated(roots, _difference(weights) / step)
+    acceleration_error = _propagated(roots, _difference(_difference(weights)) / step**2)
     columns: dict[str, np.ndarray] = {}
     for k, name in enumerate(points.names):
         for axis, letter in enumerate("xy"):
             columns[f"{name}_{letter}_{unit}"] = places[k, :, axis]
-            columns[f"{name}_{letter}_se_{unit}"] = position_error[k, :, axis]
+            columns[f"{name}_{letter}_se_{unit}"] = deviations(position_error[k])[:, axis]
             columns[f"{name}_raw_{letter}_{unit}"] = raw[k, :, axis]
             columns[f"{name}_velocity_{letter}_{unit}_per_{moment}"] = velocity[k, :, axis]
-        moved = places[k] - places[k, np.flatnonzero(points.visible[k])[0]]
+        start = points.visible[k].argmax()
+        moved = places[k] - places[k, start]
         for what, vector, error, per in (
-            ("displacement", moved, np.sqrt(2) * position_error[k], ""),
+            ("displacement", moved, position_error[k] + position_error[k, start], ""),
             ("speed", velocity[k], speed_error[k], f"_per_{moment}"),
             ("acceleration", acceleration[k], acceleration_error[k], f"_per_{moment}2"),
         ):
@@ -122,7 +137,7 @@ def measure(
     index = {name: k for k, name in enumerate(points.names)}
     for first, second in distances:
         apart = places[index[first]] - places[index[second]]
-        error = np.hypot(position_error[index[first]], position_error[index[second]])
+        error = position_error[index[first]] + position_error[index[second]]
         columns[f"{first}_{second}_distance_{unit}"] = length(apart)
         columns[f"{first}_{second}_distance_se_{unit}"] = _along(apart, error)
     for names in angles:
@@ -217,18 +232,51 @@ def _spread(weights: np.ndarray) -> float:
     return float(np.sqrt(weights @ np.exp(-lags / LASTING) @ weights))
 
 
-def _jumping(places: np.ndarray, errors: np.ndarray) -> np.ndarray:
-    """How many times larger than given the errors (N, T, 2) of places are at least, (N, T).
+def _propagated(roots: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    """Covariances (N, T, 2, 2) of sums with some weights of the positions around each frame.
 
-    A track that is lost for some frames jumps, of which its standard deviations need not know.
+    As `_spread`, where errors differ from frame to frame, as they do near a query: they are the
+    `roots` (N, T, 2, 2) of their covariances times an autoregressive process, whose innovations
+    are independent.
     """
-    factor = np.ones(places.shape[:2])
-    if places.shape[1] >= len(CUBIC):
-        away = np.lib.stride_tricks.sliding_window_view(places, len(CUBIC), 1) @ CUBIC
-        expected = _spread(CUBIC) * errors[:, 2:-2]
-        ratio = np.sqrt(np.mean((away / expected) ** 2, -1))
-        factor = np.fmax(1, np.pad(ratio, ((0, 0), (2, 2)), constant_values=1))
-    return maximum_filter1d(factor, 3, axis=1)
+    kept, total, lasting = np.exp(-1 / LASTING), np.zeros_like(roots), np.zeros_like(roots)
+    frames = np.arange(roots.shape[1]) - len(weights) // 2
+    for k, weight in enumerate(weights):
+        lasting = kept * lasting + weight * roots.take(frames + k, 1, mode="clip")
+        total += (1 - kept**2) * lasting @ lasting
+    return total + kept**2 * lasting @ lasting
+
+
+def _roots(errors: np.ndarray, visible: np.ndarray) -> np.ndarray:
+    """Symmetric square roots of covariances (N, T, 2, 2).
+
+    A place that is not `visible` (N, T) enters no sum, and neither may its large error: it gets
+    that of the nearest one that is.
+    """
+    nearest = [distance_transform_edt(~seen, return_indices=True)[1][0] for seen in visible]
+    errors = errors[np.arange(len(errors))[:, None], nearest]
+    xx, yy, both = errors[..., :1, :1], errors[..., 1:, 1:], errors[..., :1, 1:]
+    area = np.sqrt((xx * yy - both**2).clip(0))
+    return (errors + area * np.eye(2)) / np.sqrt(xx + yy + 2 * area).clip(1e-300)
+
+
+def _roughness(places: np.ndarray, roots: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """How many times farther than their errors explain places are from the cubic through others.
+
+    A standard deviation does not say whether a track drifts or jitters, and need not know that it
+    is lost for some frames. The track itself shows both.
+
+    Returns:
+        (N, T) that ratio in the frames nearby, 1 where it is unknown; (N, T) that of a jump, 0
+        where there is none.
+    """
+    away = length(convolve1d(places, CUBIC, 1, mode="constant", cval=np.nan))
+    ratio = np.ma.masked_invalid(away) / length(deviations(_propagated(roots, CUBIC)))
+    usual = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
+    known, ratio = 1.0 - np.ma.getmaskarray(ratio), ratio.filled(0)
+    squares, count = (convolve1d(each, np.ones(NEARBY), 1) for each in (ratio**2, known))
+    jitter = np.where(count > 0, CALMEST + np.sqrt(squares / count.clip(1)), 1)
+    return jitter, ratio * (ratio > JUMP * usual)
 
 
 def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
@@ -255,10 +303,15 @@ def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
 
 
 def _along(vectors: np.ndarray, errors: np.ndarray) -> np.ndarray:
-    """Standard errors (T,) of the lengths of vectors (T, 2), from those (T, 2) along x and y."""
+    """Standard errors (T,) of the lengths of vectors (T, 2), from their covariances (T, 2, 2)."""
     apart = length(vectors)[:, None]
     ahead = np.where(apart > 0, vectors / np.maximum(apart, 1e-12), np.sqrt(0.5))
-    return length(ahead * errors)
+    return np.sqrt(_variance(ahead, errors))
+
+
+def _variance(slopes: np.ndarray, errors: np.ndarray) -> np.ndarray:
+    """Variances (T,) of what changes by slopes (T, 2) with places of covariances (T, 2, 2)."""
+    return np.einsum("ti,tij,tj->t", slopes, errors, slopes)
 
 
 def _angle(places: np.ndarray, errors: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -277,9 +330,7 @@ def _angle(places: np.ndarray, errors: np.ndarray) -> tuple[np.ndarray, np.ndarr
     # How the angle changes with the ends, and with the vertex, which moves against both.
     ends = [each[:, ::-1] * (-1, 1) / (each**2).sum(-1)[:, None] for each in (first, second)]
     parts = (ends[0], ends[1], ends[1] - ends[0])
-    error = np.sqrt(
-        sum(((part * errors[k]) ** 2).sum(-1) for part, k in zip(parts, (0, 2, 1), strict=True))
-    )
+    error = np.sqrt(sum(map(_variance, parts, errors[[0, 2, 1]])))
     return np.degrees(turn), np.degrees(error)
 
 

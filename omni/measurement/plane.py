@@ -87,10 +87,10 @@ class Plane:
         """Places (..., 2) of pixels (..., 2)."""
         return mapped(self.matrix, xy)
 
-    def errors(self, xy: np.ndarray, sigma: np.ndarray) -> np.ndarray:
-        """Standard errors (..., 2) along x and y, of pixels (..., 2) with sigma (...)."""
+    def errors(self, xy: np.ndarray, covariance: np.ndarray) -> np.ndarray:
+        """Covariances (..., 2, 2) of the places of pixels (..., 2), from their own (..., 2, 2)."""
         steps = [self.locate(xy + step) - self.locate(xy - step) for step in np.eye(2) / 2]
-        return np.hypot(*steps) * sigma[..., None]
+        return np.stack(steps, -1) @ covariance @ np.stack(steps, -2)
 
 
 def _corners(xy: np.ndarray) -> zip:

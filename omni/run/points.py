@@ -159,12 +159,6 @@ def without_camera(run: Run, tracks: Tracks) -> Tracks:
 
 def joined(first: Tracks, second: Tracks) -> Tracks:
     """The tracks of both, over the same times."""
-    return replace(
-        first,
-        tracks=np.concatenate([first.tracks, second.tracks]),
-        visible=np.concatenate([first.visible, second.visible]),
-        visibility=np.concatenate([first.visibility, second.visibility]),
-        trust=np.concatenate([first.trust, second.trust]),
-        sigma=np.concatenate([first.sigma, second.sigma]),
-        query_points=np.concatenate([first.query_points, second.query_points]),
-    )
+    names = (*first.arrays, "query_points")
+    both = {name: np.concatenate([getattr(first, name), getattr(second, name)]) for name in names}
+    return replace(first, **both)

@@ -1,12 +1,12 @@
 """From stored flows and a field to tracks.
 
-    links -> integration -> candidates -> selection -> smoothing -> tracks
+    links -> integration -> candidates -> selection -> smoothing -> uncertainty -> tracks
 
 `links` follows points along stored flows and `imported` beside another tracker's tracks,
 `integration` joins them to chains, `selection` picks the best of all track hypotheses frame by
-frame, `fusion` makes one path of them, and `readout` runs all this for queries; `anchors` are its
-tracks of a coarse grid, from which `dense` answers every pixel of a frame. `corrections` and `pins`
-are what was changed by hand.
+frame, `fusion` makes one path of them, `uncertainty` says how far off it may be, and `readout` runs
+all this for queries; `anchors` are its tracks of a coarse grid, from which `dense` answers every
+pixel of a frame. `corrections` and `pins` are what was changed by hand.
 May import everything of `omni` below it: `maths`, `system`, `config`, `store`, `field`.
 """
 
@@ -22,6 +22,7 @@ from omni.tracking.readout import Reader
 from omni.tracking.selection import WEIGHTS, Selection, SelectionNetwork, node_grid
 from omni.tracking.supervision import chain_tracks, long_tracks
 from omni.tracking.tracks import ENTRY_BYTES, Tracks, check_queries, frame_size
+from omni.tracking.uncertainty import ErrorModel, error_features
 
 __all__ = [
     "Anchors",
@@ -29,6 +30,7 @@ __all__ = [
     "Corrections",
     "ENTRY_BYTES",
     "Edit",
+    "ErrorModel",
     "Explanation",
     "FORMATS",
     "KINDS",
@@ -45,6 +47,7 @@ __all__ = [
     "chosen_format",
     "corner_pin",
     "doubt",
+    "error_features",
     "frame_size",
     "long_tracks",
     "node_grid",

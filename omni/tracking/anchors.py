@@ -48,8 +48,7 @@ class Anchors:
     def tracked(self, index: np.ndarray, size: tuple[int, int]) -> Tracked:
         """The tracks of some anchors, for pixels around them, in frames of `size` (h, w)."""
         some = self.selected.subset(index)
-        evidence = selected_evidence(some.trust, some.visibility, some.sigma, size)
-        return Tracked(some.xy, evidence)
+        return Tracked(some.xy, selected_evidence(some.trust, some.visibility, some.sigma, size))
 
 
 def interpolated(
@@ -82,7 +81,6 @@ def interpolated(
     away = np.abs(moved - mean[:, :, None]).max(-1)
     agreed = ((away < AGREE * scale) | (weight == 0)[:, None]).all(-1)
     enough = (agreed | (selected.trust.max(1) < UNLIKELY)) & (total > 0)[:, None]
-    confidence = np.stack([selected.trust, selected.visibility, selected.sigma])
-    trust, visibility, sigma = np.einsum("nk,vnkt->vnt", weight, confidence)
+    trust, visibility, sigma = np.einsum("nk,vnkt->vnt", weight, selected.confidence)
     source = np.full((*mean.shape[:2], 2), ANCHOR, np.uint8)
     return Selection(mean, trust, visibility, sigma, source), enough

@@ -11,6 +11,7 @@ from omni.maths import inside, turned
 from omni.tracking.gaps import NEVER, known_around
 
 __all__ = [
+    "alignment",
     "color_contrast",
     "differences",
     "distinctness",
@@ -34,6 +35,9 @@ RINGS, DIRECTIONS = (4, 6, 8, 11, 16), 8
 BLOCK = 2**18
 """Colour values that are compared at once. More leave the processor's cache; with fewer, as the
 few points of a long video have in one frame, threads wait for one another."""
+
+FLAT = 0.6
+"""Squared grey levels per pixel that are added to the gradient of every patch."""
 
 _LINE_SAMPLES = 8
 
@@ -117,6 +121,31 @@ def path_differences(
         distance = np.minimum(distance, LARGEST_DIFFERENCE).mean(-1)
         total += np.where(inside(places, frames.shape[1:3]), distance, OUTSIDE)
     return total / len(times)
+
+
+def alignment(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -> list[np.ndarray]:
+    """How patches of 7 x 7 samples along tracks (N, T, 2) fit those in their query frames (N,).
+
+    Returns:
+        four arrays (N, T): the shift `x + iy` between both in samples; the axis of their gradient,
+        `exp(2ia)` times its coherence; its mean square; their difference in grey levels.
+
+    Source: one step of Lucas and Kanade, 1981, with the complex structure tensor of Bigun and
+    Granlund, 1987.
+    """
+    offsets, sums = _offsets(frames, 3), []
+    asked = _in_query_frames(frames, query_frames, xy[np.arange(len(xy)), query_frames], offsets)
+    template = asked.T.astype(np.float32, "C").reshape(3, 7, 7, -1)
+    for frame, places in zip(frames, xy.swapaxes(0, 1), strict=True):
+        patch = sample_colors(frame, places, offsets).T.reshape(template.shape).copy()
+        (y, x), change = np.gradient((patch + template) / 2, axis=(1, 2)), patch - template
+        even = change - change.mean((1, 2), keepdims=True)  # light may have changed
+        products = x * x, y * y, x * y, x * even, y * even, abs(change)
+        sums.append([each.mean((0, 1, 2)) for each in products])
+    xx, yy, both, right, down, unlike = np.stack(sums, -1)
+    texture, pull = xx + yy + FLAT, right + 1j * down
+    edge = (xx - yy + 2j * both) / texture
+    return [2 * (pull - edge * pull.conj()) / texture / (1 - abs(edge) ** 2), edge, texture, unlike]
 
 
 def _nearest_other(known: np.ndarray, otherwise: np.ndarray) -> np.ndarray:

@@ -80,8 +80,7 @@ def answer_anchors(
             rows = missing[start : start + max(1, AT_ONCE // columns)]
             queries = reader.region.queries_at(frame, grid[rows].reshape(-1, 2))
             found = reader.select(queries, progress)
-            confidence = np.stack([found.trust, found.visibility, found.sigma], -1)
-            every = np.concatenate([found.xy, confidence, found.source], -1)
+            every = np.dstack([found.xy, *found.confidence, found.source])
             values[rows] = every.reshape(values[rows].shape)
             for row in rows.tolist():
                 stage.mark(row)

@@ -45,7 +45,8 @@ from omni.tracking.selection import (
 )
 from omni.tracking.smoothing import Trajectories
 from omni.tracking.structure import Structures
-from omni.tracking.tracks import Tracks, check_queries
+from omni.tracking.tracks import ARRAYS, Tracks, check_queries
+from omni.tracking.uncertainty import LEAST_SIGMA, error_features
 
 __all__ = ["Reader"]
 
@@ -64,9 +65,6 @@ THREAD_BYTES = 40 * CHAINED + 400 * SCORED
 HALF_STEP = 0.05
 """Frames before and after over which velocities are central differences."""
 
-QUERY_SIGMA = 0.05
-"""Standard deviation of the query itself, pixels: it is given, up to rounding."""
-
 BLANK = 2.0
 """Contrast below which a frame shows nothing, grey levels: noise and compression."""
 
@@ -79,6 +77,9 @@ step of one frame; it grows with the square root of the frames."""
 
 _Part = tuple[Candidates, torch.Tensor]
 """Candidates of some points, and their features."""
+
+_Answers = tuple[Trajectories, Selection, np.ndarray]
+"""Of some points: their paths, what was selected, and their error ellipses."""
 
 
 class Reader(FieldReader):
@@ -187,30 +188,21 @@ class Reader(FieldReader):
         """As `tracks`, of what is checked, without corrections."""
         shape = (len(points), len(times))
         require_memory(
-            50 * len(points) * len(times),
+            60 * len(points) * len(times),
             f"answering {len(points)} queries at {len(times)} times",
             "ask for fewer at once, or export with --dense",
         )
-        xy = np.empty((*shape, 2), np.float32)
-        visibility, trust, sigma = (np.empty(shape, np.float32) for _ in range(3))
-        visible = np.empty(shape, bool)
+        found = {name: np.empty(shape, kind) for name, kind in ARRAYS.items()}
+        found["tracks"] = np.empty((*shape, 2), np.float32)
 
         def track(rows: slice) -> None:
             for some in self._alike(points, rows):
-                xy[some], visible[some], *rest = self._track_at(points[some], times, progress)
-                trust[some], visibility[some], sigma[some] = rest
+                for name, values in self._track_at(points[some], times, progress).items():
+                    found[name][some] = values
 
         self._in_chunks(len(points), track)
-        return Tracks(
-            tracks=self.region.original(xy),
-            visible=visible,
-            visibility=visibility,
-            trust=trust,
-            sigma=sigma / np.float32(self.region.scale),
-            query_points=points,
-            size=self.video_size,
-            timeline=self.timeline.at(times),
-        )
+        timeline = self.timeline.at(times)
+        return Tracks(**found, query_points=points, size=self.video_size, timeline=timeline)
 
     def explain(self, query: Sequence[float]) -> Explanation:
         """Why the track of a query t, y, x is where it is; it is read out once more for that.
@@ -225,7 +217,7 @@ class Reader(FieldReader):
         own = next((each for query, each in pinned.items() if is_same(points, query)[0]), None)
         found = own.right if own else self._uncorrected(points, frames)
         starts, part = (own.places, own.part) if own else (points, np.zeros_like(frames))
-        _, selected = self._answered(starts)
+        _, selected = self.answer(starts)
         best = np.array(FOLLOWED)[selected.source[part, frames].T]
         led = own.led if own else np.where((track.tracks != found.tracks)[0].any(1), LED, "")
         followed, second = np.where(led == "", best, (led, best[0]))
@@ -270,7 +262,7 @@ class Reader(FieldReader):
         points, parts = self._checked(query_points), list[Selection]()
 
         def select(rows: slice) -> None:
-            path, selected = self._answered(points[rows], progress)
+            path, selected = self.answer(points[rows], progress)
             queried = np.arange(len(selected.xy)), np.rint(points[rows, 0]).astype(int)
             xy = path.at(np.arange(self.num_frames))
             xy[queried] = self.region.position_of(points[rows])
@@ -290,11 +282,17 @@ class Reader(FieldReader):
 
     def _track_at(
         self, queries: np.ndarray, times: np.ndarray, progress: Progress
-    ) -> tuple[np.ndarray, ...]:
-        """Positions (N, M, 2), visible, trust, visibility and sigma (N, M) of queries at real
-        times, processing pixels; all queries or none are of the anchors' frame.
+    ) -> dict[str, np.ndarray]:
+        """The ARRAYS (N, M, ...) of queries at real times; all queries or none are of the anchors'
+        frame.
         """
-        path, selected = self._answered(queries, progress)
+        queried = np.rint(queries[:, :1]).astype(int)
+        if self.anchors is not None and queries[0, 0] == self.anchors.frame:
+            path, selected, ellipses = self._by_pixels(queries, self.anchors)
+            progress(len(queries))
+        else:
+            path, selected = self.answer(queries, progress)
+            ellipses = self._ellipses(path, selected, queried[:, 0])
         # Smoothing moves the query a little; it is exact, so the path is moved back to it.
         nearness = np.clip(1 - np.abs(times - queries[:, :1]), 0, 1)[..., None]
         correction = self.region.position_of(queries) - path.each_at(queries[:, 0])
@@ -307,17 +305,21 @@ class Reader(FieldReader):
 
         nearest = np.clip(np.rint(times).astype(int), 0, self.num_frames - 1)
         inbounds = ~np.any(list(self._unseen(queries, positions, nearest).values()), axis=0)
-        queried = np.rint(queries[:, :1]).astype(int)
         lost = self.connected[nearest] != self.connected[queried]
         at_query = nearness[..., 0] > 0.999
         drift = lost * LOST_SIGMA * min(self.size) * np.sqrt(np.abs(nearest - queried))
-        sigma = np.where(at_query, QUERY_SIGMA, np.hypot(interpolate(selected.sigma), drift))
+        sigma, aspect, correlation = map(interpolate, np.moveaxis(ellipses, -1, 0))
         visibility = np.where(at_query, 1, interpolate(selected.visibility)) * inbounds
-        visibility = np.where(lost, np.minimum(visibility, 0.5), visibility)
-        trust = np.where(at_query, 1, interpolate(selected.trust)) * inbounds * ~lost
         flags = interpolate(selected.visible.astype(np.float32)) > 0.5
-        visible = (at_query | (flags & ~lost)) & inbounds
-        return positions, visible, trust, visibility, sigma
+        return {
+            "tracks": self.region.original(positions.astype(np.float32)),
+            "visible": (at_query | (flags & ~lost)) & inbounds,
+            "visibility": np.where(lost, np.minimum(visibility, 0.5), visibility),
+            "trust": np.where(at_query, 1, interpolate(selected.trust)) * inbounds * ~lost,
+            "sigma": np.where(at_query, LEAST_SIGMA, np.hypot(sigma, drift)) / self.region.scale,
+            "aspect": np.where(at_query | lost, 1, aspect),
+            "correlation": np.where(at_query | lost, 0, correlation),
+        }
 
     def _unseen(
         self, queries: np.ndarray, positions: np.ndarray, frames: np.ndarray
@@ -340,15 +342,14 @@ class Reader(FieldReader):
         near = queries[index, 0] == frame
         return (index[some] for some in (near, ~near) if some.any())
 
-    def _answered(
+    def answer(
         self, queries: np.ndarray, progress: Progress = unwatched
     ) -> tuple[Trajectories, Selection]:
-        """Trajectories of queries, and what was selected in every frame; processing pixels."""
-        if self.anchors is not None and queries[0, 0] == self.anchors.frame:
-            answers = self._answered_by_pixels(self.region.position_of(queries), self.anchors)
-            progress(len(queries))
-            return answers
-        points = self._points(queries)
+        """Trajectories of queries, and what was selected in every frame; processing pixels.
+
+        Arguments and errors are those of `tracks`.
+        """
+        points = self._points(self._checked(queries))
         # Structures are found before the threads begin, or each would find them.
         self.structures.of(np.unique(points.frames))
 
@@ -361,29 +362,40 @@ class Reader(FieldReader):
             self.redetection.correct(selected, points.frames, points.xy)
         return self._smoothed(points, selected), selected
 
-    def _answered_by_pixels(
-        self, xy: np.ndarray, anchors: Anchors
-    ) -> tuple[Trajectories, Selection]:
-        """As `_answered`, of positions (N, 2) in the anchors' frame: each moves with its pixel."""
+    def _by_pixels(self, queries: np.ndarray, anchors: Anchors) -> _Answers:
+        """Answers for queries in the anchors' frame: each moves with its pixel."""
+        xy = self.region.position_of(queries)
         row, column = self.links.pixels(xy)
         unique, inverse = np.unique(row * self.size[1] + column, return_inverse=True)
         pixels = pixel_centers(self.size).reshape(-1, 2)[unique]
 
-        def answer(rows: slice) -> tuple[np.ndarray, Selection]:
+        def answer(rows: slice) -> _Answers:
             points = _Points(np.full(len(pixels[rows]), anchors.frame), pixels[rows])
             selected, enough = interpolated(anchors, points.xy, self.camera, self.links)
             some = np.flatnonzero(~enough.all(1))
             if len(some):
                 found = self._select(points.subset(some))
                 selected.update(some, ~enough[some], found)
-            return self._smoothed(points, selected).control, selected
+            path = self._smoothed(points, selected)
+            return path, selected, self._ellipses(path, selected, points.frames)
 
         parts = run_in_slices(answer, len(pixels), self._at_once(SCORED, 4), THREAD_BYTES)
-        control = np.concatenate([part for part, _ in parts])[inverse]
+        paths, selected, ellipses = map(list, zip(*parts, strict=True))
+        control = np.concatenate([each.control for each in paths])[inverse]
         ends = np.stack([pixels[inverse], xy])[:, :, None]
         pixel, point = (self.camera.stabilize(each, anchors.frame) for each in ends)
         path = Trajectories(control + point - pixel, self.camera)
-        return path, Selection.joined([part for _, part in parts]).subset(inverse)
+        return path, Selection.joined(selected).subset(inverse), np.concatenate(ellipses)[inverse]
+
+    def _ellipses(self, path: Trajectories, selected: Selection, frames: np.ndarray) -> np.ndarray:
+        """Sigma in processing pixels, aspect and correlation (N, T, 3); query frames are (N,)."""
+        xy, told = path.at(np.arange(self.num_frames)), selected.confidence
+        found = np.empty((*xy.shape[:2], 3), np.float32)
+        for n in slices(len(xy), self._at_once(SCORED, 4)):
+            values = error_features(xy[n], selected.xy[n], told[:, n], frames[n], self.frames)
+            found[n] = self.network.errors(values.to(self.device)).cpu().numpy()
+        found[..., 0] *= min(self.size) / REFERENCE_SIDE
+        return found
 
     def _smoothed(self, points: "_Points", selected: Selection) -> Trajectories:
         """One smooth trajectory for each point through what was selected."""

@@ -6,14 +6,14 @@ Letters: N points, T frames. Positions are raster pixels `(x, y)` of the origina
 
 import html
 import io
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import Region, Timeline, evenly, inside, rescale
+from omni.maths import Region, Timeline, covariance, evenly, inside, rescale
 from omni.system import read_arrays, require_arrays, require_memory
 
 __all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "frame_size"]
@@ -21,9 +21,10 @@ __all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "frame_size"]
 FORMAT_VERSION = 1
 
 ARRAYS = {"tracks": "<f4", "visible": "|b1", "visibility": "<f4", "trust": "<f4", "sigma": "<f4"}
+ARRAYS |= {"aspect": "<f4", "correlation": "<f4"}
 """What `Tracks` hold for every point at every time, and its type in files."""
 
-ENTRY_BYTES = 20
+ENTRY_BYTES = 28
 """Memory that one point in one frame takes when a file is read, whatever types it is stored in."""
 
 
@@ -41,10 +42,13 @@ class Tracks:
         visibility: (N, T) float32 probability that the point is visible.
         trust: (N, T) float32 probability that it is visible and its position within 6 px of the
             truth, at a short side of 256.
-        sigma: (N, T) float32 standard deviation of the position per axis, pixels.
+        sigma: (N, T) float32 standard deviation of the position, pixels: the root mean square of
+            those along x and y.
         query_points: (N, 3) float32 t, y, x.
         size: (H, W) of the original video.
         timeline: the T times, and how the footage counts them.
+        aspect: (N, T) float32 standard deviation along x over that along y; 1 unless given.
+        correlation: (N, T) float32 of the errors along x and y; 0 unless given.
     """
 
     tracks: np.ndarray
@@ -55,6 +59,17 @@ class Tracks:
     query_points: np.ndarray
     size: tuple[int, int]
     timeline: Timeline
+    aspect: np.ndarray = field(default_factory=lambda: np.ones((), np.float32))
+    correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
+
+    def __post_init__(self) -> None:
+        for name in ("aspect", "correlation"):
+            object.__setattr__(self, name, np.broadcast_to(getattr(self, name), self.sigma.shape))
+
+    @property
+    def covariance(self) -> np.ndarray:
+        """(N, T, 2, 2) of the errors in x and y, squared pixels."""
+        return covariance(self.sigma, self.aspect, self.correlation)
 
     @property
     def fps(self) -> float:
@@ -200,18 +215,15 @@ class Tracks:
             )
         tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
         require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
-        sigma = data.get("sigma", np.full(visible.shape, np.nan, np.float32))
-        visibility = data.get("visibility", visible)
-        known = visible, visibility, data.get("trust", visibility), sigma
-        alike = tracks.ndim == 3 and all((*each.shape, 2) == tracks.shape for each in known)
-        if not alike or points.shape != (len(tracks), 3):
-            raise OmniError(
-                f"{path}: tracks must be (N, T, 2), visible, visibility, trust and sigma (N, T), "
-                "query_points (N, 3)"
-            )
-        arrays = zip(ARRAYS.items(), (tracks, *known), strict=True)
+        arrays = {"sigma": np.full(visible.shape, np.nan, np.float32), "visibility": visible}
+        arrays |= {"trust": data.get("visibility", visible)}
+        arrays |= {name: data[name] for name in ARRAYS if name in data}
+        shapes = {(*each.shape, 2) for name, each in arrays.items() if name != "tracks"}
+        if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
+            rest = ", ".join(list(ARRAYS)[1:])
+            raise OmniError(f"{path}: tracks must be (N, T, 2), {rest} (N, T), query_points (N, 3)")
         return cls(
-            **{name: values.astype(kind) for (name, kind), values in arrays},
+            **{name: values.astype(ARRAYS[name]) for name, values in arrays.items()},
             query_points=points.astype(np.float32),
             size=frame_size(path, data["size"]),
             timeline=_read_timeline(path, data, tracks.shape[1]),

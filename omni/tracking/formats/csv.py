@@ -9,13 +9,13 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.tracking.formats.facts import COLUMNS, facts_line, rows
+from omni.tracking.formats.facts import COLUMNS, MEASURED, facts_line, rows
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
 
 
-_DIGITS = dict.fromkeys(("x", "y", "visibility", "trust", "sigma"), 4) | {"seconds": 6}
+_DIGITS = dict.fromkeys(MEASURED, 4) | {"seconds": 6}
 
 
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:

@@ -9,16 +9,20 @@ import numpy as np
 from omni.errors import OmniError
 from omni.tracking.tracks import ARRAYS, FORMAT_VERSION, Tracks
 
-__all__ = ["COLUMNS", "facts", "facts_line", "frame_numbers", "rows"]
+__all__ = ["COLUMNS", "MEASURED", "facts", "facts_line", "frame_numbers", "rows"]
 
 CONVENTION = (
     "x, y in pixels of the video as displayed, from its top left corner; the centre of the first "
     "pixel is 0.5, 0.5"
 )
 
-COLUMNS = ("track", "frame", "x", "y", *list(ARRAYS)[1:], "time", "seconds", "name", "file")
+COLUMNS = ("track", "frame", "x", "y", *list(ARRAYS)[1:-2], "time", "seconds", "name", "file")
+COLUMNS += ("aspect", "correlation")  # last, for programs that count the others
 """Of long tables: one row for each track and frame. `frame` is the footage's number, `time` counts
 the frames read from 0."""
+
+MEASURED = ("x", "y", *list(ARRAYS)[2:])
+"""The columns of single precision."""
 
 _BLOCK = 1 << 18
 """Rows at a time."""
@@ -76,6 +80,7 @@ def rows(tracks: Tracks, names: Sequence[str]) -> Iterator[dict[str, np.ndarray]
     for start in range(0, len(tracks.tracks), together):
         track, t = np.nonzero(np.isfinite(tracks.tracks[start : start + together]).all(-1))
         track += start
-        xy, *known = (values[track, t] for values in tracks.arrays.values())
+        xy, *known, aspect, correlation = (values[track, t] for values in tracks.arrays.values())
         about = timeline.times[t], timeline.seconds[t], labels[track], timeline.names[t]
-        yield dict(zip(COLUMNS, (track, numbers[t], *xy.T, *known, *about), strict=True))
+        every = track, numbers[t], *xy.T, *known, *about, aspect, correlation
+        yield dict(zip(COLUMNS, every, strict=True))

@@ -6,13 +6,13 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from omni.tracking.formats.facts import COLUMNS, facts_line, rows
+from omni.tracking.formats.facts import COLUMNS, MEASURED, facts_line, rows
 from omni.tracking.tracks import Tracks
 
 __all__ = ["write"]
 
 _KINDS = {"track": pa.int64(), "visible": pa.bool_(), "name": pa.string(), "file": pa.string()}
-_KINDS |= {name: pa.float32() for name in ("x", "y", "visibility", "trust", "sigma")}
+_KINDS |= {name: pa.float32() for name in MEASURED}
 
 
 def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:

@@ -2,8 +2,8 @@
 
 `nodes` says which tracks around a point may take it along, `candidates` gathers all hypotheses,
 `features` describes them, `network` selects, and `redetection` finds lost points again. May import
-what `omni.tracking` may, and of it what lies below: `appearance`, `links`, `integration` and
-`fusion`.
+what `omni.tracking` may, and of it what lies below: `appearance`, `links`, `integration`,
+`fusion` and `uncertainty`.
 """
 
 from omni.tracking.selection.candidates import (

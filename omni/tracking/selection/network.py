@@ -31,6 +31,7 @@ from torch import Tensor, nn
 
 from omni.maths import gaussian, length
 from omni.tracking.selection.candidates import OWN, Candidates
+from omni.tracking.uncertainty import ErrorModel
 
 __all__ = ["WEIGHTS", "Selection", "SelectionNetwork", "select_candidates", "trained_network"]
 
@@ -72,7 +73,7 @@ class Selection:
         xy: (N, T, 2) float32 processing pixels.
         trust: (N, T) probability that the point is visible and the position within 6 px.
         visibility: (N, T) probability that the point is visible.
-        sigma: (N, T) standard deviation per axis, processing pixels.
+        sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 numbers of the best and the second best candidate's SOURCES.
     """
 
@@ -83,14 +84,16 @@ class Selection:
     source: np.ndarray
 
     @property
+    def confidence(self) -> np.ndarray:
+        """(3, N, T) trust, visibility and sigma."""
+        return np.stack([self.trust, self.visibility, self.sigma])
+
+    @property
     def visible(self) -> np.ndarray:
         """(N, T) bool, as users see it: the median over three frames of trust exceeds
         TRUST_THRESHOLD, or that of visibility SURE.
         """
-        trust, visibility = (
-            median_filter(values, (1, FLICKER), mode="nearest")
-            for values in (self.trust, self.visibility)
-        )
+        trust, visibility = median_filter(self.confidence[:2], (1, 1, FLICKER), mode="nearest")
         return (trust > TRUST_THRESHOLD) | (visibility > SURE)
 
     def subset(self, index: slice | np.ndarray) -> "Selection":
@@ -120,6 +123,10 @@ class SelectionNetwork(nn.Module):
     Args:
         count: F.
         width: H.
+
+    Attributes:
+        errors: judges the finished tracks. It is trained on those of these very weights, and so it
+            is kept with them.
     """
 
     mean: Tensor
@@ -143,6 +150,7 @@ class SelectionNetwork(nn.Module):
         self.score_self, self.score_context = nn.Linear(width, width), nn.Linear(3 * width, width)
         self.score = nn.Linear(width, 1)
         self.head = nn.Sequential(nn.Linear(4 * width, width), nn.SiLU(), nn.Linear(width, 3))
+        self.errors = ErrorModel(width)
 
     @classmethod
     def load(cls, path: Path) -> Self:

@@ -476,12 +476,8 @@ def test_only_tables_leave_hidden_positions_out(tmp_path, name):
 
 def at_times(tracks, times):
     """The tracks at other times; positions are those of the frames before."""
-    chosen, arrays = (
-        np.floor(times).astype(int),
-        ("tracks", "visible", "visibility", "trust", "sigma"),
-    )
-    picked = {name: getattr(tracks, name)[:, chosen] for name in arrays}
-    return replace(tracks, **picked, timeline=tracks.timeline.at(times))
+    picked = tracks.select_times(np.floor(times).astype(int))
+    return replace(picked, timeline=tracks.timeline.at(times))
 
 
 @pytest.mark.parametrize("times", [[0, 2, 4], [3, 4, 7], [5], [4, 3, 0]])

@@ -231,9 +231,10 @@ def test_a_training_results_in_the_mean_of_the_weights_of_its_second_half(script
     with register_optimizer_step_post_hook(record):
         network = script["train"](clips, steps=10)
     assert len(seen) == 10
-    for result, *steps in zip(network.parameters(), *seen[5:], strict=True):
+    for (name, result), *steps in zip(network.named_parameters(), *seen[5:], strict=True):
         torch.testing.assert_close(result, torch.stack(steps).mean(0))
-        assert not torch.equal(result, steps[-1])
+        # Errors of finished tracks are learned afterwards.
+        assert torch.equal(steps[0], steps[-1]) == name.startswith("errors.")
 
 
 def test_survival_falls_from_the_query_both_ways_by_the_breaks_between():
