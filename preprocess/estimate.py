@@ -80,7 +80,7 @@ def estimate_cost(
     # A network's first call also loads its kernels. Upside down, for some methods remember what
     # they found.
     provider.estimate(*(np.ascontiguousarray(image[::-1]) for image in images))
-    began = time.perf_counter()
+    began, worked = time.perf_counter(), time.process_time()
     # Both ways, for some methods find both at once.
     flow, _ = provider.estimate(*images), provider.estimate(*images[::-1])
     near_seconds = (time.perf_counter() - began) / 2
@@ -91,7 +91,9 @@ def estimate_cost(
         provider.estimate(first, second, flow)
         provider.estimate(second, first, -flow)
     far_seconds = (time.perf_counter() - began) / 2 - near_seconds
-    threads = min(provider.workers, worker_count(0))
+    # A network on a CPU keeps several cores busy by itself, which other workers then lack.
+    busy = (time.process_time() - worked) / (2 * (near_seconds + far_seconds))
+    threads = min(provider.workers, worker_count(0) / max(1.0, busy))
     seconds = ((len(pairs) - far) * near_seconds + far * far_seconds) / threads
     if describer:
         describer.describe(images[0])

@@ -37,7 +37,7 @@ SMALLEST_ERROR = 0.001
 """pixels at which errors are clamped, half of the least sigma"""
 SHARES = {1: 0.68, 2: 0.95}
 """of a Gaussian within so many standard deviations"""
-COVERAGE, PRICE, SOFTNESS = 8.0, 0.55, 0.15
+COVERAGE, PRICE, SOFTNESS = 8.0, 0.6, 0.15
 """weight of the share within two standard deviations, what that within one costs beside it, and the
 width of their edges in logarithms"""
 DIRECTIONS = torch.tensor([[1, 0, 0.5**0.5, 0.5**0.5], [0, 1, 0.5**0.5, -(0.5**0.5)]])

@@ -114,6 +114,7 @@ def measure(
     roots = _roots(errors, points.visible)
     jitter, jump = (each[..., None, None] for each in _roughness(raw, roots))
     position_error = _propagated(roots * np.maximum(1, jump), weights)
+    position_error[~points.visible] = np.nan
     # Jitter counts as far as the filter lets it pass: the middle weight is its mean gain.
     roots *= np.maximum(jitter ** (JITTER * weights.max()), jump)
     speed_error = _propagated(roots, _difference(weights) / step)
@@ -305,7 +306,7 @@ def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
 def _along(vectors: np.ndarray, errors: np.ndarray) -> np.ndarray:
     """Standard errors (T,) of the lengths of vectors (T, 2), from their covariances (T, 2, 2)."""
     apart = length(vectors)[:, None]
-    ahead = np.where(apart > 0, vectors / np.maximum(apart, 1e-12), np.sqrt(0.5))
+    ahead = np.where(apart < 1e-12, np.sqrt(0.5), vectors / np.maximum(apart, 1e-12))
     return np.sqrt(_variance(ahead, errors))
 
 

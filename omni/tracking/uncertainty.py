@@ -30,6 +30,10 @@ SCALARS, AXES = 33, 18
 SHORTEST, LONGEST = 0.01, 50.0
 """Pixels below which a vector has no direction, and beyond which its length tells no more."""
 
+REACH = 1.0
+"""Pixels of the selection's sigma beyond which its size is hardly corrected. A small patch tells
+little of larger errors, and what generated clips teach of them is too hopeful for real ones."""
+
 WINDOW = 33
 """Frames around each one over which features are averaged."""
 
@@ -85,6 +89,7 @@ class ErrorModel(nn.Sequential):
         a, b = ((found[:, 1:] * part).mean(1) for part in (real, imaginary))
         # The covariance is proportional to [[c + a, b], [b, c - a]], whose determinant is 1.
         c = (1 + a * a + b * b).sqrt()
-        sigma = (scalars[:, 0] + found[:, 0]).exp() + LEAST_SIGMA
+        told = scalars[:, 0].exp()
+        sigma = told * (found[:, 0] / (1 + (told / REACH) ** 2)).exp() + LEAST_SIGMA
         ellipses = sigma, ((c + a) / (c - a)).sqrt(), b / (1 + b * b).sqrt()
         return torch.stack(ellipses, 1).unflatten(0, input.shape[:-1])

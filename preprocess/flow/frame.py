@@ -12,6 +12,7 @@ Size = tuple[int, int]
 _SOFTNESS = 25.0  # grey levels squared: weaker edges do not separate in a guided filter
 _BLUR = 0.6  # pixels, standard deviation before variational refinement
 _USUAL = 20.0  # grey levels, root mean square, from which a picture is not pale
+_CLEAN = 3.3  # grey levels: below, rich texture may be taken for noise
 _OPPONENTS = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
 
 
@@ -52,6 +53,11 @@ class Frame:
         blocks = cv2.resize(finest**2, (16, 16), interpolation=cv2.INTER_AREA)
         noisy = blocks[blocks > 1e-3]  # black borders and what is overexposed have none
         return float(np.sqrt(np.quantile(noisy, 0.1))) if noisy.size else 0.0
+
+    @property
+    def grain(self) -> float:
+        """Noise over what a clean picture of this contrast may have: above 1 it is noisy."""
+        return self.noise / (_CLEAN * self.contrast)
 
     def smooth(self, size: Size) -> np.ndarray:
         """The smoothed grey image in [0, 1], float32, at `size` (w, h)."""

@@ -14,7 +14,7 @@ from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.variational import CLEAN, refine
+from omni.preprocess.flow.variational import refine
 
 __all__ = ["MixedFlow"]
 
@@ -62,6 +62,6 @@ class MixedFlow(DisFlow):
         # Half precision may overflow, and refining would spread one such value over the picture.
         learned = refine(*frames, np.where(np.isfinite(learned), learned, classical))
         cost, other = map(PhotoConsistency(*frames).cost, (learned, classical))
-        clear = frames[0].contrast > max(PALE, frames[0].noise / CLEAN)
+        clear = frames[0].contrast > PALE and frames[0].grain < 1
         taken = cost < other + np.where(clear & (cost < ALIKE), WORSE, -BETTER)
         return np.where(taken[..., None], learned, classical)

@@ -47,10 +47,9 @@ EXPOSURE = 31
 """Pixels of the window whose mean change is removed in full. Cameras adjust their exposure, and on
 a shaded wall even a little of that looks like motion along the shading."""
 
-CLEAN, NOISIEST = 3.3, 4.0
-"""Grey levels of noise beyond which OUTLIER and LIGHT grow with its variance, and their largest
-factor: the fine texture of a noisy picture tells little, and soft things, such as cells, have none.
-Below CLEAN rich texture may be taken for noise."""
+NOISIEST = 4.0
+"""Largest factor by which OUTLIER and LIGHT grow with the square of `Frame.grain`: the fine texture
+of a noisy picture tells little, and soft things, such as cells, have none."""
 
 DAMPING = 0.01
 """Weight that keeps the flow as it is where the images tell nothing."""
@@ -75,7 +74,7 @@ def refine(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     """
     height, width = flow.shape[:2]
     first, second = (frame.colors((width, height)) for frame in (source, target))
-    grain = min(max(source.noise / (CLEAN * source.contrast), 1) ** 2, NOISIEST)
+    grain = min(max(source.grain, 1) ** 2, NOISIEST)
     textures, edges = [_texture(channel, grain) for channel in first], _edges(first)
     # Zoom and roll of the camera cost nothing, and so carry on into areas without texture.
     overall, weight = _affine(flow), SMOOTHNESS * source.contrast * width / source.size[0]

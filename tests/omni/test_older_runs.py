@@ -44,8 +44,8 @@ def assert_similar(tracks, path):
     away = np.abs(tracks.tracks - expected.tracks)
     assert np.quantile(away, 0.9) < SIMILAR and away.max() < 2
     assert (tracks.visible == expected.visible).mean() > 0.98
-    ratio = np.log(tracks.sigma / expected.sigma)
-    assert np.quantile(np.abs(ratio), 0.9) < 1
+    # Sigma has been learned anew since, and may now be less than .05 px.
+    assert np.median(np.abs(np.log(tracks.sigma / expected.sigma))) < 1
 
 
 def test_its_flows_are_read_and_followed(older, run):

@@ -65,3 +65,19 @@ def test_only_as_many_threads_as_the_memory_holds():
     assert fitting_workers(16, size, video, 64 << 30) == 16
     assert fitting_workers(16, size, video, (600 << 20) + 12 * 1080 * 1920 + 3 * 200_000_000) == 3
     assert fitting_workers(16, size, video, 0) == 1
+
+
+def test_workers_do_not_hasten_a_method_that_uses_all_cores_by_itself(monkeypatch):
+    class Network:
+        name, workers, batch, clock = "network-1", 4, 1, 0.0
+
+        def estimate(self, image1, image2, flow_init=None):
+            self.clock += 1
+            return np.zeros((*image1.shape[:2], 2), np.float32)
+
+    network = Network()
+    monkeypatch.setattr("omni.preprocess.estimate.worker_count", lambda _: 4)
+    monkeypatch.setattr("time.perf_counter", lambda: network.clock)
+    monkeypatch.setattr("time.process_time", lambda: 4 * network.clock)
+    images = tuple(np.zeros((2, 8, 8, 3), np.uint8))
+    assert estimate_cost(images, (8, 8), schedule(9, "log", 1), {}, network).seconds == 16

@@ -1,5 +1,7 @@
 """Speeds, distances, angles and frequencies of points whose motion is known in closed form."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
@@ -154,3 +156,31 @@ def test_a_track_that_jumps_has_larger_errors_where_it_does():
     assert np.isclose(jumping[5], calm[5])
     # The speed of the frames beside the jump is 2 pixels a frame off, at a quarter of a millimetre.
     assert (jumping[14:17] > 2 / 4 * 30 / np.sqrt(2)).all()
+
+
+def test_slanted_ellipses_that_grow_give_the_errors_of_a_simulation():
+    """In a plane whose axes are turned; errors are 0 in frame 10, as at a query."""
+    count, frames = 3000, np.arange(24)
+    root = np.array([[0.3, 0.0], [0.15, 0.1]]) * np.sqrt(abs(frames - 10))[:, None, None]
+    errors = (root @ errors_of((count, 24, 2), np.random.default_rng(3))[..., None])[..., 0]
+    starts = np.tile([[100.0, 100], [160, 150], [100, 230]], (count // 3, 1))
+    points = seen(starts[:, None] + frames[:, None] * (4, -3) + errors, 1, names=range(count))
+    y, sigma = np.hypot(0.15, 0.1), np.tile(np.sqrt((root**2).sum((1, 2)) / 2), (count, 1))
+    names = list(map(str, points.names))
+    points = replace(points, names=names, sigma=sigma, aspect=0.3 / y, correlation=0.15 / y)
+    groups = np.reshape(names, (-1, 3))
+    plane = GROUND.turned(np.zeros(2), np.array([2.0, 1]))
+    found, _ = measure(points, plane, 0, groups[:, :2], groups)
+    for what, t in (("x", 20), ("y", 20), ("distance", 20), ("angle", 20), ("speed", 10)):
+        columns = [name for name in found if f"_{what}_se_" in name][::3]
+        spread = np.std([found[name.replace("_se_", "_")][t] for name in columns])
+        assert np.median([found[name][t] for name in columns]) == pytest.approx(spread, 0.1), what
+
+
+def test_the_large_errors_of_hidden_places_do_not_reach_those_beside_them():
+    points = seen(swing(30, 1.0, 1)[2], 30)
+    points.visible[:, 12:16] = False
+    lost = replace(points, sigma=np.where(points.visible, SIGMA, 50))
+    usual, found = (measure(each, GROUND, 3.0)[0]["a_x_se_mm"] for each in (points, lost))
+    np.testing.assert_array_equal(found, usual)
+    assert np.isnan(found[12:16]).all() and np.isfinite(found[:12]).all()
