@@ -1,4 +1,4 @@
-"""Arrays only: coordinates, splines, camera motion, pauses, what lies over a film, quantised flow.
+"""Arrays only: coordinates, splines, camera motion, pauses, ellipses, overlays, quantised flow.
 
 May import numpy, scipy, torch, OpenCV, and of ours `omni.errors`. Everything else may import this.
 """

@@ -292,7 +292,10 @@ def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
         weights = -_impulse(cutoff)
         weights[len(weights) // 2] += 1
         explained.append(CHANCE * _spread(weights) ** 2)
-    for path, error in zip(raw, errors, strict=True):
+    for path, given in zip(raw, errors, strict=True):
+        # A filter spreads the errors of all frames, also to a query, which has none of its own.
+        size = length(given)[:, None] / np.sqrt(2)
+        error = np.maximum(size, np.median(size[np.isfinite(path[:, 0])]))
         for cutoff, most in zip(CUTOFFS, explained, strict=True):
             away = (path - _filtered(path[None], cutoff)[0]) / error
             if np.nanmean(away**2) <= most:
@@ -318,7 +321,7 @@ def _variance(slopes: np.ndarray, errors: np.ndarray) -> np.ndarray:
 def _angle(places: np.ndarray, errors: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Degrees (T,) at the second of three points (3, T, 2), and their standard errors (T,).
 
-    They begin between 0 and 180 and go on without jumps.
+    They begin between 0 and 180 and go on without jumps. `errors` are covariances (3, T, 2, 2).
     """
     first, second = places[0] - places[1], places[2] - places[1]
     turn = np.arctan2(

@@ -60,8 +60,10 @@ def error_features(
     motion = np.stack([xy - raw, speed, np.gradient(speed, axis=1), xy - xy[query]]) / scale
     vectors = np.stack([*as_complex(motion), step])
     axes = np.stack([*(vectors**2 / (abs(vectors) ** 2 + SHORTEST**2)), edge])
+    # What is added keeps logarithms finite; the weights were trained with these very numbers.
     sizes = np.minimum([*(1 - told[:2]), *abs(vectors), abs(gap) + 1, unlike + 0.2], LONGEST)
     values = np.vstack([np.log([told[2] / scale, texture, *(sizes + 0.005)]), axes.real, axes.imag])
+    # Sums since the query leave out its own frame, both ways.
     until = values.cumsum(-1)
     passed = np.where(gap > 0, until - values[:, *query], until - values)
     since = (passed - passed[:, *query]) / np.where(gap == 0, 1, gap)

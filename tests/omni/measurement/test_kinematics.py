@@ -184,3 +184,10 @@ def test_the_large_errors_of_hidden_places_do_not_reach_those_beside_them():
     usual, found = (measure(each, GROUND, 3.0)[0]["a_x_se_mm"] for each in (points, lost))
     np.testing.assert_array_equal(found, usual)
     assert np.isnan(found[12:16]).all() and np.isfinite(found[:12]).all()
+
+
+def test_an_exact_query_does_not_switch_the_filter_off():
+    points = seen(swing(240, 1.0, 1)[2], 240, np.random.default_rng(0))
+    _, usual = measure(points, GROUND)
+    points.sigma[:, 100] = 1e-4
+    assert measure(points, GROUND)[1] == usual > 0
