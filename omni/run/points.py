@@ -160,5 +160,5 @@ def without_camera(run: Run, tracks: Tracks) -> Tracks:
 def joined(first: Tracks, second: Tracks) -> Tracks:
     """The tracks of both, over the same times."""
     names = (*first.arrays, "query_points")
-    both = {name: np.concatenate([getattr(first, name), getattr(second, name)]) for name in names}
+    both: dict = {n: np.concatenate([getattr(first, n), getattr(second, n)]) for n in names}
     return replace(first, **both)
