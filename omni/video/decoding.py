@@ -342,7 +342,8 @@ def _clock(stamps: _Stamps, unit: float, declared: float) -> Timeline:
     usual = _usual(intervals, unit)
     measured = usual if len(usual) else intervals[intervals > 0]
     rate = 1 / float(measured.mean()) if len(measured) else 0.0
-    rounding = unit * rate / max(1, len(measured))
+    # Roundings of consecutive intervals cancel; each one that is left out may add a unit.
+    rounding = (1 + len(intervals) - len(measured)) * unit * rate / max(1, len(measured))
     rate = declared if math.isclose(declared, rate, rel_tol=0.01 + rounding) else rate or declared
     counted = Timeline.counting(count, rate or math.nan)
     if len(usual):

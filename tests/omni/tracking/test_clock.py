@@ -9,7 +9,7 @@ import av
 import imageio_ffmpeg
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from omni.maths import Timeline
@@ -102,6 +102,7 @@ def runs(keys):
     start=st.integers(0, 4),
     stride=st.integers(1, 3),
 )
+@example(suffix="mkv", rate=Fraction(240), count=14, lost={2, 8}, start=0, stride=1)
 def test_numbers_and_seconds_in_every_format_are_those_of_the_footage(
     tmp_path_factory, suffix, rate, count, lost, start, stride
 ):
