@@ -16,8 +16,8 @@ from runner import Clip, Row, compare, fitted
 
 from omni.config import Config
 from omni.evaluation import DISTANCES, Truth, scored_frames
-from omni.maths import REFERENCE_SIDE, rescale
-from omni.tracking.selection import NODE, SOURCES, select_candidates
+from omni.maths import rescale
+from omni.tracking.selection import NODE, SOURCES
 
 OLDEST = 10**6
 AGES = ((1, 8), (9, 24), (25, OLDEST), (1, OLDEST))
@@ -33,11 +33,11 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
     points = truth.query_points
     frames = np.rint(points[:, 0]).astype(int)
     final = rescale(reader.tracks(points).tracks, reader.video_size, truth.size)
-    scale, done, parts = min(reader.size) / REFERENCE_SIDE, 0, []
+    done, parts = 0, []
     for candidates, features in reader.candidates(points):
         some = slice(done, done := done + len(features))
-        inputs = reader.network, features, candidates, frames[some], scale
-        every = np.concatenate([candidates.xy, select_candidates(*inputs).xy[:, :, None]], 2)
+        selected = reader.network.select(candidates, features)
+        every = np.concatenate([candidates.xy, selected.xy[:, :, None]], 2)
         every, source = every.transpose(2, 0, 1, 3), candidates.source
         every = np.concatenate([rescale(every, reader.size, truth.size), final[None, some]])
         parts.append(distances(truth, every, some))

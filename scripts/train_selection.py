@@ -32,7 +32,7 @@ from training_clips import HELD_OUT, POINTS, TRAINING, add_arguments, make_clips
 
 from omni import run as runs
 from omni.evaluation import DISTANCES
-from omni.maths import rescale
+from omni.maths import Rows, rescale
 from omni.system import write_atomic
 from omni.tracking import WEIGHTS, Anchors, Reader, SelectionNetwork, node_grid
 
@@ -61,7 +61,7 @@ SAVED = 1000
 
 
 @dataclass
-class Example:
+class Example(Rows):
     """N points of one clip, or of several, whose shapes are equal.
 
     Attributes:
@@ -79,10 +79,6 @@ class Example:
     visible: Tensor
     frames: Tensor
     weights: Tensor
-
-    def subset(self, rows: slice) -> "Example":
-        """Some of the points."""
-        return Example(**{name: value[rows] for name, value in vars(self).items()})
 
 
 def main() -> None:
@@ -173,29 +169,16 @@ def gathered(
     reader: Reader, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
 ) -> Example:
     """Candidates of queries (N, 3) t y x of a clip and their errors; truth (N, T, 2)."""
-    parts, scale, done = [], min(reader.size) / 256, 0
+    parts, done = [], 0
     truth = rescale(truth, reader.video_size, reader.size)
     for candidates, values in reader.candidates(queries):
         part = slice(done, done := done + len(values))
         # Behind the camera a point has no position; it is occluded, so any value will do.
         target = np.where(np.isfinite(truth[part]), truth[part], candidates.xy[:, :, 0])
-        error = (candidates.xy - target[:, :, None]) / scale
-        frames = np.rint(queries[part, 0]).astype(np.int64)
-        arrays = (
-            candidates.valid,
-            error.astype(np.float32),
-            visible[part],
-            frames,
-            candidates.weights,
-        )
+        error = ((candidates.xy - target[:, :, None]) / candidates.scale).astype(np.float32)
+        arrays = candidates.valid, error, visible[part], candidates.frames, candidates.weights
         parts.append(Example(values.half(), *map(torch.from_numpy, arrays)))
-    return joined(parts)
-
-
-def joined(parts: list[Example]) -> Example:
-    """The points of all parts, whose shapes are equal."""
-    names = vars(parts[0])
-    return Example(**{name: torch.cat([getattr(part, name) for part in parts]) for name in names})
+    return Example.joined(parts)
 
 
 def train(
@@ -273,7 +256,7 @@ def batch_of(clips: list[Example], random: np.random.Generator, mean: Tensor) ->
         one.valid = one.valid & (torch.rand(shape[1]) >= ABSENT * random.integers(2))
         one.valid[:, 0] = True
         points.append(one)
-    return joined(points)
+    return Example.joined(points)
 
 
 def losses_of(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:

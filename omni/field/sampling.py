@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 
 from omni.config import SamplingConfig
-from omni.maths import FLOW_SCALE, unpack_evidence
+from omni.maths import FLOW_SCALE, Rows, unpack_evidence
 from omni.store import Store
 
 __all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
@@ -43,7 +43,7 @@ PATCH_RADIUS = 1
 
 
 @dataclass
-class Batch:
+class Batch(Rows):
     """K frame pairs with N measured correspondences each; raster pixels, processing resolution.
 
     Attributes:
@@ -66,7 +66,7 @@ class Batch:
 
 
 @dataclass
-class LongTracks:
+class LongTracks(Rows):
     """Tracks as correspondences between any two frames; raster pixels, processing size.
 
     Attributes:
@@ -76,11 +76,6 @@ class LongTracks:
     xy: Tensor
     sigma: Tensor
     seen: Tensor
-
-    def joined(self, other: "LongTracks") -> "LongTracks":
-        """Both sets of tracks."""
-        parts = zip(vars(self).values(), vars(other).values(), strict=True)
-        return LongTracks(*(torch.cat(pair) for pair in parts))
 
     def to(self, device: torch.device) -> "LongTracks":
         """The same tracks on a device."""
@@ -144,7 +139,7 @@ class CorrespondenceSampler:
         flows = self._draw_flows(pairs - from_tracks)
         if not from_tracks:
             return flows
-        return _joined(flows, self._draw_tracks(from_tracks))
+        return Batch.joined([flows, self._draw_tracks(from_tracks)])
 
     def _draw_flows(self, pairs: int) -> Batch:
         config = self.config
@@ -357,12 +352,6 @@ def _resident(arrays: Sequence[np.ndarray], device: torch.device) -> list[Tensor
                 "%s has no room for %.1f GB of the store: they stay on the disk", device, size
             )
     return tensors
-
-
-def _joined(first: Batch, second: Batch) -> Batch:
-    """Both batches' pairs, one after the other."""
-    parts = zip(vars(first).values(), vars(second).values(), strict=True)
-    return Batch(*(torch.cat(pair) for pair in parts))
 
 
 def _held_out(k: Tensor, x: Tensor, y: Tensor, share: float) -> Tensor:

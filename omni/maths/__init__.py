@@ -39,6 +39,7 @@ from omni.maths.quantisation import (
     pack_evidence,
     unpack_evidence,
 )
+from omni.maths.rows import Rows
 from omni.maths.splines import (
     bspline_weights,
     catmull_rom_weights,
@@ -57,6 +58,7 @@ __all__ = [
     "PairMaps",
     "REFERENCE_SIDE",
     "Region",
+    "Rows",
     "SPACING",
     "Timeline",
     "as_complex",

@@ -79,7 +79,7 @@ def _insist(action: Callable[[], None]) -> None:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[Path]:
+def replacing(path: Path, folder: Path | None = None) -> Iterator[Path]:
     """Yield a path to write to; what is written there replaces a file when the block succeeds.
 
     Readers see the old content or the new one, also after a crash. Both paths have one extension,
@@ -87,10 +87,14 @@ def replacing(path: Path) -> Iterator[Path]:
     then removed first. What a killed process leaves in a run folder is removed by the next one
     that locks it.
 
+    Args:
+        path: of the result.
+        folder: in which it is written, on the same disk; None: beside it.
+
     Raises:
         OSError: the folder is read-only, missing or full; see `unwritable`.
     """
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp{path.suffix}")
+    temporary = (folder or path.parent) / f".{path.name}.{os.getpid()}.tmp{path.suffix}"
     try:
         remove(temporary)  # whatever it is: nothing is written through a link
         yield temporary

@@ -12,14 +12,7 @@ import numpy as np
 
 from omni.maths import REFERENCE_SIDE, Camera
 from omni.tracking.links import Links
-from omni.tracking.selection import (
-    ANCHOR,
-    Selection,
-    Tracked,
-    node_grid,
-    nodes_of,
-    selected_evidence,
-)
+from omni.tracking.selection import ANCHOR, Selection, Tracked, node_grid, nodes_of
 
 __all__ = ["Anchors", "interpolated"]
 
@@ -48,7 +41,7 @@ class Anchors:
     def tracked(self, index: np.ndarray, size: tuple[int, int]) -> Tracked:
         """The tracks of some anchors, for pixels around them, in frames of `size` (h, w)."""
         some = self.selected.subset(index)
-        return Tracked(some.xy, selected_evidence(some.trust, some.visibility, some.sigma, size))
+        return Tracked.of_selected(some.xy, some.confidence, size)
 
 
 def interpolated(

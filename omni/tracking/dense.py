@@ -13,18 +13,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.maths import pixel_centers
-from omni.system import (
-    Progress,
-    Stage,
-    locked,
-    progress_bar,
-    remove,
-    replace,
-    replacing,
-    sync_folder,
-    unwatched,
-    unwritable,
-)
+from omni.system import Progress, Stage, locked, progress_bar, replacing, unwatched, unwritable
 from omni.tracking.anchors import Anchors
 from omni.tracking.readout import Reader
 from omni.tracking.selection import Selection, node_grid
@@ -118,13 +107,8 @@ def write_dense(
     try:
         with locked(folder):
             _require_space(path, points[..., 0].size * count)
-            with replacing(folder / "dense.npz") as temporary:
+            with replacing(path, folder) as temporary:
                 _write_bands(reader, points, times, temporary)
-            try:
-                replace(folder / "dense.npz", path)
-            finally:
-                remove(folder / "dense.npz")
-            sync_folder(path.parent)
     except OSError as error:
         raise unwritable(path, error) from None
     finally:

@@ -76,7 +76,7 @@ class Explanation:
             first, last = (f"{numbers[t]:g}" for t in (frames[0], frames[-1]))
             second = Counter(self.second[frames].tolist()).most_common(1)[0][0]
             shares = (f"{100 * v[0, frames].mean():.0f} %" for v in (track.visibility, track.trust))
-            sigma = f"{track.sigma[0, frames].mean():.1f} px"
+            sigma = f"{track.sigma[0, frames].mean():.2f} px"
             span = first if first == last else f"{first}-{last}"
             rows.append((span, followed, second, *shares, sigma, note))
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]

@@ -59,11 +59,10 @@ class FieldReader:
             times: (T,) times in frames.
         """
         shape = (len(query_points), len(times))
-        estimate = FieldEstimate(np.empty((*shape, 2), np.float32), np.empty(shape, np.float32))
+        found = FieldEstimate(np.empty((*shape, 2), np.float32), np.empty(shape, np.float32))
         for index in _same_time(query_points[:, 0], max(1, self.chunk // 4)):
-            xy, visibility = self._follow(query_points[index], times)
-            estimate.xy[index], estimate.visibility[index] = xy, visibility
-        return estimate
+            found.xy[index], found.visibility[index] = self._follow(query_points[index], times)
+        return found
 
     @torch.no_grad()
     def render(self, time: float, short_side: int = 0) -> tuple[np.ndarray, np.ndarray]:

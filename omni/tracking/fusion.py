@@ -9,11 +9,10 @@ Letters: N points, T frames, M times. Raster pixels of the processing resolution
 """
 
 from dataclasses import dataclass
-from typing import Self
 
 import numpy as np
 
-from omni.maths import Camera
+from omni.maths import Camera, Rows
 from omni.tracking.gaps import NEVER, known_around
 from omni.tracking.integration import UNVERIFIED, Chains
 from omni.tracking.smoothing import Trajectories, fit_curves
@@ -28,7 +27,7 @@ QUERY_WEIGHT = 100.0
 
 
 @dataclass
-class FieldEstimate:
+class FieldEstimate(Rows):
     """The field's estimate of N points: positions and visibility in T frames.
 
     Attributes:
@@ -38,10 +37,6 @@ class FieldEstimate:
 
     xy: np.ndarray
     visibility: np.ndarray
-
-    def subset(self, rows: slice | np.ndarray) -> Self:
-        """That of some of the points."""
-        return type(self)(self.xy[rows], self.visibility[rows])
 
 
 def bridged_path(chains: Chains, camera: Camera, field: FieldEstimate | None = None) -> np.ndarray:

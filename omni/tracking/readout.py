@@ -12,7 +12,7 @@ import torch
 
 from omni.errors import OmniError
 from omni.field import Field, global_motion
-from omni.maths import REFERENCE_SIDE, Camera, find_overlay, inside, pixel_centers
+from omni.maths import REFERENCE_SIDE, Camera, Rows, find_overlay, inside, pixel_centers
 from omni.store import Store
 from omni.system import Progress, in_shares, require_memory, run_in_slices, slices, unwatched
 from omni.tracking.anchors import Anchors, interpolated
@@ -20,9 +20,9 @@ from omni.tracking.appearance import frame_contrast
 from omni.tracking.corrections import Corrections, is_same
 from omni.tracking.explanation import FOLLOWED, LED, Explanation
 from omni.tracking.field_reader import FieldReader
-from omni.tracking.fusion import FieldEstimate, bridged_path, smoothed_path
+from omni.tracking.fusion import FieldEstimate, smoothed_path
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.integration import Chains, integrate
+from omni.tracking.integration import integrate
 from omni.tracking.links import Links
 from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, supported
 from omni.tracking.selection import (
@@ -36,11 +36,9 @@ from omni.tracking.selection import (
     SelectionNetwork,
     Tracked,
     candidate_features,
-    chain_evidence,
     gather_candidates,
     neighbours,
     node_grid,
-    select_candidates,
     trained_network,
 )
 from omni.tracking.smoothing import Trajectories
@@ -196,7 +194,9 @@ class Reader(FieldReader):
         found["tracks"] = np.empty((*shape, 2), np.float32)
 
         def track(rows: slice) -> None:
-            for some in self._alike(points, rows):
+            near = points[rows, 0] == (self.anchors.frame if self.anchors else -1)
+            for kind in np.unique(near):
+                some = rows.start + np.flatnonzero(near == kind)
                 for name, values in self._track_at(points[some], times, progress).items():
                     found[name][some] = values
 
@@ -335,13 +335,6 @@ class Reader(FieldReader):
             "under a border or logo": covered,
         }
 
-    def _alike(self, queries: np.ndarray, rows: slice) -> Iterator[np.ndarray]:
-        """Indices of some of the queries, those answered from anchors apart from the others."""
-        index = np.arange(len(queries))[rows]
-        frame = -1 if self.anchors is None else self.anchors.frame
-        near = queries[index, 0] == frame
-        return (index[some] for some in (near, ~near) if some.any())
-
     def answer(
         self, queries: np.ndarray, progress: Progress = unwatched
     ) -> tuple[Trajectories, Selection]:
@@ -403,12 +396,8 @@ class Reader(FieldReader):
 
     def _select(self, points: "_Points", progress: Progress = unwatched) -> Selection:
         """The positions selected among all candidates of points."""
-        parts, done = list[Selection](), 0
-        scale = min(self.size) / REFERENCE_SIDE
-        for candidates, features in self._candidates_of(points, progress):
-            frames = points.frames[done : (done := done + len(features))]
-            parts.append(select_candidates(self.network, features, candidates, frames, scale))
-        return Selection.joined(parts)
+        parts = self._candidates_of(points, progress)
+        return Selection.joined([self.network.select(*part) for part in parts])
 
     def _candidates_of(self, points: "_Points", progress: Progress) -> Iterator[_Part]:
         """Candidates and features of points, part by part.
@@ -427,27 +416,18 @@ class Reader(FieldReader):
         starts = np.concatenate([frames, followed // len(grid)])
         places = np.concatenate([xy, grid[followed % len(grid)]])
         own, of_nodes = integrate(self.links, starts, places, self.imported, chained).split(count)
-        tracked = self._tracked(own, points.field)
+        tracked = Tracked.of_chains(own, self.camera, points.field)
         if anchors is None:
-            others, source = self._tracked(of_nodes), NODE
+            others, source = Tracked.of_chains(of_nodes, self.camera), NODE
         else:
             others, source = anchors.tracked(nodes % len(grid), self.size), ANCHOR
-        shots = self._store.shots
         for rows in slices(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
             some, near, mine = points.subset(rows), around.subset(rows), tracked.subset(rows)
-            resting = np.empty((len(some.xy), self.num_frames, 0, 2), np.float32)
-            if source == NODE:
-                known, sigma = mine.evidence[..., 0] > 0, np.exp(mine.evidence[..., 3])
-                resting = self.structures.resting(mine.xy, known, sigma, some.frames)
-            candidates = gather_candidates(
-                mine, some.field, others, source, near, some.frames, self.camera, resting, shots
+            found = gather_candidates(
+                mine, some.field, others, source, near, some.frames, self.structures
             )
-            yield candidates, candidate_features(candidates, self.frames, some.frames)
+            yield found, candidate_features(found, self.frames)
             used(len(some.xy) / count)
-
-    def _tracked(self, chains: Chains, field: FieldEstimate | None = None) -> Tracked:
-        path = bridged_path(chains, self.camera, field)
-        return Tracked(path, chain_evidence(chains, self.size))
 
     def _points(self, queries: np.ndarray) -> "_Points":
         """What is known of queries before any flow is followed."""
@@ -468,7 +448,7 @@ class Reader(FieldReader):
 
 
 @dataclass
-class _Points:
+class _Points(Rows):
     """N points before their tracks are known; processing pixels.
 
     Attributes:
@@ -480,8 +460,3 @@ class _Points:
     frames: np.ndarray
     xy: np.ndarray
     field: FieldEstimate | None = None
-
-    def subset(self, rows: slice | np.ndarray) -> "_Points":
-        """Some of the points."""
-        field = None if self.field is None else self.field.subset(rows)
-        return _Points(self.frames[rows], self.xy[rows], field)

@@ -94,7 +94,7 @@ class Structures:
     """
 
     def __init__(self, store: Store, motion: Camera):
-        self._shots, self._weights = store.shots, motion.weights
+        self.shots, self.motion = store.shots, motion
         # A cached method would refer back to this object, and keep the store's files open.
         self._loaded = cache(partial(_structure, store, motion))
 
@@ -104,8 +104,8 @@ class Structures:
 
     def around(self, frame: int, most: float = np.inf) -> "Structure":
         """That of a frame's shot, or of `most` frames of it around this one."""
-        shot = np.flatnonzero(self._shots == self._shots[frame])
-        passed = self._weights[shot].cumsum()
+        shot = np.flatnonzero(self.shots == self.shots[frame])
+        passed = self.motion.weights[shot].cumsum()
         if passed[-1] > most + SECTION_STEP:
             middle = SECTION_STEP * round(passed[shot.searchsorted(frame)] / SECTION_STEP)
             shot = shot[np.abs(passed - middle) <= most / 2]

@@ -37,14 +37,14 @@ def long_tracks(
         matches: tracks of another tracker, if any.
         pinned: tracks through positions given by hand, if any; repeated until they make up PINNED.
     """
-    tracks = chain_tracks(store)
+    parts = [chain_tracks(store)]
     if matches is not None:
-        tracks = tracks.joined(imported_tracks(matches, store))
+        parts.append(imported_tracks(matches, store))
     if pinned is not None:
-        count = max(len(pinned.tracks), round(PINNED / (1 - PINNED) * len(tracks.xy)))
-        every = pinned.subset(np.arange(count) % len(pinned.tracks))
-        tracks = tracks.joined(imported_tracks(every, store))
-    return tracks
+        count = round(PINNED / (1 - PINNED) * sum(len(part.xy) for part in parts))
+        repeated = np.arange(max(len(pinned.tracks), count)) % len(pinned.tracks)
+        parts.append(imported_tracks(pinned, store).subset(repeated))
+    return LongTracks.joined(parts)
 
 
 def chain_tracks(store: Store) -> LongTracks:

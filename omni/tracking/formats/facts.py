@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.tracking.tracks import ARRAYS, FORMAT_VERSION, Tracks
+from omni.tracking.tracks import FORMAT_VERSION, Tracks
 
 __all__ = ["COLUMNS", "MEASURED", "facts", "facts_line", "frame_numbers", "rows"]
 
@@ -16,12 +16,12 @@ CONVENTION = (
     "pixel is 0.5, 0.5"
 )
 
-COLUMNS = ("track", "frame", "x", "y", *list(ARRAYS)[1:-2], "time", "seconds", "name", "file")
-COLUMNS += ("aspect", "correlation")  # last, for programs that count the others
+COLUMNS = ("track", "frame", "x", "y", "visible", "visibility", "trust", "sigma", "time", "seconds")
+COLUMNS += ("name", "file", "aspect", "correlation")  # new ones last, for programs that count
 """Of long tables: one row for each track and frame. `frame` is the footage's number, `time` counts
 the frames read from 0."""
 
-MEASURED = ("x", "y", *list(ARRAYS)[2:])
+MEASURED = ("x", "y", "visibility", "trust", "sigma", "aspect", "correlation")
 """The columns of single precision."""
 
 _BLOCK = 1 << 18
@@ -80,7 +80,8 @@ def rows(tracks: Tracks, names: Sequence[str]) -> Iterator[dict[str, np.ndarray]
     for start in range(0, len(tracks.tracks), together):
         track, t = np.nonzero(np.isfinite(tracks.tracks[start : start + together]).all(-1))
         track += start
-        xy, *known, aspect, correlation = (values[track, t] for values in tracks.arrays.values())
-        about = timeline.times[t], timeline.seconds[t], labels[track], timeline.names[t]
-        every = track, numbers[t], *xy.T, *known, *about, aspect, correlation
-        yield dict(zip(COLUMNS, every, strict=True))
+        found = {name: values[track, t] for name, values in tracks.arrays.items()}
+        found["x"], found["y"] = found["tracks"].T
+        found |= {"track": track, "name": labels[track], "file": timeline.names[t]}
+        found |= {"frame": numbers[t], "time": timeline.times[t], "seconds": timeline.seconds[t]}
+        yield {name: found[name] for name in COLUMNS}

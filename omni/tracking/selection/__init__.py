@@ -3,7 +3,7 @@
 `nodes` says which tracks around a point may take it along, `candidates` gathers all hypotheses,
 `features` describes them, `network` selects, and `redetection` finds lost points again. May import
 what `omni.tracking` may, and of it what lies below: `appearance`, `links`, `integration`,
-`fusion` and `uncertainty`.
+`fusion`, `structure` and `uncertainty`.
 """
 
 from omni.tracking.selection.candidates import (
@@ -13,18 +13,10 @@ from omni.tracking.selection.candidates import (
     SOURCES,
     Candidates,
     Tracked,
-    chain_evidence,
     gather_candidates,
-    selected_evidence,
 )
 from omni.tracking.selection.features import candidate_features
-from omni.tracking.selection.network import (
-    WEIGHTS,
-    Selection,
-    SelectionNetwork,
-    select_candidates,
-    trained_network,
-)
+from omni.tracking.selection.network import WEIGHTS, Selection, SelectionNetwork, trained_network
 from omni.tracking.selection.nodes import NEIGHBOURS, neighbours, node_grid, nodes_of
 from omni.tracking.selection.redetection import Redetection
 
@@ -41,12 +33,9 @@ __all__ = [
     "Tracked",
     "WEIGHTS",
     "candidate_features",
-    "chain_evidence",
     "gather_candidates",
     "neighbours",
     "node_grid",
     "nodes_of",
-    "select_candidates",
-    "selected_evidence",
     "trained_network",
 ]

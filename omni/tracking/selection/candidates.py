@@ -14,11 +14,12 @@ from typing import Self
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Camera, as_complex, frame_weights, frames_since, turned
-from omni.tracking.fusion import FieldEstimate
+from omni.maths import REFERENCE_SIDE, Camera, Rows, as_complex, frame_weights, frames_since, turned
+from omni.tracking.fusion import FieldEstimate, bridged_path
 from omni.tracking.gaps import frames_away
 from omni.tracking.integration import LOOSE, STRICT, UNVERIFIED, Chains
 from omni.tracking.selection.nodes import Neighbours
+from omni.tracking.structure import Structures
 
 __all__ = [
     "ANCHOR",
@@ -29,9 +30,7 @@ __all__ = [
     "SOURCES",
     "Candidates",
     "Tracked",
-    "chain_evidence",
     "gather_candidates",
-    "selected_evidence",
 ]
 
 SOURCES = ("flow chain", "field", "camera motion", "static", "neighbour", "anchor")
@@ -62,15 +61,38 @@ FAR = 20.0
 
 
 @dataclass
-class Tracked:
-    """Tracks whose points may take others along: positions `(U, T, 2)`, evidence `(U, T, E)`."""
+class Tracked(Rows):
+    """Tracks whose points may take others along.
+
+    Attributes:
+        xy: (U, T, 2) positions.
+        evidence: (U, T, E) float32, see EVIDENCE. Lengths are measured at a short side of 256
+            pixels, so that they do not depend on the size.
+    """
 
     xy: np.ndarray
     evidence: np.ndarray
 
-    def subset(self, rows: slice) -> Self:
-        """Some of the tracks."""
-        return type(self)(self.xy[rows], self.evidence[rows])
+    @classmethod
+    def of_chains(cls, chains: Chains, camera: Camera, field: FieldEstimate | None = None) -> Self:
+        """Chains of flows, whose gaps are bridged; the arguments are those of `bridged_path`."""
+        level, scale = chains.level.T, REFERENCE_SIDE / min(camera.size)
+        strict, known = level == STRICT, level >= LOOSE
+        sigma, error = _log_length(
+            np.where(known, [chains.sigma.T, chains.error.T], np.inf) * scale
+        )
+        values = strict, known, level >= UNVERIFIED, sigma, error, _log_away(strict)
+        links = chains.occluded, np.log(chains.stretch.clip(1, 8)), chains.num_fused.clip(0, 6) / 6
+        evidence = np.stack([*values, *(each.T for each in links)], -1, dtype=np.float32)
+        return cls(bridged_path(chains, camera, field), evidence)
+
+    @classmethod
+    def of_selected(cls, xy: np.ndarray, confidence: np.ndarray, size: tuple[int, int]) -> Self:
+        """Tracks (U, T, 2) and their `Selection.confidence`, in frames of `size` (h, w)."""
+        trust, visibility, sigma = confidence
+        error = _log_length(sigma * (REFERENCE_SIDE / min(size)))
+        values = trust, visibility, 1, error, error, _log_away(trust > 0.5), 1 - visibility, 0, 0
+        return cls(xy, np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32))
 
 
 @dataclass
@@ -87,6 +109,8 @@ class Candidates:
         turn: (N, T) complex64; what lies around the point has turned and grown by this factor since
             the query, beyond what the camera's motion does.
         weights: (N, T) of the frames, small in pauses, 0 beyond HORIZON and in other shots.
+        frames: (N,) query frames.
+        scale: short side of the frames in units of 256 pixels.
     """
 
     xy: np.ndarray
@@ -97,33 +121,8 @@ class Candidates:
     contrast: np.ndarray
     turn: np.ndarray
     weights: np.ndarray
-
-
-def chain_evidence(chains: Chains, size: tuple[int, int]) -> np.ndarray:
-    """Evidence `(N, T, E)` float32 of chains, in frames of `size` (h, w).
-
-    Lengths are measured at a short side of 256 pixels, so that they do not depend on the size.
-    """
-    level, scale = chains.level.T, REFERENCE_SIDE / min(size)
-    strict, known = level == STRICT, level >= LOOSE
-    sigma, error = (
-        np.log(np.where(known, np.minimum(values.T * scale, FAR), FAR) + 0.1)
-        for values in (chains.sigma, chains.error)
-    )
-    away = np.log1p(np.minimum(frames_away(strict), 30))
-    stretch, agreed = np.log(np.clip(chains.stretch.T, 1, 8)), np.minimum(chains.num_fused.T, 6) / 6
-    values = strict, known, level >= UNVERIFIED, sigma, error, away, chains.occluded.T
-    return np.stack([*values, stretch, agreed], -1).astype(np.float32)
-
-
-def selected_evidence(
-    trust: np.ndarray, visibility: np.ndarray, sigma: np.ndarray, size: tuple[int, int]
-) -> np.ndarray:
-    """Evidence `(N, T, E)` float32 of selected tracks, from their confidence `(N, T)`."""
-    deviation = np.log(np.minimum(sigma * (REFERENCE_SIDE / min(size)), FAR) + 0.1)
-    away, nothing = np.log1p(np.minimum(frames_away(trust > 0.5), 30)), np.zeros_like(trust)
-    seen = trust, visibility, nothing + 1, deviation, deviation
-    return np.stack([*seen, away, 1 - visibility, nothing, nothing], -1).astype(np.float32)
+    frames: np.ndarray
+    scale: float
 
 
 def gather_candidates(
@@ -133,9 +132,7 @@ def gather_candidates(
     source: int,
     around: Neighbours,
     frames: np.ndarray,
-    camera: Camera,
-    resting: np.ndarray,
-    shots: np.ndarray,
+    structures: Structures,
 ) -> Candidates:
     """All candidates of N points.
 
@@ -147,43 +144,42 @@ def gather_candidates(
             but for the points' own chains.
         around: the neighbours.
         frames: (N,) query frames.
-        camera: global motion, with which the offset to a neighbour turns and scales.
-        resting: (N, T, R, 2) where the points are if they rest, see `omni.tracking.structure`.
-        shots: (T,) of the frames.
+        structures: of the video: where points are if they rest, and the camera's motion, with which
+            the offset to a neighbour turns and scales.
     """
-    count, num_frames = own.xy.shape[:2]
-    query = own.xy[np.arange(count), frames]
-    xy, evidence, sources = [own.xy[:, :, None]], [own.evidence[:, :, None]], [OWN]
+    camera, shots = structures.motion, structures.shots
+    count, scale = len(frames), min(camera.size) / REFERENCE_SIDE
+    alone = [(OWN, own.xy, own.evidence)]
     if source == NODE:
-        nothing_known = np.zeros((count, num_frames, 1, len(EVIDENCE)), np.float32)
-        nothing_known[..., 3:5] = np.log(FAR + 0.1)
-        still = np.broadcast_to(query[:, None], own.xy.shape)
-        xy += [still[:, :, None], resting]
-        sources += [STILL] + [CAMERA] * resting.shape[2]
-        evidence += [nothing_known] * (1 + resting.shape[2])
+        unknown = np.zeros_like(own.evidence)
+        unknown[..., 3:5] = np.log(FAR + 0.1)
+        trusted, sigma = own.evidence[..., 0] > 0, np.exp(own.evidence[..., 3])
+        resting = np.moveaxis(structures.resting(own.xy, trusted, sigma, frames), 2, 0)
+        still = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
+        alone += [(STILL, still, unknown), *((CAMERA, path, unknown) for path in resting)]
         if field is not None:
-            seen = nothing_known.copy()
-            seen[..., 0, 1] = field.visibility
-            xy.append(field.xy[:, :, None])
-            evidence.append(seen)
-            sources.append(FIELD)
+            seen = unknown.copy()
+            seen[..., 1] = field.visibility
+            alone.append((FIELD, field.xy, seen))
+    sources, xy, evidence = zip(*alone, strict=True)
     places, about = (values[around.index].swapaxes(1, 2) for values in (nodes.xy, nodes.evidence))
     offset = camera.offsets(around.offset, frames)
     known = (about[..., 1] > 0.5) & around.valid[:, None]
-    turn = common_turn(places, known, offset, min(camera.size) / REFERENCE_SIDE)
-    every = np.concatenate([*xy, places - turned(offset, turn)], 2, dtype=np.float32)
+    turn = common_turn(places, known, offset, scale)
+    every = np.concatenate([np.stack(xy, 2), places - turned(offset, turn)], 2, dtype=np.float32)
     weights = frame_weights(every, camera.size) * (shots == shots[frames, None])
-    alone, pairs = len(sources), around.index.shape
-    nothing = np.zeros((count, alone, 2), np.float32)
+    nothing = np.zeros((count, len(alone), 2), np.float32)
     return Candidates(
         xy=every,
-        evidence=np.concatenate([*evidence, about], 2),
-        source=np.array(sources + [source] * pairs[1]),
-        valid=np.concatenate([np.ones((count, alone), bool), around.valid], 1),
+        evidence=np.concatenate([np.stack(evidence, 2), about], 2),
+        source=np.array(sources + (source,) * places.shape[2]),
+        valid=np.concatenate([np.ones((count, len(alone)), bool), around.valid], 1),
         offset=np.concatenate([nothing, around.offset], 1),
         contrast=np.concatenate([nothing, around.contrast], 1),
         turn=turn,
         weights=weights * (np.abs(frames_since(weights, frames)) <= HORIZON),
+        frames=frames,
+        scale=scale,
     )
 
 
@@ -220,3 +216,11 @@ def common_turn(xy: np.ndarray, known: np.ndarray, offset: np.ndarray, scale: fl
     most = np.maximum(count, len(first) / 2) / 2
     agreed = (with_median > with_camera) & (with_median > most)
     return np.where(agreed, median[..., 0], 1).astype(np.complex64)
+
+
+def _log_length(pixels: np.ndarray) -> np.ndarray:
+    return np.log(np.minimum(pixels, FAR) + 0.1)
+
+
+def _log_away(trusted: np.ndarray) -> np.ndarray:
+    return np.log1p(np.minimum(frames_away(trusted), 30))

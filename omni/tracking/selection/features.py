@@ -12,7 +12,7 @@ Letters: N points, T frames, K candidates, F features.
 import numpy as np
 import torch
 
-from omni.maths import REFERENCE_SIDE, frames_since, length
+from omni.maths import frames_since, length
 from omni.tracking.appearance import differences, distinctness
 from omni.tracking.selection.candidates import FAR, FIELD, OWN, SOURCES, Candidates
 
@@ -22,18 +22,10 @@ GAPS = (1, 4)
 """Frames from the query at which the distance from the own chain is measured."""
 
 
-def candidate_features(
-    candidates: Candidates, video: np.ndarray, frames: np.ndarray
-) -> torch.Tensor:
-    """Features `(N, T, K, F)` float32 of all candidates.
-
-    Args:
-        candidates: of N points.
-        video: (T, h, w, 3) uint8.
-        frames: (N,) query frames.
-    """
+def candidate_features(candidates: Candidates, video: np.ndarray) -> torch.Tensor:
+    """Features `(N, T, K, F)` float32 of all candidates of N points; video (T, h, w, 3) uint8."""
     xy, evidence, weights = candidates.xy, candidates.evidence, candidates.weights
-    scale, points = np.float32(min(video.shape[1:3]) / REFERENCE_SIDE), np.arange(len(frames))
+    frames, scale, points = candidates.frames, np.float32(candidates.scale), np.arange(len(xy))
     trusted = evidence[:, :, OWN, 0]
     apart = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, FAR)
     known, share = trusted * weights, weights / weights.sum(1, keepdims=True)

@@ -29,11 +29,11 @@ from safetensors.torch import load_file
 from scipy.ndimage import median_filter
 from torch import Tensor, nn
 
-from omni.maths import gaussian, length
+from omni.maths import Rows, gaussian, length
 from omni.tracking.selection.candidates import OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 
-__all__ = ["WEIGHTS", "Selection", "SelectionNetwork", "select_candidates", "trained_network"]
+__all__ = ["WEIGHTS", "Selection", "SelectionNetwork", "trained_network"]
 
 AVERAGING_RADIUS = 4.0
 """Pixels, at a short side of 256, within which candidates are averaged with the best one: the mean
@@ -66,7 +66,7 @@ WEIGHTS = Path(__file__).with_name("network.safetensors")
 
 
 @dataclass
-class Selection:
+class Selection(Rows):
     """The selected positions of N points in T frames and their predicted confidence.
 
     Attributes:
@@ -93,24 +93,15 @@ class Selection:
         """(N, T) bool, as users see it: the median over three frames of trust exceeds
         TRUST_THRESHOLD, or that of visibility SURE.
         """
-        trust, visibility = median_filter(self.confidence[:2], (1, 1, FLICKER), mode="nearest")
+        both = np.stack([self.trust, self.visibility])
+        trust, visibility = median_filter(both, (1, 1, FLICKER), mode="nearest")
         return (trust > TRUST_THRESHOLD) | (visibility > SURE)
-
-    def subset(self, index: slice | np.ndarray) -> "Selection":
-        """That of some of the points."""
-        return Selection(*(value[index] for value in vars(self).values()))
 
     def update(self, rows: np.ndarray, where: np.ndarray, other: "Selection") -> None:
         """Take over what another selection of some points, `rows` (n,), says `where` (n, T)."""
         point, frame = np.nonzero(where)
         for name, values in vars(self).items():
             values[rows[point], frame] = getattr(other, name)[point, frame]
-
-    @classmethod
-    def joined(cls, parts: list["Selection"]) -> "Selection":
-        """The selections of all parts, point after point, as one."""
-        values = zip(*(vars(part).values() for part in parts), strict=True)
-        return cls(*(np.concatenate(each) for each in values))
 
 
 class SelectionNetwork(nn.Module):
@@ -192,6 +183,31 @@ class SelectionNetwork(nn.Module):
         selected = torch.einsum("ntk,ntkh->nth", score.softmax(-1), code)
         return score, self.head(torch.cat([selected, context], dim=-1))
 
+    @torch.inference_mode()
+    def select(self, candidates: Candidates, values: Tensor) -> Selection:
+        """Select a position for every point and frame, by features (N, T, K, F).
+
+        It is the mean, by softmax score, of the best candidate and those within AVERAGING_RADIUS.
+        """
+        xy, frames, scale = candidates.xy, candidates.frames, candidates.scale
+        at_once = max(1, (ROWS if self.mean.device.type == "cpu" else ROWS_OF_GPU) // xy.shape[1])
+        # Only differences matter, and single precision has fewer digits for them far from 0.
+        offset = (xy - xy[:, :, [OWN]]) / np.float32(scale)
+        inputs = values, candidates.valid, offset, frames, candidates.weights
+        batches = zip(*(torch.as_tensor(each).split(at_once) for each in inputs), strict=True)
+        parts = [self(*(each.to(self.mean.device) for each in batch)) for batch in batches]
+        score, predicted = (torch.cat(part).cpu() for part in zip(*parts, strict=True))
+        # In its query frame, which is no part of the training, a point is where it was asked for.
+        score[np.arange(len(score)), frames, OWN] = 1e3
+        source = candidates.source[score.topk(min(2, score.shape[-1]), -1).indices.numpy()]
+        weight = score.softmax(-1).numpy()
+        best = np.take_along_axis(xy, weight.argmax(-1)[..., None, None], axis=2)
+        weight = weight * (length(xy - best) < AVERAGING_RADIUS * scale)
+        mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
+        trust, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
+        sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
+        return Selection(mean, trust, visibility, sigma, source.astype(np.uint8))
+
     def _neighbourhood(self, code: Tensor, valid: Tensor, xy: Tensor) -> Tensor:
         """(N, T, K, R (C + 1)): the weighted mean of what the candidates around each one tell, and
         their share of all weight, for every radius.
@@ -245,42 +261,3 @@ def survival(breaks: Tensor, frames: Tensor) -> Tensor:
 def trained_network(device: torch.device | str = "cpu") -> SelectionNetwork:
     """The shipped network for `candidate_features`."""
     return SelectionNetwork.load(WEIGHTS).to(device)
-
-
-@torch.inference_mode()
-def select_candidates(
-    network: SelectionNetwork,
-    values: Tensor,
-    candidates: Candidates,
-    frames: np.ndarray,
-    scale: float,
-) -> Selection:
-    """Select a position for every point and frame.
-
-    It is the mean, by softmax score, of the best candidate and those within AVERAGING_RADIUS of it.
-
-    Args:
-        network: on some device.
-        values: (N, T, K, F) features of the candidates.
-        candidates: of N points.
-        frames: (N,) query frames.
-        scale: short side of the processing size in units of 256 pixels.
-    """
-    device = network.mean.device
-    rows = ROWS if device.type == "cpu" else ROWS_OF_GPU
-    # Only differences matter, and single precision has fewer digits for them far from the origin.
-    offset = (candidates.xy - candidates.xy[:, :, [OWN]]) / np.float32(scale)
-    inputs = values, *map(torch.from_numpy, (candidates.valid, offset, frames, candidates.weights))
-    batches = zip(*(value.split(max(1, rows // values.shape[1])) for value in inputs), strict=True)
-    parts = [network(*(value.to(device) for value in batch)) for batch in batches]
-    score, predicted = (torch.cat(part).cpu() for part in zip(*parts, strict=True))
-    # In its query frame, which is no part of the training, a point is where it was asked for.
-    score[np.arange(len(score)), frames, OWN] = 1e3
-    source = candidates.source[score.topk(min(2, score.shape[-1]), -1).indices.numpy()]
-    weight, xy = score.softmax(-1).numpy(), candidates.xy
-    best = np.take_along_axis(xy, weight.argmax(-1)[..., None, None], axis=2)
-    weight = weight * (length(xy - best) < AVERAGING_RADIUS * scale)
-    mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
-    trust, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
-    sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
-    return Selection(mean, trust, visibility, sigma, source.astype(np.uint8))

@@ -8,11 +8,10 @@ Letters: N points, C neighbours. Raster pixels of the processing resolution.
 """
 
 from dataclasses import dataclass
-from typing import Self
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, length
+from omni.maths import REFERENCE_SIDE, Rows, length
 from omni.tracking.appearance import color_contrast
 from omni.tracking.links import Links
 
@@ -32,7 +31,7 @@ REACH, COLOR = 10.0, 12.0
 
 
 @dataclass(frozen=True)
-class Neighbours:
+class Neighbours(Rows):
     """The nodes around N points that look most like them, of each point's frame.
 
     Attributes:
@@ -46,10 +45,6 @@ class Neighbours:
     offset: np.ndarray
     contrast: np.ndarray
     valid: np.ndarray
-
-    def subset(self, rows: slice) -> Self:
-        """The neighbours of some of the points."""
-        return type(self)(*(value[rows] for value in vars(self).values()))
 
 
 def node_grid(size: tuple[int, int]) -> tuple[np.ndarray, float]:

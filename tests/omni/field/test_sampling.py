@@ -263,7 +263,7 @@ def test_residuals_of_tracks_are_mined_like_those_of_flows(small_store, scene):
 
 def test_joined_tracks_hold_both_sets(small_store, scene):
     first, second = true_tracks(scene, 7), true_tracks(scene, 5, seed=1)
-    both = first.joined(second)
+    both = LongTracks.joined([first, second])
     assert both.xy.shape == (12, 6, 2) and both.sigma.shape == both.seen.shape == (12, 6)
     for name, value in vars(both).items():
         assert torch.equal(value[:7], getattr(first, name))

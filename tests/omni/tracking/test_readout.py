@@ -5,7 +5,6 @@ import torch
 from omni.errors import OmniError
 from omni.maths import grid_queries
 from omni.tracking.readout import Reader
-from omni.tracking.selection import select_candidates
 
 TIMES = np.arange(6)
 
@@ -132,16 +131,11 @@ def test_progress_counts_points_while_a_chunk_is_under_way(reader, scene, monkey
 
 
 @pytest.mark.parametrize("answer", ["tracks", "select"])
-def test_progress_goes_on_while_chains_are_followed(reader, scene, monkeypatch, answer):
+def test_progress_goes_on_while_chains_are_followed(reader, scene, answer):
     """That is half of the time: a bar that stood still until then foretold 13 minutes for 24 s."""
     queries, done, before = queries_in(scene, 0, True), [], []
-
-    def selecting(*arguments):
-        before.append(list(done))
-        return select_candidates(*arguments)
-
-    monkeypatch.setattr("omni.tracking.readout.select_candidates", selecting)
-    getattr(reader, answer)(queries, progress=done.append)
+    with reader.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
+        getattr(reader, answer)(queries, progress=done.append)
     assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
     assert sum(done) == len(queries)
 

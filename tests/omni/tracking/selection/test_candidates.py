@@ -1,11 +1,11 @@
 import numpy as np
 import pytest
 
-from omni.maths import turned
+from omni.maths import Camera, turned
 from omni.tracking import Reader
 from omni.tracking.gaps import frames_away
 from omni.tracking.integration import LOST, STRICT, Chains
-from omni.tracking.selection import NEIGHBOURS, chain_evidence
+from omni.tracking.selection import NEIGHBOURS, Tracked
 from omni.tracking.selection.candidates import EVIDENCE, FIELD, NODE, OWN, STILL, common_turn
 
 COUNT = 60
@@ -81,7 +81,8 @@ def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
         chains = Chains.start(4, np.zeros(1, int), np.zeros((1, 2), np.float32))
         chains.level[:] = level.T
         chains.sigma[:2], chains.error[:2] = 0.3 * scale, 0.1 * scale
-        values.append(chain_evidence(chains, (256 * scale, 300 * scale)))
+        camera = Camera(np.tile(np.eye(2, 3), (4, 1, 1)), (256 * scale, 300 * scale))
+        values.append(Tracked.of_chains(chains, camera).evidence)
     np.testing.assert_allclose(values[0], values[1], rtol=1e-5)
     assert np.isfinite(values[0]).all() and values[0].shape == (1, 4, len(EVIDENCE))
     assert values[0][0, :, 0].tolist() == [1, 1, 0, 0]

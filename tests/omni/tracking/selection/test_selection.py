@@ -14,7 +14,6 @@ from omni.tracking.selection.network import (
     AVERAGING_RADIUS,
     Selection,
     SelectionNetwork,
-    select_candidates,
     survival,
     trained_network,
 )
@@ -40,7 +39,7 @@ def random_inputs(num_candidates=12, seed=0):
     return values, valid, xy, torch.from_numpy(QUERIED)
 
 
-def candidates_at(xy, source=None):
+def candidates_at(xy, source=None, scale=1.0):
     """Candidates with these positions (N, T, K, 2); nothing else of them matters."""
     count = xy.shape[2]
     none = np.zeros((len(xy), count, 2))
@@ -53,6 +52,8 @@ def candidates_at(xy, source=None):
         contrast=none,
         turn=np.ones(xy.shape[:2], np.complex64),
         weights=np.ones(xy.shape[:2], np.float32),
+        frames=QUERIED[: len(xy)],
+        scale=scale,
     )
 
 
@@ -100,7 +101,7 @@ def test_two_distant_groups_of_candidates_are_not_averaged(network, scale):
     groups[..., ::2, 0] = 1.5 * AVERAGING_RADIUS * scale
     groups += np.random.default_rng(0).uniform(-0.2, 0.2, groups.shape) * scale
     values = 9 * torch.randn(POINTS, TIMES, 8, FEATURES, generator=torch.Generator().manual_seed(1))
-    selected = select_candidates(network, values, candidates_at(groups), QUERIED, scale)
+    selected = network.select(candidates_at(groups, scale=scale), values)
     x = selected.xy[..., 0] / (1.5 * AVERAGING_RADIUS * scale)
     assert ((abs(x) < 0.1) | (abs(x - 1) < 0.1)).all()
     assert (x < 0.5).any() and (x > 0.5).any()
@@ -110,7 +111,7 @@ def test_a_selection_tells_which_sources_were_best(network):
     values, _, xy, frames = random_inputs(8)
     source = np.array([0, 1, 2, 3, 4, 4, 4, 4])
     candidates = candidates_at(xy.numpy(), source)
-    selected = select_candidates(network, values, candidates, QUERIED, 1.0)
+    selected = network.select(candidates, values)
     with torch.no_grad():
         score, _ = network(values, torch.ones(POINTS, 8).bool(), xy, frames, EQUAL)
     score[torch.arange(POINTS), frames, 0] = torch.inf  # the query itself, on its own chain
@@ -121,9 +122,7 @@ def test_a_selection_tells_which_sources_were_best(network):
 def test_the_selection_scales_with_the_frame_size(network):
     xy = np.random.default_rng(0).uniform(0, 3, (POINTS, TIMES, 8, 2))
     values = torch.randn(POINTS, TIMES, 8, FEATURES)
-    small, large = (
-        select_candidates(network, values, candidates_at(xy * s), QUERIED, s) for s in (1.0, 2.0)
-    )
+    small, large = (network.select(candidates_at(xy * s, scale=s), values) for s in (1.0, 2.0))
     np.testing.assert_allclose(large.xy, 2 * small.xy, rtol=1e-5)
     np.testing.assert_allclose(large.sigma, 2 * small.sigma, rtol=1e-5)
     np.testing.assert_array_equal(large.trust, small.trust)
@@ -132,9 +131,9 @@ def test_the_selection_scales_with_the_frame_size(network):
 def test_parts_are_joined_in_order(network):
     xy = np.random.default_rng(0).uniform(0, 3, (POINTS, TIMES, 8, 2))
     values = torch.randn(POINTS, TIMES, 8, FEATURES)
-    whole = select_candidates(network, values, candidates_at(xy), QUERIED, 1.0)
+    whole = network.select(candidates_at(xy), values)
     parts = [
-        select_candidates(network, values[rows], candidates_at(xy[rows]), QUERIED[rows], 1.0)
+        network.select(candidates_at(xy[rows]), values[rows])
         for rows in (slice(0, 2), slice(2, POINTS))
     ]
     for name, value in vars(Selection.joined(parts)).items():
