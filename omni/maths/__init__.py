@@ -21,7 +21,7 @@ from omni.maths.coords import (
     sample_image,
     turned,
 )
-from omni.maths.ellipses import covariance, deviations
+from omni.maths.ellipses import covariance, deviations, ellipses_of, mapped_covariance
 from omni.maths.kernels import gaussian, geman_mcclure
 from omni.maths.overlay import find_overlay
 from omni.maths.pauses import frame_weights, frames_since, spread_frames
@@ -69,6 +69,7 @@ __all__ = [
     "decode_flow",
     "denormalize",
     "deviations",
+    "ellipses_of",
     "encode_descriptors",
     "encode_flow",
     "evenly",
@@ -82,6 +83,7 @@ __all__ = [
     "interpolated",
     "length",
     "mapped",
+    "mapped_covariance",
     "normalize",
     "num_control_points",
     "pack_evidence",

@@ -13,7 +13,7 @@ from scipy.ndimage import convolve1d, distance_transform_edt
 from scipy.optimize import minimize_scalar
 
 from omni.errors import OmniError
-from omni.maths import covariance, deviations, length
+from omni.maths import covariance, deviations, ellipses_of, length, mapped_covariance
 from omni.measurement.plane import Plane
 
 __all__ = ["Points", "check_names", "measure"]
@@ -38,6 +38,9 @@ explain; the least such ratio; and the frames in which it is measured."""
 
 JUMP = 20.0
 """How many times a track's usual jitter, and what its standard deviations explain, is a jump."""
+
+CLEAR = 4.0
+"""Standard errors by which three points must bend to tell to which side their angle counts."""
 
 CUTOFFS = np.geomspace(0.02, 0.3, 25)
 """Cycles per frame among which the cutoff is chosen."""
@@ -104,9 +107,10 @@ def measure(
         raise OmniError(f"{hidden[0]} is hidden in every frame: place it where it is seen")
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
     given = covariance(points.sigma, points.aspect, points.correlation)
-    errors = plane.errors(points.xy.astype(np.float64), given)
+    errors = mapped_covariance(plane.locate, points.xy, given)
     step = float(np.median(np.diff(points.times))) if len(points.times) > 1 else 1.0
-    share = HEADROOM * _least_cutoff(raw, deviations(errors)) if cutoff is None else cutoff * step
+    sigma = ellipses_of(errors)[0]
+    share = HEADROOM * _least_cutoff(raw, sigma) if cutoff is None else cutoff * step
     places, moment, unit = _filtered(raw, share), points.moment, plane.unit
     velocity = _central(places, points.times)
     acceleration = _central(velocity, points.times)
@@ -227,18 +231,11 @@ def _difference(weights: np.ndarray) -> np.ndarray:
     return (padded[:-2] - padded[2:]) / 2
 
 
-def _spread(weights: np.ndarray) -> float:
-    """Standard error of a sum with some weights of positions, whose own is 1."""
-    lags = np.abs(np.subtract.outer(np.arange(len(weights)), np.arange(len(weights))))
-    return float(np.sqrt(weights @ np.exp(-lags / LASTING) @ weights))
-
-
 def _propagated(roots: np.ndarray, weights: np.ndarray) -> np.ndarray:
     """Covariances (N, T, 2, 2) of sums with some weights of the positions around each frame.
 
-    As `_spread`, where errors differ from frame to frame, as they do near a query: they are the
-    `roots` (N, T, 2, 2) of their covariances times an autoregressive process, whose innovations
-    are independent.
+    Errors differ from frame to frame, as they do near a query: they are the `roots` (N, T, 2, 2)
+    of their covariances times an autoregressive process, whose innovations are independent.
     """
     kept, total, lasting = np.exp(-1 / LASTING), np.zeros_like(roots), np.zeros_like(roots)
     frames = np.arange(roots.shape[1]) - len(weights) // 2
@@ -280,7 +277,7 @@ def _roughness(places: np.ndarray, roots: np.ndarray) -> tuple[np.ndarray, np.nd
     return jitter, ratio * (ratio > JUMP * usual)
 
 
-def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
+def _least_cutoff(raw: np.ndarray, sigma: np.ndarray) -> float:
     """The lowest cutoff, cycles per frame, that takes away no more than errors explain.
 
     Over all points the highest one; 0, no filter, where one moves faster than any would keep.
@@ -291,10 +288,9 @@ def _least_cutoff(raw: np.ndarray, errors: np.ndarray) -> float:
     for cutoff in CUTOFFS:
         weights = -_impulse(cutoff)
         weights[len(weights) // 2] += 1
-        explained.append(CHANCE * _spread(weights) ** 2)
-    for path, given in zip(raw, errors, strict=True):
+        explained.append(CHANCE * _propagated(np.eye(2)[None, None], weights)[0, 0, 0, 0])
+    for path, size in zip(raw, sigma[..., None], strict=True):
         # A filter spreads the errors of all frames, also to a query, which has none of its own.
-        size = length(given)[:, None] / np.sqrt(2)
         error = np.maximum(size, np.median(size[np.isfinite(path[:, 0])]))
         for cutoff, most in zip(CUTOFFS, explained, strict=True):
             away = (path - _filtered(path[None], cutoff)[0]) / error
@@ -327,14 +323,17 @@ def _angle(places: np.ndarray, errors: np.ndarray) -> tuple[np.ndarray, np.ndarr
     turn = np.arctan2(
         first[:, 0] * second[:, 1] - first[:, 1] * second[:, 0], (first * second).sum(-1)
     )
-    known = np.isfinite(turn)
-    turn[known] = np.unwrap(turn[known])
-    if known.any() and turn[known][0] < 0:
-        turn = -turn
     # How the angle changes with the ends, and with the vertex, which moves against both.
     ends = [each[:, ::-1] * (-1, 1) / (each**2).sum(-1)[:, None] for each in (first, second)]
     parts = (ends[0], ends[1], ends[1] - ends[0])
     error = np.sqrt(sum(map(_variance, parts, errors[[0, 2, 1]])))
+    known = np.isfinite(turn)
+    if known.any():
+        # In a straight line noise would decide the side, so the first clear bend does.
+        bent = np.argmax(known * (1 + (np.abs(np.sin(turn)) > CLEAR * error)))
+        turn *= np.copysign(1, turn[bent])
+        start, turn[known] = turn[bent], np.unwrap(turn[known])
+        turn += start - turn[bent]
     return np.degrees(turn), np.degrees(error)
 
 

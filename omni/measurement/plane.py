@@ -87,11 +87,6 @@ class Plane:
         """Places (..., 2) of pixels (..., 2)."""
         return mapped(self.matrix, xy)
 
-    def errors(self, xy: np.ndarray, covariance: np.ndarray) -> np.ndarray:
-        """Covariances (..., 2, 2) of the places of pixels (..., 2), from their own (..., 2, 2)."""
-        steps = [self.locate(xy + step) - self.locate(xy - step) for step in np.eye(2) / 2]
-        return np.stack(steps, -1) @ covariance @ np.stack(steps, -2)
-
 
 def _corners(xy: np.ndarray) -> zip:
     """Each corner of a polygon, and the two that come next."""

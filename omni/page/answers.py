@@ -326,12 +326,15 @@ class Answers:
         return [vars(edit) for edit in self.run.edits.active]
 
     def _packed(self, tracks: Tracks) -> bytes:
-        """A line of JSON, then float32 (N, T, 6): x, y, visible, visibility, sigma and doubt."""
+        """A line of JSON, then float32 (N, T, 8): x, y, visible, visibility, sigma, doubt, aspect
+        and correlation.
+        """
         points, corrections = tracks.query_points, self.run.reader.corrections
         head = {"count": len(tracks.tracks), "queries": points.tolist()}
         head |= {"labels": self._labels(tracks)}
         head |= {f"{kind}s": corrections.told(kind, points) for kind in ("name", "group", "color")}
         values = [tracks.visible, tracks.visibility, tracks.sigma, doubt(tracks)]
+        values += [tracks.aspect, tracks.correlation]
         table = np.concatenate([tracks.tracks, np.stack(values, -1)], axis=-1).astype("<f4")
         line = json.dumps(head).encode()
         # Numbers of four bytes must begin at a multiple of four.

@@ -47,7 +47,7 @@ const PAGE = `
   <label class="tracks">seen in <input id="length" type="range" min="0" max="100" value="0"> % of frames</label>
   <label class="tracks">object <select id="label"><option value="">all</option></select></label>
   <label class="tracks"><input id="hidden" type="checkbox" checked> hidden</label>
-  <label class="tracks"><input id="circles" type="checkbox"> sigma</label>
+  <label class="tracks"><input id="ellipses" type="checkbox"> sigma</label>
   <label class="tracks"><input id="steady" type="checkbox"> trails without the camera</label>
   ${LAYERS}
 </header>
@@ -84,7 +84,7 @@ const PAGE = `
 const $ = (id) => document.getElementById(id);
 const KEPT = 96; // decoded pictures
 const FIELDS = ["points", "queries", "labels", "names", "groups", "colors"]; // of each track
-const STRIDE = 6; // x, y, visible, visibility, sigma, doubt
+const STRIDE = 8; // x, y, visible, visibility, sigma, doubt, aspect, correlation
 
 let run = "", info; // name of the run shown, and its facts
 let shown = empty(); // exported tracks
@@ -359,7 +359,7 @@ function carried(x, y, s, t, steady) {
 // Those chosen stand out by a white ring; others step back then.
 function drawTracks(context, tracks, marked) {
   const d = tracks.data, trail = +$("trail").value, unit = 1 / view.scale * devicePixelRatio;
-  const hidden = $("hidden").checked, circles = $("circles").checked, steady = $("steady").checked;
+  const hidden = $("hidden").checked, ellipses = $("ellipses").checked, steady = $("steady").checked;
   const room = marked ? roomBetween(tracks) : Infinity; // markers do not cover what lies close together
   const size = (most) => Math.min(most * unit, Math.max(room / 3, unit)), faint = chosen.length ? 0.35 : 1;
   for (let k = 0; k < tracks.count; k++) {
@@ -387,13 +387,22 @@ function drawTracks(context, tracks, marked) {
     context.arc(d[i], d[i + 1], size(2.4), 0, 7);
     visible ? context.fill() : context.stroke();
     if (own) { ring(size(6), "#000", 3.5); ring(size(6), "#fff", 1.8); }
-    if (circles) ring(Math.max(d[i + 4], 0.1), colorOf(tracks, k, frame), 1);
+    if (ellipses) {
+      context.beginPath(); context.ellipse(d[i], d[i + 1], ...axesOf(d[i + 4], d[i + 6], d[i + 7]), 0, 2 * Math.PI);
+      context.strokeStyle = colorOf(tracks, k, frame); context.lineWidth = unit; context.stroke();
+    }
     if (own && tracks.names[k]) {
       context.font = `${12 * unit}px system-ui, sans-serif`; context.fillStyle = "#fff";
       context.fillText(tracks.names[k], d[i] + 9 * unit, d[i + 1] - 7 * unit);
     }
   }
   context.globalAlpha = 1;
+}
+
+// Both radii of an error ellipse and the angle of the longer one; see omni/maths/ellipses.py.
+function axesOf(sigma, aspect, correlation) {
+  const a = aspect ** 2 - 1, b = 2 * aspect * correlation, oblong = Math.min(1, Math.hypot(a, b) / (a + 2));
+  return [sigma * Math.sqrt(1 + oblong), sigma * Math.sqrt(1 - oblong), Math.atan2(b, a) / 2];
 }
 
 // Least distance between two of the tracks in this frame.
@@ -570,7 +579,7 @@ function overGraph(event) {
   if (!chosen.length || !(t >= 0 && t < info.frames)) return;
   const [x, y, , seen, sigma] = asked.data.subarray(at(asked, chosen[0], t));
   $("values").textContent = `frame ${info.numbers[t]}: x ${x.toFixed(1)}, y ${y.toFixed(1)}, `
-    + `visible ${Math.round(100 * seen)} %, sigma ${sigma.toFixed(1)}`;
+    + `visible ${Math.round(100 * seen)} %, sigma ${sigma.toFixed(2)}`;
   if (event.buttons) go(t);
 }
 
@@ -749,7 +758,7 @@ function listen() {
     event.preventDefault();
     if (event.dataTransfer.files.length) layers.dropped(event.dataTransfer.files[0], ...place(event));
   });
-  for (const id of ["color", "trail", "sigma", "length", "label", "hidden", "circles", "steady"]) {
+  for (const id of ["color", "trail", "sigma", "length", "label", "hidden", "ellipses", "steady"]) {
     $(id).addEventListener("input", () => { dirty = true; });
   }
   const buttons = { reject: "Delete", hide: "h", show: "v", split: "s", undo: "u", clear: "Escape",

@@ -10,7 +10,7 @@ from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.run.folder import Run, load, preprocessed_run
 from omni.run.inputs import Queries
-from omni.run.points import cover, label_queries, without_camera
+from omni.run.points import cover, label_queries
 from omni.system import make_folder, progress_bar, refuse_folder, timed
 from omni.tracking import Tracks, chosen_format, read_queries, track_names, write_dense
 from omni.views import (
@@ -92,7 +92,7 @@ def export(
             if streamed:
                 return write_dense(reader, path, start, grid or 1, times)
             tracks = reader.tracks(points, times)
-            return (without_camera(opened, tracks) if stabilise else tracks).save(path, **options)
+            return (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
         stride = grid or output.grid
         if queries is None and label is None and frame is None:
             queries = opened.queries(stride=stride)
@@ -109,7 +109,7 @@ def export(
         if covering:
             tracks = cover(opened, stride, tracks)
         options["names"] = _names(points, names, tracks) if names else None
-        (without_camera(opened, tracks) if stabilise else tracks).save(path, **options)
+        (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
 
 
 def _queries(

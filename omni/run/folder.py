@@ -432,7 +432,7 @@ class Run:
         Raises:
             OmniError: queries outside of the video, or too few of them are seen in the frame.
 
-        >>> still = run.transforms().apply(tracks.tracks)  # doctest: +SKIP
+        >>> still = run.transforms().held(tracks)  # doctest: +SKIP
         """
         if query_points is None:
             store, chains = self.store, self._chains

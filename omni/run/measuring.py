@@ -147,10 +147,9 @@ def measure_points(
     timeline = tracks.timeline if fps is None else tracks.timeline.with_rate(fps)
     has_rate = bool(np.isfinite(timeline.seconds).all())
     times, moment = (timeline.seconds, "s") if has_rate else (timeline.times, "frame")
-    xy = hold.apply(tracks.tracks.astype(np.float64))
-    # A thing that is held still may turn, and the ellipses of the picture then are not its own.
-    shape = (tracks.aspect, tracks.correlation) if masks is None else (1.0, 0.0)
-    measured = Points(names, xy, tracks.visible, tracks.sigma, times, moment, *shape)
+    held = hold.held(tracks)
+    shape = held.aspect, held.correlation
+    measured = Points(names, held.tracks, held.visible, held.sigma, times, moment, *shape)
     columns, used = measure(measured, ground, cutoff, *asked, frequencies)
     if out.suffix.lower() in TABLES:
         facts = {

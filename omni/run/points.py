@@ -19,7 +19,6 @@ __all__ = [
     "object_queries",
     "parse_points",
     "things_in",
-    "without_camera",
 ]
 
 ROUNDS = 6
@@ -149,12 +148,6 @@ def things_in(masks: Mapping[int, np.ndarray], label: int | None) -> dict[int, n
         t: (labels > 0) & (labels < UNKNOWN) if label is None else labels == label
         for t, labels in masks.items()
     }
-
-
-def without_camera(run: Run, tracks: Tracks) -> Tracks:
-    """The same tracks as if the camera had stood still since the first frame."""
-    still = run.transforms().apply(tracks.tracks.astype(np.float64), tracks.timeline.times)
-    return replace(tracks, tracks=still.astype(np.float32))
 
 
 def joined(first: Tracks, second: Tracks) -> Tracks:

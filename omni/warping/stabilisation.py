@@ -18,14 +18,17 @@ from scipy.spatial.distance import cdist
 
 from omni.errors import OmniError
 from omni.maths import (
+    ellipses_of,
     evenly,
     geman_mcclure,
     inside,
     length,
     mapped,
+    mapped_covariance,
     piecewise_linear,
     pixel_centers,
 )
+from omni.tracking import Tracks
 from omni.video import in_type
 from omni.warping.inpainting import continued, nearness, sources
 
@@ -121,6 +124,16 @@ class Transforms:
                 bent = [bending(still[..., k, :]) for k, bending in enumerate(bendings)]
                 still = mapped(matrices, xy - np.stack(bent, -2))
         return mapped(views, still)
+
+    def held(self, tracks: Tracks) -> Tracks:
+        """Tracks in the picture. Their error ellipses turn and grow with it; how far the maps
+        themselves are off is not known, and not added.
+        """
+        xy, times = tracks.tracks.astype(np.float64), tracks.timeline.times
+        errors = mapped_covariance(lambda at: self.apply(at, times), xy, tracks.covariance)
+        sigma, aspect, correlation = ellipses_of(errors).astype(np.float32)
+        still = self.apply(xy, times).astype(np.float32)
+        return replace(tracks, tracks=still, sigma=sigma, aspect=aspect, correlation=correlation)
 
     def places(self, t: int, size: tuple[int, int]) -> np.ndarray:
         """(H, W, 2) where frame t has each pixel of the picture."""

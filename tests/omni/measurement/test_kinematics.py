@@ -82,6 +82,16 @@ def test_nothing_reaches_across_hidden_frames():
     np.testing.assert_allclose(found["a_velocity_y_px_per_s"][1:11], -10)
 
 
+@pytest.mark.parametrize("start", [0, 180])
+@pytest.mark.parametrize("noise", [-0.01, 0.01])
+def test_noise_does_not_decide_to_which_side_a_straight_limb_bends(start, noise):
+    degrees = np.linspace(start + noise, 90, 30)
+    end = 200 + 50 * np.stack([np.cos(np.radians(degrees)), np.sin(np.radians(degrees))], -1)
+    paths = np.stack([end, np.full_like(end, 200), np.broadcast_to([250.0, 200], end.shape)])
+    found, _ = measure(seen(paths, 30), GROUND, 0.0, angles=[["a", "b", "c"]])
+    np.testing.assert_allclose(found["a_b_c_angle_deg"], degrees, atol=1e-6)
+
+
 def test_angles_go_on_beyond_half_a_turn_and_begin_between_0_and_180():
     turn = np.radians(np.arange(-30, 700, 10.0))
     for direction in (1, -1):

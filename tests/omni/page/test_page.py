@@ -41,7 +41,7 @@ def unpacked(response):
     assert response.status_code == 200, response.data
     line, _, data = response.data.partition(b"\n")
     head = json.loads(line)
-    return head, np.frombuffer(data, "<f4").reshape(head["count"], -1, 6)
+    return head, np.frombuffer(data, "<f4").reshape(head["count"], -1, 8)
 
 
 def test_a_click_is_answered_with_the_track_that_python_gives(client, plate_run):

@@ -2,6 +2,7 @@
 
 import csv
 import re
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -12,8 +13,9 @@ from PIL import Image
 from omni import run as runs
 from omni.cli.main import main
 from omni.errors import OmniError
-from omni.maths import length, mapped
+from omni.maths import Timeline, length, mapped
 from omni.synthetic import make_clip
+from omni.tracking import Tracks
 from omni.warping import Transforms, hold_still, still_picture
 
 COUNT, FRAME = 12, 4
@@ -238,3 +240,13 @@ def test_a_thing_that_is_lost_is_told_of_and_pins_hold_it(plate_run, tmp_path, c
     for t, (x, y) in enumerate(truth[0, 1:], 1):
         main(["edit", str(folder), "--pin", f"0,18,26:{t},{y},{x}"])
     assert moved() < 0.5 and "is lost" not in caplog.text
+
+
+def test_error_ellipses_turn_and_grow_with_the_picture_as_drawn_errors_do():
+    matrices = np.array([np.eye(3), [[1.2, -1.6, 5], [1.6, 1.2, 9], [1e-3, 0, 1]]])
+    hold, one = replace(Transforms.none(2), matrices=matrices), np.ones((1, 2), np.float32)
+    xy, about = np.full((1, 2, 2), 40.0), (np.zeros((1, 3)), SIZE, Timeline.counting(2, 24.0))
+    tracks = Tracks(xy, one > 0, one, one, one / 2, *about, aspect=3 * one, correlation=-0.4 * one)
+    drawn = np.random.default_rng(0).multivariate_normal(xy[0, 0], tracks.covariance[0, 0], 10**5)
+    expected = [np.cov(cv2.perspectiveTransform(drawn[None], each)[0].T) for each in matrices]
+    np.testing.assert_allclose(hold.held(tracks).covariance[0], expected, rtol=0.03)
