@@ -9,6 +9,9 @@ is asked: after a fit, by flow alone, and for all pixels of a frame, from anchor
 has selected itself. Clips that nothing is trained on show what it is worth. The evaluation clips
 are not used. At last the errors of its tracks are learned (`scripts/train_uncertainty.py`).
 
+With `--start` it goes on from trained weights, and needs only a quarter of the clips with the flow
+of DIS. A third of all then have `mixed` flow, and a fifth that of GMFlow alone.
+
 Letters: N points, T frames, K candidates, F features.
 """
 
@@ -28,7 +31,15 @@ from torch import Tensor
 from torch.optim.swa_utils import AveragedModel
 from tqdm import tqdm
 from train_uncertainty import calibrate
-from training_clips import HELD_OUT, POINTS, TRAINING, add_arguments, make_clips, read_truth
+from training_clips import (
+    CLASSICAL,
+    HELD_OUT,
+    LEARNED,
+    POINTS,
+    add_arguments,
+    make_clips,
+    read_truth,
+)
 
 from omni import run as runs
 from omni.evaluation import DISTANCES
@@ -85,26 +96,28 @@ def main() -> None:
     """Make the clips, gather candidates, train, write."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    parser.add_argument("--steps", type=int, default=16000, help="the first quarter without pixels")
+    parser.add_argument("--start", type=Path, help="weights to go on from; default: new ones")
+    parser.add_argument("--steps", type=int, default=12000, help="new weights get a third more")
     parser.add_argument("-o", "--out", type=Path, default=WEIGHTS, help="default: the shipped file")
     options = parser.parse_args()
-    folders = make_clips([*HELD_OUT, *TRAINING], options)
+    classical, held_out = CLASSICAL[::4] if options.start else CLASSICAL, len(HELD_OUT)
+    folders = make_clips([*HELD_OUT, *classical, *LEARNED], options)
     # Its operations are so small that threads spend their time waiting for each other.
     torch.set_num_threads(1)
-    first, held_out = options.work / "selection_of_points.safetensors", len(HELD_OUT)
     clips = gather(points_of, folders, options.workers)
-    if not first.is_file():
+    first = options.start or options.work / "selection_of_points.safetensors"
+    if not (options.start or first.is_file()):
         checkpoint = options.work / "points.pt"
-        network = train(every(clips[held_out:]), options.steps // 4, checkpoint=checkpoint)
+        network = train(every(clips[held_out:]), options.steps // 3, checkpoint=checkpoint)
         save_file(network.state_dict(), first)
     pixels = gather(partial(pixels_of, weights=first), folders, options.workers)
     clips = [of_points | of_pixels for of_points, of_pixels in zip(clips, pixels, strict=True)]
     checkpoint, start = options.work / "selection.pt", load_file(first)
-    steps = options.steps - options.steps // 4
-    network = train(every(clips[held_out:]), steps, start, checkpoint=checkpoint)
-    for name in clips[0]:
-        examples = [clip[name] for clip in clips[:held_out]]
-        print(f"held out, {name}:", score(network, examples))
+    network = train(every(clips[held_out:]), options.steps, start, checkpoint=checkpoint)
+    for flow in dict.fromkeys(recipe.flow for recipe in HELD_OUT):
+        examples = every([clips[k] for k, recipe in enumerate(HELD_OUT) if recipe.flow == flow])
+        for when, each in (("before", SelectionNetwork.load(first)), ("after", network)):
+            print(f"held out, {flow}, {when}:", score(each, examples))
     calibrate(network, options)
     write_atomic(options.out, save(network.state_dict()))
 
@@ -314,7 +327,7 @@ def score(network: SelectionNetwork, clips: Sequence[Example]) -> dict[str, floa
             rows[-1] += [losses[name] for name in ("trust", "visible", "sigma")]
         means.append(np.mean(rows, axis=0))
     names = ("selected", "best", "trust", "visible", "sigma")
-    return dict(zip(names, np.mean(means, axis=0).round(4).tolist(), strict=True))
+    return dict(zip(names, np.mean(means, axis=0, dtype=float).round(4).tolist(), strict=True))
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
 Each clip has a folder of its own, with its exact ground truth and a run. May be stopped at any
 moment; the same command continues, with as many processes as there are cores. `manifest.json` in
 the folder notes settings, and for each clip the commit that made it. No clip of `shared/data` is
-used. Some have `mixed` flow, for which `omni weights get gmflow` comes first.
+used. Some have learned flow, for which `omni weights get gmflow` comes first.
 """
 
 import argparse
@@ -37,7 +37,8 @@ __all__ = [
     "POINTS",
     "SIZE",
     "HELD_OUT",
-    "TRAINING",
+    "CLASSICAL",
+    "LEARNED",
     "Recipe",
     "add_arguments",
     "make_clips",
@@ -85,7 +86,13 @@ def _recipes(scenes: str, seeds: Iterable[int], **how: Any) -> list[Recipe]:
     return [Recipe(scene, seed, **how) for seed in seeds for scene in scenes.split()]
 
 
-TRAINING = [
+def _in_turns(scenes: str, seed: int, filmed: int = 1, **how: Any) -> list[Recipe]:
+    """Scenes of consecutive seeds; every other one is filmed, from number `filmed` on."""
+    named = enumerate(scenes.split())
+    return [Recipe(scene, seed + k, filmed=k % 2 == filmed, **how) for k, scene in named]
+
+
+CLASSICAL = [
     *_recipes("outdoors walk mixed tripod", (120, 121, 122, 124, 125)),
     *_recipes("bars blocks shake patterns", (111,)),
     *_recipes("cloth bars blocks shake blank", (110,), filmed=False),
@@ -119,26 +126,25 @@ TRAINING = [
     *_recipes("mixed", (234,), flow="search"),
     *_recipes("walk", (235, 236), flow="search"),
     *_recipes("outdoors", (237,), flow="search"),
-    *_recipes("outdoors", (140, 141), flow="mixed"),
-    *_recipes("walk", (142, 143), flow="mixed"),
-    *_recipes("mixed", (144, 145), flow="mixed"),
-    *_recipes("wheels patterns tripod", (146, 148), flow="mixed"),
-    *_recipes("bars blocks cloth", (147,), flow="mixed"),
 ]
+"""Clips with the flow of DIS."""
+_BRIEF = [
+    *_in_turns("bars outdoors mixed walk blocks tripod outdoors mixed wheels", 140, frames=24),
+    *_in_turns("walk patterns cloth outdoors tripod mixed", 150, frames=24, every=2),
+]
+LEARNED = [
+    *(replace(recipe, flow="mixed") for recipe in _BRIEF),
+    *(replace(recipe, flow="gmflow") for recipe in _BRIEF[:9]),
+]
+"""Clips with the flow of a network; short ones, for a CPU takes seconds for each pair of frames."""
 HELD_OUT = [
     *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
     Recipe("wheels", 900),
     Recipe("rests", 900, frames=RESTING),
-    Recipe("outdoors", 901, flow="mixed"),
+    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed", "gmflow")),
+    *(Recipe("mixed", 902, 24, filmed=False, flow=flow) for flow in ("mixed", "gmflow")),
 ]
 """Clips that decide what is shipped; nothing is trained on them."""
-
-
-def _in_turns(scenes: str, seed: int, filmed: int = 1, **how: Any) -> list[Recipe]:
-    """Scenes of consecutive seeds; every other one is filmed, from number `filmed` on."""
-    named = enumerate(scenes.split())
-    return [Recipe(scene, seed + k, filmed=k % 2 == filmed, **how) for k, scene in named]
-
 
 _ALL = "mixed outdoors walk tripod wheels patterns cloth bars blocks desk shake blank"
 _FAST = "mixed outdoors wheels tripod blocks cloth outdoors mixed tripod wheels"
@@ -161,7 +167,7 @@ def main() -> None:
     """Make all clips."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    make_clips([*HELD_OUT, *TRAINING], parser.parse_args())
+    make_clips([*HELD_OUT, *CLASSICAL, *LEARNED], parser.parse_args())
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -30,6 +30,6 @@ class Rows:
 
     @classmethod
     def joined(cls, parts: Sequence[Self]) -> Self:
-        """The items of all parts, one part after the other."""
+        """The items of all parts, one part after the other; their fields are arrays or tensors."""
         fields = zip(*(vars(part).values() for part in parts), strict=True)
         return cls(*(torch.cat(v) if torch.is_tensor(v[0]) else np.concatenate(v) for v in fields))

@@ -387,7 +387,7 @@ function drawTracks(context, tracks, marked) {
     context.arc(d[i], d[i + 1], size(2.4), 0, 7);
     visible ? context.fill() : context.stroke();
     if (own) { ring(size(6), "#000", 3.5); ring(size(6), "#fff", 1.8); }
-    if (ellipses) {
+    if (ellipses && (visible || own)) { // those of all hidden points would cover the picture
       context.beginPath(); context.ellipse(d[i], d[i + 1], ...axesOf(d[i + 4], d[i + 6], d[i + 7]), 0, 2 * Math.PI);
       context.strokeStyle = colorOf(tracks, k, frame); context.lineWidth = unit; context.stroke();
     }

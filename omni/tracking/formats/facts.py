@@ -16,8 +16,8 @@ CONVENTION = (
     "pixel is 0.5, 0.5"
 )
 
-COLUMNS = ("track", "frame", "x", "y", "visible", "visibility", "trust", "sigma", "time", "seconds")
-COLUMNS += ("name", "file", "aspect", "correlation")  # new ones last, for programs that count
+COLUMNS = "track frame x y visible visibility trust sigma time seconds name file".split()
+COLUMNS += ["aspect", "correlation"]  # last, for programs that count the others
 """Of long tables: one row for each track and frame. `frame` is the footage's number, `time` counts
 the frames read from 0."""
 
