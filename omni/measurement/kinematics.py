@@ -167,7 +167,7 @@ def check_names(
     """Raise where `measure` would not know what is asked for.
 
     Raises:
-        OmniError: a name is none of the points', or a group has too few or too many.
+        OmniError: a name is none of the points', or a group has too few, too many or one twice.
     """
     groups = [(group, 2) for group in distances] + [(group, 3) for group in angles]
     for group, count in [*groups, *(([name], 1) for name in frequencies)]:
@@ -175,6 +175,8 @@ def check_names(
         if unknown or len(group) != count:
             what = f"no point {unknown[0]}" if unknown else f"{len(group)} points, not {count}"
             raise OmniError(f"{','.join(group)} names {what}: there are {', '.join(names)}")
+        if len(set(group)) < count:
+            raise OmniError(f"{','.join(group)} names a point twice: give {count} different ones")
 
 
 def _filtered(places: np.ndarray, cutoff: float) -> np.ndarray:
