@@ -105,7 +105,7 @@ def test_a_run_made_on_a_device_is_read_alike_on_the_cpu(run, on_cpu):
 def test_the_page_answers_alike(run, on_cpu):
     client = Client(Application(run.folder.parent))
     answer = client.get("/query?run=run&points=0,20,30;3,24,40.5").data.partition(b"\n")[2]
-    table = np.frombuffer(answer, "<f4").reshape(2, -1, 6)
+    table = np.frombuffer(answer, "<f4").reshape(2, -1, 8)
     expected = on_cpu.tracks(np.array([[0, 20, 30], [3, 24, 40.5]]))
     np.testing.assert_allclose(table[..., :2], expected.tracks, atol=CLOSE)
 
