@@ -21,11 +21,7 @@ import cv2
 import numpy as np
 import torch
 from omni.preprocess.evidence import NOISE, assess, calibrated
-from omni.preprocess.flow import DisFlow, FlowProvider, compute_flows, resolve_provider
-from omni.preprocess.flow.gmflow import GmFlow
-from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.parallel import worker_count
-from omni.preprocess.weights import Weights, find_weights
+from omni.preprocess.flow import FlowProvider, compute_flows, resolve_provider
 from record import write_record
 from tqdm import tqdm
 
@@ -106,9 +102,10 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--data", type=Path, default=Path("../shared/data"), help="of dev and kitti"
     )
     parser.add_argument("--sets", nargs="+", choices=SETS, default=SETS)
-    parser.add_argument("--methods", nargs="+", choices=("dis", "gmflow", "mixed"), default=["dis"])
+    parser.add_argument(
+        "--methods", nargs="+", choices=("dis", "gmflow", "mixed", "mixed-gmflow"), default=["dis"]
+    )
     parser.add_argument("--weights", type=Path, nargs="*", default=[], help="of RAFT")
-    parser.add_argument("--raft", choices=("small", "large"), default="small", help="of --weights")
     parser.add_argument("--scenes", type=int, default=12, help="scenes of a generated set")
     parser.add_argument("--size", type=int, nargs=2, default=(256, 256), help="of generated frames")
     parser.add_argument("--device", default="cuda" if torch.cuda.is_available() else "cpu")
@@ -125,19 +122,15 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def find_providers(options: argparse.Namespace) -> dict[str, FlowProvider]:
-    """Those without an option of their own, and RAFT with each of the given weights."""
-    providers: dict[str, FlowProvider] = {}
-    if "dis" in options.methods:
-        providers["dis"] = DisFlow(worker_count(options.threads))
-    if "gmflow" in options.methods:
-        providers["gmflow"] = GmFlow(find_weights("gmflow"), options.device)
-    if "mixed" in options.methods:
-        mixed = FlowConfig("mixed", workers=options.threads)
-        providers["mixed"] = resolve_provider(mixed, options.device)
+    """Create a provider for each of `--methods`, and RAFT for each of `--weights`."""
+    providers = {
+        method: resolve_provider(FlowConfig(method, workers=options.threads), options.device)
+        for method in options.methods
+    }
     short = [f"{path.parent.name}/{path.stem}" for path in options.weights]
     for path, label in zip(options.weights, short, strict=True):
         label = f"raft {label if short.count(label) == 1 else path}"
-        providers[label] = RaftFlow(Weights(path, f"raft-{options.raft}", "given"), options.device)
+        providers[label] = resolve_provider(FlowConfig("raft", str(path)), options.device)
     return providers
 
 

@@ -133,7 +133,7 @@ _BRIEF = [
     *_in_turns("walk patterns cloth outdoors tripod mixed", 150, frames=24, every=2),
 ]
 LEARNED = [
-    *(replace(recipe, flow="mixed") for recipe in _BRIEF),
+    *(replace(recipe, flow="mixed-gmflow") for recipe in _BRIEF),
     *(replace(recipe, flow="gmflow") for recipe in _BRIEF[:9]),
 ]
 """Clips with the flow of a network; short ones, for a CPU takes seconds for each pair of frames."""
@@ -141,8 +141,8 @@ HELD_OUT = [
     *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
     Recipe("wheels", 900),
     Recipe("rests", 900, frames=RESTING),
-    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed", "gmflow")),
-    *(Recipe("mixed", 902, 24, filmed=False, flow=flow) for flow in ("mixed", "gmflow")),
+    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
+    *(Recipe("mixed", 902, 24, filmed=False, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
 ]
 """Clips that decide what is shipped; nothing is trained on them."""
 

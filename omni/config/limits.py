@@ -14,6 +14,7 @@ _LIMITS: dict[str, tuple[float, float]] = {
     "data.fps": (0, 1e6),
     "flow.resolution": (0, 1 << 16),
     "flow.max_gap": (1, 1 << 20),
+    "flow.updates": (1, 1000),
     "flow.workers": (0, 1024),
     "flow.cycle_threshold": (1e-3, 1e3),
     "threads": (0, 1024),

@@ -62,12 +62,15 @@ class FlowConfig:
     """Pairwise correspondences."""
 
     provider: str = "auto"
-    """dis, raft, gmflow, mixed (dis and a network), search (a quick and rough dis), or that of a
-    package; auto: mixed with CUDA and GMFlow's weights, else dis, or what a run has already"""
+    """dis, raft, gmflow, mixed (DIS and RAFT, or the network in `weights`), mixed-gmflow, search (a
+    fast, rough DIS), or a plugin's name; auto: mixed on CUDA or if `weights` is set, else dis"""
     weights: str = ""
-    """of raft or gmflow (.pth or .safetensors); empty: see `omni weights`"""
+    """RAFT (the authors' or torchvision's) or GMFlow checkpoint, .pth or .safetensors; network and
+    size are detected from the file; empty: download the published weights"""
     raft: Literal["large", "small"] = "large"
-    """RAFT architecture of `weights` or of torchvision's"""
+    """which of torchvision's RAFT models to use when `weights` is empty"""
+    updates: int = 12
+    """RAFT's recurrent updates per frame pair; its run time is proportional to this"""
     resolution: int = 0
     """short side of the frames that flow is found on, at least data.resolution; 0: the same"""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"

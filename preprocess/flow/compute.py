@@ -7,7 +7,6 @@ from itertools import pairwise
 import numpy as np
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import relit
-from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.pairs import way
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.resting import Resting
@@ -57,7 +56,7 @@ def compute_flows(
             flow_init = reduce(compose, (interpolated(each, size) for each in along))
             flow_init = resize_flow(flow_init, frames.shape[1:3])
         first, second = np.asarray(frames[source]), np.asarray(frames[target])
-        if isinstance(provider, MixedFlow):  # which evens the light itself, after its network
+        if getattr(provider, "handles_exposure", False):
             return first, second, flow_init
         return first, relit(first, second, flow_init), flow_init
 

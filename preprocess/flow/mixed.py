@@ -38,6 +38,8 @@ class MixedFlow(DisFlow):
         workers: number of `estimate` calls the caller may run at the same time.
     """
 
+    handles_exposure = True
+
     def __init__(self, learned: FlowProvider, workers: int = 1):
         super().__init__(workers)
         self.name, self._learned, self._turn = f"mixed-{learned.name}-refined", learned, Lock()

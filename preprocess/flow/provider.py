@@ -18,6 +18,9 @@ ImagePair = tuple[np.ndarray, np.ndarray, np.ndarray | None]
 class FlowProvider(Protocol):
     """Anything that maps two images to a dense flow.
 
+    The target's exposure is matched to the source's beforehand, unless the provider sets the
+    optional attribute `handles_exposure` to True.
+
     Attributes:
         name: identifies the method, its settings and its weights.
         workers: how many `estimate` or `estimate_batch` calls may run at the same time.

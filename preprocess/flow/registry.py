@@ -1,14 +1,16 @@
 """Selection of the flow provider of a run, and of finished flow that can be kept."""
 
 import logging
+import re
 from importlib.metadata import entry_points
 from pathlib import Path
 
+from omni.preprocess.flow.checkpoints import detect_network
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
-from omni.preprocess.weights import cached_weights, find_weights, weights_digest
+from omni.preprocess.weights import Weights, cached_weights, find_weights, weights_digest
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
@@ -22,81 +24,123 @@ ENTRY_POINTS = "omni.flow"
 and a function `(config: FlowConfig, device: str) -> FlowProvider`. What it returns is called by
 that name, or by it, a hyphen and whatever identifies its settings and weights."""
 
+_CLASSICAL: dict[str, type[DisFlow | SearchFlow]] = {"dis": DisFlow, "search": SearchFlow}
+
+_RAFT = ("raft-large", "raft-small")
+_LEARNED = {
+    "auto": (*_RAFT, "gmflow"),
+    "mixed": (*_RAFT, "gmflow"),
+    "mixed-gmflow": ("gmflow",),
+    "gmflow": ("gmflow",),
+    "raft": _RAFT,
+}
+"""The networks that each value of `flow.provider` can run."""
+
+_LEARNED_NAME = re.compile(
+    r"(?P<mixed>mixed-)?(?P<network>gmflow|raft-large|raft-small)-(?P<digest>[0-9a-f]+)"
+    r"(-(?P<updates>\d+)updates)?"
+)
+
 
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
-    """The provider that `config.provider` names; networks compute on the torch device `device`.
+    """Create the provider that `config.provider` names, with its network on torch device `device`.
 
-    `auto` is `mixed` on a CUDA device where GMFlow's weights are given or cached, and DIS
-    otherwise: on a CPU the network takes several times as long as all the rest.
+    `auto` is `mixed` if `config.weights` is set, or on CUDA if RAFT's weights can be obtained.
+    Otherwise it is DIS: on a CPU the network takes several times as long as everything else.
 
     Raises:
-        OmniError: there is none of that name, or its weights cannot be had.
+        OmniError: the provider is unknown, or its weights are unavailable or invalid.
     """
-    if config.provider == "auto" and device.startswith("cuda"):
-        if config.weights or cached_weights("gmflow"):
-            return _mixed(config, device)
-        logger.info("with a GPU, tracks are more exact after `omni weights get gmflow`")
-    if config.provider in ("auto", "dis"):
-        logger.info("flow: DIS%s", ", without flow.weights" if config.weights else "")
-        return DisFlow(worker_count(config.workers))
-    if config.provider == SearchFlow.name:
-        return SearchFlow(worker_count(config.workers))
-    if config.provider == "raft":
-        return _raft(config, device)
-    if config.provider == "gmflow":
-        return _gmflow(config, device)
-    if config.provider == "mixed":
-        return _mixed(config, device)
-    return _offered(config, device)
+    if config.provider not in (*_CLASSICAL, *_LEARNED):
+        return _offered(config, device)
+    workers = worker_count(config.workers)
+    weights = _select_weights(config, device)
+    if weights is None:
+        _warn_of_unused_weights(config)
+        logger.info("flow: DIS")
+        return _CLASSICAL.get(config.provider, DisFlow)(workers)
+    learned = _load_network(weights, config, device)
+    if config.provider in ("raft", "gmflow"):
+        return learned
+    logger.info("flow: refined and mixed with DIS")
+    return MixedFlow(learned, workers)
 
 
 def accepts(config: FlowConfig, name: str) -> bool:
-    """Whether finished flow by the provider called `name` satisfies `config`.
+    """Check whether finished flow from the provider called `name` satisfies `config`.
 
-    Under `auto` finished flow of DIS or of a network is kept: a run can be continued anywhere,
-    without weights, without a network, and without the file `config.weights`.
+    No weights are needed, so a run can continue on another machine. Without `config.weights`,
+    `auto` accepts flow from DIS and from any network.
     """
-    if config.provider in ("auto", "dis") and name == DisFlow.name:
-        return True
-    if config.provider not in ("auto", "raft", "gmflow", "mixed"):
-        return name == config.provider or name.startswith(f"{config.provider}-")
-    gone = bool(config.weights) and not Path(config.weights).is_file()
-    raft = f"raft-{config.raft}"
-    mixed = ["mixed-gmflow", *([] if config.weights else [f"mixed-{raft}"])]
-    networks = {"gmflow": ["gmflow"], "raft": [raft], "mixed": mixed, "auto": [*mixed, raft]}
-    digest = "" if gone else weights_digest(config.weights)
-    kept = any(name.startswith(f"{one}-{digest}") for one in networks[config.provider])
-    if kept and gone:
+    if config.provider not in _LEARNED:
+        accepted = name == config.provider or name.startswith(f"{config.provider}-")
+        if accepted and config.provider in _CLASSICAL:
+            _warn_of_unused_weights(config)
+        return accepted
+    auto = config.provider == "auto"
+    stored = _LEARNED_NAME.match(name)
+    if stored is None:
+        return auto and name == DisFlow.name and not config.weights
+    if (
+        stored["network"] not in _LEARNED[config.provider]
+        or (not auto and bool(stored["mixed"]) != config.provider.startswith("mixed"))
+        or (stored["network"] in _RAFT and stored["updates"] != str(config.updates))
+    ):
+        return False
+    if not config.weights:
+        return auto or stored["network"] == _default_network(config)
+    if not Path(config.weights).is_file():
         logger.warning("flow.weights %s is gone: keeping finished %s", config.weights, name)
-    return kept
+        return True
+    return stored["digest"] == weights_digest(config.weights)
 
 
-def _mixed(config: FlowConfig, device: str) -> FlowProvider:
-    """DIS with GMFlow, or with RAFT where only its weights are at hand."""
-    only_raft = cached_weights("gmflow") is None and cached_weights(f"raft-{config.raft}")
-    network = _raft if only_raft and not config.weights else _gmflow
-    mixed = MixedFlow(network(config, device), worker_count(config.workers))
-    logger.info("flow: refined, and mixed with that of DIS")
-    return mixed
+def _warn_of_unused_weights(config: FlowConfig) -> None:
+    if config.weights:
+        logger.warning(
+            "flow.provider=%s does not use flow.weights: set flow.provider=mixed to use %s",
+            config.provider,
+            config.weights,
+        )
 
 
-def _raft(config: FlowConfig, device: str) -> FlowProvider:
-    from omni.preprocess.flow.raft import RaftFlow
-
-    weights = find_weights(f"raft-{config.raft}", config.weights)
-    raft = RaftFlow(weights, device)
-    kind = f"RAFT-{config.raft}, {weights.origin} weights"
-    logger.info("flow: %s (%s) on %s", kind, weights.path, device)
-    return raft
+def _default_network(config: FlowConfig) -> str:
+    """Name the published network that is used when `config.weights` is empty."""
+    return "gmflow" if config.provider.endswith("gmflow") else f"raft-{config.raft}"
 
 
-def _gmflow(config: FlowConfig, device: str) -> FlowProvider:
-    from omni.preprocess.flow.gmflow import GmFlow
+def _select_weights(config: FlowConfig, device: str) -> Weights | None:
+    """Find the weights for a built-in provider; return None if it runs without a network."""
+    if config.provider in _CLASSICAL:
+        return None
+    if config.weights:
+        network = detect_network(Path(config.weights))
+        if network not in _LEARNED[config.provider]:
+            raise OmniError(
+                f"flow.weights {config.weights} holds {network} weights, which flow.provider="
+                f"{config.provider} cannot use: set flow.provider to mixed or "
+                f"{network.split('-')[0]}"
+            )
+        return find_weights(network, config.weights)
+    if config.provider == "auto":
+        return cached_weights(_default_network(config)) if device.startswith("cuda") else None
+    return find_weights(_default_network(config))
 
-    weights = find_weights("gmflow", config.weights)
-    gmflow = GmFlow(weights, device)
-    logger.info("flow: GMFlow, %s weights (%s) on %s", weights.origin, weights.path, device)
-    return gmflow
+
+def _load_network(weights: Weights, config: FlowConfig, device: str) -> FlowProvider:
+    """Create the provider for `weights`. The imports are local because they take seconds."""
+    provider: FlowProvider
+    if weights.network == "gmflow":
+        from omni.preprocess.flow.gmflow import GmFlow
+
+        label, provider = "GMFlow", GmFlow(weights, device)
+    else:
+        from omni.preprocess.flow.raft import RaftFlow
+
+        label = weights.network.replace("raft", "RAFT")
+        provider = RaftFlow(weights, device, config.updates)
+    logger.info("flow: %s, %s weights (%s) on %s", label, weights.origin, weights.path, device)
+    return provider
 
 
 def _offered(config: FlowConfig, device: str) -> FlowProvider:
@@ -116,7 +160,7 @@ def _offered(config: FlowConfig, device: str) -> FlowProvider:
                 ) from error
             logger.info("flow: %s (%s) on %s", provider.name, point.value, device)
             return provider
-    known = ["auto", "dis", "gmflow", "mixed", "raft", SearchFlow.name, *sorted(offered.names)]
+    known = [*sorted([*_CLASSICAL, *_LEARNED]), *sorted(offered.names)]
     raise OmniError(
         f"there is no flow provider {name!r}: set flow.provider to one of {', '.join(known)}, or "
         f"install a package that offers it (entry points {ENTRY_POINTS})"

@@ -182,7 +182,6 @@ def test_auto_is_mixed_flow_with_a_gpu_and_weights_and_is_kept_without(
 
     caplog.set_level("INFO", "omni.preprocess")
     assert provider("plain", "device=cuda") == "dis-wide"
-    assert "omni weights get gmflow" in caplog.text
     mixed = provider("run", "device=cuda:1", f"flow.weights={weights['gmflow'].path}")
     assert mixed.startswith("mixed-gmflow-") and provider("run", "device=cpu") == mixed
 

@@ -3,6 +3,8 @@
 Letters: B pairs, h x w feature resolution (an eighth of the images), C channels.
 """
 
+from typing import Any
+
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
@@ -64,10 +66,50 @@ class FlowNetwork(nn.Module):
         hidden, context = torch.tanh(context[:, : self._hidden]), F.relu(context[:, self._hidden :])
         flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
         origin = make_coords_grid(len(context), *context.shape[-2:]).to(context.device)
+        hidden = _to_channels_last(hidden)
+        cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
             correlation = raft.corr_block.index_pyramid(origin + flow)
-            motion = update.motion_encoder(flow, correlation)
-            hidden = update.recurrent_block(hidden, torch.cat([context, motion], dim=1))
+            motion = update.motion_encoder(_to_channels_last(flow), _to_channels_last(correlation))
+            for cell in cells:
+                hidden = cell.step(hidden, motion)
             flow = flow + update.flow_head(hidden).float()
-        mask = None if raft.mask_predictor is None else raft.mask_predictor(hidden).float()
-        return upsample_flow(flow, mask)
+        if raft.mask_predictor is None:
+            return upsample_flow(flow)
+        return upsample_flow(flow, raft.mask_predictor(hidden).float().contiguous())
+
+
+class _ConditionedGru:
+    """A convolutional GRU whose context term is computed once instead of at every update.
+
+    Args:
+        gru: torchvision's `ConvGRU`; its input channels are hidden state, context and motion.
+        context: (B, C, h, w) context features.
+    """
+
+    def __init__(self, gru: Any, context: Tensor):
+        self._padding = gru.convz.padding
+        start = gru.convz.out_channels
+        stop = start + context.shape[1]
+        self._gates = []
+        for conv in (gru.convz, gru.convr, gru.convq):
+            weight = torch.cat([conv.weight[:, :start], conv.weight[:, stop:]], dim=1)
+            offset = F.conv2d(context, conv.weight[:, start:stop], conv.bias, padding=self._padding)
+            self._gates.append((_to_channels_last(weight), _to_channels_last(offset)))
+
+    def step(self, hidden: Tensor, motion: Tensor) -> Tensor:
+        """Compute the next hidden state (B, C, h, w) from motion features."""
+        inputs = torch.cat([hidden, motion], dim=1)
+        update = self._apply_gate(0, inputs).sigmoid()
+        reset = self._apply_gate(1, inputs).sigmoid()
+        candidate = self._apply_gate(2, torch.cat([reset * hidden, motion], dim=1)).tanh()
+        return hidden + update * (candidate - hidden)
+
+    def _apply_gate(self, index: int, inputs: Tensor) -> Tensor:
+        weight, offset = self._gates[index]
+        return F.conv2d(inputs, weight, padding=self._padding) + offset
+
+
+def _to_channels_last(tensor: Tensor) -> Tensor:
+    """Convert to the memory layout that convolutions use without reordering."""
+    return tensor.contiguous(memory_format=torch.channels_last)

@@ -9,15 +9,17 @@ from functools import partial
 import numpy as np
 import torch
 import torch.nn.functional as F
+from omni.preprocess.flow.checkpoints import convert_raft_names
 from omni.preprocess.flow.network_flow import NetworkFlow
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.raft.network import SMALLEST_SIDE, FlowNetwork
 from omni.preprocess.weights import Weights, expecting, read_weights
 from torch import Tensor
 
+from omni.config import FlowConfig
+
 __all__ = ["RaftFlow"]
 
-_UPDATES = 20  # the original's number
 _CACHED_FRAMES = 80  # a gap-32 level alternates between frames 32 apart
 _CORRELATIONS = 2**28  # at once: 1.4 GB with their pyramid; 6 pairs at 480x854
 
@@ -26,18 +28,22 @@ class RaftFlow(NetworkFlow):
     """Flow by recurrent all-pairs field transforms (a `FlowProvider`).
 
     Args:
-        weights: which ones.
+        weights: a checkpoint from torchvision or from RAFT's authors.
         device: torch device; half precision and batches on CUDA.
+        updates: number of recurrent updates per pair.
 
     Raises:
         OmniError: the weights are missing, unreadable or of another network.
     """
 
-    def __init__(self, weights: Weights, device: str = "cpu"):
-        self.name, variant = weights.name, weights.network.removeprefix("raft-")
-        remedy = "flow.weights, the other kind as flow.raft, or use flow.provider=dis"
-        with expecting(weights.path, f"RAFT-{variant}", remedy):
-            network = FlowNetwork(read_weights(weights.path), variant)
+    handles_exposure = True  # trained with color jitter; unchanged frames also hit the cache
+
+    def __init__(self, weights: Weights, device: str = "cpu", updates: int = FlowConfig.updates):
+        self.name = f"{weights.name}-{updates}updates"
+        self._updates = updates
+        variant = weights.network.removeprefix("raft-")
+        with expecting(weights.path, f"RAFT-{variant}", "flow.weights, or use flow.provider=dis"):
+            network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
         super().__init__(network, device, "RAFT", _CACHED_FRAMES)
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -68,7 +74,7 @@ class RaftFlow(NetworkFlow):
         features2, _ = self._stack([pair[1] for pair in pairs])
         flow_init = torch.cat([self._coarse(pair[2], context) for pair in pairs])
         with self._half():
-            flow = self._network(features1, features2, context, flow_init, _UPDATES)
+            flow = self._network(features1, features2, context, flow_init, self._updates)
         flow = flow[..., :height, :width].movedim(1, -1).float()
         return list(np.ascontiguousarray(flow.cpu().numpy()))
 

@@ -107,14 +107,14 @@ def test_small_frames_are_enlarged_and_large_ones_reduced(gmflow, size, expected
 def test_damaged_weights_are_named(tmp_path, content, suffix):
     path = tmp_path / f"bad{suffix}"
     path.write_bytes(content)
-    with pytest.raises(OmniError, match="bad.*does not hold GMFlow weights"):
+    with pytest.raises(OmniError, match="bad.*does not hold RAFT or GMFlow weights"):
         resolve_provider(FlowConfig("gmflow", weights=str(path)), "cpu")
 
 
 def test_weights_of_another_network_are_refused(tmp_path):
     path = tmp_path / "other.pth"
     torch.save({"layer": torch.zeros(3)}, path)
-    with pytest.raises(OmniError, match="does not hold GMFlow"):
+    with pytest.raises(OmniError, match="does not hold RAFT or GMFlow"):
         resolve_provider(FlowConfig("gmflow", weights=str(path)), "cpu")
 
 
@@ -124,7 +124,9 @@ def test_mixed_is_dis_with_gmflow(weights, frames, caplog):
     mixed = resolve_provider(config, "cpu")
     assert "flow: GMFlow, given weights" in caplog.text
     assert mixed.name.startswith("mixed-gmflow-") and accepts(config, mixed.name)
-    assert accepts(FlowConfig("mixed"), mixed.name) and not accepts(FlowConfig("mixed"), "dis-wide")
+    assert accepts(FlowConfig("mixed-gmflow"), mixed.name)
+    assert not accepts(FlowConfig("mixed"), mixed.name)
+    assert not accepts(FlowConfig("mixed"), "dis-wide")
     flow = mixed.estimate(*frames[:2])
     assert flow.shape == (34, 50, 2) and np.isfinite(flow).all()
 

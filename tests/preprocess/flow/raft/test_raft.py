@@ -23,7 +23,7 @@ def weights(network, tmp_path_factory):
 
 
 def small_raft(weights):
-    return resolve_provider(FlowConfig("raft", weights=str(weights), raft="small"), "cpu")
+    return resolve_provider(FlowConfig("raft", weights=str(weights), updates=3), "cpu")
 
 
 def images(size):
@@ -35,7 +35,7 @@ def test_split_network_equals_torchvision_forward(network, weights):
     first, second = images((128, 136))
     batches = (torch.from_numpy(i).movedim(-1, 0)[None] / 127.5 - 1 for i in (first, second))
     with torch.no_grad():
-        expected = network(*batches, num_flow_updates=20)[-1][0].movedim(0, -1).numpy()
+        expected = network(*batches, num_flow_updates=3)[-1][0].movedim(0, -1).numpy()
     provider = small_raft(weights)
     np.testing.assert_allclose(provider.estimate(first, second), expected, atol=1e-3)
     again = provider.estimate(first, second)  # from cached features
@@ -70,7 +70,7 @@ def test_safetensors_hold_the_same_weights(network, weights, tmp_path):
 def test_damaged_weights_are_named(tmp_path, content, suffix):
     path = tmp_path / f"bad{suffix}"
     path.write_bytes(content)
-    with pytest.raises(OmniError, match="bad.*RAFT-small"):
+    with pytest.raises(OmniError, match="bad.*RAFT or GMFlow"):
         small_raft(path)
 
 
@@ -137,43 +137,42 @@ def test_a_batch_gives_what_its_pairs_give_alone(weights):
     np.testing.assert_array_equal(alone, provider.estimate(*pairs[1]))
 
 
-def test_auto_is_dis_on_a_cpu_with_weights_too(weights, caplog):
-    caplog.set_level("INFO", "omni.preprocess")
-    provider = resolve_provider(FlowConfig("auto", weights=str(weights), raft="small"), "cpu")
-    assert provider.name == "dis-wide" and "flow: DIS, without flow.weights" in caplog.text
-
-
-def test_mixed_takes_raft_where_only_its_weights_are_cached(offline, caplog):
-    caplog.set_level("INFO", "omni.preprocess")
-    offline.mkdir(parents=True)
-    place = offline / RAFT_SMALL
-    torch.save(raft_small(weights=None).state_dict(), place)
-    config = FlowConfig("mixed", raft="small")
+@pytest.mark.parametrize("provider", ["auto", "mixed"])
+def test_given_weights_are_mixed_with_dis(weights, provider):
+    config = FlowConfig(provider, weights=str(weights))
     name = resolve_provider(config, "cpu").name
     assert name.startswith("mixed-raft-small-") and accepts(config, name)
-    assert accepts(FlowConfig("auto", raft="small"), name)
-    with pytest.raises(OmniError, match="no weights of gmflow"):
-        resolve_provider(FlowConfig("mixed", raft="large"), "cpu")
+    assert not accepts(config, "dis-wide")
+    assert not accepts(FlowConfig(provider, weights=str(weights), updates=20), name)
+    assert not accepts(FlowConfig("raft", weights=str(weights)), name)
+
+
+@pytest.mark.parametrize("provider", ["dis", "search"])
+def test_unused_weights_cause_a_warning(weights, provider, caplog):
+    resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
+    assert "does not use flow.weights" in caplog.text
+
+
+def test_weights_that_contradict_the_provider_are_rejected(weights):
+    with pytest.raises(OmniError, match="holds raft-small weights.*to mixed or raft"):
+        resolve_provider(FlowConfig("gmflow", weights=str(weights)), "cpu")
 
 
 def test_auto_keeps_finished_flow_of_either_kind():
-    assert accepts(FlowConfig("auto"), "raft-large-0123abcd")
+    assert accepts(FlowConfig("auto"), "raft-large-0123abcd-12updates")
     assert accepts(FlowConfig("auto"), "dis-wide")
-    assert not accepts(FlowConfig("auto"), "dis")
-    assert not accepts(FlowConfig("auto", raft="small"), "raft-large-0123abcd")
-    assert not accepts(FlowConfig("dis"), "raft-large-0123abcd")
+    assert not accepts(FlowConfig("auto"), "search")
+    assert not accepts(FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates")
+    assert not accepts(FlowConfig("dis"), "raft-large-0123abcd-12updates")
     assert not accepts(FlowConfig("raft"), "dis-wide")
 
 
-def test_finished_flow_of_a_weights_file_that_is_gone_is_kept_with_a_warning(tmp_path, caplog):
-    for provider in ("raft", "auto"):
-        flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"), raft="small")
-        assert accepts(flow, "raft-small-0123abcd")
-        assert "gone.pth is gone: keeping finished raft-small-0123abcd" in caplog.text
-        caplog.clear()
-        assert not accepts(flow, "raft-large-0123abcd")
-        assert accepts(flow, "dis-wide") == (provider == "auto")
-        assert not caplog.text
+@pytest.mark.parametrize("provider", ["raft", "auto"])
+def test_finished_flow_is_kept_with_a_warning_if_its_weights_are_gone(tmp_path, caplog, provider):
+    flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
+    assert accepts(flow, "raft-small-0123abcd-12updates")
+    assert "gone.pth is gone: keeping finished raft-small-0123abcd" in caplog.text
+    assert not accepts(flow, "dis-wide")
 
 
 def test_memory_that_runs_out_halves_the_batch_for_good(weights, monkeypatch, caplog):
