@@ -9,7 +9,7 @@ import torch
 from footage import SIZE, pan
 from omni.preprocess.evidence.consistency import assess, gap_statistics
 from omni.preprocess.flow.pairs import schedule
-from omni.preprocess.weights import cached_weights, read_weights
+from omni.preprocess.weights import cached_weights, published, read_weights
 from PIL import Image
 
 import omni
@@ -52,14 +52,23 @@ def signals_of_a_terminal():
 
 @pytest.fixture(scope="session", autouse=True)
 def weights_of_the_user(tmp_path_factory):
-    """Weights that somebody once got do not change what tests do; its value is where they are."""
+    """Hide cached weights and disable downloads, also in subprocesses; yield the hidden ones."""
     before = {network: cached_weights(network) for network in ("dinov2", "gmflow", "sam2")}
     cache = tmp_path_factory.mktemp("cache")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(cache / "hub"))
         for name in ("HF_HOME", "TORCH_HOME"):
             patch.setenv(name, str(cache))
+        patch.setenv("HF_HUB_CACHE", str(cache / "hub"))
+        patch.setenv("HF_HUB_OFFLINE", "1")
+        patch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
         yield before
+
+
+@pytest.fixture(autouse=True)
+def reset_download_warnings():
+    """Let every test see the warning that is otherwise logged once per process."""
+    published._unavailable.clear()
 
 
 @pytest.fixture

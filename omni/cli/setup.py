@@ -16,28 +16,28 @@ __all__ = ["config", "doctor", "weights"]
 
 def weights(
     action: Positional[Literal["list", "get"]] = "list",
-    network: Positional[Annotated[str | None, given("NETWORK")]] = None,
+    networks: Positional[Annotated[tuple[str, ...], arg(metavar="NETWORK")]] = (),
     /,
 ) -> None:
-    """Weights of networks: which are known and where they are, or download some.
+    """List pretrained weights, or download them ahead of time for offline use.
 
     Args:
-        action: list, or get
-        network: what to get, e.g. omni weights get gmflow
+        action: list the weights and their locations, or get (download) them
+        networks: networks to download, e.g. omni weights get dinov2 sam2
     """
-    from omni.preprocess.weights import PUBLISHED, cached_weights, get_weights
+    from omni.preprocess.weights import PUBLISHED, cached_weights, find_weights
 
     if action == "get":
-        if network is None:
-            raise OmniError(f"name what to get: omni weights get {' | '.join(PUBLISHED)}")
-        print(get_weights(network).path)
+        if not networks:
+            raise OmniError(f"name one or more networks to download: {', '.join(PUBLISHED)}")
+        for name in networks:
+            print(find_weights(name).path)
         return
     for name, published in PUBLISHED.items():
-        found = cached_weights(name)
-        place = f"omni weights get {name}" if found is None else f"{found.path} ({found.origin})"
-        print(f"{name:<12}{place}")
-        facts = published.purpose, published.licence, published.source
-        print(f"{'':<12}{'; '.join(facts)}; SHA-256 {published.digest}...")
+        cached, source = cached_weights(name), published.source
+        print(f"{name:<13}{published.purpose}; {published.size_mb} MB; {published.license}")
+        print(f"{'':<13}{source.url} (SHA-256 {source.digest}...)")
+        print(f"{'':<13}{cached.path if cached else 'not cached: downloaded on first use'}")
 
 
 def config(

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+import torch
+
 from omni.field import load_checkpoint
 from omni.store import Store
 from omni.system import Finding, look
@@ -18,7 +20,8 @@ def examine(run: Path | None = None) -> Iterator[Finding]:
     """
     repair = "pip install --force-reinstall imageio-ffmpeg av, and see that the disk is not full"
     yield look("H.264 is written and read back", check_codecs, repair)
-    yield from map(_weights, ("dinov2", "sam2"))  # no others are used unless somebody asks for them
+    flow = ["raft-large"] if torch.cuda.is_available() else []
+    yield from map(_check_weights, ["dinov2", "sam2", *flow])  # those that `auto` settings use
     if run is None:
         return
     complete = "is complete, every checksum matches"
@@ -33,12 +36,16 @@ def examine(run: Path | None = None) -> Iterator[Finding]:
         yield Finding("note", f"{run / 'lock'} exists", advice)
 
 
-def _weights(network: str) -> Finding:
+def _check_weights(network: str) -> Finding:
+    """Report whether intact weights are cached, without downloading them."""
     from omni.preprocess.weights import PUBLISHED, cached_weights
 
-    purpose = PUBLISHED[network].purpose
+    published = PUBLISHED[network]
+    subject = f"{network} weights ({published.purpose})"
     if cached_weights(network):
-        return Finding("ok", f"weights of {network}, which {purpose}")
-    return Finding(
-        "note", f"no weights of {network}, which {purpose}", f"omni weights get {network}"
+        return Finding("ok", f"{subject} are cached")
+    advice = (
+        f"they are downloaded on first use ({published.size_mb} MB); "
+        f"to work offline, run `omni weights get {network}` beforehand"
     )
+    return Finding("note", f"{subject} are not cached", advice)

@@ -1,4 +1,4 @@
-"""Published weights of networks, in the user's cache, and how to get them.
+"""Pretrained weights: download on first use, caching and safe loading.
 
 May import `omni.errors` and `omni.system`.
 """
@@ -9,7 +9,7 @@ from omni.preprocess.weights.published import (
     cached_weights,
     expecting,
     find_weights,
-    get_weights,
+    optional_weights,
     read_weights,
     weights_digest,
 )
@@ -20,7 +20,7 @@ __all__ = [
     "cached_weights",
     "expecting",
     "find_weights",
-    "get_weights",
+    "optional_weights",
     "read_weights",
     "weights_digest",
 ]

@@ -1,16 +1,15 @@
-"""Weights of networks: which are published, where they are found, and how to get them.
+"""Locate and read pretrained weights, downloading them from their publishers on first use."""
 
-A file that the user names comes first. Others lie where the programs that know them keep them, too:
-in Hugging Face's cache, or in torch's.
-"""
-
-import hashlib
-import socket
-from collections.abc import Callable, Iterator
+import errno
+import logging
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from omni.preprocess.weights.sources import HubSource, UrlSource, download_once, hash_file
 
 from omni.errors import OmniError
 
@@ -24,13 +23,18 @@ __all__ = [
     "cached_weights",
     "expecting",
     "find_weights",
-    "get_weights",
+    "optional_weights",
     "read_weights",
     "weights_digest",
 ]
 
-DOWNLOAD_SECONDS = 10.0
-"""Without an answer for so long torch's host counts as unreachable."""
+logger = logging.getLogger(__name__)
+
+_CACHE_ERRNOS = (errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR, errno.EEXIST)
+"""Errors caused by the cache folder rather than by the connection."""
+
+_unavailable: set[str] = set()
+"""Networks whose optional download has already failed in this process."""
 
 
 @dataclass(frozen=True)
@@ -59,38 +63,38 @@ class Weights:
 
 @dataclass(frozen=True)
 class Published:
-    """Weights that anybody can get from those who made them.
+    """Publicly available pretrained weights.
 
     Attributes:
-        purpose: what the network does, after `which`.
-        licence: of the weights.
-        source: where they come from, for people.
-        digest: the start of the file's SHA-256.
-        find: where they are on this machine, else None.
-        get: downloads them; raises OSError or RuntimeError.
-        otherwise: what to do without them, after `run ..., `.
+        purpose: Task that the network is used for.
+        license: License of the weights.
+        size_mb: Download size in megabytes.
+        source: Download location and checksum.
+        fallback: Effect of running without the weights, for the warning.
+        setting: Setting that accepts a local file instead, if any.
     """
 
     purpose: str
-    licence: str
-    source: str
-    digest: str
-    find: Callable[[], Path | None]
-    get: Callable[[], object]
-    otherwise: str = "name a file of them as flow.weights, or use flow.provider=dis"
+    license: str
+    size_mb: int
+    source: HubSource | UrlSource
+    fallback: str
+    setting: str = ""
 
 
 def weights_digest(path: str) -> str:
-    """Short hash of a weights file's content, empty for no path.
+    """Return a short hash of a weights file, or an empty string for an empty path.
 
     Raises:
-        OmniError: there is no such file.
+        OmniError: The file does not exist.
     """
-    if not path:
-        return ""
+    return hash_file(_require_file(path)) if path else ""
+
+
+def _require_file(path: str) -> Path:
     if not Path(path).is_file():
         raise OmniError(f"{path} is not a file: give a .safetensors or .pth file of weights")
-    return hashlib.sha256(Path(path).read_bytes()).hexdigest()[:8]
+    return Path(path)
 
 
 def read_weights(path: Path) -> "dict[str, Tensor]":
@@ -131,151 +135,110 @@ def expecting(path: Path, kind: str, remedy: str) -> Iterator[None]:
         ) from None
 
 
-def find_weights(network: str, given: str = "") -> Weights:
-    """The weights to use; RAFT's are downloaded where torch's cache does not hold them.
+def find_weights(network: str, path: str = "") -> Weights:
+    """Return weights that the user explicitly requested, downloading them if necessary.
 
     Args:
-        network: a name of PUBLISHED.
-        given: .pth or .safetensors file, or empty.
-
-    Returns:
-        Where they are; a `given` file is not opened yet.
+        network: A key of `PUBLISHED`.
+        path: A .pth or .safetensors file to use instead of the published weights. It is not opened.
 
     Raises:
-        OmniError: there are none.
+        OmniError: `path` does not exist, `network` is unknown, or the download failed.
     """
-    if given:
-        return Weights(Path(given), network, "given")
-    found = cached_weights(network)
-    if found is None and not network.startswith("raft"):
-        raise OmniError(
-            f"there are no weights of {network}: run `omni weights get {network}`, "
-            f"{PUBLISHED[network].otherwise}"
-        )
-    return found or get_weights(network)
+    if path:
+        return Weights(_require_file(path), network, "given")
+    if network not in PUBLISHED:
+        raise OmniError(f"unknown network {network!r}: choose one of {', '.join(PUBLISHED)}")
+    return cached_weights(network) or _download_weights(network)
+
+
+def optional_weights(network: str) -> Weights | None:
+    """Return weights for an `auto` setting, downloading them if necessary.
+
+    If the download fails, log a warning and return None. Later calls in the same process only
+    check the cache, so they neither wait nor warn again.
+
+    Args:
+        network: A key of `PUBLISHED`.
+    """
+    if network in _unavailable:
+        return cached_weights(network)
+    try:
+        return find_weights(network)
+    except OmniError as error:
+        _unavailable.add(network)
+        logger.warning("warning: %s. Continuing without: %s.", error, PUBLISHED[network].fallback)
+        return None
 
 
 def cached_weights(network: str) -> Weights | None:
-    """Weights in the user's caches; None without."""
-    path = PUBLISHED[network].find()
+    """Return cached weights, or None if they are missing, corrupt or unreadable; never download."""
+    try:
+        path = PUBLISHED[network].source.find()
+    except OSError:
+        return None
     return None if path is None else Weights(path, network, "cache")
 
 
-def get_weights(network: str) -> Weights:
-    """Download weights into the user's cache, unless they are there.
-
-    Raises:
-        OmniError: no such weights are known; there is no network, or not the published file; or
-            the cache cannot be written.
-    """
-    if network not in PUBLISHED:
-        raise OmniError(f"no weights are known as {network!r}: {', '.join(PUBLISHED)}")
+def _download_weights(network: str) -> Weights:
+    """Download weights, and convert any failure into an `OmniError` with a remedy."""
     published = PUBLISHED[network]
-    if cached_weights(network) is None:
-        try:
-            published.get()
-        except (OSError, RuntimeError) as error:
-            reason = " ".join(str(error).split())[:200]
-            raise OmniError(
-                f"the weights of {network} could not be downloaded ({reason}): check the network "
-                f"and the disk, {published.otherwise}"
-            ) from None
-    found = cached_weights(network)
-    assert found is not None, "what was downloaded is found"
-    return found
-
-
-def _of_hub(
-    purpose: str, size: str, repository: str, revision: str, digest: str, otherwise: str
-) -> Published:
-    """The weights of a model at huggingface.co, all of whose licences are Apache-2.0."""
-    name = "model.safetensors"
-
-    def find() -> Path | None:
-        from huggingface_hub import try_to_load_from_cache
-
-        path = try_to_load_from_cache(repository, name, revision=revision)
-        return Path(path) if isinstance(path, str) else None
-
-    def get() -> None:
-        from huggingface_hub import hf_hub_download
-
-        hf_hub_download(repository, "config.json", revision=revision)
-        path = Path(hf_hub_download(repository, name, revision=revision))
-        if weights_digest(str(path)) != digest:
-            path.resolve().unlink()  # what the cache's link leads to
-            raise RuntimeError("it is not the file that was published")
-
-    source = f"huggingface.co/{repository}, {size}"
-    return Published(purpose, "Apache-2.0", source, digest, find, get, otherwise)
-
-
-def _of_address(licence: str, source: str, address: Callable[[], str], digest: str) -> Published:
-    """A file whose name ends with the start of its SHA-256, as torch.hub checks them."""
-
-    def place() -> Path:
-        import torch
-
-        return Path(torch.hub.get_dir()) / "checkpoints" / address().rsplit("/", 1)[1]
-
-    def find() -> Path | None:
-        return place() if place().is_file() else None
-
-    def get() -> None:
-        import torch
-
-        place().parent.mkdir(parents=True, exist_ok=True)
-        with _short_timeout():
-            torch.hub.download_url_to_file(address(), str(place()), digest, progress=False)
-
-    return Published("finds flow", licence, source, digest, find, get)
-
-
-def _torchvision(variant: str) -> Callable[[], str]:
-    """The address of RAFT's weights: `Large` or `Small`."""
-
-    def address() -> str:
-        from torchvision.models import optical_flow
-
-        url: str = getattr(optical_flow, f"Raft_{variant}_Weights").DEFAULT.url
-        return url
-
-    return address
-
-
-@contextmanager
-def _short_timeout() -> Iterator[None]:
-    """torch.hub takes no timeout; without one an unreachable host blocks for minutes."""
-    before = socket.getdefaulttimeout()
-    socket.setdefaulttimeout(DOWNLOAD_SECONDS)
+    source = published.source
     try:
-        yield
-    finally:
-        socket.setdefaulttimeout(before)
+        path = download_once(source, f"{network} weights ({published.size_mb} MB)")
+    except Exception as error:  # the Hub client's exception types depend on its HTTP backend
+        reason = " ".join(str(error).split())[:200] or type(error).__name__
+        if isinstance(error, OSError) and error.errno in _CACHE_ERRNOS:
+            remedy = f"set {source.cache_variable} to a writable folder with free space"
+        else:
+            host = urlsplit(source.url).hostname
+            remedy = f"run `omni weights get {network}` with access to {host}"
+        if published.setting:
+            remedy += f", or set {published.setting} to a local file"
+        raise OmniError(f"{network} weights could not be downloaded ({reason}): {remedy}") from None
+    return Weights(path, network, "cache")
 
 
-_GMFLOW = (
-    "https://s3.eu-central-1.amazonaws.com/avg-projects/unimatch/pretrained/"
-    "gmflow-scale2-sintel-3ed1cf48.pth"
-)
-_SMALL = "facebook/dinov2-small", "ed25f3a31f01632728cabb09d1542f84ab7b0056", "ae1e99fc"
-_BASE = "facebook/dinov2-base", "f9e44c814b77203eaa57a6bdbbd535f21ede1415", "d73036b5"
-_SAM2 = "facebook/sam2.1-hiera-tiny", "de431c4043854a71d8101e17995dfe596bf101a5", "48c14467"
-_AGAIN = "finds lost points again"
-_NO_DINOV2 = "name a file of them as descriptors.weights, or use descriptors.provider=none"
-_NO_SAM2 = "or go on without: then masks are carried by flow alone"
+def _define_dinov2(size_mb: int, source: HubSource) -> Published:
+    purpose, fallback = "re-detection of lost points", "lost points will rarely be re-detected"
+    return Published(purpose, "Apache-2.0", size_mb, source, fallback, "descriptors.weights")
+
+
+def _define_flow(license: str, size_mb: int, url: str) -> Published:
+    fallback = "optical flow will be computed by DIS alone"
+    return Published("optical flow", license, size_mb, UrlSource(url), fallback, "flow.weights")
+
 
 PUBLISHED: dict[str, Published] = {
-    "dinov2": _of_hub(_AGAIN, "88 MB", *_SMALL, _NO_DINOV2),
-    "dinov2-base": _of_hub(_AGAIN, "346 MB", *_BASE, _NO_DINOV2),
-    "gmflow": _of_address(
-        "Apache-2.0", "its authors' UniMatch, 19 MB", lambda: _GMFLOW, "3ed1cf48"
+    "dinov2": _define_dinov2(
+        88,
+        HubSource("facebook/dinov2-small", "ed25f3a31f01632728cabb09d1542f84ab7b0056", "ae1e99fc"),
     ),
-    "raft-large": _of_address(
-        "BSD-3-Clause", "torchvision, RAFT-large", _torchvision("Large"), "ff5fadd5"
+    "dinov2-base": _define_dinov2(
+        346,
+        HubSource("facebook/dinov2-base", "f9e44c814b77203eaa57a6bdbbd535f21ede1415", "d73036b5"),
     ),
-    "raft-small": _of_address(
-        "BSD-3-Clause", "torchvision, RAFT-small", _torchvision("Small"), "01064c6d"
+    "gmflow": _define_flow(
+        "Apache-2.0",
+        19,
+        "https://s3.eu-central-1.amazonaws.com/avg-projects/unimatch/pretrained/"
+        "gmflow-scale2-sintel-3ed1cf48.pth",
     ),
-    "sam2": _of_hub("follows masked things", "156 MB", *_SAM2, _NO_SAM2),
+    "raft-large": _define_flow(
+        "BSD-3-Clause",
+        21,
+        "https://download.pytorch.org/models/raft_large_C_T_SKHT_V2-ff5fadd5.pth",
+    ),
+    "raft-small": _define_flow(
+        "BSD-3-Clause", 4, "https://download.pytorch.org/models/raft_small_C_T_V2-01064c6d.pth"
+    ),
+    "sam2": Published(
+        "mask propagation",
+        "Apache-2.0",
+        156,
+        HubSource(
+            "facebook/sam2.1-hiera-tiny", "de431c4043854a71d8101e17995dfe596bf101a5", "48c14467"
+        ),
+        "masks will be propagated by optical flow, which is less accurate",
+    ),
 }

@@ -35,9 +35,9 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
 
 
 def test_doctor_says_what_missing_weights_are_good_for():
-    missing = [str(finding) for finding in examine() if "no weights" in finding.what]
-    assert len(missing) == 2 and "finds lost points" in missing[0]
-    assert "follows masked things" in missing[1] and "omni weights get sam2" in missing[1]
+    missing = [str(finding) for finding in examine() if "not cached" in finding.what]
+    assert "re-detection" in missing[0]
+    assert "mask propagation" in missing[1] and "omni weights get sam2" in missing[1]
 
 
 def test_doctor_takes_a_run_that_is_not_fitted_yet_as_no_problem(small_store):

@@ -386,7 +386,7 @@ def test_weights_of_another_network_are_refused_before_any_work(clip, tmp_path):
     assert not (tmp_path / "run" / "store").exists()
     for name in ("dinov2", "dinov2-base"):
         config = replace(settings(), descriptors=DescriptorConfig(name))
-        with pytest.raises(OmniError, match=f"omni weights get {name}`.*descriptors.provider=none"):
+        with pytest.raises(OmniError, match=f"omni weights get {name}`.*descriptors.weights"):
             prepare(clip, tmp_path / "run", config, progress=False)
 
 

@@ -1,136 +1,227 @@
-import shutil
+"""Downloads from a local HTTP server that stands in for the Hub and for torchvision's host."""
+
+import errno
+import hashlib
+import socket
 import subprocess
 import sys
-from pathlib import Path
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-import torch
-from omni.preprocess.weights import PUBLISHED, cached_weights, find_weights, get_weights
-from omni.preprocess.weights import published as module
+from huggingface_hub import constants
+from omni.preprocess.weights import (
+    PUBLISHED,
+    cached_weights,
+    find_weights,
+    optional_weights,
+    sources,
+)
 from torchvision.models import optical_flow
 
+from omni.cli import main
 from omni.errors import OmniError
 
-REPO = Path(__file__).resolve().parents[3]
+CONTENT = bytes(range(256)) * 400
+DIGEST = hashlib.sha256(CONTENT).hexdigest()[:8]
+REVISION = "a" * 40
+
+both_sources = pytest.mark.parametrize("network", ["dinov2", "raft-small"])
 
 
-@pytest.fixture(autouse=True)
-def cache(tmp_path, monkeypatch):
-    """An empty cache of the user's, and no network."""
-    monkeypatch.setenv("TORCH_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
-    monkeypatch.setenv("https_proxy", "http://127.0.0.1:9")
-    return tmp_path / "cache"
+class Handler(BaseHTTPRequestHandler):
+    def do_HEAD(self):
+        is_config = self.path.endswith(".json")
+        self.body = b"{}" if is_config else self.server.content
+        redirect = not is_config and self.server.redirect
+        self.send_response(302 if redirect else self.server.status)
+        if redirect:
+            self.send_header("Location", redirect)
+        self.send_header("Content-Length", len(self.body))
+        self.send_header("X-Linked-Size", len(self.body))
+        self.send_header("ETag", "config" if is_config else "weights")
+        self.send_header("X-Repo-Commit", REVISION)
+        self.end_headers()
+
+    def do_GET(self):
+        self.do_HEAD()
+        if self.path.endswith((".pth", ".safetensors")):
+            self.server.downloads += 1
+            self.server.on_download()
+        self.wfile.write(self.body)
+
+    def log_message(self, *_):
+        pass
 
 
 @pytest.fixture
-def file(tmp_path, monkeypatch):
-    """What is published as GMFlow's weights: a file on this machine."""
-    path = tmp_path / "gmflow.pth"
-    torch.save({"model": {"module.layer": torch.arange(6.0)}}, path)
-    publish(monkeypatch, path, module.weights_digest(str(path)))
-    return path
+def publish(tmp_path, monkeypatch):
+    """Enable downloads into empty caches; return a function that sets the host."""
+    monkeypatch.setenv("TORCH_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+
+    def publish(url):
+        template = url + "/{repo_id}/resolve/{revision}/{filename}"
+        monkeypatch.setattr(constants, "ENDPOINT", url)
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        for name, source in (
+            ("dinov2", sources.HubSource("test/model", REVISION, DIGEST)),
+            ("raft-small", sources.UrlSource(f"{url}/raft-{DIGEST}.pth")),
+        ):
+            monkeypatch.setitem(PUBLISHED, name, replace(PUBLISHED[name], source=source))
+
+    return publish
 
 
-def publish(monkeypatch, path, digest):
-    made = module._of_address("", "", path.as_uri, digest)
-    monkeypatch.setitem(PUBLISHED, "gmflow", made)
+@pytest.fixture
+def server(publish):
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.content, server.status, server.redirect = CONTENT, 200, None
+        server.downloads, server.on_download = 0, lambda: None
+        server.url = f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        publish(server.url)
+        yield server
+        server.shutdown()
 
 
-def test_the_published_file_is_got_once(file, cache):
-    found = get_weights("gmflow")
-    assert found.path == cache / "hub" / "checkpoints" / "gmflow.pth"
-    assert torch.equal(module.read_weights(found.path)["layer"], torch.arange(6.0))
-    file.unlink()
-    assert get_weights("gmflow") == find_weights("gmflow") == cached_weights("gmflow") == found
+@pytest.fixture
+def black_hole(monkeypatch):
+    """Yield the URL of a host that never responds."""
+    monkeypatch.setattr(sources, "CONNECT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(constants, "HF_HUB_ETAG_TIMEOUT", 10**9)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"http://localhost:{listener.getsockname()[1]}"
 
 
-def test_another_file_is_refused(file, cache, monkeypatch):
-    publish(monkeypatch, file, "0" * 8)
-    with pytest.raises(OmniError, match="could not be downloaded.*invalid hash value"):
-        get_weights("gmflow")
-    assert not list((cache / "hub" / "checkpoints").iterdir())
+@both_sources
+def test_first_use_downloads_and_later_use_works_offline(network, server, monkeypatch):
+    assert cached_weights(network) is None
+    weights = optional_weights(network)
+    assert weights.path.read_bytes() == CONTENT
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    assert find_weights(network) == weights and server.downloads == 1
 
 
-def test_another_file_from_the_hub_is_refused_and_not_kept(tmp_path, monkeypatch):
-    path = tmp_path / "model.safetensors"
-    path.write_bytes(b"something else")
-    monkeypatch.setattr("huggingface_hub.hf_hub_download", lambda *_, **__: str(path))
-    with pytest.raises(OmniError, match="is not the file that was published"):
-        get_weights("dinov2")
-    assert not path.exists()
+@both_sources
+def test_concurrent_jobs_share_one_download(network, server):
+    server.on_download = lambda: time.sleep(0.3)
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(find_weights, [network] * 4))) == 1
+    assert server.downloads == 1
+
+
+@both_sources
+def test_corrupt_download_is_discarded(network, server, tmp_path):
+    server.content = CONTENT[::-1]
+    with pytest.raises(OmniError, match="wrong checksum"):
+        find_weights(network)
+    assert all(path.stat().st_size < len(CONTENT) for path in tmp_path.rglob("*"))
+    server.content = CONTENT
+    assert find_weights(network).path.read_bytes() == CONTENT
+
+
+@both_sources
+def test_corrupt_cache_is_repaired(network, server):
+    path = find_weights(network).path
+    path.chmod(0o644)
+    path.write_bytes(CONTENT[:100])
+    assert find_weights(network).path.read_bytes() == CONTENT
+
+
+def test_missing_model_config_is_downloaded(server):
+    config = find_weights("dinov2").path.with_name("config.json")
+    config.unlink()
+    find_weights("dinov2")
+    assert config.is_file() and server.downloads == 1
+
+
+@pytest.mark.slow
+@both_sources
+def test_killed_download_does_not_block_the_next(network, server, monkeypatch):
+    monkeypatch.setenv("HF_HUB_OFFLINE", "0")
+    monkeypatch.setenv("HF_ENDPOINT", server.url)
+    monkeypatch.setenv("HF_HUB_CACHE", constants.HF_HUB_CACHE)
+    code = f"from {sources.__name__} import *; download_once({PUBLISHED[network].source!r}, '')"
+    with subprocess.Popen([sys.executable, "-c", code]) as process:
+        server.on_download = lambda: (time.sleep(0.2), process.kill())
+    assert server.downloads == 1 and cached_weights(network) is None
+    path = find_weights(network).path
+    assert path.read_bytes() == CONTENT and not list(path.parent.glob(".*"))
+
+
+@both_sources
+@pytest.mark.parametrize("fault", ["offline mode", "silent host", "silent CDN", "server error"])
+def test_optional_weights_warn_once_and_promptly(
+    network, fault, server, publish, black_hole, monkeypatch, caplog
+):
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", fault == "offline mode")
+    publish(black_hole if fault == "silent host" else server.url)
+    server.redirect = black_hole if fault == "silent CDN" else None
+    server.status = 503 if fault == "server error" else 200
+    start = time.monotonic()
+    assert [optional_weights(network) for _ in range(20)] == [None] * 20
+    assert time.monotonic() - start < 5
+    (warning,) = [record.message for record in caplog.records if record.levelname == "WARNING"]
+    assert f"omni weights get {network}" in warning and "Continuing without" in warning
 
 
 @pytest.mark.parametrize("network", PUBLISHED)
-def test_without_a_network_one_sentence_says_what_to_do(network, monkeypatch):
-    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)  # tries for 20 s else
-    remedies = {"dinov2": "name a file of them as descriptors.weights, or", "sam2": "go on without"}
-    remedy = remedies.get(network.split("-")[0], "name a file of them as flow.weights, or use")
-    with pytest.raises(OmniError, match=f"could not be downloaded .* {remedy}"):
-        get_weights(network)
+def test_explicit_request_fails_offline(network):
+    with pytest.raises(OmniError, match=f"HF_HUB_OFFLINE is set.*omni weights get {network}"):
+        find_weights(network)
 
 
-def test_a_cache_that_cannot_be_written_is_named(file, cache):
-    cache.write_text("a file where the folder should be")
-    with pytest.raises(OmniError, match=f"could not be downloaded .*{cache}"):
-        get_weights("gmflow")
+@both_sources
+def test_unwritable_cache_is_reported(network, server, tmp_path):
+    (tmp_path / "cache").write_text("a file where the folder should be")
+    with pytest.raises(OmniError, match="set (HF_HUB_CACHE|TORCH_HOME) to a writable folder"):
+        find_weights(network)
 
 
-def test_a_full_disk_is_named_and_nothing_is_half_written(tmp_path):
-    if not shutil.which("unshare") or subprocess.run(["unshare", "-rm", "true"]).returncode:
-        pytest.skip("needs unshare -rm")
-    (tmp_path / "gmflow.pth").write_bytes(bytes(100_000))
-    code = (
-        "from pathlib import Path; from omni.errors import OmniError\n"
-        "from omni.preprocess.weights import published\n"
-        f"address = Path('{tmp_path}/gmflow.pth').as_uri\n"
-        "published.PUBLISHED['gmflow'] = published._of_address('', '', address, '')\n"
-        "try: published.get_weights('gmflow')\n"
-        "except OmniError as error: print(error)"
-    )
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    script = (
-        f"mount -t tmpfs -o size=16k tmpfs {disk}; head -c 20k /dev/zero >{disk}/fill || true\n"
-        f'cd {REPO}; TORCH_HOME={disk} "$0" -c "$1"; find {disk} -type f'
-    )
-    command = ["unshare", "-rm", "bash", "-euc", script, sys.executable, code]
-    result = subprocess.run(command, capture_output=True, text=True, check=True)
-    said, *left = result.stdout.splitlines()
-    assert "No space left on device" in said and "Traceback" not in result.stdout + result.stderr
-    assert left == [f"{disk}/fill"]
+def test_full_disk_leaves_no_partial_file(server, tmp_path, monkeypatch):
+    def fail(_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("os.fsync", fail)
+    with pytest.raises(OmniError, match="No space left on device.*TORCH_HOME"):
+        find_weights("raft-small")
+    assert not list(tmp_path.rglob("*.pth"))
 
 
-def test_missing_weights_are_one_sentence():
-    with pytest.raises(OmniError, match="no weights of gmflow: run `omni weights get gmflow`"):
-        find_weights("gmflow")
-    with pytest.raises(OmniError, match="no weights are known as 'other'"):
-        get_weights("other")
+def test_missing_local_file_is_not_replaced_by_a_download(server, tmp_path):
+    with pytest.raises(OmniError, match="typo.pth is not a file"):
+        find_weights("raft-small", str(tmp_path / "typo.pth"))
 
 
 @pytest.mark.parametrize("variant", ["Large", "Small"])
-def test_the_digest_of_torchvision_s_weights_is_that_of_their_address(variant):
+def test_raft_urls_match_torchvision(variant):
     url = getattr(optical_flow, f"Raft_{variant}_Weights").DEFAULT.url
-    assert url.endswith(f"-{PUBLISHED[f'raft-{variant.lower()}'].digest}.pth")
+    assert PUBLISHED[f"raft-{variant.lower()}"].source.url == url
 
 
-def test_the_command_lists_and_refuses():
-    def omni(*arguments):
-        command = [sys.executable, "-m", "omni.cli", "weights", *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
-
-    listed = omni()
-    assert listed.returncode == 0
-    for name, published in PUBLISHED.items():
-        assert name in listed.stdout and published.licence in listed.stdout
-        assert published.digest in listed.stdout
-    for arguments, sentence in ((["get"], "name what to get"), (["get", "other"], "are known")):
-        refused = omni(*arguments)
-        assert refused.returncode == 2 and sentence in refused.stderr
-        assert "Traceback" not in refused.stderr
+def test_command_downloads_and_lists(server, capsys):
+    main(["weights", "get", "dinov2", "raft-small"])
+    paths = capsys.readouterr().out.splitlines()
+    main(["weights"])
+    listing = capsys.readouterr().out
+    assert len(paths) == server.downloads == 2
+    assert all(text in listing for text in [*paths, *PUBLISHED, "Apache-2.0", "not cached"])
 
 
-def test_a_reader_that_has_read_enough_is_no_fault():
+@pytest.mark.parametrize("names", [[], ["other"]])
+def test_command_names_the_valid_networks(names, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["weights", "get", *names])
+    assert "gmflow, raft-large" in capsys.readouterr().err
+
+
+def test_closed_pipe_is_not_an_error():
     command = f"{sys.executable} -m omni.cli weights | head -c 1"
     piped = subprocess.run(command, shell=True, capture_output=True, text=True, check=True)
     assert piped.stdout == "d" and piped.stderr == ""
