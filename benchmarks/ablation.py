@@ -19,13 +19,13 @@ import dataclasses
 from collections.abc import Iterator
 
 import numpy as np
-from runner import Clip, Row, compare, fitted, prepared
+from runner import Row, compare, fitted, prepared
 from torch import Tensor
 
 import omni.field.model.field
 from omni import run as runs
 from omni.config import Config, load_config
-from omni.evaluation import DISTANCES, delta, evaluate, queries
+from omni.evaluation import DISTANCES, Clip, delta, evaluate, queries
 from omni.field import RealNVP
 from omni.maths import inside, rescale
 from omni.tracking import Reader, Tracks

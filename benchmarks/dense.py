@@ -14,10 +14,10 @@ from collections.abc import Iterator
 
 import cv2
 import numpy as np
-from runner import Clip, Row, compare, fitted
+from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import Truth, evaluate
+from omni.evaluation import Clip, Truth, evaluate
 from omni.system import read_arrays
 from omni.tracking import Reader
 

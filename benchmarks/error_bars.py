@@ -14,9 +14,10 @@ from collections.abc import Iterator
 
 import numpy as np
 from painting import SCENES
-from runner import Clip, Row, compare, fitted
+from runner import Row, compare, fitted
 
 from omni.config import Config
+from omni.evaluation import Clip
 from omni.measurement import Plane, Points, measure
 
 SEVERAL = 3.0

@@ -1,7 +1,7 @@
-"""A clip as other cameras and editors would give it, with its truth: input of `quality.py`.
+"""A clip as other cameras and editors would give it, with its truth: input of `omni benchmark`.
 
     python benchmarks/footage.py ../shared/data/synthetic/dev/tumble.npz -o runs/footage
-    python benchmarks/quality.py --data runs/footage --config cpu --methods ours chains
+    omni benchmark runs/footage --config cpu --modes given --methods optimize track
 
 A method that follows the clip as it is should follow it in each of these forms, about as well.
 """

@@ -1,7 +1,7 @@
 """Accuracy in a long video by the distance from the query, and the time and memory of a frame.
 
     python benchmarks/long.py ../shared/data/long/flies.mp4 --frames 900 1500 -o flies.json
-    python benchmarks/long.py --methods chains ours mft -o blocks.json
+    python benchmarks/long.py --methods track optimize mft -o blocks.json
 
 Without a video, 600 frames of tumbling blocks are generated, whose truth is exact: points are
 scored by the shares that lie within 4 and 8 px. Other truth lies beside the video, as NAME.npz.
@@ -10,17 +10,17 @@ an animal's length. Points are asked from their first annotated frame in the ran
 """
 
 import argparse
+import time
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
-from quality import METHODS, answers
 from record import markdown, write_record
-from runner import Clip, prepared, unpack
+from runner import fitted, prepared
 
 from omni import run as runs
 from omni.config import load_config
-from omni.evaluation import Truth, load_truth, queries
+from omni.evaluation import Clip, Truth, load_clips, load_truth, queries
 from omni.maths import grid_queries, length
 from omni.synthetic import make_clip
 from omni.system import make_folder, read_arrays, replacing, to_dict
@@ -43,23 +43,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("video", type=Path, nargs="?", help="beside its truth (default: generated)")
     parser.add_argument("--frames", type=int, nargs=2, default=(0, 1 << 20), help="first, and end")
-    parser.add_argument("--methods", nargs="+", choices=METHODS, default=("chains", "mft"))
+    parser.add_argument("--methods", nargs="+", choices=runs.METHODS, default=("track", "mft"))
     parser.add_argument("--config", default="cpu", help="preset or YAML file")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     parser.add_argument("--runs", type=Path, default=Path("runs/quality"), help="kept run folders")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options = parser.parse_args()
     truth = options.video.with_suffix(".npz") if options.video else generated(options.runs)
-    source = options.video or unpack(truth, options.runs)
+    source = options.video or load_clips([truth], options.runs)[0].frames
     whole, (first, end) = load_truth(truth), options.frames
     end, near = min(end, whole.tracks.shape[1]), distances(truth, whole)
     config = load_config(options.config, [*options.set, f"data.start={first}", f"data.stop={end}"])
     cut = {name: getattr(whole, name)[:, first:end] for name in ("tracks", "visible", "annotated")}
     asked = queries(replace(whole, **cut), "first")
-    clip, rows = Clip(source.stem, source, asked, source), []
-    used = runs.preprocessed_run(prepared(clip, options.runs, config)).report["stages"]
+    clip, rows = Clip(truth.stem, source, truth, source), []
+    preprocessed = runs.preprocessed_run(prepared(clip, options.runs, config))
     for method in options.methods:
-        found, seconds = answers(clip, options.runs, config, method, asked.query_points)
+        run = fitted(clip, options.runs, config) if method in runs.FITTED_METHODS else preprocessed
+        used, start = run.report["stages"], time.monotonic()
+        found = runs.predict_tracks(run, method, asked.query_points)
+        seconds = time.monotonic() - start + sum(stage["seconds"] for stage in used.values())
         off = length(found.tracks - asked.tracks)
         away = np.abs(np.arange(end - first) - asked.query_points[:, :1])
         row: dict[str, object] = {"method": method}

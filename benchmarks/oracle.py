@@ -12,10 +12,10 @@ import argparse
 from collections.abc import Iterator
 
 import numpy as np
-from runner import Clip, Row, compare, fitted
+from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import DISTANCES, Truth, scored_frames
+from omni.evaluation import DISTANCES, Clip, Truth, scored_frames
 from omni.maths import rescale
 from omni.tracking.selection import NODE, SOURCES
 

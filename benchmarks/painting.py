@@ -18,11 +18,12 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from runner import FRAMES, Clip, Row, compare, fitted, prepared
+from runner import FRAMES, GeneratedClip, Row, compare, fitted, prepared
 
 from omni import run as runs
 from omni.config import Config
 from omni.errors import OmniError
+from omni.evaluation import Clip
 from omni.maths import inside, pixel_centers, rescale
 from omni.synthetic import SyntheticClip
 from omni.system import make_folder
@@ -44,7 +45,7 @@ POINTS = 400
 
 def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
     """Rows of paint and removal; of real clips, of removal alone."""
-    if clip.scene is None:
+    if not isinstance(clip, GeneratedClip):
         yield from score_real(clip, options.runs, config)
         return
     warper, folder = fitted(clip, options.runs, config).warper(PAINTED), clip.source.with_suffix("")

@@ -20,10 +20,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 import numpy as np
-from runner import Clip, Row, compare, fitted
+from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import DISTANCES, Truth
+from omni.evaluation import DISTANCES, Clip, Truth
 from omni.maths import rescale
 from omni.system import read_arrays
 from omni.tracking import Corrections, Edit, Reader, Tracks, doubt

@@ -15,10 +15,11 @@ from itertools import permutations
 from pathlib import Path
 
 import numpy as np
-from runner import Clip, Row, compare
+from runner import Row, compare
 
 from omni import run as runs
 from omni.config import Config, load_config
+from omni.evaluation import Clip
 from omni.store import Store
 from omni.system import read_arrays
 from omni.tracking import Edit

@@ -12,10 +12,11 @@ import time
 from collections.abc import Iterator
 
 import numpy as np
-from runner import Clip, Row, compare, prepared
+from runner import Row, compare, prepared
 
 from omni import run as runs
 from omni.config import Config
+from omni.evaluation import Clip
 from omni.video import load_masks
 
 

@@ -1,25 +1,11 @@
 """What every record of measurements holds beside them: the code and the machine."""
 
 import json
-import os
-import platform
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-import cv2
-import numpy as np
-import torch
-
-__all__ = ["machine", "markdown", "write_record"]
-
-
-def machine() -> dict[str, object]:
-    """The machine and the versions with which the numbers were measured."""
-    gpu = torch.cuda.get_device_name() if torch.cuda.is_available() else None
-    versions = {"python": platform.python_version(), "torch": torch.__version__}
-    versions |= {"opencv": cv2.__version__, "numpy": np.__version__}
-    return {"platform": platform.platform(), "cores": os.cpu_count(), "gpu": gpu, **versions}
+__all__ = ["markdown", "write_record"]
 
 
 def write_record(path: Path, **content: object) -> None:
@@ -29,9 +15,9 @@ def write_record(path: Path, **content: object) -> None:
         path: file to write; its folder is made where missing.
         content: what was measured, by name; no infinite numbers.
     """
-    from omni.system import commit, write_atomic
+    from omni.system import commit, describe_machine, write_atomic
 
-    record = {"commit": commit(), "command": sys.argv[1:], "machine": machine(), **content}
+    record = {"commit": commit(), "command": sys.argv[1:], "machine": describe_machine(), **content}
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomic(path, json.dumps(record, indent=1, allow_nan=False).encode())
 

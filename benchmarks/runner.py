@@ -10,23 +10,22 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-import cv2
 import numpy as np
 from record import markdown, write_record
 
 from omni import run as runs
 from omni.config import Config, load_config
 from omni.errors import OmniError
-from omni.evaluation import Truth, load_truth
+from omni.evaluation import Clip, load_clips
 from omni.store import Store
 from omni.synthetic import SCENES, SyntheticClip, make_clip
-from omni.system import digest, make_folder, read_arrays, to_dict
+from omni.system import digest, make_folder, to_dict
 
-__all__ = ["Clip", "Row", "compare", "find_clips", "fitted", "fork", "prepared", "table", "unpack"]
+__all__ = ["GeneratedClip", "Row", "compare", "fitted", "fork", "prepared", "table"]
 
 Row = dict[str, Any]
 
@@ -47,23 +46,11 @@ FRAMES, SIZE = 32, (192, 256)
 """Of generated scenes."""
 
 
-@dataclass(frozen=True)
-class Clip:
-    """A video, as a folder of frames, its ground truth, and where both come from.
+@dataclass(frozen=True, kw_only=True)
+class GeneratedClip(Clip):
+    """A generated clip, whose `scene` provides ground truth for every pixel."""
 
-    Attributes:
-        name: of the clip.
-        frames: folder.
-        truth: of the points that are scored.
-        source: file or folder.
-        scene: of a generated clip, which knows every pixel.
-    """
-
-    name: str
-    frames: Path
-    truth: Truth
-    source: Path
-    scene: SyntheticClip | None = None
+    scene: SyntheticClip
 
 
 def compare(
@@ -104,7 +91,7 @@ def compare(
     try:
         settings, rows = load_config(options.config, options.set), []
         clips = [generated(scene, options) for scene in getattr(options, "scenes", ())]
-        clips += find_clips(options.data, options.runs) if options.data or not scenes else []
+        clips += load_clips(options.data, options.runs)
         for clip in clips:
             for row in score(clip, settings, options):
                 rows.append({"clip": clip.name, **row})
@@ -117,10 +104,7 @@ def compare(
 
 
 def table(rows: Sequence[Row], by: Sequence[str], columns: Sequence[str]) -> str:
-    """A Markdown table: a line for each clip and way, the means of all clips last.
-
-    +- is the standard deviation over seeds.
-    """
+    """Format a Markdown table with a line per clip and variant, followed by the means."""
     lines = []
     for clip in [*dict.fromkeys(row["clip"] for row in rows), "mean"]:
         mine = [row for row in rows if clip in (row["clip"], "mean")]
@@ -131,40 +115,10 @@ def table(rows: Sequence[Row], by: Sequence[str], columns: Sequence[str]) -> str
 
 
 def _cell(column: str, rows: Sequence[Row]) -> str | None:
-    """The mean of a column over the rows where it is defined; None without any."""
-    seeds: dict[int, list[float]] = {}
-    for row in rows:
-        if row.get(column) is not None:
-            seeds.setdefault(row.get("seed", 0), []).append(row[column])
-    if not seeds:
-        return None
-    means, (scale, digits) = [np.mean(one) for one in seeds.values()], FORMATS.get(column, (100, 1))
-    text = f"{scale * np.mean(means):.{digits}f}"
-    return text if len(means) == 1 else f"{text} +- {scale * np.std(means, ddof=1):.{digits}f}"
-
-
-def find_clips(folders: Sequence[Path], cache: Path) -> list[Clip]:
-    """Every clip under `folders`, by name: an .npz holding video and truth, whose frames are
-    unpacked into `cache`, or a folder with frames/ and truth.npz.
-
-    Raises:
-        OmniError: there is none.
-    """
-    clips = []
-    for folder in folders:
-        for path in [folder] if _is_clip(folder) else sorted(filter(_is_clip, folder.glob("*"))):
-            if path.is_dir():
-                clips.append(Clip(path.name, path / "frames", load_truth(path / "truth.npz"), path))
-            else:
-                clips.append(Clip(path.stem, unpack(path, cache), load_truth(path), path))
-    if not clips:
-        where = ", ".join(map(str, folders)) or "--data"
-        raise OmniError(f"no clips in {where}: .npz, or NAME/truth.npz")
-    return clips
-
-
-def _is_clip(path: Path) -> bool:
-    return path.suffix == ".npz" or (path / "truth.npz").is_file()
+    """Format the mean of a column over the rows that define it; return None if none does."""
+    values = [row[column] for row in rows if row.get(column) is not None]
+    scale, digits = FORMATS.get(column, (100, 1))
+    return f"{scale * np.mean(values):.{digits}f}" if values else None
 
 
 def generated(scene: str, options: argparse.Namespace) -> Clip:
@@ -174,20 +128,8 @@ def generated(scene: str, options: argparse.Namespace) -> Clip:
     make_folder(options.runs)
     if not path.is_file():
         made.save_clip(path)
-    return Clip(scene, unpack(path, options.runs), load_truth(path), path, made)
-
-
-def unpack(path: Path, cache: Path) -> Path:
-    """Write the `video` (T, H, W, 3) of an .npz as PNGs, once; returns their folder."""
-    folder = cache / f"{path.stem}_frames"
-    if not folder.is_dir():
-        partial = folder.with_suffix(".partial")
-        shutil.rmtree(partial, ignore_errors=True)
-        partial.mkdir(parents=True)
-        for t, frame in enumerate(read_arrays(path, ("video",))["video"]):
-            cv2.imwrite(str(partial / f"{t:05d}.png"), frame[..., ::-1])
-        partial.rename(folder)
-    return folder
+    (clip,) = load_clips([path], options.runs)
+    return GeneratedClip(**asdict(clip) | {"name": scene}, scene=made)
 
 
 def prepared(clip: Clip, cache: Path, config: Config) -> Path:

@@ -20,11 +20,11 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from record import markdown, write_record
-from runner import unpack
 from stages import STAGES, measure
 
 from omni.config import load_config
 from omni.errors import OmniError
+from omni.evaluation import load_clips
 from omni.store import Store
 from omni.system import digest, to_dict
 
@@ -97,7 +97,7 @@ def frames_of(clip: Path, cache: Path) -> Path:
         OmniError: there is no such clip.
     """
     if clip.suffix == ".npz":
-        return unpack(clip, cache)
+        return load_clips([clip], cache)[0].frames
     if not clip.exists():
         raise OmniError(f"{clip} does not exist: give an .npz, a folder of frames or a video")
     return clip / "frames" if (clip / "frames").is_dir() else clip

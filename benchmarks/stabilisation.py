@@ -13,9 +13,10 @@ from typing import get_args
 
 import numpy as np
 from painting import SCENES
-from runner import Clip, Row, compare, fitted
+from runner import Row, compare, fitted
 
 from omni.config import Config
+from omni.evaluation import Clip
 from omni.maths import length
 from omni.run import object_queries
 from omni.system import read_arrays

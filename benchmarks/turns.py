@@ -22,11 +22,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from record import markdown, write_record
-from runner import Row, find_clips
+from runner import Row
 from stages import cpu_seconds
 from uninstalled import REPO
 
 from omni.errors import OmniError
+from omni.evaluation import load_clips
 from omni.system import commit
 
 
@@ -52,7 +53,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if record.get("compared") != compared:
             raise OmniError(f"{options.out} is of other checkouts or settings: name another file")
         rows = record["results"]
-    clips = find_clips(options.data, options.runs)
+    clips = load_clips(options.data, options.runs)
     for count, (turn, clip) in enumerate(itertools.product(range(options.turns), clips)):
         if any((row["turn"], row["clip"]) == (turn, clip.name) for row in rows):
             continue

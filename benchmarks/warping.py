@@ -14,9 +14,10 @@ from collections.abc import Iterator
 import cv2
 import numpy as np
 from painting import SCENES
-from runner import FRAMES, SIZE, Clip, Row, compare, fitted
+from runner import FRAMES, SIZE, Row, compare, fitted
 
 from omni.config import Config
+from omni.evaluation import Clip
 from omni.maths import grid_queries, length
 
 TARGETS, SOURCE = (0, FRAMES // 4, 3 * FRAMES // 4, FRAMES - 1), FRAMES // 2

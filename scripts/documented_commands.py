@@ -42,6 +42,7 @@ STANDS_FOR = {
     "RUNS": "runs",
     "runs/VIDEO": "runs/clip",
     "runs/OTHER": "points.json",
+    "DATASET": "dataset.npz",
     "LIST.csv": "list.csv",
 }
 """What a reader would put in place of the words that documents use."""
@@ -110,6 +111,7 @@ def prepare(folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     clip = make_clip("demo", 12, (96, 128), 0)
     write_video(folder / "clip.mp4", clip.video, 24.0)
+    clip.save_clip(folder / "dataset.npz", points=8)
     points = np.array([[0, 20.5, 30.5], [4, 40.5, 60.5]], np.float32)
     tracks, visible = clip.track(points)
     for name in ("q.npz", "queries.npz"):

@@ -9,7 +9,7 @@ import sys
 import tyro
 
 from omni import __version__
-from omni.cli import batch, runs, setup
+from omni.cli import batch, benchmark, runs, setup
 from omni.errors import OmniError
 from omni.system import interruptible, out_of_memory
 
@@ -22,7 +22,7 @@ COMMANDS = {
         *(runs.view, runs.edit, runs.points, runs.visualize, runs.board),
         *(runs.paint, runs.inpaint, runs.propagate),
         *(runs.stabilise, runs.measure),
-        *(runs.explain, runs.evaluate, runs.baseline),
+        *(runs.explain, runs.evaluate, runs.baseline, benchmark.benchmark),
         *(batch.batch, setup.config, setup.weights, setup.doctor),
     )
 }

@@ -4,6 +4,7 @@ May import `omni.tracking` and the packages below it.
 """
 
 from omni.evaluation.baselines import baseline
+from omni.evaluation.datasets import Clip, load_clips, resize_clip
 from omni.evaluation.flow_tracks import Method
 from omni.evaluation.metrics import (
     DISTANCES,
@@ -18,6 +19,7 @@ from omni.evaluation.truth import Truth, load_prediction, load_truth
 
 __all__ = [
     "DISTANCES",
+    "Clip",
     "Method",
     "Mode",
     "Truth",
@@ -25,8 +27,10 @@ __all__ = [
     "delta",
     "evaluate",
     "format_scores",
+    "load_clips",
     "load_prediction",
     "load_truth",
     "queries",
+    "resize_clip",
     "scored_frames",
 ]

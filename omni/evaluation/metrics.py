@@ -19,7 +19,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.evaluation.truth import Truth
-from omni.maths import deviations, rescale
+from omni.maths import deviations, inside, rescale
 from omni.tracking import Tracks
 
 __all__ = [
@@ -61,6 +61,10 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     truth with `mask_area`) are no reliable source of visibility: AJ, jaccard, OA and visibility
     calibration are None for them.
 
+    delta_reappeared is delta_avg over visible entries that an occlusion (or an exit from the frame)
+    separates from the query. delta_occluded is delta_avg over occluded entries inside the frame
+    whose true position is known. Both are None for joint annotations.
+
     Args:
         prediction: tracks of exactly the queries of `queries(truth, mode)`, in their order.
         truth: as read from the file; turned into queries here.
@@ -82,6 +86,14 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     result: dict[str, Any] = {"mode": mode, "queries": len(true), "scored": int(scored.sum())}
     result |= tap_vid(small, prediction.visible, small_true, truth.visible, scored)
     result["TC"] = temporal_coherence(small, small_true, truth.known)
+    subsets = {
+        "delta_reappeared": _find_reappeared(truth),
+        "delta_occluded": ~truth.visible & inside(true, truth.size),
+    }
+    for name, subset in subsets.items():
+        result[name] = _average(
+            {str(d): delta(small, small_true, subset, scored, d) for d in DISTANCES}
+        )
     result["delta_3px"] = delta(native, true, truth.visible, scored, 3.0)
     result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
     own = rescale(true, truth.size, prediction.size)
@@ -90,7 +102,7 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     )
     result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
     if truth.mask_area is not None:
-        unscored = ["AJ", "OA", "visibility", *(f"jaccard_{d}" for d in DISTANCES)]
+        unscored = ["AJ", "OA", "visibility", *subsets, *(f"jaccard_{d}" for d in DISTANCES)]
         result |= dict.fromkeys(unscored)
     return result
 
@@ -297,6 +309,13 @@ def visibility_calibration(
         "ece": sum(gaps) / len(observed) if len(observed) else None,
         "bins": bins,
     }
+
+
+def _find_reappeared(truth: Truth) -> np.ndarray:
+    """Mark the visible entries (N, T) with an annotated occlusion between them and the query."""
+    occlusions = np.cumsum(truth.annotated & ~truth.visible, axis=1)
+    query_frames = np.rint(truth.query_points[:, :1]).astype(int)
+    return truth.visible & (occlusions != np.take_along_axis(occlusions, query_frames, axis=1))
 
 
 def _check(prediction: Tracks, truth: Truth, mode: str) -> None:

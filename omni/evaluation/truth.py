@@ -5,21 +5,17 @@ queries `(t, y, x)`. All files are untrusted: `.npz` without pickled objects, an
 through an unpickler that can build nothing but arrays and builtin containers.
 """
 
-import io
-import pickle
-import re
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar, Literal
 
 import numpy as np
 
 from omni.errors import OmniError
+from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.system import read_arrays, require_memory
 from omni.tracking import ENTRY_BYTES, Tracks, frame_size
 
-__all__ = ["Truth", "load_prediction", "load_truth"]
+__all__ = ["Truth", "convert_tapvid", "load_prediction", "load_truth"]
 
 
 @dataclass(frozen=True)
@@ -160,28 +156,32 @@ def _from_npz(path: Path) -> Truth:
 
 
 def _from_pickle(path: Path, name: str | None) -> Truth:
-    clips = _load_pickle(path)
-    if isinstance(clips, list):
-        clips = {str(index): clip for index, clip in enumerate(clips)}
-    if not isinstance(clips, dict) or not clips:
-        raise OmniError(f"{path} is no TAP-Vid pickle: it must hold a dict or list of clips")
+    clips = read_tapvid(path)
     if name is None and len(clips) == 1:
         name = next(iter(clips))
-    if name not in clips:
+    if name is None or name not in clips:
         known = ", ".join(f"{clip!s:.40}" for clip in list(clips)[:8])
         known += ", ..." if len(clips) > 8 else ""
         raise OmniError(f"{path}: choose a clip with {path.name}:NAME, NAME one of {known}")
-    clip = clips[name]
-    clip = clip if isinstance(clip, dict) else {}
-    points, occluded, video = (_array(clip.get(key)) for key in ("points", "occluded", "video"))
-    if points is None or occluded is None:
-        raise OmniError(f"{path}: clip {name} lacks the arrays points and occluded")
-    # Kinetics stores frames as JPEG bytes; 256 is the size at which TAP-Vid scores anyway.
-    size = video.shape[1:3] if video is not None and video.ndim == 4 else (256, 256)
-    if points.ndim != 3 or points.shape[2] != 2:
-        raise OmniError(f"{path}: points of clip {name} must be of shape (N, T, 2)")
-    visible: np.ndarray = np.equal(occluded, 0)
-    return _checked(path, points * [size[1], size[0]], visible, np.array(size))
+    video = clips[name].video
+    # Encoded frames are not decoded for their size: TAP-Vid scores at 256 x 256 anyway.
+    size = video.shape[1:3] if isinstance(video, np.ndarray) and video.ndim == 4 else (256, 256)
+    return convert_tapvid(path, clips[name], size)
+
+
+def convert_tapvid(path: Path, clip: PickledClip, size: tuple[int, ...]) -> Truth:
+    """Convert a clip of the pickle at `path` to ground truth in pixels of a frame of `size` (H, W).
+
+    Placeholder positions of occluded points become NaN.
+
+    Raises:
+        OmniError: the shapes of the arrays do not match.
+    """
+    tracks, visible = clip.points * [size[1], size[0]], np.equal(clip.occluded, 0)
+    truth = _checked(path, tracks, visible, np.array(size), np.ones(visible.shape, bool))
+    located = truth.visible | (clip.simulated & truth.tracks.any(axis=-1))
+    truth.tracks[~located] = np.nan
+    return truth
 
 
 def _checked(
@@ -223,132 +223,3 @@ def _checked(
         raise OmniError(f"{path}: mask_area must hold one area for each of {length} frames")
     area = None if mask_area is None else mask_area.astype(np.float32)
     return Truth(tracks, visible, annotated, query_points.astype(np.float32), size, area)
-
-
-class _Dtype:
-    """A pickled dtype; only plain numbers and booleans."""
-
-    def __init__(self, code: Any, *_: object):
-        if not (isinstance(code, str) and re.fullmatch(r"[<>=|]?[biuf?]\d?", code)):
-            name = code if isinstance(code, str) else type(code).__name__
-            raise pickle.UnpicklingError(f"dtype {name:.40} is not allowed")
-        self.value = np.dtype(code)
-
-    def __setstate__(self, state: Any) -> None:
-        self.value = self.value.newbyteorder(state[1])
-
-
-class _Array:
-    """A pickled array, whose state comes after it."""
-
-    value: np.ndarray | None = None
-
-    def __setstate__(self, state: Any) -> None:
-        _, shape, dtype, fortran, data = state
-        self.fill(data, dtype, shape, "F" if fortran else "C")
-
-    def fill(
-        self, data: Any, dtype: _Dtype, shape: tuple[int, ...], order: Literal["C", "F"]
-    ) -> "_Array":
-        """Take the bytes of the array."""
-        self.value = np.frombuffer(data, dtype.value).reshape(shape, order=order)
-        return self
-
-
-def _array(value: Any) -> np.ndarray | None:
-    return value.value if isinstance(value, _Array) else None
-
-
-_LOADERS: dict[int, Callable[[Any], None]] = {**pickle._Unpickler.dispatch}
-"""The opcodes of a pickle to the functions that execute them."""
-
-
-# The C unpickler takes as much memory as a pickle declares (an 8-byte index may declare gigabytes),
-# the one in Python only as much as it holds.
-class _Unpickler(pickle._Unpickler):
-    """Builds arrays of numbers and builtin containers, and nothing else.
-
-    numpy's own constructors are replaced by `_Array` and `_Dtype`: their `__setstate__` does not
-    check its input, so that a forged dtype could make numpy follow arbitrary pointers.
-    """
-
-    stack: list[Any]
-    append: Callable[[Any], None]
-    read: Callable[[int], bytes]
-
-    def __init__(self, data: bytes):
-        super().__init__(io.BytesIO(data))
-        self.unread = len(data)
-
-    def latin1(self, text: str, encoding: str) -> bytes:
-        """Bytes that an old protocol wrote as text; a text of the file serves only once."""
-        self.unread -= len(text)
-        if encoding != "latin1" or self.unread < 0:
-            raise pickle.UnpicklingError("only as many latin1 bytes as the file has are allowed")
-        return text.encode("latin1")
-
-    dispatch: ClassVar[dict[int, Callable[[Any], None]]] = {**_LOADERS}
-    # Hashing tuples nested n deep takes 2^n steps.
-    for _code in (pickle.EMPTY_SET, pickle.ADDITEMS, pickle.FROZENSET, pickle.DICT):
-        del dispatch[_code[0]]
-
-    def load_bytearray8(self) -> None:
-        """Read bytes, without first taking as much memory as the pickle declares."""
-        self.append(bytearray(self.read(int.from_bytes(self.read(8), "little"))))
-
-    dispatch[pickle.BYTEARRAY8[0]] = load_bytearray8
-
-    def load_build(self) -> None:
-        """Set the state of what `find_class` made, and of nothing else."""
-        if not isinstance(self.stack[-2], _Array | _Dtype):
-            raise pickle.UnpicklingError("only arrays may have a state")
-        _LOADERS[pickle.BUILD[0]](self)
-
-    dispatch[pickle.BUILD[0]] = load_build
-
-    def load_setitem(self) -> None:
-        """One entry of a dict, under a name or number."""
-        if not isinstance(self.stack[-2], str | int):
-            raise pickle.UnpicklingError("keys must be names or numbers")
-        _LOADERS[pickle.SETITEM[0]](self)
-
-    dispatch[pickle.SETITEM[0]] = load_setitem
-
-    def load_setitems(self) -> None:
-        """Entries of a dict, under names or numbers."""
-        if not all(isinstance(key, str | int) for key in self.stack[::2]):
-            raise pickle.UnpicklingError("keys must be names or numbers")
-        _LOADERS[pickle.SETITEMS[0]](self)
-
-    dispatch[pickle.SETITEMS[0]] = load_setitems
-
-    def find_class(self, module: str, name: str) -> Any:
-        """The few names that pickled arrays refer to; all others are refused."""
-        module = module.replace("numpy._core", "numpy.core")
-        # A new function each time: a pickle can set attributes of what it is handed.
-        match module, name:
-            case "numpy", "dtype":
-                return lambda *args: _Dtype(*args)
-            case "numpy", "ndarray":
-                return None
-            case "numpy.core.multiarray", "_reconstruct":
-                return lambda *_: _Array()
-            case "numpy.core.numeric", "_frombuffer":
-                return lambda *args: _Array().fill(*args)
-            case "_codecs", "encode":
-                return lambda *args: self.latin1(*args)
-        raise pickle.UnpicklingError(f"{module}.{name} is not allowed")
-
-
-def _load_pickle(path: Path) -> Any:
-    if not path.is_file():
-        raise OmniError(f"{path} cannot be read (no such file): check the path")
-    try:
-        require_memory(3 * path.stat().st_size, f"{path}", "use a smaller file, or more memory")
-        return _Unpickler(path.read_bytes()).load()
-    except OmniError:
-        raise
-    except OSError as error:
-        raise OmniError(f"{path} cannot be read ({error.strerror}): check the path") from None
-    except Exception as error:  # a damaged or hostile pickle can raise anything
-        raise OmniError(f"{path} is no TAP-Vid pickle of plain arrays ({error!s:.200})") from None

@@ -4,6 +4,7 @@ May import everything of `omni` but `omni.cli`, and `preprocess` where a stage n
 """
 
 from omni.run.batch import as_json, as_table, outcomes, plan, read_batch
+from omni.run.benchmark import run_benchmark
 from omni.run.doctor import examine
 from omni.run.edits import Change, Edits, parse_edit
 from omni.run.engines import Engine, run_batch
@@ -16,6 +17,8 @@ from omni.run.named_points import find_points, label_frames, save_points
 from omni.run.painting import inpaint_video, paint_video, propagate_masks, stabilise_video
 from omni.run.pictures import draw, explain, visualize
 from omni.run.points import object_queries, parse_points
+from omni.run.predictions import FITTED_METHODS, METHODS, predict_tracks
+from omni.run.scores import format_results
 from omni.run.stages import (
     fit,
     import_matches,
@@ -28,6 +31,8 @@ from omni.run.stages import (
 from omni.run.summary import quality
 
 __all__ = [
+    "FITTED_METHODS",
+    "METHODS",
     "Change",
     "Edits",
     "Engine",
@@ -45,6 +50,7 @@ __all__ = [
     "find_points",
     "fit",
     "follow_labels",
+    "format_results",
     "import_matches",
     "inpaint_video",
     "label_frames",
@@ -59,12 +65,14 @@ __all__ = [
     "parse_edit",
     "parse_points",
     "plan",
+    "predict_tracks",
     "preprocess_video",
     "preprocessed_run",
     "propagate_masks",
     "quality",
     "read_batch",
     "run_batch",
+    "run_benchmark",
     "save_points",
     "settings_of",
     "stabilise_video",

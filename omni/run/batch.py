@@ -25,6 +25,7 @@ from typing import Any, Literal
 
 from omni.errors import BusyError, OmniError
 from omni.run.inputs import default_folder
+from omni.run.predictions import Experiment, predict_clip
 from omni.run.stages import optimize, track
 from omni.system import (
     available_memory,
@@ -49,11 +50,12 @@ __all__ = [
     "read_batch",
     "read_list",
     "work",
+    "write_batch",
 ]
 
 log = logging.getLogger(__name__)
 
-Command = Literal["track", "optimize"]
+Command = Literal["track", "optimize", "benchmark"]
 
 PAUSE = 2.0
 """Seconds until a worker looks again at clips that others hold."""
@@ -89,12 +91,13 @@ class Batch:
 
     Attributes:
         clips: the list.
-        command: `track` or `optimize`.
+        command: `track`, `optimize`, or `benchmark`, whose clips have ground truth as `queries`.
         config: preset or YAML file; None: by device.
         overrides: `section.key=value` texts.
         keep: `tracks` removes flows and checkpoints of finished clips.
         retries: times that a clip is tried again after a failure.
         token: of the command that started it: failures of earlier ones are tried again.
+        experiment: fields of the `Experiment` that `benchmark` runs.
     """
 
     clips: list[Task]
@@ -104,9 +107,12 @@ class Batch:
     keep: Literal["tracks", "all"] = "all"
     retries: int = 1
     token: str = field(default_factory=lambda: secrets.token_hex(8))
+    experiment: dict[str, Any] = field(default_factory=dict)
 
     def key_of(self, clip: Task) -> str:
         """Hash of everything that a clip's result depends on."""
+        if self.command == "benchmark":
+            return self.token  # its own cache has decided that these clips need work
         threads = ("threads=", "flow.workers=")
         settings = [text for text in self.overrides if not text.startswith(threads)]
         return digest(self.command, asdict(clip), self._preset, settings)
@@ -188,9 +194,18 @@ def plan(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
                 f"{clip.run}: name one for each in the column run of a list"
             )
     batch = Batch(clips, **settings)
-    make_folder(runs)
-    write_atomic(runs / "batch.json", json.dumps(asdict(batch), indent=1).encode())
+    write_batch(runs, batch)
     return batch
+
+
+def write_batch(folder: Path, batch: Batch) -> None:
+    """Save a batch in the folder that its workers are given.
+
+    Raises:
+        OmniError: the folder cannot be written.
+    """
+    make_folder(folder)
+    write_atomic(folder / "batch.json", json.dumps(asdict(batch), indent=1).encode())
 
 
 def _run_name(video: Path | str, frames: str = "") -> str:
@@ -309,14 +324,18 @@ def _attempt(batch: Batch, clip: Task, threads: int, patient: bool) -> bool:
 
 def _run(batch: Batch, clip: Task, threads: int) -> str:
     """Run the command on one clip; returns why it failed, empty where it did not."""
-    settings = [*batch.overrides, f"flow.workers={threads}"]  # the fit is fastest on one
+    settings = [f"flow.workers={threads}", *batch.overrides]  # the fit is fastest on one
     if clip.frames:
         settings.append(f"data.frames={clip.frames}")
     inputs = (clip.video, clip.run, batch.config, settings, clip.masks or None)
     try:
         with torch_threads(threads):
-            command = track if batch.command == "track" else optimize
-            command(*inputs, queries=clip.queries or None)
+            if batch.command == "benchmark":
+                experiment = Experiment(**batch.experiment)
+                predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
+            else:
+                command = track if batch.command == "track" else optimize
+                command(*inputs, queries=clip.queries or None)
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others

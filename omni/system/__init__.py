@@ -25,7 +25,7 @@ from omni.system.files import (
 from omni.system.lock import is_locked, locked, require_lock
 from omni.system.memory import available_memory, forget_pages, out_of_memory, require_memory
 from omni.system.progress import Progress, in_shares, progress_bar, unwatched, watched
-from omni.system.report import commit, read_report, timed
+from omni.system.report import commit, describe_machine, read_report, reset_timing, timed
 from omni.system.schema import (
     Shorthand,
     apply_settings,
@@ -64,6 +64,7 @@ __all__ = [
     "interruptible",
     "keep_arrays",
     "kept_arrays",
+    "describe_machine",
     "digest",
     "digest_files",
     "examine_machine",
@@ -84,6 +85,7 @@ __all__ = [
     "require_arrays",
     "require_lock",
     "require_memory",
+    "reset_timing",
     "run_in_slices",
     "shorten",
     "single_threaded_opencv",

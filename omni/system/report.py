@@ -3,6 +3,8 @@
 import json
 import logging
 import math
+import os
+import platform
 import subprocess
 import threading
 import time
@@ -16,7 +18,7 @@ import psutil
 from omni.errors import OmniError
 from omni.system.files import read_json, write_atomic
 
-__all__ = ["commit", "read_report", "timed"]
+__all__ = ["commit", "describe_machine", "read_report", "reset_timing", "timed"]
 
 log = logging.getLogger(__name__)
 
@@ -26,14 +28,14 @@ _PERIOD = 0.05
 
 @contextmanager
 def timed(run: Path, stage: str) -> Iterator[dict[str, Any]]:
-    """Add the stage's wall time, peak memory and whatever it notes to `report.json`.
+    """Add the stage's wall time, CPU time, peak memory and yielded record to `report.json`.
 
     Times of an interrupted and continued stage add up. A folder that cannot be written (a run can
     be read from anywhere) costs the report, not the stage.
     """
     import torch
 
-    start = time.monotonic()
+    start, cpu_start = time.monotonic(), time.process_time()
     record: dict[str, Any] = {}
     try:
         with _peak_memory(record):
@@ -41,8 +43,10 @@ def timed(run: Path, stage: str) -> Iterator[dict[str, Any]]:
     finally:
         report = read_report(run)
         stages = report.setdefault("stages", {})
-        before = stages.get(stage, {}).get("seconds", 0.0) if stage in ("preprocess", "fit") else 0
-        record["seconds"] = round(before + time.monotonic() - start, 2)
+        before = stages.get(stage, {}) if stage in ("preprocess", "fit") else {}
+        record["seconds"] = round(before.get("seconds", 0) + time.monotonic() - start, 2)
+        cpu_seconds = before.get("cpu_seconds", 0) + time.process_time() - cpu_start
+        record["cpu_seconds"] = round(cpu_seconds, 2)
         if torch.cuda.is_available():
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
             record["peak_gpu_memory_mb"] = round(max(peaks) / 2**20)
@@ -52,6 +56,17 @@ def timed(run: Path, stage: str) -> Iterator[dict[str, Any]]:
                 write_atomic(run / "report.json", json.dumps(report, indent=1).encode())
             except OmniError as error:
                 log.warning("%s", error)
+
+
+def reset_timing(run: Path, stage: str) -> None:
+    """Remove a stage from `report.json`, so that its times start from zero.
+
+    Raises:
+        OmniError: the report cannot be written.
+    """
+    report = read_report(run)
+    if report and report["stages"].pop(stage, None):
+        write_atomic(run / "report.json", json.dumps(report, indent=1).encode())
 
 
 @contextmanager
@@ -95,17 +110,32 @@ def commit() -> str:
     return result.stdout.strip()
 
 
+def describe_machine() -> dict[str, object]:
+    """Return the hardware and library versions to record with a measurement."""
+    import cv2
+    import numpy as np
+    import torch
+
+    gpu = torch.cuda.get_device_name() if torch.cuda.is_available() else None
+    versions = {"python": platform.python_version(), "torch": torch.__version__}
+    versions |= {"opencv": cv2.__version__, "numpy": np.__version__}
+    return {"platform": platform.platform(), "cores": os.cpu_count(), "gpu": gpu, **versions}
+
+
 def _is_report(report: Any) -> bool:
     """Whether it holds what `omni.views.summaries` shows, in the types it shows."""
     try:
         stages = report["stages"]
         held_out = stages.get("fit", {}).get("held_out", [])
-        records = [(record["seconds"], record["peak_memory_mb"]) for record in stages.values()]
+        records = [
+            (record["seconds"], record.get("cpu_seconds", 0), record["peak_memory_mb"])
+            for record in stages.values()
+        ]
         errors = [(entry["median"], entry["within_1px"]) for entry in held_out]
         return all(
             type(number) in (int, float) and math.isfinite(number)
-            for pair in records + errors
-            for number in pair
+            for numbers in (*records, *errors)
+            for number in numbers
         )
     except (KeyError, TypeError, AttributeError, OverflowError):
         return False

@@ -293,3 +293,19 @@ def test_the_table_shows_percentages_and_dashes_for_what_is_undefined():
     assert lines[4].split() == ["delta", "0.0", "100.0", "100.0", "100.0", "100.0"]
     joints = make_truth(mask_area=np.ones(13))
     assert "Brier -" in metrics.format_scores(evaluate(perfect(joints), joints, "given"))
+
+
+def test_reappeared_and_occluded_points_are_scored_separately():
+    visible = np.array([[1, 0, 1, 1, 0, 0, 1]], bool)
+    true = np.full((1, 7, 2), 100, np.float32)
+    true[0, 5, 0] = -50  # out of frame rather than occluded
+    predicted = true.copy()
+    predicted[0, :, 0] += [3, 10, 0, 50, 10, 0, 0]
+    true[0, 4] = np.nan  # occluded, position unknown
+    points = np.array([[2, 100, 100]], np.float32)
+    truth = Truth(true, visible, np.ones_like(visible), points, (256, 256))
+    arrays = {"tracks": predicted, "visible": visible, "query_points": points}
+    prediction = Tracks.of_arrays("test", arrays | {"size": np.array(truth.size)})
+    scores = evaluate(prediction, truth, "given")
+    assert scores["delta_reappeared"] == pytest.approx((3 / 5 + 1) / 2)  # frames 0 and 6
+    assert scores["delta_occluded"] == pytest.approx(1 / 5)  # frame 1

@@ -63,6 +63,7 @@ def test_a_clip_is_chosen_by_name_and_scaled_to_its_frames(tmp_path, protocol):
     assert truth.size == (6, 8)
     kept = [0, 2]  # the second point is never visible
     expected = clips["goat"]["points"][kept] * [8, 6]
+    expected[clips["goat"]["occluded"][kept]] = np.nan
     np.testing.assert_allclose(truth.tracks, expected, rtol=1e-6)
     np.testing.assert_array_equal(truth.visible, ~clips["goat"]["occluded"][kept])
     assert truth.query_points[:, 0].tolist() == [1, 0]
