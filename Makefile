@@ -3,23 +3,27 @@ PYTHON ?= python3
 BIN := .venv/bin
 DEMO := runs/demo
 
-.PHONY: demo test test-fast simulated fresh newest faults lint clean
+.PHONY: weights demo test test-fast simulated fresh newest faults lint clean
 demo: .venv/installed
 	$(BIN)/python scripts/make_demo.py $(DEMO)
 	$(BIN)/omni optimize $(DEMO)/demo.mp4 -o $(DEMO)/run --config cpu
 	$(BIN)/python scripts/demo_report.py $(DEMO)
 
+# Tests never download; those that need pretrained weights use the cache.
+weights: .venv/installed
+	$(BIN)/omni weights get dinov2 sam2 || echo "tests that need these weights will be skipped"
+
 # Two processes of one thread each: torch's own threads would wait for each other.
 PYTEST := OMP_NUM_THREADS=1 $(BIN)/python -m pytest -q -n 2 --dist loadfile
 
-test: .venv/installed
+test: weights
 	$(PYTEST) -m "not simulated"
 
 # Windows, macOS and a CUDA device, simulated on this machine (tests/simulated).
-simulated: .venv/installed
+simulated: weights
 	$(PYTEST) -m simulated
 
-test-fast: .venv/installed
+test-fast: weights
 	$(PYTEST) -m "not slow and not simulated"
 
 # The wheel as a new user gets it, away from the checkout, with the newest versions that are recorded:
@@ -58,8 +62,6 @@ lint: .venv/installed
 .venv/installed: pyproject.toml constraints.txt
 	test -x $(BIN)/python || $(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e ".[dev]"
-	$(BIN)/omni weights get dinov2 || echo "going on without: few lost points will be found again"
-	$(BIN)/omni weights get sam2 || echo "going on without: masks will be carried by flow alone"
 	touch $@
 
 clean:

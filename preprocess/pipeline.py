@@ -133,7 +133,7 @@ class _Job:
         self.flow_size = max(self.size, larger.size)
         self.provider = self._provider()
         self.keys = self._keys()
-        weights = descriptor_weights(config.descriptors)
+        weights = descriptor_weights(config.descriptors, self._finished_descriptors())
         self.keys["descriptors"] = self._descriptors_key(weights)
         self.describer: Describer | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
@@ -171,11 +171,23 @@ class _Job:
         larger = [self.flow_size] if self.flow_size > self.size else []
         return digest("flow", self._frames_key(), provider, flow.pairs, flow.max_gap, *larger)
 
+    def _finished_descriptors(self) -> str | None:
+        """Return the name of the weights that produced this video's stored descriptors.
+
+        The name is empty if preprocessing finished without descriptors, and None if it is pending.
+        """
+        if self.store.has("descriptors"):
+            name: str = self.store.meta("descriptors").get("network", "")
+            return name if self.store.has("descriptors", self._hash_descriptors(name)) else None
+        return "" if self.provider is None else None
+
     def _descriptors_key(self, weights: Weights | None) -> str:
-        """Under `auto` finished descriptors are kept where there are no weights."""
-        auto = self.config.descriptors.provider == "auto"
-        finished = self.store.meta("descriptors") if self.store.has("descriptors") else {}
-        name = weights.name if weights else finished.get("network", "") if auto else ""
+        """Return the stage key; without weights, keep finished descriptors unless disabled."""
+        if self.config.descriptors.provider == "none":
+            return ""
+        return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
+
+    def _hash_descriptors(self, name: str | None) -> str:
         of = self.source.fingerprint, name, *self._part()
         return digest("descriptors", *of) if name else ""
 

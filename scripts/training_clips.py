@@ -5,7 +5,7 @@
 Each clip has a folder of its own, with its exact ground truth and a run. May be stopped at any
 moment; the same command continues, with as many processes as there are cores. `manifest.json` in
 the folder notes settings, and for each clip the commit that made it. No clip of `shared/data` is
-used. Some have learned flow, for which `omni weights get gmflow` comes first.
+used. Some have learned flow, whose weights are downloaded on first use.
 """
 
 import argparse

@@ -89,10 +89,10 @@ class DescriptorConfig:
     """What parts of objects look like, by which lost points are found again."""
 
     provider: Literal["auto", "dinov2", "dinov2-base", "none"] = "auto"
-    """auto: dinov2 where its weights are at hand (see `omni weights`), else none; dinov2-base finds
-    more points again, and takes three times as long"""
+    """auto: dinov2, or none if its weights cannot be downloaded; dinov2-base re-detects more
+    points and takes three times as long"""
     weights: str = ""
-    """of DINOv2 without registers (.pth or .safetensors); empty: see `omni weights`"""
+    """local DINOv2 checkpoint without registers (.pth or .safetensors); empty: download"""
 
 
 @dataclass(frozen=True)

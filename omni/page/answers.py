@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from concurrent.futures import Future, wait
 from pathlib import Path
 from typing import Any, Literal
 
@@ -38,6 +39,9 @@ _SAVED = {
 _SMALL = 4
 """Factor by which a preview is smaller."""
 
+_WEIGHTS_WAIT_S = 2.0
+"""Time to wait for the SAM 2 weights before showing a preview while they download."""
+
 Picture = Literal["paint", "mask"]
 
 
@@ -56,7 +60,7 @@ class Answers:
         self._run: Run | None = None
         self._warpers: dict[Any, list[Warper]] = {}
         self._preparing = threading.Lock()
-        self._propagations: dict[Any, Propagation] = {}
+        self._propagations: dict[Any, tuple[Propagation, Future[bool]]] = {}
         self._saving: dict[str, subprocess.Popen] = {}
 
     @property
@@ -273,18 +277,23 @@ class Answers:
         region, state = self.store.region, (tuple(given.items()), self.run.reader.corrections.edits)
         if state not in self._propagations:
             masks = {t: read_mask(path)[0] for t, path in given.items()}
-            self._propagations = {state: self.run.propagation(masks)}
-            if can_follow():
-                threading.Thread(target=self._follow, args=[state], daemon=False).start()
-        propagation = self._propagations[state]
-        final = frame in propagation.followed or not can_follow()
+            propagation, uses_sam2 = self.run.propagation(masks), Future[bool]()
+            self._propagations = {state: (propagation, uses_sam2)}
+            arguments = state, propagation, uses_sam2
+            threading.Thread(target=self._follow, args=arguments, daemon=False).start()
+            wait([uses_sam2], _WEIGHTS_WAIT_S)
+        propagation, uses_sam2 = self._propagations[state]
+        final = frame in propagation.followed or (uses_sam2.done() and not uses_sam2.result())
         if fine and final:
             return region.laid(propagation.labels(frame, region.cut(self._plate(frame)))), True
         return region.laid(propagation.preview(frame)), final
 
-    def _follow(self, state: Any) -> None:
-        """Follow what is labelled, a second a frame, until something else is or the server ends."""
-        propagation, count = self._propagations[state], self.store.num_frames
+    def _follow(self, state: Any, propagation: Propagation, uses_sam2: Future[bool]) -> None:
+        """Propagate masks with SAM 2, if available, until they change or the server stops."""
+        uses_sam2.set_result(can_follow(propagation, self.run.device, self.folder))
+        if not uses_sam2.result():
+            return
+        count = self.store.num_frames
         frames = (self.store.region.cut(self._plate(t)) for t in range(count))
         for _ in follow_labels(propagation, frames, count, self.run.device, self.folder):
             if state not in self._propagations or not threading.main_thread().is_alive():

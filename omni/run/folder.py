@@ -320,13 +320,13 @@ class Run:
 
     @cached_property
     def describer(self) -> "Describer | None":
-        """What describes parts of the frames as the store does whole ones; None without that."""
+        """Feature extractor of the stored descriptors; None if either is unavailable."""
         from omni.preprocess.descriptors import descriptor_weights, load_describer
 
-        weights = descriptor_weights(self.config.descriptors)
-        if self.store.descriptors is None or weights is None:
+        if self.store.descriptors is None:
             return None
-        return load_describer(weights, str(self.device))
+        weights = descriptor_weights(self.config.descriptors)
+        return None if weights is None else load_describer(weights, str(self.device))
 
     @cached_property
     def video(self) -> VideoSource:

@@ -1,7 +1,6 @@
 """What is labelled in some frames, followed through all of them by SAM 2."""
 
 import hashlib
-import logging
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -14,14 +13,19 @@ from omni.warping import Propagation
 
 __all__ = ["can_follow", "carry_labels", "follow_labels"]
 
-log = logging.getLogger(__name__)
+_CACHE_FILE = "followed.npz"
 
 
-def can_follow() -> bool:
-    """Whether the weights of SAM 2 are on this machine."""
-    from omni.preprocess.weights import cached_weights
+def can_follow(propagation: Propagation, device: torch.device, run: Path | None = None) -> bool:
+    """Check whether `follow_labels` can run with these arguments.
 
-    return cached_weights("sam2") is not None
+    Downloads the SAM 2 weights unless the run has a cached result; warns once if that fails.
+    """
+    from omni.preprocess.weights import optional_weights
+
+    if run is not None and kept_arrays(run / _CACHE_FILE, _cache_key(propagation, device, run)):
+        return True
+    return optional_weights("sam2") is not None
 
 
 def carry_labels(
@@ -41,12 +45,10 @@ def carry_labels(
         run: as `follow_labels`.
     """
     part = video.region(0)
-    if can_follow():
+    if can_follow(propagation, device, run):
         with progress_bar("following", len(video), unit="frames") as bar:
             for _ in follow_labels(propagation, map(part.cut, video), len(video), device, run):
                 bar.update()
-    else:
-        log.warning("masks are carried by flow alone: `omni weights get sam2` makes them exact")
 
     def labelled(frame: tuple[int, np.ndarray]) -> np.ndarray:
         t, plate = frame
@@ -74,19 +76,29 @@ def follow_labels(
     from omni.preprocess.segmentation import follow_things  # takes seconds to import
     from omni.preprocess.weights import find_weights
 
-    weights, things, followed = find_weights("sam2"), propagation.things, propagation.followed
-    masks = {t: hashlib.sha256(np.packbits(each).data).hexdigest() for t, each in things.items()}
-    stages = {} if run is None else read_json(run / "manifest.json")["stages"]
-    key = digest(weights.name, device.type, masks, stages.get("frames"))  # of which video
-    kept = {} if run is None else kept_arrays(run / "followed.npz", key)
+    things, followed = propagation.things, propagation.followed
+    key = "" if run is None else _cache_key(propagation, device, run)
+    kept = {} if run is None else kept_arrays(run / _CACHE_FILE, key)
     odds = kept.get("odds", np.empty(0))
     if odds.ndim == 4 and odds.shape[:2] == (count, len(propagation.values) - 1):
         followed.update(enumerate(odds))
         yield from followed
         return
-    for t, found in follow_things(weights.path, device, frames, count, things):
+    for t, found in follow_things(find_weights("sam2").path, device, frames, count, things):
         followed[t] = found
         yield t
     if run is not None:
         odds = np.stack([followed[t] for t in range(count)])
-        keep_arrays(run / "followed.npz", key, {"odds": odds})
+        keep_arrays(run / _CACHE_FILE, key, {"odds": odds})
+
+
+def _cache_key(propagation: Propagation, device: torch.device, run: Path) -> str:
+    """Hash the inputs of SAM 2: weights, device type, masks and video."""
+    from omni.preprocess.weights import published_name
+
+    masks = {
+        t: hashlib.sha256(np.packbits(mask).data).hexdigest()
+        for t, mask in propagation.things.items()
+    }
+    video = read_json(run / "manifest.json")["stages"].get("frames")
+    return digest(published_name("sam2"), device.type, masks, video)

@@ -9,7 +9,8 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import decode_descriptors, evenly
 from omni.preprocess.descriptors import Describer
-from omni.run.folder import Run, load
+from omni.preprocess.weights import find_weights
+from omni.run.folder import Run, load, settings_of
 from omni.run.inputs import default_folder
 from omni.run.labels import best_labels, write_labelled
 from omni.run.pictures import plate
@@ -78,6 +79,9 @@ def find_points(
     folder = Path(video)
     if not (folder / "manifest.json").is_file():
         folder = default_folder(video, None)
+        descriptors = settings_of(folder, None, ()).descriptors
+        if descriptors.provider == "auto":  # not optional here: fail before preprocessing
+            find_weights("dinov2", descriptors.weights)
         preprocess_video(video, folder)
     run, like = load(folder), Path(like)
     if like.suffix == ".json":
@@ -156,8 +160,8 @@ def _describer(run: Run) -> Describer:
     """Raises OmniError where the run's frames have no descriptors."""
     if run.describer is None:
         raise OmniError(
-            "points are found by what they look like: run omni weights get dinov2, and preprocess "
-            f"{run.folder} again"
+            "finding points requires DINOv2 descriptors: run `omni weights get dinov2`, then "
+            f"preprocess {run.folder} again with --set descriptors.provider=dinov2"
         )
     return run.describer
 

@@ -370,15 +370,14 @@ def _alone(layer: np.ndarray, kind: np.dtype, out: Path) -> np.ndarray:
 def _carried(
     folder: Path, legible: VideoSource, masks: dict[int, np.ndarray], unknown: int | None = None
 ) -> Iterator[np.ndarray]:
-    """The labels (H, W) uint8 of all frames from those of some; flow is made only if needed."""
-    if can_follow():
-        cut = legible.region(0).cut
-        propagation = Propagation({t: cut(labels) for t, labels in masks.items()})
-    else:
-        _make(folder, legible)
-        propagation = preprocessed_run(folder).propagation(masks)
+    """Propagate masks to labels (H, W) uint8 of all frames; compute flow only without SAM 2."""
+    cut, device = legible.region(0).cut, choose_device("auto")
+    propagation = Propagation({t: cut(labels) for t, labels in masks.items()})
     run = folder if (folder / "manifest.json").is_file() else None
-    return carry_labels(propagation, legible, choose_device("auto"), unknown, run)
+    if not can_follow(propagation, device, run):
+        _make(folder, legible)
+        propagation, run = preprocessed_run(folder).propagation(masks), folder
+    return carry_labels(propagation, legible, device, unknown, run)
 
 
 def _by_hand(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:

@@ -1,16 +1,19 @@
-"""What describes the frames of a run, if anything does."""
+"""Select and load the feature extractor of a run."""
 
-import logging
 from typing import Protocol
 
 import numpy as np
-from omni.preprocess.weights import Weights, cached_weights, find_weights
+from omni.preprocess.weights import (
+    Weights,
+    cached_weights,
+    find_weights,
+    optional_weights,
+    published_name,
+)
 
 from omni.config import DescriptorConfig
 
 __all__ = ["Describer", "descriptor_weights", "load_describer"]
-
-logger = logging.getLogger(__name__)
 
 
 class Describer(Protocol):
@@ -31,21 +34,31 @@ class Describer(Protocol):
         """
 
 
-def descriptor_weights(config: DescriptorConfig) -> Weights | None:
-    """The weights to describe frames with; None where none are wanted, or `auto` finds none.
+def descriptor_weights(config: DescriptorConfig, finished: str | None = None) -> Weights | None:
+    """Return the weights for computing descriptors, downloading them only if they are needed.
+
+    Args:
+        config: Descriptor settings.
+        finished: `Weights.name` of the run's finished descriptors; an empty string if it was
+            preprocessed without descriptors; None if that work is still to be done.
+
+    Returns:
+        None if descriptors are disabled, if `auto` has no weights, or if the requested descriptors
+        are already finished.
 
     Raises:
-        OmniError: they are asked for, and there are none.
+        OmniError: The weights were explicitly requested and are unavailable.
     """
     if config.provider == "none":
         return None
     network = "dinov2" if config.provider == "auto" else config.provider
-    if config.provider != "auto" or config.weights:
+    if config.weights:
         return find_weights(network, config.weights)
-    found = cached_weights(network)
-    if found is None:
-        logger.info("descriptors: none (`omni weights get dinov2` helps to find lost points again)")
-    return found
+    if finished == published_name(network):
+        return None
+    if config.provider != "auto":
+        return find_weights(network)
+    return optional_weights(network) if finished is None else cached_weights(network)
 
 
 def load_describer(weights: Weights, device: str) -> Describer:

@@ -10,6 +10,7 @@ from omni.preprocess.weights.published import (
     expecting,
     find_weights,
     optional_weights,
+    published_name,
     read_weights,
     weights_digest,
 )
@@ -21,6 +22,7 @@ __all__ = [
     "expecting",
     "find_weights",
     "optional_weights",
+    "published_name",
     "read_weights",
     "weights_digest",
 ]

@@ -24,6 +24,7 @@ __all__ = [
     "expecting",
     "find_weights",
     "optional_weights",
+    "published_name",
     "read_weights",
     "weights_digest",
 ]
@@ -178,6 +179,11 @@ def cached_weights(network: str) -> Weights | None:
     except OSError:
         return None
     return None if path is None else Weights(path, network, "cache")
+
+
+def published_name(network: str) -> str:
+    """Return `Weights.name` of the published weights, to recognize results without the file."""
+    return f"{network}-{PUBLISHED[network].source.digest}"
 
 
 def _download_weights(network: str) -> Weights:
