@@ -11,8 +11,11 @@ from multiprocessing.context import SpawnProcess
 from pathlib import Path
 from typing import Any, Literal
 
+import torch
+
 from omni.errors import OmniError
-from omni.run.batch import outcomes, read_batch, work
+from omni.run.batch import Batch, outcomes, read_batch, work
+from omni.run.folder import settings_of
 from omni.system import interruptible, progress_bar
 
 __all__ = ["Engine", "run_batch"]
@@ -37,16 +40,39 @@ def run_batch(runs: Path, jobs: int, engine: Engine = "local", address: str | No
         address: of the Ray cluster; None finds it.
 
     Raises:
-        OmniError: the engine is not installed, or not there.
+        OmniError: the engine, or explicitly requested descriptor weights, are unavailable.
     """
     cores = os.cpu_count() or 1
     jobs = min(jobs or max(1, cores // 2), len(read_batch(runs).clips))
+    _prefetch_weights(read_batch(runs))
     if engine == "local":
         _local(runs, jobs, max(1, cores // jobs))
     elif engine == "ray":
         _ray(runs, jobs, address)
     else:
         _slurm(runs, jobs)
+
+
+def _prefetch_weights(batch: Batch) -> None:
+    """Download descriptor weights and default flow weights if the batch has new clips.
+
+    Workers log to files, where the user would see neither the download nor the offline warning.
+    """
+    from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.weights import optional_weights
+
+    waiting = (Path(one.clip.run) for one in outcomes(batch) if one.state == "waiting")
+    folder = next((run for run in waiting if not (run / "manifest.json").is_file()), None)
+    if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
+        return
+    try:
+        config = settings_of(folder, batch.config, batch.overrides)
+    except OmniError:  # the settings may name a device that only the workers have
+        return
+    descriptor_weights(config.descriptors)
+    uses_cuda = config.device != "cpu" and torch.cuda.is_available()
+    if uses_cuda and config.flow.provider == "auto" and not config.flow.weights:
+        optional_weights(f"raft-{config.flow.raft}")
 
 
 def _local(runs: Path, jobs: int, threads: int) -> None:

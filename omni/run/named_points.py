@@ -79,7 +79,7 @@ def find_points(
     folder = Path(video)
     if not (folder / "manifest.json").is_file():
         folder = default_folder(video, None)
-        descriptors = settings_of(folder, None, ()).descriptors
+        descriptors = settings_of(folder).descriptors
         if descriptors.provider == "auto":  # not optional here: fail before preprocessing
             find_weights("dinov2", descriptors.weights)
         preprocess_video(video, folder)

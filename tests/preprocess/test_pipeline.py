@@ -15,7 +15,7 @@ from omni.preprocess.descriptors import descriptor_weights, load_describer
 from omni.preprocess.descriptors.network import VisionTransformer
 from omni.preprocess.flow import DisFlow
 from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.weights import find_weights
+from omni.preprocess.weights import find_weights, published
 from PIL import Image
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
@@ -325,6 +325,23 @@ def dinov2(tmp_path):
     path = tmp_path / "dinov2.pth"
     torch.save(VisionTransformer(64, 1 + 5 * 5, 6).state_dict(), path)
     return path
+
+
+@pytest.mark.parametrize("provider", ["auto", "dinov2"])
+def test_weights_are_downloaded_only_for_unfinished_work(
+    provider, clip, finished, dinov2, tmp_path, monkeypatch
+):
+    entry, downloads = published.PUBLISHED["dinov2"], []
+    source = replace(entry.source, digest=published.weights_digest(str(dinov2)))
+    monkeypatch.setitem(published.PUBLISHED, "dinov2", replace(entry, source=source))
+    # The cache stays empty, as if each call ran on a new machine.
+    monkeypatch.setattr(published, "download_once", lambda *_: downloads.append(1) or dinov2)
+    prepare(clip, shutil.copytree(finished, tmp_path / "offline"), settings(), progress=False)
+    assert not downloads
+    config = replace(settings(), descriptors=DescriptorConfig(provider))
+    for _ in range(2):
+        assert prepare(clip, tmp_path / "run", config, progress=False).descriptors is not None
+        assert len(downloads) == 1
 
 
 def test_frames_are_described_where_there_are_weights(clip, dinov2, tmp_path, monkeypatch):

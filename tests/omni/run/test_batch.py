@@ -11,7 +11,7 @@ import pytest
 from test_inputs import OMNI, QUICK, write_clip
 
 from omni.errors import OmniError
-from omni.run import outcomes, plan, read_batch
+from omni.run import outcomes, plan, read_batch, run_batch
 from omni.system import locked
 
 BROKEN = (3, 7)
@@ -108,6 +108,13 @@ def test_tracks_alone_are_kept_where_that_is_asked_for(videos, tmp_path):
         "plate.mp4",
         "report.json",
     ]
+
+
+def test_missing_weights_stop_a_batch_before_any_clip(videos, tmp_path):
+    batch = plan(videos, tmp_path / "runs", overrides=["descriptors.provider=dinov2"])
+    with pytest.raises(OmniError, match="dinov2 weights could not be downloaded"):
+        run_batch(tmp_path / "runs", 1)
+    assert not any(Path(clip.run).exists() for clip in batch.clips)
 
 
 def test_lists_that_cannot_work_are_refused(tmp_path):

@@ -20,13 +20,15 @@ def iou(found, true):
 
 
 @pytest.fixture(params=[pytest.param("sam2", marks=pytest.mark.slow), "flow alone"])
-def followed(request):
+def followed(request, plate_run):
     if request.param == "sam2":
         request.getfixturevalue("sam2")
+    yield
+    (plate_run.folder / "followed.npz").unlink(missing_ok=True)  # the run is shared
 
 
 @pytest.mark.usefixtures("followed")
-def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_path):
+def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_path, monkeypatch):
     masks = [np.array(Image.open(plate_run.folder.parent / "masks" / name)) for name in NAMES]
     for t in (0, 7):
         write_labels(tmp_path / NAMES[t], 3 * masks[t])
@@ -40,6 +42,8 @@ def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_
         assert set(np.unique(labels)) <= {0, 3, 255} and (labels == 255).mean() < 0.15
         known = labels != 255
         assert iou((labels == 3) & known, true & known) > (0.85 if t in (0, 7) else 0.75)
+    # The cached result is reused without the weights.
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "empty"))
     runs.propagate_masks(plate_run.folder, tmp_path / "again", tmp_path, unknown=255)
     for name in NAMES:
         assert (tmp_path / "again" / name).read_bytes() == (out / name).read_bytes()
