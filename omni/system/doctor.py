@@ -136,7 +136,7 @@ def _gpu() -> Iterator[Finding]:
             what = f"an NVIDIA GPU is here, but torch {torch.__version__} cannot use it"
             yield Finding("problem", what, "install the torch build for this driver: pytorch.org")
         else:
-            yield Finding("note", "no CUDA device", "the cpu preset is used; a GPU is much faster")
+            yield Finding("note", "no CUDA device", "the cpu preset is used")
         return
     for index in range(torch.cuda.device_count()):
         facts = torch.cuda.get_device_properties(index)

@@ -4,6 +4,7 @@ Files are stored where transformers and torchvision store them, so a machine nee
 """
 
 import hashlib
+import json
 import logging
 import threading
 import zipfile
@@ -65,8 +66,8 @@ class HubSource:
 
     def find(self) -> Path | None:
         """Return the cached weights file, or None if the model is incomplete or corrupt."""
-        path = self._find_file(_HUB_WEIGHTS)
-        if path and self._find_file(_HUB_CONFIG) and hash_file(path) == self.digest:
+        config, path = self._find_file(_HUB_CONFIG), self._find_file(_HUB_WEIGHTS)
+        if config and path and self._is_intact(config) and self._is_intact(path):
             return path
         return None
 
@@ -88,12 +89,12 @@ class HubSource:
         """Download and verify the model, and return the path of its weights file."""
         from huggingface_hub import hf_hub_download
 
-        self._remove_corrupt_file()
+        self._remove_corrupt_files()
         for name in (_HUB_CONFIG, _HUB_WEIGHTS):
             hf_hub_download(self.repository, name, revision=self.revision)
         if path := self.find():
             return path
-        self._remove_corrupt_file()
+        self._remove_corrupt_files()
         raise OSError(_CHECKSUM_ERROR)
 
     def _file_url(self, name: str) -> str:
@@ -107,11 +108,19 @@ class HubSource:
         path = try_to_load_from_cache(self.repository, name, revision=self.revision)
         return Path(path) if isinstance(path, str) else None
 
-    def _remove_corrupt_file(self) -> None:
-        path = self._find_file(_HUB_WEIGHTS)
-        if path and hash_file(path) != self.digest:
-            remove(path.resolve())  # cache entries are symbolic links to blobs
-            remove(path)
+    def _is_intact(self, path: Path) -> bool:
+        if path.name == _HUB_WEIGHTS:
+            return hash_file(path) == self.digest
+        try:
+            return isinstance(json.loads(path.read_bytes()), dict)
+        except ValueError:
+            return False
+
+    def _remove_corrupt_files(self) -> None:
+        for path in map(self._find_file, (_HUB_CONFIG, _HUB_WEIGHTS)):
+            if path and not self._is_intact(path):
+                remove(path.resolve())  # cache entries are symbolic links to blobs
+                remove(path)
 
 
 @dataclass(frozen=True)

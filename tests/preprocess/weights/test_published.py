@@ -134,11 +134,14 @@ def test_corrupt_cache_is_repaired(network, server):
     assert find_weights(network).path.read_bytes() == CONTENT
 
 
-def test_missing_model_config_is_downloaded(server):
+def test_missing_or_corrupt_model_config_is_downloaded(server):
     config = find_weights("dinov2").path.with_name("config.json")
     config.unlink()
     find_weights("dinov2")
-    assert config.is_file() and server.downloads == 1
+    config.chmod(0o644)
+    config.write_text("{")
+    find_weights("dinov2")
+    assert config.read_text() == "{}" and server.downloads == 1
 
 
 @pytest.mark.slow
