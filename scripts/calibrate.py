@@ -4,7 +4,7 @@
 
 Writes `preprocess/evidence/sigma.json`, for the flow provider and each gap. Flows of clips made as
 those of `scripts/training_clips.py` are compared with the ground truth; the evaluation clips are
-not used. Another provider: `--set flow.provider=raft`.
+not used. Another provider: `--set flow.provider=raft --set flow.weights=raft-small.pth`.
 """
 
 import argparse
@@ -12,7 +12,7 @@ import json
 from pathlib import Path
 
 import numpy as np
-from omni.preprocess.evidence import cycle_residuals, reload_sigma
+from omni.preprocess.evidence import calibration_key, cycle_residuals, reload_sigma
 from scipy.optimize import minimize
 from training_clips import NAMED, SIZE, Recipe, prepare
 
@@ -39,9 +39,10 @@ def main() -> None:
     parser.add_argument("--frames", type=int, default=36)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     options = parser.parse_args()
-    config = load_config("cpu", ["flow.provider=dis", *options.set])
+    config = load_config("cpu", ["flow.provider=dis", "descriptors.provider=none", *options.set])
     command = f"scenes {' '.join(options.scenes)}, seeds {options.seeds}, {options.frames} frames"
     command += "".join(f", {setting}" for setting in options.set)
+    command = command.replace(config.flow.weights, Path(config.flow.weights).name)
     made_by = f"scripts/calibrate.py: {command}"
     clips = [(scene, seed) for scene in options.scenes for seed in options.seeds]
     flow = config.flow.provider
@@ -66,13 +67,9 @@ def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str)
         every = np.concatenate(residuals)
         lines[gap][2] = round(float(np.median(every)), 4) if len(every) else 0.0
     # Gap 1 has no cycles of its own.
-    provider = stores[0].meta("flow")["provider"]
-    table = (
-        json.loads(SIGMA_PATH.read_text(encoding="utf-8"))
-        if SIGMA_PATH.is_file()
-        else {"providers": {}}
-    )
-    table["made_by"] = made_by
+    provider = calibration_key(stores[0].meta("flow")["provider"])
+    table = json.loads(SIGMA_PATH.read_text(encoding="utf-8"))
+    table["made_by"][provider] = made_by
     table["providers"][provider] = lines
     SIGMA_PATH.write_text(json.dumps(table, indent=1) + "\n", encoding="utf-8")
     reload_sigma()

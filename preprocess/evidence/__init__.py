@@ -11,6 +11,7 @@ from omni.preprocess.evidence.cuts import find_cuts, find_dissolves, number_shot
 from omni.preprocess.evidence.sigma import (
     NOISE,
     calibrated,
+    calibration_key,
     corrected,
     cycle_residuals,
     reload_sigma,
@@ -20,6 +21,7 @@ __all__ = [
     "NOISE",
     "assess",
     "calibrated",
+    "calibration_key",
     "corrected",
     "cycle_residuals",
     "find_cuts",

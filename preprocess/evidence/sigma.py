@@ -15,6 +15,7 @@ the batches of `omni.field.sampling` apply them to the error at a point.
 """
 
 import json
+import re
 from collections.abc import Iterator
 from functools import cache
 from itertools import pairwise
@@ -34,7 +35,7 @@ from omni.maths import (
 )
 from omni.store import Store
 
-__all__ = ["calibrated", "corrected", "cycle_residuals", "reload_sigma"]
+__all__ = ["calibrated", "calibration_key", "corrected", "cycle_residuals", "reload_sigma"]
 
 LARGEST = 2.0
 """A video's correction lies between 1 / LARGEST and LARGEST."""
@@ -50,13 +51,24 @@ _SAMPLES = 12  # cycles per gap: enough for a median
 _PATH = Path(__file__).with_name("sigma.json")
 
 
+def calibration_key(provider: str) -> str:
+    """Map a provider's name to its entry in `sigma.json`, which all weights of a network share.
+
+    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-refined")
+    'mixed-raft'
+    """
+    network = re.match(r"(mixed-)?(raft|gmflow)(?=-)", provider)
+    return network[0] if network else provider
+
+
 def calibrated(provider: str, gaps: list[int]) -> dict[int, list[float]]:
-    """`[floor, slope, cycle]` of a provider by gap; of the nearest calibrated gap on a log scale.
+    """Look up `[floor, slope, cycle]` for each gap, at the nearest calibrated gap on a log scale.
 
     `cycle` is the median cycle residual in units of sigma on the calibration clips, 0 if unknown.
     """
     table = _table()
-    known = {int(gap): line for gap, line in table.get(provider, table[FALLBACK_PROVIDER]).items()}
+    lines = table.get(calibration_key(provider), table[FALLBACK_PROVIDER])
+    known = {int(gap): line for gap, line in lines.items()}
     return {g: known[min(known, key=lambda k: abs(np.log2(k / g)))] for g in gaps}
 
 

@@ -10,7 +10,7 @@ from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
-from omni.preprocess.weights import Weights, cached_weights, find_weights, weights_digest
+from omni.preprocess.weights import Weights, find_weights, optional_weights, weights_digest
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
@@ -123,7 +123,7 @@ def _select_weights(config: FlowConfig, device: str) -> Weights | None:
             )
         return find_weights(network, config.weights)
     if config.provider == "auto":
-        return cached_weights(_default_network(config)) if device.startswith("cuda") else None
+        return optional_weights(_default_network(config)) if device.startswith("cuda") else None
     return find_weights(_default_network(config))
 
 

@@ -13,16 +13,18 @@ import torch
 from footage import pan
 from omni.preprocess.descriptors import load_describer
 from omni.preprocess.descriptors.network import VisionTransformer
+from omni.preprocess.flow import resolve_provider
 from omni.preprocess.flow.gmflow import GMFlow, GmFlow
 from omni.preprocess.weights import Weights
 from safetensors.torch import save_file
 from simulated.devices import MEMORY, WAITS, simulated
 from torch.func import functional_call
+from torchvision.models.optical_flow import raft_large
 from tqdm import tqdm
 from werkzeug.test import Client
 
 import omni
-from omni.config import load_config
+from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
 from omni.field import CapturedUpdate
 from omni.field.model import GridEncoding, grid_encoding
@@ -182,8 +184,28 @@ def test_auto_is_mixed_flow_with_a_gpu_and_weights_and_is_kept_without(
 
     caplog.set_level("INFO", "omni.preprocess")
     assert provider("plain", "device=cuda") == "dis-wide"
+    assert "Continuing without" in caplog.text and "raft-large" in caplog.text
     mixed = provider("run", "device=cuda:1", f"flow.weights={weights['gmflow'].path}")
     assert mixed.startswith("mixed-gmflow-") and provider("run", "device=cpu") == mixed
+
+
+def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
+    torch.manual_seed(0)
+    path = tmp_path / "random.pth"
+    torch.save(raft_large(weights=None).state_dict(), path)
+    published = {"raft-large": Weights(path, "raft-large", "cache")}
+    monkeypatch.setattr("omni.preprocess.weights.published.cached_weights", published.get)
+    assert resolve_provider(FlowConfig(), "cpu").name == "dis-wide"
+    frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
+    mixed = resolve_provider(FlowConfig(updates=2), "cuda:1")
+    assert mixed.name.startswith("mixed-raft-large-")
+    assert np.isfinite(mixed.estimate(*frames)).all()
+    pairs = [(*frames, None), (*frames[::-1], np.ones((48, 64, 2), np.float32))]
+    flows, expected = (
+        resolve_provider(FlowConfig("raft", updates=2), device).estimate_batch(pairs)
+        for device in ("cuda:1", "cpu")
+    )
+    np.testing.assert_allclose(flows, expected, atol=CLOSE)
 
 
 class Encoding(torch.nn.Module):
