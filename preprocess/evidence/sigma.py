@@ -54,7 +54,7 @@ _PATH = Path(__file__).with_name("sigma.json")
 def calibration_key(provider: str) -> str:
     """Map a provider's name to its entry in `sigma.json`, which all weights of a network share.
 
-    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-refined")
+    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-sharpened")
     'mixed-raft'
     """
     network = re.match(r"(mixed-)?(raft|gmflow)(?=-)", provider)

@@ -17,7 +17,7 @@ from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.variational import refine
 from omni.preprocess.flow.warp import median, resize_flow
 
-__all__ = ["DisFlow", "SearchFlow"]
+__all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
 
 Size = tuple[int, int]
 Frames = tuple[Frame, Frame]
@@ -78,10 +78,7 @@ class DisFlow:
             other, penalty = _pad(flow_init, pad), 0.0
             found = _start(frames, other)
         flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
-        flow = consistency.propagate(_coarse_to_fine(frames, flow))
-        flow = consistency.with_radius(1).propagate(flow, _NARROW)
-        flow = refine(*frames, median(flow, 3))
-        return np.ascontiguousarray(flow[:height, :width])
+        return np.ascontiguousarray(_sharpen(frames, consistency, flow)[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
@@ -113,6 +110,30 @@ class SearchFlow:
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
         return [self.estimate(*pair) for pair in pairs]
+
+
+def sharpen_flow(image1: np.ndarray, image2: np.ndarray, flow: np.ndarray) -> np.ndarray:
+    """Apply the post-processing of `DisFlow` to the flow of another method.
+
+    Args:
+        image1: source frame, `(h, w, 3)` uint8 RGB.
+        image2: target frame, with matched exposure.
+        flow: `(h, w, 2)` float32 pixels, accurate to a few pixels.
+
+    Returns:
+        `(h, w, 2)` float32 pixels, refined, with motion boundaries aligned to image edges.
+    """
+    height, width = image1.shape[:2]
+    frames, pad = _padded(image1, image2)
+    flow = _sharpen(frames, PhotoConsistency(*frames), _pad(flow, pad))
+    return np.ascontiguousarray(flow[:height, :width])
+
+
+def _sharpen(frames: Frames, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+    """Refine from coarse to fine, propagate flow up to motion boundaries, and refine again."""
+    flow = consistency.propagate(_coarse_to_fine(frames, flow))
+    flow = consistency.with_radius(1).propagate(flow, _NARROW)
+    return refine(*frames, median(flow, 3))
 
 
 def _start(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:

@@ -1,15 +1,14 @@
-"""The flow of a network where the images bear it out, and that of DIS elsewhere.
+"""Choose between learned flow and DIS flow per pixel, by photometric cost.
 
-A network knows which pixels belong together: it follows even and glossy surfaces, thin things and
-fast motion, where DIS follows what lies beside them. But it is less exact, so its flow is refined.
-And it leads hidden points forth and back, by which they would be called visible, so it is taken
-only where both ends look alike. Constants: docs/experiments/flow.md.
+A network handles textureless surfaces and fast motion, but is less accurate than refined DIS and
+blurs motion boundaries. Its flow therefore gets the same post-processing as DIS, and the candidate
+with the lower cost wins. Measurements: docs/experiments/flow.md.
 """
 
 from threading import Lock
 
 import numpy as np
-from omni.preprocess.flow.dis import DisFlow
+from omni.preprocess.flow.dis import DisFlow, sharpen_flow
 from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
@@ -18,31 +17,38 @@ from omni.preprocess.flow.variational import refine
 
 __all__ = ["MixedFlow"]
 
-ALIKE = 10.0
-"""Grey levels of photo-consistency cost below which both ends of a flow look alike."""
+MAX_MATCH_COST = 10.0
+"""Photometric cost, in gray levels, above which a pixel is probably occluded in the target."""
 
-WORSE, BETTER = 3.0, 1.0
-"""Grey levels by which the network's flow may then cost more than that of DIS, which has minimised
-this very cost, and by which it must cost less otherwise."""
+MIN_CONTRAST = 0.5
+"""`Frame.contrast` below which even a wrong flow has a low cost."""
 
-PALE = 0.5
-"""`Frame.contrast` below which any flow looks alike, as it does in noise. There the network's must
-always cost less: it takes soft things, such as cells, to rest with the dust around them."""
+AMBIGUOUS_COST_MARGIN = 1.0
+"""Gray levels by which learned flow must beat DIS at occlusions and in pale or noisy frames.
+Networks predict cycle-consistent flow there, which would pass for a visible match."""
+
+PREFERRED_COST_TOLERANCE = 3.0
+"""Gray levels by which the cost of a preferred network may exceed the cost of DIS elsewhere."""
 
 
 class MixedFlow(DisFlow):
     """DIS and a learned method, chosen pixel by pixel (a `FlowProvider`).
 
     Args:
-        learned: the other method.
+        learned: the learned method.
         workers: number of `estimate` calls the caller may run at the same time.
+        prefer_learned: keep the network's motion boundaries, and choose its flow even at a slightly
+            higher cost. This reduces accuracy unless the network is about as accurate as DIS.
     """
 
     handles_exposure = True
 
-    def __init__(self, learned: FlowProvider, workers: int = 1):
+    def __init__(self, learned: FlowProvider, workers: int = 1, prefer_learned: bool = False):
         super().__init__(workers)
-        self.name, self._learned, self._turn = f"mixed-{learned.name}-refined", learned, Lock()
+        self.name = f"mixed-{learned.name}-{'refined' if prefer_learned else 'sharpened'}"
+        self._learned = learned
+        self._prefer_learned = prefer_learned
+        self._network_lock = Lock()
 
     def estimate(
         self,
@@ -51,19 +57,22 @@ class MixedFlow(DisFlow):
         flow_init: np.ndarray | None = None,
         draft: np.ndarray | None = None,
     ) -> np.ndarray:
-        """As `DisFlow.estimate`, of frames whose light may differ.
+        """Estimate flow as `DisFlow.estimate` does, between frames whose exposure may differ.
 
-        The network sees them as they are: it then encodes each once, and may find both directions
-        of a pair at once.
+        The network gets the unmodified frames, so that it can reuse their cached features.
         """
-        with self._turn:  # one pair at a time, which uses all cores by itself
+        with self._network_lock:  # one pair at a time, which uses all cores by itself
             learned = self._learned.estimate(image1, image2, flow_init)
         image2 = relit(image1, image2, flow_init)
         classical = super().estimate(image1, image2, flow_init, draft)
         frames = Frame(image1), Frame(image2)
-        # Half precision may overflow, and refining would spread one such value over the picture.
-        learned = refine(*frames, np.where(np.isfinite(learned), learned, classical))
-        cost, other = map(PhotoConsistency(*frames).cost, (learned, classical))
-        clear = frames[0].contrast > PALE and frames[0].grain < 1
-        taken = cost < other + np.where(clear & (cost < ALIKE), WORSE, -BETTER)
-        return np.where(taken[..., None], learned, classical)
+        # Half precision may overflow, and refining would spread one such value over the frame.
+        learned = np.where(np.isfinite(learned), learned, classical)
+        if self._prefer_learned:
+            learned, tolerance = refine(*frames, learned), PREFERRED_COST_TOLERANCE
+        else:
+            learned, tolerance = sharpen_flow(image1, image2, learned), 0.0
+        cost, classical_cost = map(PhotoConsistency(*frames).cost, (learned, classical))
+        clear = frames[0].contrast > MIN_CONTRAST and frames[0].grain < 1
+        allowance = np.where(clear & (cost < MAX_MATCH_COST), tolerance, -AMBIGUOUS_COST_MARGIN)
+        return np.where((cost < classical_cost + allowance)[..., None], learned, classical)

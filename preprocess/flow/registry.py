@@ -63,7 +63,8 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     if config.provider in ("raft", "gmflow"):
         return learned
     logger.info("flow: refined and mixed with DIS")
-    return MixedFlow(learned, workers)
+    # Measured: preferring the network gains accuracy with GMFlow and loses it with RAFT.
+    return MixedFlow(learned, workers, prefer_learned=weights.network == "gmflow")
 
 
 def accepts(config: FlowConfig, name: str) -> bool:

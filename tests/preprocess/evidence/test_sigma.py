@@ -33,7 +33,14 @@ def test_every_gap_has_a_line_and_unknown_ones_that_of_the_nearest():
 
 
 def test_a_provider_without_calibration_gets_the_numbers_of_the_fallback():
-    assert calibrated("raft-large-12345678", GAPS) == calibrated("dis-wide", GAPS)
+    assert calibrated("plugin-12345678", GAPS) == calibrated("dis-wide", GAPS)
+
+
+@pytest.mark.parametrize("name", ["raft-{}", "mixed-raft-{}-sharpened"])
+def test_all_raft_weights_share_a_calibration_of_their_own(name):
+    small = calibrated(name.format("small-c7d41b9c-12updates"), GAPS)
+    assert small == calibrated(name.format("large-ff5fadd5-20updates"), GAPS)
+    assert small != calibrated("dis-wide", GAPS)
 
 
 def test_a_noisier_video_gets_a_larger_sigma_and_a_cleaner_one_a_smaller(noisy_store):

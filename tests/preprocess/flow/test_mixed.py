@@ -36,15 +36,28 @@ def test_a_wrong_learned_flow_does_no_harm(flow_init, wrong):
     assert error[1] < error[0] + 0.02
 
 
-def test_a_learned_flow_wins_over_one_that_looks_as_right():
+def test_a_preferred_network_wins_at_equal_cost():
     """Stripes moved by nearly a period look the same as if they had moved back a little."""
     x = np.arange(160) + np.zeros((96, 1))
     image = (127 + 100 * np.sin(2 * np.pi * x / 16))[..., None].repeat(3, 2).astype(np.uint8)
     plain, mixed = (
         np.median(provider.estimate(image, shifted(image, 14, 0))[20:-20, 30:-30, 0])
-        for provider in (DisFlow(), MixedFlow(Learned(13, 0)))
+        for provider in (DisFlow(), MixedFlow(Learned(13, 0), prefer_learned=True))
     )
     assert abs(plain + 2) < 0.5 and abs(mixed - 14) < 0.5
+
+
+def test_a_network_that_blurs_motion_boundaries_is_no_worse_than_dis():
+    first, patch = texture((96, 128)), texture((40, 40), 1)
+    second, truth = first.copy(), np.zeros((96, 128, 2), np.float32)
+    first[28:68, 40:80] = second[28:68, 43:83] = patch
+    truth[28:68, 40:80, 0] = 3
+    blurry = Learned(*cv2.GaussianBlur(truth, (0, 0), 8))
+    classical, mixed, preferred = (
+        (np.linalg.norm(provider.estimate(first, second) - truth, axis=-1) > 0.25).mean()
+        for provider in (DisFlow(), MixedFlow(blurry), MixedFlow(blurry, prefer_learned=True))
+    )
+    assert mixed < classical + 0.002 < preferred
 
 
 def test_a_learned_flow_gives_hidden_points_no_way_forth_and_back():
