@@ -35,7 +35,7 @@ SETTINGS = {
     "no photometric": ["loss.photometric.weight=0", "loss.constancy.weight=0"],
     "no constancy": ["loss.constancy.weight=0"],
     "no mining": ["sampling.mining=0"],
-    "no layers": ["model.planes=0", "loss.surface.weight=1"],
+    "no layers": ["model.planes=0"],
     "no chains": ["sampling.tracks=0"],
     "free-form": [],
 }
@@ -77,9 +77,10 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
             reader = Reader(store, None, config.output.chunk)
             found = scores(reader.tracks(points_of(clip)), clip)
         else:
-            reader = fit(clip, variant, options, load_config(config, SETTINGS[variant]))
+            run = fit(clip, variant, options, load_config(config, SETTINGS[variant]))
+            reader = run.reader
             found = scores(reader.tracks(points_of(clip)), clip) | {"psnr": psnr(reader)}
-            alone = scores(field_alone(reader, points_of(clip)), clip)
+            alone = scores(run.tracks(points_of(clip), source="field"), clip)
             found |= {f"field {name}": value for name, value in alone.items()}
         yield {"method": variant, **found}
 
@@ -111,11 +112,11 @@ def psnr(reader: Reader) -> float:
     return float(-10 * np.log10(np.mean(square)))
 
 
-def fit(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Reader:
-    """The reader of a fit, made once."""
+def fit(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> runs.Run:
+    """Fit a variant, or open its cached run."""
     free = variant == "free-form"
     with free_form() if free else contextlib.nullcontext():
-        return fitted(clip, options.runs, config, variant if free else "").reader
+        return fitted(clip, options.runs, config, variant if free else "")
 
 
 @contextlib.contextmanager
@@ -128,25 +129,10 @@ def free_form() -> Iterator[None]:
         omni.field.model.field.RealNVP = before
 
 
-def field_alone(reader: Reader, points: np.ndarray) -> Tracks:
-    """Estimates of the field, without chains, fusion and smoothing."""
-    estimate = reader.follow(points, np.arange(reader.num_frames))
-    return Tracks(
-        rescale(estimate.xy, reader.size, reader.video_size),
-        estimate.visibility > 0.5,
-        estimate.visibility,
-        estimate.visibility,
-        np.ones(estimate.visibility.shape, np.float32),
-        points,
-        reader.video_size,
-        reader.timeline,
-    )
-
-
 def half_rate(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Row:
     """delta_avg of a fit to every second frame, at those frames or between them."""
     data = dataclasses.replace(config.data, stride=2)
-    reader = fit(clip, variant, options, dataclasses.replace(config, data=data))
+    reader = fit(clip, variant, options, dataclasses.replace(config, data=data)).reader
     truth = clip.truth
     points = points_of(clip)
     rows = points[:, 0] % 2 == 0

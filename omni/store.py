@@ -5,6 +5,7 @@
     RUN/store/masks.npy        (T, h, w) uint8 object labels, 0 background (only with masks)
     RUN/store/flow.npy         (P, 2) int16, pixels x FLOW_SCALE, source to target, see `PairMaps`
     RUN/store/evidence.npy     (P,) uint8 of the same P pixels, see `pack_evidence`
+    RUN/store/chained.npy      (P, 2) int16, reliable direct or chained flow (only with flow.chain)
     RUN/store/descriptors.npy  (T, C, r, c) int8, what patches look like (only with weights)
     RUN/store/motion.npz       global motion of the frames, found from all this on first use
     RUN/store/structure-*.npz  what rests and how the camera moved, likewise
@@ -174,6 +175,7 @@ class Store:
             expected: dict[str, tuple[tuple[int, ...], np.dtype]] = {
                 "frames": ((*shape[:3], 3), np.dtype(np.uint8)),
                 "flow": ((*of_pairs, 2), np.dtype(np.int16)),
+                "chained": ((*of_pairs, 2), np.dtype(np.int16)),
                 "evidence": (of_pairs, np.dtype(np.uint8)),
                 "masks": (shape[:3], np.dtype(np.uint8)),
             }
@@ -329,6 +331,11 @@ class Store:
     def evidence(self) -> PairMaps:
         """A map (h, w) uint8 for each pair, see `unpack_evidence`, at the same pixels."""
         return self._pair_maps("evidence")
+
+    @property
+    def chained(self) -> PairMaps | None:
+        """Reliable direct or chained flow, NO_FLOW elsewhere; None unless `flow.chain` is set."""
+        return self._pair_maps("chained") if "chained" in self.manifest["stages"] else None
 
     def _pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:

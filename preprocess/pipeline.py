@@ -25,10 +25,13 @@ from omni.preprocess.estimate import (
     require_space,
 )
 from omni.preprocess.evidence import (
+    MIN_FILTERED_GAP,
     NOISE,
+    FlowChainer,
     assess,
     calibrated,
     corrected,
+    feature_similarity,
     find_cuts,
     find_dissolves,
     gap_statistics,
@@ -40,6 +43,7 @@ from omni.preprocess.flow import (
     SearchFlow,
     accepts,
     compute_flows,
+    levels_by_gap,
     resolve_provider,
     schedule,
 )
@@ -54,6 +58,7 @@ from omni.maths import (
     encode_descriptors,
     interpolated,
     pack_evidence,
+    pixel_centers,
     resize_frame,
 )
 from omni.store import UNKNOWN, Store, timeline_facts
@@ -68,7 +73,7 @@ Labels = dict[int, np.ndarray]
 """Object mask `(H, W)` uint8 by frame."""
 
 _UNITS = dict.fromkeys(("frames", "masks", "descriptors"), "frames")
-_UNITS |= dict.fromkeys(("flow", "evidence"), "pairs")
+_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
 Fill = Callable[[Stage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
@@ -110,6 +115,7 @@ def prepare(
     job.note_dissolves()
     job.write_flow()
     job.write_evidence()
+    job.write_chained()
     store.check()
     return store
 
@@ -135,6 +141,10 @@ class _Job:
         self.keys = self._keys()
         weights = descriptor_weights(config.descriptors, self._finished_descriptors())
         self.keys["descriptors"] = self._descriptors_key(weights)
+        if threshold := config.flow.appearance_threshold:
+            filtered = self.keys["evidence"], self.keys["descriptors"], threshold
+            self.keys["evidence"] = digest(*filtered)
+        self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
         self.describer: Describer | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
             self.describer = load_describer(weights, self._device)
@@ -215,6 +225,8 @@ class _Job:
             "flow": ((num_pixels, 2), np.int16),
             "evidence": ((num_pixels,), np.uint8),
         }
+        if self.config.flow.chain:
+            arrays["chained"] = arrays["flow"]
         if self.describer:
             described = self.source.num_frames, *self.describer.shape(self.region.extent)
             arrays["descriptors"] = described, np.int8
@@ -398,7 +410,11 @@ class _Job:
                     both = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
                     there, back = (interpolated(each, size) for each in both)
                     labels = None if masks is None else (masks[i], masks[j])
-                    evidence[k] = pack_evidence(assess(there, back, threshold, labels))
+                    checks = assess(there, back, threshold, labels)
+                    if self.config.flow.appearance_threshold and abs(i - j) >= MIN_FILTERED_GAP:
+                        spacing = flow.spacing[k]
+                        checks.valid[::spacing, ::spacing] &= self._match_appearance(k, i, j)
+                    evidence[k] = pack_evidence(checks)
                 self.store.release()
 
             workers = worker_count(self.config.flow.workers)
@@ -411,6 +427,35 @@ class _Job:
             )
 
         self._write("evidence", flow.starts, fill)
+
+    def _match_appearance(self, k: int, source: int, target: int) -> np.ndarray:
+        """Return a mask of the stored pixels of flow `k` that pass the appearance filter."""
+        flow, features = self.store.flow, self.store.descriptors
+        assert features is not None  # the settings require them
+        start = pixel_centers(self.size)[:: flow.spacing[k], :: flow.spacing[k]]
+        end = start + decode_flow(flow[k])
+        similarity = feature_similarity(features[source], features[target], start, end, self.size)
+        return similarity > self.config.flow.appearance_threshold
+
+    def write_chained(self) -> None:
+        """Chain adjacent flow where direct flow is unreliable, if the settings request it."""
+        if not self.config.flow.chain:
+            return
+        pairs = self.store.pairs
+
+        def fill(stage: Stage, bar: tqdm) -> None:
+            output = PairMaps(stage.arrays["chained"], pairs, self.size)
+            chainer = FlowChainer(self.store, self.config.flow, output)
+
+            def work(group: Sequence[int]) -> None:
+                for k in group:
+                    chainer.write(k)
+                self.store.release()
+
+            workers = worker_count(self.config.flow.workers)
+            run_items(stage, levels_by_gap(pairs), work, workers, bar, batch=16)
+
+        self._write("chained", self.store.flow.starts, fill)
 
     def write_descriptors(self) -> None:
         """Describe the patches of the frames, by which lost points are found again."""

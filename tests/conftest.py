@@ -18,7 +18,6 @@ from omni.config import (
     LossConfig,
     ModelConfig,
     OptimConfig,
-    RenderConfig,
     SamplingConfig,
     Term,
 )
@@ -197,11 +196,10 @@ def small_store(scene, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def small_config():
-    """A fit of the small store that takes a second or two: without layers, by all loss terms."""
+    """The default layered model, small enough to fit the small store in a few seconds."""
     return Config(
-        model=ModelConfig(hidden=32, code_dim=8, planes=0, grid_levels=3, surface=16),
-        render=RenderConfig(samples=4),
-        loss=LossConfig(surface=Term(1.0), acceleration=Term(0.05), distortion=Term(0.01)),
+        model=ModelConfig(hidden=32, code_dim=8, planes=4, grid_levels=3, surface=32),
+        loss=LossConfig(acceleration=Term(0.15), distortion=Term(0.01)),
         sampling=SamplingConfig(pairs=16, points=12),
         optim=OptimConfig(
             steps=150,
@@ -218,22 +216,20 @@ def small_config():
 @dataclass
 class Fitted:
     trainer: Trainer
-    before: dict
     scalars: list
 
 
 @pytest.fixture(scope="session")
 def fitted(small_store, small_config, tmp_path_factory):
-    """A finished fit of the small store, what it reported, and its held-out error at the start."""
+    """A finished fit of the small store and the scalars that it reported."""
     scalars, path = [], tmp_path_factory.mktemp("fitted") / "checkpoint.pt"
     device = torch.device("cpu")
     trainer = make_trainer(small_store, small_config, path, device)
     trainer.on_scalars = lambda step, values: scalars.append((step, values))
-    before = trainer.evaluate()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.LOG_EVERY", 10)
         trainer.run()
-    return Fitted(trainer, before, scalars)
+    return Fitted(trainer, scalars)
 
 
 @pytest.fixture(scope="session")

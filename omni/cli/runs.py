@@ -238,6 +238,7 @@ def export(
     max_sigma: Pixels = None,
     visible_only: bool = False,
     edits: bool = True,
+    source: Literal["auto", "fused", "field"] = "auto",
 ) -> None:
     """Write trajectories or maps of a run, for the program that reads the extension.
 
@@ -268,13 +269,15 @@ def export(
         max_sigma: hide positions less certain than this
         visible_only: leave hidden positions out of tables
         edits: apply the corrections made by hand
+        source: Use the fitted field alone (field), or select among flow chains and the field
+            (fused). auto follows the run's output.source setting.
     """
     import numpy as np
 
     from omni import run as runs
 
     if map is not None:
-        written = runs.export_maps(run, out, map, reference, grid, v_down)
+        written = runs.export_maps(run, out, map, reference, grid, v_down, source)
         print(f"{written[0]} to {written[-1].name}")
         return
     runs.export(
@@ -290,6 +293,7 @@ def export(
         cover,
         stabilise,
         edits,
+        source,
         **_written(format, names, first_frame, fps, images, max_sigma, visible_only),
     )
     print(out)

@@ -18,6 +18,7 @@ from omni.config.schema import (
     RenderConfig,
     SamplingConfig,
     Term,
+    TrackSource,
 )
 
 __all__ = [
@@ -33,6 +34,7 @@ __all__ = [
     "RenderConfig",
     "SamplingConfig",
     "Term",
+    "TrackSource",
     "describe",
     "load_config",
     "parse_config",

@@ -17,6 +17,7 @@ _LIMITS: dict[str, tuple[float, float]] = {
     "flow.updates": (1, 1000),
     "flow.workers": (0, 1024),
     "flow.cycle_threshold": (1e-3, 1e3),
+    "flow.appearance_threshold": (0, 0.99),
     "threads": (0, 1024),
     "model.couplings": (1, 64),
     "model.hidden": (1, 4096),
@@ -35,6 +36,9 @@ _LIMITS: dict[str, tuple[float, float]] = {
     "sampling.points": (1, 1 << 20),
     "sampling.tracks": (0, 0.9),
     "sampling.mining": (0, 1),
+    "sampling.adjacent": (0, 1),
+    "sampling.gap_start": (0, 1 << 20),
+    "sampling.occluded_gap": (0, 1 << 20),
     "sampling.held_out": (0, 0.9),
     "optim.steps": (1, 1 << 40),
     "optim.lr_mapping": (0, 10),
@@ -44,6 +48,7 @@ _LIMITS: dict[str, tuple[float, float]] = {
     "optim.warmup": (0, 1 << 40),
     "optim.clip": (0, 1e9),
     "optim.evaluate_every": (1, 1 << 40),
+    "optim.patience": (0, 1 << 40),
     "optim.checkpoint_seconds": (0, 1e9),
     "output.grid": (1, 1 << 16),
     "output.frame": (0, 1 << 40),
@@ -55,10 +60,10 @@ _LIMITS: dict[str, tuple[float, float]] = {
 
 
 def check_limits(config: Any) -> None:
-    """Check every number of a `Config`.
+    """Check the ranges of a `Config`'s numbers and the dependencies between its settings.
 
     Raises:
-        OmniError: one lies outside its range.
+        OmniError: A number is out of range, or two settings contradict each other.
     """
     for name, (low, high) in _LIMITS.items():
         value = config
@@ -66,3 +71,14 @@ def check_limits(config: Any) -> None:
             value = getattr(value, part)
         if not low <= value <= high:
             raise OmniError(f"{name} must lie between {low:.12g} and {high:.12g}, not {value:.12g}")
+    if config.flow.chain and config.flow.pairs != "exhaustive":
+        raise OmniError(
+            f"flow.chain requires flow.pairs=exhaustive, not {config.flow.pairs}: change "
+            "flow.pairs or set flow.chain=false"
+        )
+    if config.flow.appearance_threshold and config.descriptors.provider in ("auto", "none"):
+        raise OmniError(
+            "flow.appearance_threshold requires DINOv2 features, but descriptors.provider is "
+            f"{config.descriptors.provider}: set descriptors.provider=dinov2 or "
+            "flow.appearance_threshold=0"
+        )

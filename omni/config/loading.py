@@ -19,39 +19,6 @@ from omni.system import apply_settings, choose_device, parse_yaml, shorten, to_d
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 
-_ANY = object()
-_RETIRED: dict[str, Any] = {
-    "flow.refine": True,
-    "model.pre_layers": 0,
-    "model.identity_start": True,
-    "model.code": "spline",
-    "model.code_spacing": 3.0,
-    "model.project_code": False,
-    "model.motion": "affine",
-    "model.canonical": "grid",
-    "model.grid_base": 16,
-    "model.grid_growth": 1.7,
-    "render.half_width": 0.15,
-    "sampling.adjacent_share": 0.0,
-    "sampling.balance_gaps": True,
-    "sampling.gap_start": _ANY,
-    "sampling.gap_end": _ANY,
-    "loss.robust": True,
-    "loss.photometric_difference": {"weight": 0.0, "begin": 0.0, "end": 0.0},
-    "loss.flow_difference": {"weight": 0.0, "begin": 0.0, "end": 0.0},
-    "optim.lr_surface": 1e-2,
-    "optim.decay": "cosine",
-    "optim.patience": _ANY,
-    "optim.log_every": _ANY,
-    "optim.image_every": _ANY,
-}
-"""Settings of older versions, and the value that omni has had for them ever since; _ANY where a run
-that had another one is read and continued all the same."""
-
-_SINCE_ADDED: dict[str, Any] = {"model.planes": 0}
-"""Settings that the first versions did not have, and what omni did then. Where a section lists all
-others, it was written by such a version."""
-
 _LONGEST_YAML = 1 << 16  # characters; a million take a quarter of a minute to read
 
 PRESET_FOLDER = Path(configs.__file__).parent
@@ -61,7 +28,7 @@ def presets() -> list[str]:
     """Names of the presets in `configs/`.
 
     >>> presets()
-    ['cpu', 'default', 'draft']
+    ['cpu', 'default', 'draft', 'omnimotion', 'omnimotion-cpu']
     """
     return sorted(path.stem for path in PRESET_FOLDER.glob("*.yaml"))
 
@@ -82,7 +49,7 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
     """
     config = base if isinstance(base, Config) else Config()
     if isinstance(base, str) and base:
-        config = apply_settings(config, _of_today(_read_yaml(base), base), where=base)
+        config = apply_settings(config, _read_yaml(base), where=base)
     for text in overrides:
         key, equals, value = text.partition("=")
         if not equals:
@@ -93,7 +60,7 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
         tree: Any = value if is_plain_text else parse_yaml(value, f"--set {shorten(text)}")
         for part in reversed(parts):
             tree = {part: tree}
-        config = apply_settings(config, _of_today(tree, "--set"), where="--set")
+        config = apply_settings(config, tree, where="--set")
     check_limits(config)
     return config
 
@@ -113,16 +80,16 @@ def preset_for(overrides: typing.Sequence[str]) -> str:
 
 
 def parse_config(tree: Any, where: str) -> Config:
-    """Settings from an untrusted nested mapping, which an older version may have written.
+    """Parse settings from an untrusted nested mapping.
 
     Args:
         tree: what a YAML file or a checkpoint holds.
         where: what to call it in messages.
 
     Raises:
-        OmniError: unknown key, wrong type, value out of range, or a retired setting's other value.
+        OmniError: unknown key, wrong type, or value out of range.
     """
-    config = apply_settings(Config(), _of_today(tree, where), where)
+    config = apply_settings(Config(), tree, where)
     check_limits(config)
     return config
 
@@ -133,28 +100,6 @@ def _type_of(parts: list[str]) -> Any:
     for part in parts:
         hint = typing.get_type_hints(hint).get(part) if is_dataclass(hint) else None
     return hint
-
-
-def _of_today(tree: Any, where: str) -> Any:
-    """Settings that an older version may have written, as this one has them."""
-    for name, value in _SINCE_ADDED.items():
-        section, key = name.split(".")
-        part = tree.get(section) if isinstance(tree, dict) else None
-        known = to_dict(Config())[section].keys()
-        if isinstance(part, dict) and known - part.keys() == {key}:
-            tree = {**tree, section: {**part, key: value}}
-    for name, value in _RETIRED.items():
-        section, key = name.split(".")
-        part = tree.get(section) if isinstance(tree, dict) else None
-        if not isinstance(part, dict) or key not in part:
-            continue
-        if value is not _ANY and part[key] != value:
-            raise OmniError(
-                f"{where}: {name} is always {value} in this version, not {shorten(part[key])}: "
-                "use a new run folder, or the version that wrote it"
-            )
-        tree = {**tree, section: {k: v for k, v in part.items() if k != key}}
-    return tree
 
 
 def to_yaml(config: Config) -> str:

@@ -18,9 +18,11 @@ __all__ = [
     "RenderConfig",
     "SamplingConfig",
     "Term",
+    "TrackSource",
 ]
 
 ColorSpace = Literal["auto", "display", "linear"]
+TrackSource = Literal["fused", "field"]
 
 
 @dataclass(frozen=True)
@@ -82,6 +84,11 @@ class FlowConfig:
     """threads computing dis flow; 0: one per core"""
     cycle_threshold: float = 1.5
     """forward-backward error (pixels) up to which a correspondence is reliable"""
+    appearance_threshold: float = 0.0
+    """minimum cosine similarity of DINOv2 features for flow over 3 or more frames; 0: no filter"""
+    chain: bool = False
+    """supervise the fit with chained adjacent flow where direct flow is unreliable; requires
+    exhaustive pairs"""
 
 
 @dataclass(frozen=True)
@@ -120,7 +127,7 @@ class ModelConfig:
     grid_log2_size: int = 15
     """log2 of the most entries of one level; larger levels are hashed"""
     surface: int = 192
-    """cells per axis of the per-frame map of the surface's depth"""
+    """cells per axis of the per-frame layer map, which is used if render.samples is 1"""
 
 
 @dataclass(frozen=True)
@@ -128,9 +135,9 @@ class RenderConfig:
     """Samples along a ray. Depth runs from 0 (near) to 2 (far)."""
 
     samples: int = 1
-    """samples per ray"""
+    """stratified samples per ray over the whole depth range; 1: sample the visible motion layer"""
     occlusion_margin: float = 0.1
-    """depth behind the rendered surface from which a point of the field alone is hidden"""
+    """depth in front of a point within which density does not occlude it"""
 
 
 @dataclass(frozen=True)
@@ -145,6 +152,13 @@ class SamplingConfig:
     """share of pairs drawn from integrated chains and imported tracks, at any gap"""
     mining: float = 0.3
     """share of points drawn where the running residual is large"""
+    adjacent: float = 0.0
+    """fraction of the flow pairs reserved for adjacent frames; the others cover all gaps evenly"""
+    gap_start: int = 0
+    """frame-gap curriculum: longest gap at the first step, which grows to the longest stored gap
+    halfway through the fit; 0: no curriculum"""
+    occluded_gap: int = 0
+    """longest frame gap at which reliable flow of occluded points enters the flow loss"""
     held_out: float = 0.05
     """share of reliable correspondences never trained on"""
 
@@ -155,10 +169,14 @@ class LossConfig:
 
     flow: Term = Term(1.0)
     """rendered against measured correspondence"""
-    surface: Term = Term()
-    """target depth against the surface map, and the map against rendered depth"""
+    flow_penalty: Literal["robust", "l1"] = "robust"
+    """robust: pseudo-Huber penalty of the residual divided by its sigma; l1: absolute pixels"""
+    flow_difference: Term = Term()
+    """rendered against measured flow differences between random pairs of points"""
     photometric: Term = Term(5.0)
     """rendered against observed colour"""
+    photometric_difference: Term = Term()
+    """rendered against observed color differences between random pairs of points"""
     constancy: Term = Term(4.0, 0.2, 0.3)
     """the picture around a visible point against that around where it is taken"""
     acceleration: Term = Term()
@@ -191,6 +209,8 @@ class OptimConfig:
     """Adam"""
     evaluate_every: int = 120
     """steps between held-out evaluations"""
+    patience: int = 8
+    """held-out evaluations without improvement after which the fit stops; 0: never stop early"""
     checkpoint_seconds: float = 60.0
     """seconds between checkpoints"""
 
@@ -199,6 +219,8 @@ class OptimConfig:
 class OutputConfig:
     """What `optimize` leaves behind."""
 
+    source: TrackSource = "fused"
+    """fused: select among flow chains and the field; field: use the fitted field alone"""
     grid: int = 16
     """stride in original pixels of the exported grid of queries; more where shots share them"""
     frame: int = 0

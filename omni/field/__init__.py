@@ -12,6 +12,7 @@ from omni.field.checkpoint import (
     restore_optimizer,
     save_checkpoint,
 )
+from omni.field.cost import estimate_fit_cost
 from omni.field.initialisation import global_motion
 from omni.field.model import Field, Rays, RealNVP
 from omni.field.sampling import LongTracks
@@ -25,6 +26,7 @@ __all__ = [
     "Rays",
     "RealNVP",
     "Trainer",
+    "estimate_fit_cost",
     "fit_progress",
     "global_motion",
     "is_count",

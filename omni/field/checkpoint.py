@@ -22,7 +22,7 @@ __all__ = [
     "save_checkpoint",
 ]
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
 
 _NAMES = {
     "collections OrderedDict",
@@ -31,10 +31,6 @@ _NAMES = {
 }
 """Everything that our checkpoints refer to. torch's safe unpickler accepts more, for instance
 `bytearray(n)`, which allocates as much memory as the file requests."""
-
-
-_RENAMED_MEASURES = {"astray": "outliers"}
-"""Today's names of held-out measures by those that older versions wrote."""
 
 
 def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
@@ -72,18 +68,6 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
             f"{path} was written by another version (format {version!r:.20}, this omni reads "
             f"{FORMAT_VERSION}): use that version, or delete it and run `omni fit`"
         )
-    return _under_new_names(state)
-
-
-def _under_new_names(state: dict[str, Any]) -> dict[str, Any]:
-    """The state, with the held-out measures that older versions wrote under today's names."""
-    for part in (state, state.get("good")):
-        history = part.get("history") if isinstance(part, dict) else None
-        for entry in history if isinstance(history, list) else []:
-            if isinstance(entry, dict):
-                renamed = {_RENAMED_MEASURES.get(key, key): entry[key] for key in entry}
-                entry.clear()
-                entry.update(renamed)
     return state
 
 

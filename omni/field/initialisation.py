@@ -1,15 +1,14 @@
-"""Where a fit starts: global motion and a first depth order, from the flows alone.
+"""Estimate the global affine motion that initializes a fit.
 
 Everything is fitted to adjacent flows. Letters: T frames, h x w processing size.
 """
 
-import cv2
 import numpy as np
 
 from omni.maths import REFERENCE_SIDE, decode_flow, normalize, pixel_centers, unpack_evidence
 from omni.store import Store
 
-__all__ = ["global_motion", "surface_depth"]
+__all__ = ["global_motion"]
 
 VERSION = 1
 """Raised when another global motion is found than before, for that which runs keep."""
@@ -17,37 +16,6 @@ VERSION = 1
 LARGEST_ZOOM = 16.0
 """Factor by which global motion enlarges or shrinks a frame at most. A camera that goes forward
 zooms without end, and after a minute a frame would be smaller than the rounding of its place."""
-
-
-def surface_depth(store: Store, motion: np.ndarray, cells: int) -> np.ndarray:
-    """First surface maps `(T, cells, cells)`: surfaces moving against the background lie nearer.
-
-    depth = 1.3 - 0.6 tanh(m / 2), m the mean residual motion in pixels per frame (at a short side
-    of REFERENCE_SIDE).
-
-    Args:
-        store: finished preprocessing.
-        motion: `(T, 2, 3)` maps of `global_motion`.
-        cells: side of a surface map.
-    """
-    size = store.size
-    scale = REFERENCE_SIDE / min(size)
-    residual = np.zeros((store.num_frames, cells, cells), np.float32)
-    count = np.zeros((store.num_frames, 1, 1), np.float32)
-    xy = normalize(pixel_centers(size), size)
-    maps = np.concatenate([motion, np.tile([[[0, 0, 1]]], (len(motion), 1, 1))], axis=1)
-    for k, (source, target) in enumerate(store.pairs.tolist()):
-        if abs(source - target) != 1:
-            continue
-        step = np.linalg.inv(maps[target]) @ maps[source]
-        moved = xy @ step[:2, :2].T + step[:2, 2]
-        background = (moved - xy) * np.array([size[1] / 2, size[0] / 2])
-        distance = np.linalg.norm(decode_flow(store.flow[k]) - background, axis=-1) * scale
-        residual[source] += cv2.resize(
-            distance.astype(np.float32), (cells, cells), interpolation=cv2.INTER_AREA
-        )
-        count[source] += 1
-    return 1.3 - 0.6 * np.tanh(residual / np.maximum(count, 1) / 2)
 
 
 def global_motion(store: Store, threshold: float) -> np.ndarray:

@@ -14,16 +14,13 @@ __all__ = [
     "acceleration",
     "constancy",
     "depth_range",
+    "flow_l1",
     "flow_robust",
+    "pairwise_difference",
     "photometric",
     "pseudo_huber",
-    "surface_map",
-    "surface_order",
     "total",
 ]
-
-DEPTH_SCALE = 20.0
-"""Depth residuals are counted in twentieths of a depth unit: 0.05 is one robust sigma."""
 
 COLOR_SCALE = 0.05
 """Colour differences count in these: about 13 grey levels, over noise and below most edges."""
@@ -55,6 +52,38 @@ def flow_robust(residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
     return _mean(pseudo_huber(distance / sigma), weight)
 
 
+def flow_l1(residual: Tensor, weight: Tensor) -> Tensor:
+    """Compute the weighted mean absolute flow error per axis, in pixels.
+
+    Args:
+        residual: (K, N, 2) predicted minus measured target positions, in pixels.
+        weight: (K, N) weights of the correspondences.
+
+    Source: OmniMotion, eq. 6.
+
+    >>> flow_l1(torch.tensor([[[3.0, -4.0]]]), torch.ones(1, 1)).item()
+    3.5
+    """
+    return _mean(residual.abs().mean(-1), weight)
+
+
+def pairwise_difference(residual: Tensor, weight: Tensor) -> Tensor:
+    """Compute the L1 error of differences between random pairs of points in the same frame.
+
+    Points are sampled in random order, so each one is paired with its successor.
+
+    Args:
+        residual: (K, N, D) predicted minus measured colors or positions.
+        weight: (K, N) weights of the points. A pair has the smaller of its two weights.
+
+    Source: OmniMotion, supplement, the auxiliary gradient losses.
+
+    >>> pairwise_difference(torch.tensor([[[5.0], [5.0], [8.0]]]), torch.ones(1, 3)).item()
+    1.5
+    """
+    return _mean(residual.diff(dim=1).abs().mean(-1), torch.minimum(weight[:, 1:], weight[:, :-1]))
+
+
 def photometric(color: Tensor, observed: Tensor) -> Tensor:
     """Mean squared difference of rendered and observed colours `(K, N, 3)` in [0, 1]."""
     return (color - observed).square().mean()
@@ -79,14 +108,14 @@ def constancy(there: Tensor, here: Tensor, weight: Tensor) -> Tensor:
 
 
 def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:
-    """Mean L1 of the second difference of 3D positions `(..., 3)` one frame apart.
+    """Compute the mean absolute second difference of 3D positions (..., 3) one frame apart.
 
     Source: OmniMotion, eq. 8.
 
-    >>> acceleration(*(torch.tensor([[x, 0.0, 0.0]]) for x in (0.0, 1.0, 4.0))).item()
+    >>> acceleration(*(torch.tensor([[x, x, x]]) for x in (0.0, 1.0, 4.0))).item()
     2.0
     """
-    return (before - 2 * now + after).abs().sum(-1).mean()
+    return (before - 2 * now + after).abs().mean()
 
 
 def depth_range(depth: Tensor, near: float, far: float) -> Tensor:
@@ -96,29 +125,6 @@ def depth_range(depth: Tensor, near: float, far: float) -> Tensor:
     0.125
     """
     return ((near - depth).clamp(min=0) + (depth - far).clamp(min=0)).square().mean()
-
-
-def surface_map(mapped: Tensor, rendered: Tensor) -> Tensor:
-    """Distance of the surface map from the rendered depth `(K, N)`, whose gradient is stopped."""
-    return pseudo_huber(DEPTH_SCALE * (mapped - rendered.detach())).mean()
-
-
-def surface_order(
-    depth: Tensor, surface: Tensor, visible: Tensor, hidden: Tensor, margin: float
-) -> Tensor:
-    """Depth order at the target: visible points lie on its surface, hidden ones behind it.
-
-    Args:
-        depth: `(K, N)` depth of the followed point at the target.
-        surface: `(K, N)` surface map at the target: of visible points at the measured position, of
-            hidden ones where the field maps them.
-        visible: `(K, N)` weight of points measured visible.
-        hidden: `(K, N)` weight of points measured occluded (double cycle).
-        margin: depth a hidden point must at least lie behind the surface.
-    """
-    on = _mean(pseudo_huber(DEPTH_SCALE * (depth - surface)), visible)
-    behind = (surface + margin - depth).clamp(min=0)
-    return on + _mean(pseudo_huber(DEPTH_SCALE * behind), hidden)
 
 
 def total(terms: Mapping[str, Tensor], weights: Mapping[str, float | Tensor]) -> Tensor:

@@ -7,9 +7,6 @@ from omni.field.model import Field
 
 __all__ = ["make_optimizer"]
 
-SURFACE_RATE = 1e-2
-"""Learning rate of the surface maps."""
-
 
 def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
     """Adam over every parameter of `field`.
@@ -28,14 +25,12 @@ def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
         "mapping": [p for p in field.bijection.parameters() if id(p) not in known],
         "code": code,
         "canonical": list(field.volume.parameters()),
-        "surface": list(field.surface.parameters()),
         "motion": list(motion.parameters()),
     }
     rates = {
         "mapping": optim.lr_mapping,
         "code": optim.lr_code,
         "canonical": optim.lr_canonical,
-        "surface": SURFACE_RATE,
         "motion": optim.lr_motion,
     }
     return torch.optim.Adam(

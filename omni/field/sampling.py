@@ -15,7 +15,8 @@ import torch
 from torch import Tensor
 
 from omni.config import SamplingConfig
-from omni.maths import FLOW_SCALE, Rows, unpack_evidence
+from omni.field.schedules import max_frame_gap
+from omni.maths import FLOW_SCALE, NO_FLOW, Rows, unpack_evidence
 from omni.store import Store
 
 __all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
@@ -53,6 +54,7 @@ class Batch(Rows):
         visible: (K, N) weight 0/1, reliable and visible in both frames.
         hidden: (K, N) weight 0/1, reliable but occluded in the target.
         color: (K, N, 3) in [0, 1], of the source.
+        weight: (K, N) weight in the flow loss.
     """
 
     source: Tensor
@@ -63,6 +65,7 @@ class Batch(Rows):
     visible: Tensor
     hidden: Tensor
     color: Tensor
+    weight: Tensor
 
 
 @dataclass
@@ -109,14 +112,18 @@ class CorrespondenceSampler:
         self.height, self.width = store.size
         self.halvings = 0
         # Frames first: the loss reads them too, where an update is captured.
-        arrays = store.frames, store.evidence.values, store.flow.values
-        self.frames, self.evidence, self.flow = _resident(arrays, device)
+        arrays = [store.frames, store.evidence.values, store.flow.values]
+        if store.chained is not None:
+            arrays.append(store.chained.values)
+        self.frames, self.evidence, self.flow, *chained = _resident(arrays, device)
+        self.chained = chained[0] if chained else None
         self.pairs = torch.from_numpy(store.pairs).to(device)
         self.spacing = torch.from_numpy(store.flow.spacing).to(device)
         self.starts = torch.tensor(store.flow.starts, device=device)
         self.gaps = (self.pairs[:, 1] - self.pairs[:, 0]).abs()
         gaps, self.gap_index = self.gaps.unique(return_inverse=True)
         self.num_gaps, self.pairs_per_gap = len(gaps), torch.bincount(self.gap_index).double()
+        self.longest_gap = max(gaps.tolist(), default=1)
         lines = [store.meta("evidence")["sigma"][str(gap)][:2] for gap in self.gaps.tolist()]
         self.sigma_lines = torch.tensor(lines, dtype=torch.float32, device=device).view(-1, 2)
         self.reliable_share = _reliable_share(store, threshold).to(device)
@@ -129,22 +136,25 @@ class CorrespondenceSampler:
         """Pairs per batch: the setting, halved whenever the memory was too small for it."""
         return max(1, self.config.pairs >> self.halvings)
 
-    def draw(self) -> Batch:
-        """A training batch, of flows of every gap equally often.
+    def draw(self, progress: float = 1.0) -> Batch:
+        """Draw a training batch from the stored flows and, if there are any, from long tracks.
 
-        A share of the pairs comes from long tracks, where there are any, at any distance in time.
+        Args:
+            progress: Completed fraction of the fit, which drives the frame-gap curriculum.
         """
         pairs, share = self.batch_pairs, self.config.tracks
         from_tracks = round(pairs * share) if self.tracks is not None and pairs > 1 else 0
-        flows = self._draw_flows(pairs - from_tracks)
+        first_gap = self.config.gap_start or self.longest_gap
+        max_gap = max_frame_gap(first_gap, self.longest_gap, progress)
+        flows = self._draw_flows(pairs - from_tracks, max_gap)
         if not from_tracks:
             return flows
         return Batch.joined([flows, self._draw_tracks(from_tracks)])
 
-    def _draw_flows(self, pairs: int) -> Batch:
+    def _draw_flows(self, pairs: int, max_gap: float) -> Batch:
         config = self.config
         k = torch.multinomial(
-            self._pair_weights(), pairs, replacement=True, generator=self.generator
+            self._pair_weights(max_gap), pairs, replacement=True, generator=self.generator
         )
         x, y = self._kept(k, *self._points(self.pairs[k, 0], CANDIDATES * config.points))
         visible, hidden = self._weights(k, x, y, held_out=False)
@@ -172,7 +182,7 @@ class CorrespondenceSampler:
         color = self._gather(self.frames, source[:, None], y, x).float() / 255
         visible = both.T.gather(1, index)
         hidden = torch.zeros_like(visible)
-        return Batch(source, target, xy, target_xy, sigma, visible, hidden, color)
+        return Batch(source, target, xy, target_xy, sigma, visible, hidden, color, visible)
 
     def held_out(self, count: int, seed: int = 0) -> Batch:
         """About `count` held-out correspondences, visible and hidden; the same for a given seed."""
@@ -263,12 +273,15 @@ class CorrespondenceSampler:
         else:
             self.generator.set_state(generator)
 
-    def _pair_weights(self) -> Tensor:
-        """(K_all,) probability weights of every stored pair."""
-        weights = (self.reliable_share > 0).double()
+    def _pair_weights(self, max_gap: float) -> Tensor:
+        """Compute the sampling probability of every stored pair; zero beyond `max_gap` frames."""
+        weights = ((self.reliable_share > 0) & (self.gaps <= max_gap)).double()
         weights = torch.where(weights.sum() == 0, torch.ones_like(weights), weights)
         per_gap = weights.new_zeros(self.num_gaps).index_add_(0, self.gap_index, weights)
         weights = weights / per_gap[self.gap_index].clamp(min=1)
+        if self.config.adjacent:
+            adjacent = _normalized((self.gaps == 1).double())
+            weights = torch.lerp(_normalized(weights), adjacent, self.config.adjacent)
         mined = self.residual.mean((1, 2))[self.pairs[:, 0]].double()
         mined, share = weights * mined / mined.mean(), self.config.mining
         return _normalized(weights) * (1 - share) + _normalized(mined) * share
@@ -310,6 +323,8 @@ class CorrespondenceSampler:
         evidence = unpack_evidence(self._values(self.evidence, k, x, y))
         side = _held_out(k[:, None], x, y, self.config.held_out) == held_out
         visible = side & evidence.valid & (evidence.error <= self.threshold)
+        if self.chained is not None:
+            visible = side & (self._values(self.chained, k, x, y)[..., 0] != NO_FLOW)
         hidden = side & evidence.valid & evidence.occluded
         return visible.float(), (hidden & ~visible).float()
 
@@ -319,8 +334,14 @@ class CorrespondenceSampler:
 
     def _batch(self, k: Tensor, x: Tensor, y: Tensor, visible: Tensor, hidden: Tensor) -> Batch:
         source, target = self.pairs[k].unbind(-1)
-        flow = self._values(self.flow, k, x, y).float() / FLOW_SCALE
+        code = self._values(self.flow, k, x, y)
         error = unpack_evidence(self._values(self.evidence, k, x, y)).error
+        if self.chained is not None:
+            chained = self._values(self.chained, k, x, y)
+            code = torch.where(chained == NO_FLOW, code, chained)
+            # The error of the rejected direct flow says nothing about the chain that replaces it.
+            error = error.clamp(max=self.threshold)
+        flow = code.float() / FLOW_SCALE
         xy = torch.stack([x, y], dim=-1).float() + 0.5
         floor, slope = self.sigma_lines[k].unsqueeze(1).unbind(-1)
         return Batch(
@@ -332,6 +353,7 @@ class CorrespondenceSampler:
             visible=visible,
             hidden=hidden,
             color=self._gather(self.frames, source[:, None], y, x).float() / 255,
+            weight=visible + hidden * (self.gaps[k, None] <= self.config.occluded_gap),
         )
 
 

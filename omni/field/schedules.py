@@ -4,7 +4,7 @@ import math
 
 from omni.config import OptimConfig, Term
 
-__all__ = ["learning_rate", "ramp"]
+__all__ = ["learning_rate", "max_frame_gap", "ramp"]
 
 
 def ramp(term: Term, fraction: float) -> float:
@@ -29,3 +29,15 @@ def learning_rate(optim: OptimConfig, step: int) -> float:
     fraction = min(step / optim.steps, 1.0)
     warm = min((step + 1) / optim.warmup, 1.0) if optim.warmup > 0 else 1.0
     return warm * (0.02 + 0.98 * 0.5 * (1 + math.cos(math.pi * fraction)))
+
+
+def max_frame_gap(first: int, longest: int, fraction: float) -> float:
+    """Return the curriculum's largest frame gap at a fraction of the fit.
+
+    It grows linearly from `first` to `longest` during the first half. The paper's code grows it by
+    a fixed 50 frames, and so never trains the longest pairs of a video with more than 71 frames.
+
+    >>> max_frame_gap(20, 100, 0.25)
+    60.0
+    """
+    return min(first + max(longest - first, 0) * 2 * fraction, longest)

@@ -12,11 +12,11 @@ import torch
 from torch import Tensor
 from tqdm import tqdm
 
-from omni.config import Config, parse_config
-from omni.errors import DamagedError, OmniError
+from omni.config import Config
+from omni.errors import DamagedError
 from omni.field.checkpoint import is_count, load_checkpoint, restore_optimizer, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT, MEASURES, evaluate_held_out, has_failed
-from omni.field.initialisation import global_motion, surface_depth
+from omni.field.initialisation import global_motion
 from omni.field.model import FAR, NEAR, Field
 from omni.field.motion_layers import find_layers
 from omni.field.objective import Objective
@@ -48,55 +48,33 @@ MAX_ROLLBACKS = 3
 LOG_EVERY, IMAGE_EVERY = 50, 1000
 """Steps between summaries of scalars, and of images."""
 
-PATIENCE = 8
-"""Held-out evaluations without improvement after which a fit ends early."""
-
 RESTART_AT = 0.2
 """Share of the steps after which a failed fit is started anew, once."""
 
 
 _NOT_OF_THE_FIT = ("data", "flow", "descriptors", "output", "device", "threads")
 """Settings that a fit does not depend on, but through what is in the store."""
-_CADENCES = ("checkpoint_seconds", "log_every", "image_every")
 
 
-def fit_key(store: Store, settings: dict[str, Any], imported: str = "") -> str:
-    """Hash of everything that decides the result of a fit: its inputs and settings.
+def fit_key(store: Store, config: Config, imported: str = "") -> str:
+    """Hash the inputs and settings that determine the result of a fit.
 
     Args:
-        store: finished preprocessing.
-        settings: every one, as `to_dict` or a checkpoint has them.
-        imported: hash of another tracker's tracks that supervise the fit; empty without.
+        store: Finished preprocessing.
+        config: Settings of the run.
+        imported: Hash of imported tracks and pins that supervise the fit; empty if there are none.
     """
-    decisive = _decisive(settings)
-    if not decisive["model"].get("planes"):
-        decisive["model"].pop("planes", None)  # as versions without planes had it
-    threshold = settings["flow"]["cycle_threshold"]
-    return digest(decisive, threshold, store.manifest["stages"]["evidence"]["key"], imported)
-
-
-def _decisive(settings: dict[str, Any]) -> dict[str, Any]:
-    """The settings that decide the result of a fit."""
-    kept = {name: value for name, value in settings.items() if name not in _NOT_OF_THE_FIT}
-    optim = {name: value for name, value in settings["optim"].items() if name not in _CADENCES}
-    return kept | {"optim": optim, "model": dict(settings["model"])}
+    settings = {k: v for k, v in to_dict(config).items() if k not in _NOT_OF_THE_FIT}
+    del settings["optim"]["checkpoint_seconds"]
+    stages = store.manifest["stages"]
+    supervision = stages.get("chained", stages["evidence"])["key"]
+    return digest(settings, config.flow.cycle_threshold, supervision, imported)
 
 
 def is_same_fit(state: dict[str, Any], store: Store, config: Config, imported: str = "") -> bool:
-    """Whether a checkpoint's untrusted `state` belongs to the fit of these inputs and settings.
-
-    Its key is checked with the settings that it was written with. So those that omni has got or
-    dropped since then do not matter, as long as all others are the same.
-    """
-    try:
-        settings = state["config"]
-        written = to_dict(parse_config(settings, "the checkpoint"))
-        if state["key"] != fit_key(store, settings, imported):
-            return False
-    except (OmniError, KeyError, TypeError, ValueError, AttributeError):
-        return False
-    same_threshold = written["flow"]["cycle_threshold"] == config.flow.cycle_threshold
-    return same_threshold and _decisive(written) == _decisive(to_dict(config))
+    """Return whether an untrusted checkpoint belongs to the fit of these inputs and settings."""
+    key = state.get("key")
+    return isinstance(key, str) and key == fit_key(store, config, imported)
 
 
 def fit_progress(
@@ -258,7 +236,7 @@ class Trainer:
 
         On its own, so that nothing of a batch too large for the memory outlives the failure.
         """
-        config, batch = self.config, self.sampler.draw()
+        config, batch = self.config, self.sampler.draw(fraction)
         shape = *batch.visible.shape, config.render.samples
         jitter = torch.rand(shape, generator=self.generator, device=self.device).sub(0.5)
         weights = term_weights(config.loss, fraction)
@@ -287,7 +265,9 @@ class Trainer:
         """Whether the fit, while it is early, shows that it needs another start."""
         optim = self.config.optim
         early = self.step <= RESTART_AT * optim.steps < self.step + optim.evaluate_every
-        return early and has_failed(result) and self.restarts == 0
+        # Without layers, depth order and long gaps are learned later than this test is made.
+        layered = self.field.surface is not None
+        return layered and early and has_failed(result) and self.restarts == 0
 
     def _restart(self, result: dict[str, float]) -> None:
         """Start from other weights, and from the opposite depths if their order is inverted."""
@@ -301,7 +281,7 @@ class Trainer:
         self.restarts, self.step, self.history = 1, 0, []
         self.field = self._new_field(self.config.seed + 1000003)
         self._initialise()
-        if result["in_front"] > LARGEST_IN_FRONT:
+        if self.field.surface is not None and result["in_front"] > LARGEST_IN_FRONT:
             with torch.no_grad():
                 self.field.surface.depth.neg_().add_(NEAR + FAR)
                 if self.field.planes is not None:  # every layer keeps its motion
@@ -324,7 +304,7 @@ class Trainer:
         fixed = [name for name, value in self.field.named_parameters() if not value.requires_grad]
         return copy.deepcopy(
             {
-                "key": fit_key(self.store, to_dict(self.config), self.imported),
+                "key": fit_key(self.store, self.config, self.imported),
                 "config": to_dict(self.config),
                 "num_frames": self.store.num_frames,
                 "step": self.step,
@@ -424,31 +404,27 @@ class Trainer:
         )
 
     def _stalled(self) -> bool:
-        """No held-out improvement above 1 % over the last PATIENCE evaluations."""
-        means = [entry["mean"] for entry in self.history]
-        return len(means) > PATIENCE and min(means[-PATIENCE:]) > 0.99 * min(means[:-PATIENCE])
+        """Return whether the last `optim.patience` evaluations improved by less than 1%."""
+        means, count = [entry["mean"] for entry in self.history], self.config.optim.patience
+        return 0 < count < len(means) and min(means[-count:]) > 0.99 * min(means[:-count])
 
     def _new_field(self, seed: int) -> Field:
         """Random weights."""
         config = self.config
         torch.manual_seed(seed)
         field = Field(self.store.num_frames, config.model, config.render, self.device)
-        field.surface.requires_grad_(config.loss.surface.weight > 0)
         return field.to(self.device)
 
     @torch.no_grad()
     def _initialise(self) -> None:
-        """Give the field its motion and surface maps, from the flows and the long tracks."""
+        """Initialize the global motion and, if the field has a layer map, the motion layers."""
         config, store, field = self.config, self.store, self.field
         motion = global_motion(store, config.flow.cycle_threshold)
         field.motion.matrices.copy_(torch.from_numpy(motion))
-        if field.planes is not None and self.tracks is not None:
+        if field.surface is not None and field.planes is not None and self.tracks is not None:
             planes, cells = config.model.planes, config.model.surface
             maps, shown = find_layers(store, motion, self.tracks, planes, cells)
             field.planes.start_from(torch.from_numpy(maps))
             # In place: the maps of a minute of video take a fifth of a gigabyte.
             indices = field.surface.depth.copy_(torch.from_numpy(shown))
             indices.add_(0.5).mul_(FAR - NEAR).div_(planes)
-        else:
-            depth = surface_depth(store, motion, config.model.surface)
-            field.surface.depth.copy_(torch.from_numpy(depth))

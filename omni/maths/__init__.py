@@ -28,6 +28,7 @@ from omni.maths.pauses import frame_weights, frames_since, spread_frames
 from omni.maths.quantisation import (
     EVIDENCE_BY_CODE,
     FLOW_SCALE,
+    NO_FLOW,
     SPACING,
     Evidence,
     PairMaps,
@@ -55,6 +56,7 @@ __all__ = [
     "EVIDENCE_BY_CODE",
     "Evidence",
     "FLOW_SCALE",
+    "NO_FLOW",
     "PairMaps",
     "REFERENCE_SIDE",
     "Region",

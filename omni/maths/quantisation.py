@@ -13,6 +13,7 @@ __all__ = [
     "EVIDENCE_BY_CODE",
     "FLOW_SCALE",
     "Evidence",
+    "NO_FLOW",
     "PairMaps",
     "SPACING",
     "decode_descriptors",
@@ -26,6 +27,9 @@ __all__ = [
 
 FLOW_SCALE = 32
 """int16 flow is pixels x 32: steps of 1/32 pixel up to 1023 pixels."""
+
+NO_FLOW = -32768
+"""Code of a missing flow vector. `encode_flow` never produces it."""
 
 SPACING = 2
 """Pixels between the rows, and between the columns, at which far flow is kept."""
@@ -151,7 +155,8 @@ class Evidence(Generic[Array]):
     error: forward-backward error in pixels (saturates at 9.3).
     occluded: the first cycle fails, the second closes, the target lies inside: the point is
         hidden in the target frame and the flow still plausible (OmniMotion's double cycle).
-    valid: the target lies inside the frame, on the same side of every cut, on the same mask label.
+    valid: the target lies inside the frame, on the same side of every cut, on the same mask label,
+        and passes the appearance filter if that is enabled.
     """
 
     error: Array

@@ -2,10 +2,11 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
+from omni.config import TrackSource
 from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.run.folder import Run, load, preprocessed_run
@@ -39,6 +40,7 @@ def export(
     covering: bool = False,
     stabilise: bool = False,
     edits: bool = True,
+    source: TrackSource | Literal["auto"] = "auto",
     **options: Any,
 ) -> None:
     """Write trajectories of a run, for the program that reads the extension of the file.
@@ -58,6 +60,7 @@ def export(
         stabilise: positions as if the camera had not moved since the first frame.
         edits: heed the corrections made by hand. Tracks rejected are left out, but for those of a
             dense export, which are hidden; where a track was split, the other point's is added.
+        source: Source of the tracks; see `Run.with_source`.
         options: of `Tracks.save`.
 
     Raises:
@@ -81,7 +84,7 @@ def export(
     elif covering:
         _refuse("cover looks for points in every frame", {"times": times})
     opened = run if isinstance(run, Run) else load(run)
-    opened = opened if edits else opened.uncorrected()
+    opened = (opened if edits else opened.uncorrected()).with_source(source)
     output = opened.config.output
     start = output.frame if frame is None else opened.store.timeline.index(frame)
     make_folder(path.parent)
@@ -166,6 +169,7 @@ def export_maps(
     reference: int | None = None,
     grid: int | None = None,
     down: bool = False,
+    source: TrackSource | Literal["auto"] = "auto",
 ) -> list[Path]:
     """Write dense maps for compositing, one EXR for each frame; see `omni.views.maps`.
 
@@ -177,17 +181,20 @@ def export_maps(
         grid: stride in original pixels of what is tracked; between, maps are interpolated.
             Default: about as fine as the frames are processed.
         down: whether v of a smart vector points down; see `omni.views.smart_vectors`.
+        source: Source of the tracks behind stmap, sigma and visibility; see `Run.with_source`.
 
     Raises:
         OmniError: no such run or frame, or the files cannot be written.
     """
     pattern = Path(pattern)
     check_pattern(pattern)
+    if kind in ("motion", "stmap_back", "smartvector"):
+        _refuse(f"the map {kind} is not computed from tracks", {"--source": source != "auto"})
     make_folder(pattern.parent)
     if kind == "motion":
         store = preprocessed_run(Path(run)).store
         return write_maps(pattern, store.timeline.numbers, motion_maps(store), half=True)
-    opened = load(run)
+    opened = load(run).with_source(source)
     timeline = opened.store.timeline
     chosen = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":

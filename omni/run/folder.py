@@ -21,13 +21,13 @@ from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 import torch
 from PIL import Image
 
-from omni.config import Config, load_config, preset_for, to_yaml
+from omni.config import Config, TrackSource, load_config, preset_for, to_yaml
 from omni.errors import OmniError
 from omni.field import Field, LongTracks, load_field
 from omni.run.edits import Edits, check_edits
@@ -50,6 +50,7 @@ from omni.tracking import (
     WEIGHTS,
     Corrections,
     Explanation,
+    FieldTracker,
     Links,
     Reader,
     Tracks,
@@ -174,11 +175,39 @@ class Run:
         fitted, made = self.fitted, self.edits.of_tracks if self._corrected else ()
         if self._reader is None:
             field = fitted[0] if fitted else None
-            self._reader = Reader(self.store, field, self.config.output.chunk, self.matches)
+            field_only = field is not None and self.config.output.source == "field"
+            kind = FieldTracker if field_only else Reader
+            self._reader = kind(self.store, field, self.config.output.chunk, self.matches)
         if self._reader.corrections.edits != made:
             check_edits(made, self.store)
             self._reader.corrections = replace(self._reader.corrections, edits=made)
         return self._reader
+
+    def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
+        """Return a view of this run whose tracks come from the given source.
+
+        Args:
+            source: "field" for the fitted field alone, "fused" for the selection among flow chains
+                and the field, or "auto" for the setting `output.source`.
+
+        Raises:
+            OmniError: The source is unknown, or it is "field" and the run has no fit.
+
+        >>> dense = run.with_source("field").dense(frame=0, stride=4)  # doctest: +SKIP
+        """
+        if source not in ("auto", "fused", "field"):
+            raise OmniError(f"unknown track source {source!r}: use auto, fused or field")
+        if source == "field" and not self.fitted:
+            raise OmniError(
+                f"{self.folder} has no fitted field: run `omni fit {self.folder}` first, or use "
+                "--source fused"
+            )
+        if source == "auto" or source == self.config.output.source:
+            return self
+        view = copy(self)
+        view.config = replace(self.config, output=replace(self.config.output, source=source))
+        view.forget_reader()
+        return view
 
     def uncorrected(self) -> "Run":
         """The same run as it was found, without any correction."""
@@ -251,9 +280,23 @@ class Run:
         spacing = round((stride or output.grid) * len(frames) ** 0.5)
         return np.concatenate([region.queries(frame, spacing) for frame in frames])
 
-    def tracks(self, query_points: np.ndarray, times: np.ndarray | None = None) -> Tracks:
-        """Trajectories of `(N, 3)` queries `(t, y, x)`; see `Reader.tracks`."""
-        return self.reader.tracks(query_points, times)
+    def tracks(
+        self,
+        query_points: np.ndarray,
+        times: np.ndarray | None = None,
+        source: TrackSource | Literal["auto"] = "auto",
+    ) -> Tracks:
+        """Track points forward and backward from their query times.
+
+        Args:
+            query_points: (N, 3) queries (t, y, x) in pixels of the original video.
+            times: (T,) times in frames, which may be fractional. Defaults to every frame.
+            source: Source of the tracks; see `with_source`.
+
+        Raises:
+            OmniError: A query or time is outside the video, or the source is unavailable.
+        """
+        return self.with_source(source).reader.tracks(query_points, times)
 
     def dense(self, frame: float = 0, stride: int = 1, exact: bool = False) -> Tracks:
         """Trajectories of every `stride`-th pixel of a frame, row by row; see `pixel_reader`."""
@@ -267,7 +310,12 @@ class Run:
         whole frames have anchors. With `exact` every pixel is answered among all its candidates.
         """
         anchors = node_grid(self.store.size)[0][..., 0].size
-        if exact or count <= anchors or frame != int(frame):
+        if (
+            exact
+            or count <= anchors
+            or frame != int(frame)
+            or isinstance(self.reader, FieldTracker)
+        ):
             return self.reader
         return self.dense_reader(int(frame))
 

@@ -220,10 +220,7 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     if method == "optimize":
         return run.tracks(query_points)
     if method == "field":
-        estimate = run.reader.follow(query_points, np.arange(run.store.num_frames))
-        xy, visibility = run.store.region.original(estimate.xy), estimate.visibility
-        arrays = xy, visibility > 0.5, visibility, visibility, np.full_like(visibility, np.nan)
-        return Tracks(*arrays, query_points, run.store.video_size, run.store.timeline)
+        return run.tracks(query_points, source="field")
     if method == "track":
         return Reader(run.store, None, run.config.output.chunk).tracks(query_points)
     return baseline(run.store, query_points, cast(Method, method))

@@ -96,13 +96,15 @@ def optimize(
             torch.__version__,
         )
     with held(folder, lambda folder: new_run(folder, settings)) as opened:
-        if inputs.video is not None and opened.device.type == "cpu":
+        if inputs.video is not None:
             points = inputs.video.region(0).queries(0, settings.output.grid)
-            log.info("after preprocessing: %s", forecast(settings, len(inputs.video), len(points)))
+            estimate = forecast(settings, len(inputs.video), len(points), opened.device)
+            log.info("after preprocessing: %s", estimate)
         preprocess_video(inputs, opened)
         if matches is not None:
             import_matches(opened, matches)
-        _integrate_chains(opened)
+        if settings.output.source == "fused":
+            _integrate_chains(opened)
         fit(opened)
         export(opened, opened.folder / "tracks.npz", queries, edits=False)
         if refit:
@@ -222,7 +224,8 @@ def make_trainer(
     """A trainer for a store, supervised by its flows, its integrated chains, imported tracks, and
     tracks through pins.
     """
-    tracks = long_tracks(store, matches, pinned) if config.sampling.tracks else None
+    needed = config.sampling.tracks or config.render.samples == 1  # layers are found from tracks
+    tracks = long_tracks(store, matches, pinned) if needed else None
     return Trainer(store, config, checkpoint, device, tracks, _hash(matches, pins))
 
 

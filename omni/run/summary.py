@@ -3,17 +3,19 @@
 import timeit
 
 import numpy as np
+import torch
 
 from omni.config import Config
+from omni.field import estimate_fit_cost
 from omni.run.folder import Run
 from omni.system import single_threaded_opencv
 from omni.tracking import Tracks
 
 __all__ = ["forecast", "quality"]
 
-_STEP_SECONDS, _START_SECONDS, _TRACK_SECONDS = 4e-5, 0.07, 1.1e-4
-"""Of the fit for each sample, and before it for each frame, and of the read-out for each point in
-each frame, on a CPU whose `_flow_seconds` are _REFERENCE."""
+_START_SECONDS, _TRACK_SECONDS = 0.07, 1.1e-4
+"""Layer initialization per frame and fused tracking per point and frame, on a CPU for which
+`_flow_seconds` returns _REFERENCE."""
 _REFERENCE = 0.08
 
 _READ_OUTS = 2
@@ -24,20 +26,24 @@ _FLAT, _UNRELIABLE = 1.5, 0.75
 neighbouring frames, below which a word is due."""
 
 
-def forecast(config: Config, num_frames: int, points: int) -> str:
-    """Roughly how long fit and read-out take on this CPU after preprocessing, in words.
+def forecast(config: Config, num_frames: int, points: int, device: torch.device) -> str:
+    """Describe the approximate time and disk space of the stages after preprocessing.
 
     Args:
-        config: settings of the run.
-        num_frames: of the video.
-        points: whose tracks are exported.
+        config: Settings of the run.
+        num_frames: Number of frames.
+        points: Number of exported tracks.
+        device: Device on which the field is fitted.
     """
-    speed = _flow_seconds() / _REFERENCE
-    sampling, samples = config.sampling, config.render.samples
-    fit = config.optim.steps * sampling.pairs * sampling.points * samples * _STEP_SECONDS
-    fit += num_frames * _START_SECONDS
-    tracks = _READ_OUTS * points * num_frames * _TRACK_SECONDS
-    return f"fit about {_words(speed * fit)}, tracks about {_words(speed * tracks)}"
+    cost, slowdown = estimate_fit_cost(config, num_frames, device), _flow_seconds() / _REFERENCE
+    fit = cost.seconds + (config.render.samples == 1) * num_frames * _START_SECONDS * slowdown
+    per_position = 2 * cost.ray_seconds  # to the target frame and back
+    if config.output.source == "fused":
+        per_position += _READ_OUTS * _TRACK_SECONDS * slowdown
+    return (
+        f"fit about {_words(fit)}, tracks about {_words(points * num_frames * per_position)}, "
+        f"checkpoint {max(cost.checkpoint_bytes / 1e6, 1):.0f} MB on disk"
+    )
 
 
 def _flow_seconds() -> float:
@@ -56,6 +62,8 @@ def _flow_seconds() -> float:
 
 
 def _words(seconds: float) -> str:
+    if seconds >= 5400:
+        return f"{seconds / 3600:.1f} h"
     return f"{max(1, round(seconds))} s" if seconds < 90 else f"{seconds / 60:.0f} min"
 
 

@@ -15,6 +15,7 @@ from omni.tracking.appearance import path_differences
 from omni.tracking.corrections import KINDS, Corrections, Edit, doubt
 from omni.tracking.dense import anchor_stage, answer_anchors, write_dense
 from omni.tracking.explanation import Explanation
+from omni.tracking.field_tracker import FieldTracker
 from omni.tracking.formats import FORMATS, chosen_format, corner_pin, read_queries, track_names
 from omni.tracking.links import Links, sample_flow
 from omni.tracking.pins import ControlPoints
@@ -33,6 +34,7 @@ __all__ = [
     "ErrorModel",
     "Explanation",
     "FORMATS",
+    "FieldTracker",
     "KINDS",
     "Links",
     "Reader",

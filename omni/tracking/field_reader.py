@@ -20,7 +20,7 @@ from omni.maths import (
     processing_size,
 )
 from omni.store import Store
-from omni.system import out_of_memory
+from omni.system import Progress, out_of_memory, unwatched
 from omni.tracking.fusion import FieldEstimate
 
 __all__ = ["FieldReader"]
@@ -51,18 +51,24 @@ class FieldReader:
         self.device = torch.device("cpu") if field is None else next(field.parameters()).device
 
     @torch.no_grad()
-    def follow(self, query_points: np.ndarray, times: np.ndarray) -> FieldEstimate:
-        """The field's estimate alone.
+    def follow(
+        self, query_points: np.ndarray, times: np.ndarray, progress: Progress = unwatched
+    ) -> FieldEstimate:
+        """Map queries to other times through the canonical volume.
+
+        Visibility is the transmittance in front of the mapped point (OmniMotion, supplement). With
+        one sample per ray there is no transmittance, and a cycle test is used instead.
 
         Args:
             query_points: (N, 3) t, y, x in original pixels.
             times: (T,) times in frames.
+            progress: Called with the number of finished queries.
         """
-        shape = (len(query_points), len(times))
-        found = FieldEstimate(np.empty((*shape, 2), np.float32), np.empty(shape, np.float32))
+        values = np.empty((len(query_points), len(times), 4), np.float32)
         for index in _same_time(query_points[:, 0], max(1, self.chunk // 4)):
-            found.xy[index], found.visibility[index] = self._follow(query_points[index], times)
-        return found
+            values[index] = self._follow(query_points[index], times)
+            progress(len(index))
+        return FieldEstimate(values[..., :2].copy(), values[..., 2], values[..., 3])
 
     @torch.no_grad()
     def render(self, time: float, short_side: int = 0) -> tuple[np.ndarray, np.ndarray]:
@@ -87,25 +93,29 @@ class FieldReader:
         self._in_chunks(len(xy), render_rays)
         return color.view(*size, 3).numpy(), depth.view(size).numpy()
 
-    def _follow(self, points: np.ndarray, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Positions `(n, T, 2)` in processing pixels and visibility `(n, T)`; one query time."""
+    def _follow(self, points: np.ndarray, times: np.ndarray) -> np.ndarray:
+        """Return x, y, visibility and cycle error (n, T, 4) of queries that share their time."""
         assert self.field is not None
         start = torch.from_numpy(self.region.position_of(points)).to(self.device)
         moment = torch.tensor([float(points[0, 0])], device=self.device)
         rays = self.field.cast(moment, normalize(start, self.size)[None])
         moments = torch.as_tensor(times, dtype=torch.float32, device=self.device)
         near = SAME_POINT * min(self.size) / REFERENCE_SIDE
-        positions, visibility = [], []
+        parts = []
         for part in moments.split(max(1, self.chunk // len(start))):
             arrived, _ = self.field.follow(_repeated(rays, len(part)), part)
             seen = self.field.cast(part, arrived[..., :2])
             back, _ = self.field.follow(seen, moment.expand_as(part))
             away = (denormalize(back[..., :2], self.size) - start).norm(dim=-1)
             pixels = denormalize(arrived[..., :2], self.size)
-            probability = torch.sigmoid(4 * (1 - away / near)) * inside(pixels, self.size)
-            positions.append(pixels.transpose(0, 1).cpu().numpy())
-            visibility.append(probability.T.cpu().numpy())
-        return np.concatenate(positions, axis=1), np.concatenate(visibility, axis=1)
+            if self.field.surface is None:
+                margin = self.field.render.occlusion_margin + seen.step
+                visibility = seen.transmittance_at(arrived[..., 2] - margin)
+            else:
+                visibility = torch.sigmoid(4 * (1 - away / near))
+            visibility = visibility * inside(pixels, self.size)
+            parts.append(torch.dstack([pixels, visibility, away]).transpose(0, 1).cpu().numpy())
+        return np.concatenate(parts, axis=1)
 
     def _in_chunks(self, total: int, work: Callable[[slice], None]) -> None:
         """Call `work(rows)` for all rows; when out of memory, halve the chunk and continue."""

@@ -33,10 +33,13 @@ class FieldEstimate(Rows):
     Attributes:
         xy: (N, T, 2) float32 processing pixels.
         visibility: (N, T) float32 probability that the point is visible.
+        cycle_error: (N, T) float32 distance in pixels between the query and the surface that is
+            visible at the estimated position, mapped back to the query's time.
     """
 
     xy: np.ndarray
     visibility: np.ndarray
+    cycle_error: np.ndarray
 
 
 def bridged_path(chains: Chains, camera: Camera, field: FieldEstimate | None = None) -> np.ndarray:

@@ -217,18 +217,23 @@ class Reader(FieldReader):
         own = next((each for query, each in pinned.items() if is_same(points, query)[0]), None)
         found = own.right if own else self._uncorrected(points, frames)
         starts, part = (own.places, own.part) if own else (points, np.zeros_like(frames))
-        _, selected = self.answer(starts)
-        best = np.array(FOLLOWED)[selected.source[part, frames].T]
+        sources, visibility = self._trace_sources(starts)
+        best = sources[part, frames].T
         led = own.led if own else np.where((track.tracks != found.tracks)[0].any(1), LED, "")
         followed, second = np.where(led == "", best, (led, best[0]))
         path, shown = self.region.processed(track.tracks), track.visible[0]
         reasons = {"by hand": found.visible[0]}
         reasons |= {name: where[0] for name, where in self._unseen(points, path, frames).items()}
         reasons["no flow leads there"] = self.connected != self.connected[round(points[0, 0])]
-        reasons["something covers it"] = selected.visibility[part, frames] < 0.5
+        reasons["something covers it"] = visibility[part, frames] < 0.5
         reasons["its place is not certain"] = ~shown
         hidden = np.select([where & ~shown for where in reasons.values()], list(reasons), "")
         return Explanation(track, followed, second, hidden, np.isin(frames, placed))
+
+    def _trace_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the names of the two best sources (N, T, 2) and the visibility (N, T)."""
+        _, selected = self.answer(queries)
+        return np.array(FOLLOWED)[selected.source], selected.visibility
 
     def control_points(self) -> ControlPoints:
         """The points that were pinned, processing pixels."""

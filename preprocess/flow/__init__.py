@@ -6,7 +6,7 @@ methods, `mixed` joins the first with another, and `registry` selects one of the
 and `omni.preprocess.parallel`.
 """
 
-from omni.preprocess.flow.compute import compute_flows
+from omni.preprocess.flow.compute import compute_flows, levels_by_gap
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.pairs import schedule, way
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
@@ -23,6 +23,7 @@ __all__ = [
     "accepts",
     "compose",
     "compute_flows",
+    "levels_by_gap",
     "resolve_provider",
     "sample",
     "schedule",

@@ -120,21 +120,28 @@ def test_dictionary_is_plain_yaml_and_digest_sees_every_change():
     assert digest(to_dict(config)) == digest(to_dict(Config())) != digest(to_dict(other))
 
 
-def test_a_setting_that_is_gone_is_read_where_it_changed_nothing_and_refused_where_it_did(tmp_path):
-    path = tmp_path / "config.yaml"
-    path.write_text("flow: {refine: true, max_gap: 8}\n")
-    assert load_config(str(path)).flow.max_gap == 8
-    path.write_text("flow: {refine: false, max_gap: 8}\n")
-    with pytest.raises(OmniError, match="flow.refine is always True in this version, not False"):
-        load_config(str(path))
-    assert load_config("", ["flow.refine=true", "optim.log_every=7"]) == Config()
-    with pytest.raises(OmniError, match="--set: model.code is always spline in this version"):
-        load_config("", ["model.code=gabor"])
-
-
 def test_a_value_out_of_range_in_a_file_may_be_set_right_on_the_command_line(tmp_path):
     path = tmp_path / "config.yaml"
     path.write_text("optim: {steps: 0}\n")
     with pytest.raises(OmniError, match="optim.steps must lie between 1"):
         load_config(str(path))
     assert load_config(str(path), ["optim.steps=5"]).optim.steps == 5
+
+
+@pytest.mark.parametrize(
+    ("override", "message"),
+    [("flow.pairs=sparse", "flow.chain requires"), ("descriptors.provider=none", "DINOv2")],
+)
+def test_contradictory_settings_are_rejected(override, message):
+    with pytest.raises(OmniError, match=message):
+        load_config("omnimotion", [override])
+
+
+def test_omitted_settings_keep_their_defaults_and_given_ones_apply(tmp_path):
+    model = to_dict(Config())["model"]
+    del model["planes"]
+    (tmp_path / "config.yaml").write_text(yaml.safe_dump({"model": model}))
+    config = load_config(
+        str(tmp_path / "config.yaml"), ["optim.patience=0", "sampling.gap_start=9"]
+    )
+    assert (config.model.planes, config.optim.patience, config.sampling.gap_start) == (24, 0, 9)

@@ -131,7 +131,9 @@ def test_a_fit_goes_on_on_another_device(small_store, small_config, tmp_path):
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
-@pytest.mark.parametrize("settings", [["cpu"], ["default"], ["default", "render.samples=4"]])
+@pytest.mark.parametrize(
+    "settings", [["cpu"], ["default"], ["omnimotion", "model.grid_log2_size=12"]]
+)
 def test_a_step_of_the_fit_is_captured_and_waits_for_nothing(
     small_store, settings, device, tmp_path
 ):
@@ -147,6 +149,20 @@ def test_a_step_of_the_fit_is_captured_and_waits_for_nothing(
     assert isinstance(trainer.update, CapturedUpdate) and not trainer.update.refused
     moved = zip(trainer.field.bijection.parameters(), before, strict=True)
     assert any(not torch.equal(now, then) for now, then in moved)
+
+
+def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, monkeypatch, tinycudann):
+    monkeypatch.setattr("omni.field.trainer.HELD_OUT", 64)
+    sizes = "sampling.pairs=2 sampling.points=4 model.grid_log2_size=12 optim.steps=4".split()
+    config, device = load_config("omnimotion", sizes), torch.device("cuda")
+    whole, first = (make_trainer(small_store, config, tmp_path / name, device) for name in "ab")
+    whole.run()
+    first._is_stopped = lambda: first.step == 2
+    first.run()
+    resumed = make_trainer(small_store, config, first.path, device)
+    resumed.run()
+    assert (first.step, resumed.step) == (2, 4)
+    assert all(map(torch.equal, whole.field.parameters(), resumed.field.parameters()))
 
 
 def test_without_room_on_the_device_flow_stays_on_the_disk(

@@ -5,7 +5,7 @@ No files and no choice of device. May import `omni.maths` and the sizes in `omni
 
 from omni.field.model.bijection import Coupling, GlobalMotion, RealNVP, SplineCode
 from omni.field.model.canonical import CanonicalVolume
-from omni.field.model.field import Field, Rays, SurfaceMap
+from omni.field.model.field import Field, LayerMap, Rays
 from omni.field.model.networks import GridEncoding, grid_encoding
 from omni.field.model.rendering import FAR, NEAR, composite, distortion
 
@@ -16,11 +16,11 @@ __all__ = [
     "Field",
     "GlobalMotion",
     "GridEncoding",
+    "LayerMap",
     "NEAR",
     "Rays",
     "RealNVP",
     "SplineCode",
-    "SurfaceMap",
     "composite",
     "distortion",
     "grid_encoding",

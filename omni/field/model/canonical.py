@@ -8,6 +8,10 @@ from omni.field.model.networks import grid_encoding
 
 __all__ = ["CanonicalVolume", "contract"]
 
+DENSITY_BIAS = -4.0
+"""Offset of the raw density. An untrained volume absorbs about 40% of the light, so that samples at
+every depth receive a gradient."""
+
 
 def contract(x: Tensor) -> Tensor:
     """Map all of space into the ball of radius 2; the identity inside the unit ball.
@@ -31,7 +35,7 @@ class CanonicalVolume(nn.Module):
     """Density and colour of the contracted canonical point: multi-resolution grid, small network.
 
     `device` is where it will live: on a GPU tiny-cuda-nn may compute the grid.
-    Density is `softplus(raw - 1)`, colour `sigmoid(raw)`.
+    Density is `softplus(raw + DENSITY_BIAS)`, colour `sigmoid(raw)`.
     """
 
     def __init__(
@@ -52,4 +56,4 @@ class CanonicalVolume(nn.Module):
         """Density `(...)`, non-negative, and colour `(..., 3)` in [0, 1] of points `(..., 3)`."""
         x = contract(points)
         raw = self.network(self.encoding((x.reshape(-1, 3) + 2) / 4).view(*x.shape[:-1], -1))
-        return softplus(raw[..., 0] - 1), torch.sigmoid(raw[..., 1:])
+        return softplus(raw[..., 0] + DENSITY_BIAS), torch.sigmoid(raw[..., 1:])

@@ -8,13 +8,14 @@ from dataclasses import dataclass
 
 import torch
 from torch import Tensor, nn
+from torch.nn.functional import pad
 
 from omni.config import ModelConfig, RenderConfig
 from omni.field.model import rendering
 from omni.field.model.bijection import GlobalMotion, PlaneMotion, RealNVP, SplineCode
 from omni.field.model.canonical import CanonicalVolume
 
-__all__ = ["Field", "Rays", "SurfaceMap"]
+__all__ = ["Field", "LayerMap", "Rays"]
 
 
 @dataclass
@@ -43,54 +44,20 @@ class Rays:
         """(K, N)."""
         return rendering.composite(self.weight, self.depth[..., None])[..., 0]
 
+    def transmittance_at(self, depth: Tensor) -> Tensor:
+        """Compute the fraction of light (K, N) that reaches a depth (K, N) on each ray."""
+        return rendering.transmittance_at(self.weight, self.depth, self.step, depth)
 
-class SurfaceMap(nn.Module):
-    """Depth of the visible surface: one learnable map per frame.
 
-    Rays are sampled around it, so that four samples replace the original's 32.
+class LayerMap(nn.Module):
+    """Depth of the motion layer that is visible in each cell of each frame. It is not trained.
+
+    There is no surface between two layers, so the map is not interpolated.
     """
 
     def __init__(self, num_frames: int, cells: int):
         super().__init__()
-        self.depth = nn.Parameter(torch.ones(num_frames, cells, cells))
-
-    def at(self, times: Tensor, xy: Tensor) -> Tensor:
-        """Depth `(K, N)` at normalised `xy` `(K, N, 2)`: bilinear in space, linear in time."""
-        num_frames, cells, _ = self.depth.shape
-        times = times.clamp(0, num_frames - 1)
-        first = times.floor().long().clamp(max=max(num_frames - 2, 0))
-        later = (first + 1).clamp(max=num_frames - 1)
-        blend = (times - first)[:, None]
-        position = ((xy + 1) * (cells / 2) - 0.5).clamp(0, cells - 1)
-        # Where a mapping has diverged the position is NaN; its index must be valid all the same.
-        corner = position.detach().nan_to_num().floor().clamp(0, cells - 2)
-        fx, fy = (position - corner).unbind(-1)
-        column, row = corner.long().unbind(-1)
-        offset = row * cells + column
-        flat = self.depth.flatten()
-
-        def gather(index: Tensor) -> Tensor:
-            # Not `flat[index]`, whose gradient several threads sum in no fixed order.
-            return flat.index_select(0, index.flatten()).view_as(index)
-
-        def bilinear(frame: Tensor) -> Tensor:
-            index = frame[:, None] * cells * cells + offset
-            top = gather(index) * (1 - fx) + gather(index + 1) * fx
-            bottom = gather(index + cells) * (1 - fx) + gather(index + cells + 1) * fx
-            return top * (1 - fy) + bottom * fy
-
-        depth = bilinear(first)
-        # While training all times are frames; to look at them would be to wait for the device.
-        if not self.training and bool((blend > 0).any()):
-            depth = depth * (1 - blend) + bilinear(later) * blend
-        return depth
-
-
-class LayerMap(SurfaceMap):
-    """Depth of the layer visible in each cell of each frame.
-
-    Between two layers there is no surface, so nothing is interpolated.
-    """
+        self.depth = nn.Parameter(torch.ones(num_frames, cells, cells), requires_grad=False)
 
     def at(self, times: Tensor, xy: Tensor) -> Tensor:
         """Depth `(K, N)` in the cell and the frame nearest to normalised `xy` `(K, N, 2)`."""
@@ -134,7 +101,7 @@ class Field(nn.Module):
         self.planes = PlaneMotion(num_frames, model.planes) if model.planes else None
         if self.planes is not None:
             self.motion.requires_grad_(False)  # whatever it misses, the planes can do
-        self.surface = (LayerMap if model.planes else SurfaceMap)(num_frames, model.surface)
+        self.surface = LayerMap(num_frames, model.surface) if render.samples == 1 else None
         self.volume = CanonicalVolume(
             model.canonical_hidden, model.grid_levels, model.grid_log2_size, device
         )
@@ -167,7 +134,7 @@ class Field(nn.Module):
         return _uncentered(local)
 
     def cast(self, times: Tensor, xy: Tensor, jitter: Tensor | None = None) -> Rays:
-        """Sample the rays of pixels.
+        """Sample pixel rays over the whole depth range, or at the layer map if there is one.
 
         Args:
             times: `(K,)` frames, any real value.
@@ -178,21 +145,23 @@ class Field(nn.Module):
             Rays with `(K, N, S)` samples.
         """
         samples, xy = self.render.samples, xy.to(self.volume.network_dtype)
-        # The map has a loss of its own. Through the sample positions the flow loss would move it
-        # along the ray, a direction that flow does not constrain.
-        surface = self.surface.at(times, xy).detach()
-        depth = rendering.guided_depths(surface, samples, jitter)
-        step = 2 * rendering.HALF_WIDTH / max(samples - 1, 1)
+        if self.surface is not None:
+            depth = self.surface.at(times, xy)[..., None]
+        else:
+            offset = xy.new_zeros(*xy.shape[:2], samples) if jitter is None else jitter
+            depth = rendering.stratified_depths(offset)
+        step = (rendering.FAR - rendering.NEAR) / samples
         points = torch.cat([xy[..., None, :].expand(*depth.shape, 2), depth[..., None]], dim=-1)
         canonical = self.to_canonical(times, points.flatten(1, 2)).view(points.shape)
         density, color = self.volume(canonical.to(depth.dtype))
-        weight = rendering.weights(rendering.alpha(density, step))
+        # Every pixel shows a surface, so the last sample is opaque and the weights sum to one.
+        # Otherwise the distortion loss would be minimized by an empty volume.
+        opacity = pad(rendering.alpha(density[..., :-1], step), (0, 1), value=1.0)
+        weight = rendering.weights(opacity)
         return Rays(canonical, depth, weight, color, step)
 
     def follow(self, rays: Rays, times: Tensor) -> tuple[Tensor, Tensor]:
         """Positions at other times of the surface visible along rays.
-
-        Samples that leave the depth range do not count.
 
         Args:
             rays: K groups.
@@ -203,9 +172,7 @@ class Field(nn.Module):
         """
         flat = rays.canonical.flatten(1, 2)
         mapped = self.from_canonical(times, flat).view(rays.canonical.shape)
-        depth = mapped[..., 2].detach()
-        in_range = (depth > rendering.NEAR) & (depth < rendering.FAR)
-        return rendering.composite(rays.weight * in_range, mapped), mapped
+        return rendering.composite(rays.weight, mapped), mapped
 
     def _promoted(self, points: Tensor) -> Tensor:
         return points if self.training else points.double()

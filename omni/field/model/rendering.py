@@ -6,37 +6,40 @@ axis of every argument unless stated otherwise.
 
 import torch
 from torch import Tensor
+from torch.nn.functional import pad
 
 __all__ = [
     "alpha",
     "composite",
     "distortion",
-    "guided_depths",
+    "stratified_depths",
     "transmittance",
+    "transmittance_at",
     "weights",
 ]
 
 NEAR, FAR = 0.0, 2.0
-HALF_WIDTH = 0.15
-"""Samples along a ray lie within this depth of the surface."""
 UNIT_STEP = (FAR - NEAR) / 31
 """Step length at which `alpha` equals the original's `1 - exp(-density)`: 32 samples in [0, 2]."""
 
 
-def guided_depths(surface: Tensor, samples: int, jitter: Tensor | None) -> Tensor:
-    """Depths `(..., S)` evenly within HALF_WIDTH of a `surface` depth `(...)`.
+def stratified_depths(jitter: Tensor) -> Tensor:
+    """Place one sample in each of S equal bins between NEAR and FAR.
 
-    `jitter` `(..., S)` in [-0.5, 0.5] moves each sample within half a step (training); None
-    gives the middle of each (inference).
+    Args:
+        jitter: (..., S) offsets from the bin centers in [-0.5, 0.5]; zero for inference.
 
-    >>> guided_depths(torch.tensor([1.0]), 3, None)[0].tolist()
-    [0.8500000238418579, 1.0, 1.149999976158142]
+    Returns:
+        (..., S) ascending depths.
+
+    Source: Mildenhall et al., NeRF, eq. 2.
+
+    >>> stratified_depths(torch.zeros(4)).tolist()
+    [0.25, 0.75, 1.25, 1.75]
     """
-    if samples == 1:
-        return surface[..., None]
-    steps = torch.linspace(-1, 1, samples, device=surface.device, dtype=surface.dtype)
-    offset = steps if jitter is None else steps + jitter * 2 / (samples - 1)
-    return surface[..., None] + HALF_WIDTH * offset
+    samples = jitter.shape[-1]
+    centers = torch.arange(samples, device=jitter.device, dtype=jitter.dtype) + 0.5
+    return NEAR + (centers + jitter) * ((FAR - NEAR) / samples)
 
 
 def alpha(density: Tensor, step: float) -> Tensor:
@@ -51,20 +54,33 @@ def alpha(density: Tensor, step: float) -> Tensor:
 
 
 def transmittance(opacity: Tensor) -> Tensor:
-    """Light reaching each sample: `prod_{l<k} (1 - alpha_l)`; 1 at the first.
+    """Compute the fraction of light that reaches each sample, `prod_{l<k} (1 - alpha_l)`.
 
-    Sample by sample, since the gradient of `torch.cumprod` looks for zeros on the host: on a GPU
-    every update would wait, and none could be captured. In double precision, as `cumprod` on a CPU.
+    This sums logarithms because the gradient of `torch.cumprod` synchronizes with the host, which
+    prevents capturing an update as a CUDA graph.
 
     >>> transmittance(torch.tensor([0.5, 0.5, 0.5])).tolist()
     [1.0, 0.5, 0.25]
     """
-    through = torch.ones_like(opacity[..., 0], dtype=torch.double)
-    reaching = [through]
-    for passed in (1 - opacity[..., :-1]).unbind(-1):
-        through = through * passed
-        reaching.append(through)
-    return torch.stack(reaching, dim=-1).to(opacity.dtype)
+    log_transparency = (1 - opacity[..., :-1]).clamp(min=1e-10).log()
+    return pad(log_transparency.cumsum(-1), (1, 0)).exp()
+
+
+def transmittance_at(weight: Tensor, depth: Tensor, step: float, limit: Tensor) -> Tensor:
+    """Compute the fraction of light that reaches a given depth on each ray.
+
+    Args:
+        weight: (..., S) rendering weights, each spread uniformly over its bin.
+        depth: (..., S) depths of the bin centers.
+        step: Length of a bin.
+        limit: (...) depth at which to evaluate the transmittance.
+
+    >>> weight, depth = torch.tensor([0.5, 0.5]), torch.tensor([0.5, 1.5])
+    >>> transmittance_at(weight, depth, 1.0, torch.tensor(1.5)).item()
+    0.25
+    """
+    traversed = ((limit[..., None] - depth) / step + 0.5).clamp(0, 1)
+    return (1 - (weight * traversed).sum(-1)).clamp(0, 1)
 
 
 def weights(opacity: Tensor) -> Tensor:
@@ -97,12 +113,12 @@ def composite(weight: Tensor, values: Tensor) -> Tensor:
 
 
 def distortion(weight: Tensor, depth: Tensor, step: float) -> Tensor:
-    """How widely the weights scatter along each ray `(...)`.
+    """Compute the spread (...) of the weights along rays whose depths ascend.
 
     `sum_kl w_k w_l |z_k - z_l| + step/3 sum_k w_k^2`
 
-    Source: Barron et al., mip-NeRF 360, eq. 15; the O(S^2) form, S is small here.
+    Source: Barron et al., mip-NeRF 360, eq. 15; in the O(S) form of Sun et al., DVGOv2.
     """
-    gaps = (depth[..., :, None] - depth[..., None, :]).abs()
-    pairwise = (weight[..., :, None] * weight[..., None, :] * gaps).sum((-1, -2))
+    moment = weight * depth
+    pairwise = 2 * (moment * weight.cumsum(-1) - weight * moment.cumsum(-1)).sum(-1)
     return pairwise + step / 3 * weight.square().sum(-1)

@@ -24,16 +24,6 @@ def test_a_checkpoint_comes_back_as_it_was_saved(tmp_path):
     assert [p.name for p in tmp_path.iterdir()] == ["checkpoint.pt"], "no temporary file is left"
 
 
-def test_measures_that_older_versions_called_otherwise_get_their_new_names(tmp_path):
-    entry = {"step": 5, "mean": 0.5, "astray": 0.25, "in_front": 0.0}
-    path, good = tmp_path / "checkpoint.pt", {"step": 5, "history": [dict(entry)]}
-    save_checkpoint(path, {"step": 7, "history": [entry, {"mean": 0.4}], "good": good})
-    back = load_checkpoint(path)
-    expected = {"step": 5, "mean": 0.5, "outliers": 0.25, "in_front": 0.0}
-    assert back["history"] == [expected, {"mean": 0.4}] and back["good"]["history"] == [expected]
-    assert list(back["history"][0]) == list(expected), "in the order of a new checkpoint"
-
-
 class Evil:
     def __init__(self, marker):
         self.marker = marker

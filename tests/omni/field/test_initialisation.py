@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from omni.field.initialisation import global_motion, surface_depth
+from omni.field.initialisation import global_motion
 from omni.maths import Camera
 from omni.maths.coords import denormalize, normalize, pixel_centers
 from omni.maths.quantisation import Evidence
@@ -92,24 +92,6 @@ def test_flows_without_a_reliable_pixel_give_the_identity(write_store, tmp_path)
     flows = {pair: background(*pair) for pair in pairs}
     store = write_store(tmp_path, np.zeros((2, *SIZE, 3), np.uint8), pairs, flows, nothing)
     assert np.array_equal(global_motion(store, THRESHOLD), np.tile(np.eye(3)[:2], (2, 1, 1)))
-
-
-def test_what_moves_against_the_background_starts_nearer(store_with):
-    store = store_with(object_)
-    depth = surface_depth(store, global_motion(store, THRESHOLD), 16)
-    assert depth.shape == (FRAMES, 16, 16)
-    on_object = np.zeros(SIZE)
-    on_object[8:40, 20:49] = 1
-    inner = on_object.reshape(16, 3, 16, 4).mean((1, 3))
-    assert depth[:, inner == 1].max() < 0.8 and depth[:, inner == 0].min() > 1.2
-
-
-def test_a_static_scene_starts_at_one_depth(write_store, tmp_path):
-    pairs = [(0, 1), (1, 0)]
-    flows = {pair: np.zeros((*SIZE, 2)) for pair in pairs}
-    store = write_store(tmp_path, np.zeros((2, *SIZE, 3), np.uint8), pairs, flows)
-    depth = surface_depth(store, global_motion(store, THRESHOLD), 8)
-    assert np.allclose(depth, 1.3, atol=1e-3)
 
 
 def test_global_motion_is_kept_for_the_flow_and_the_threshold_it_was_found_with(store_with):

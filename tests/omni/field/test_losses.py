@@ -63,40 +63,13 @@ def test_acceleration_vanishes_for_constant_velocity():
     now, velocity = torch.randn(3, 4, 3), torch.randn(3, 4, 3)
     constant = losses.acceleration(now - velocity, now, now + velocity)
     assert constant.item() == pytest.approx(0, abs=1e-6)
-    assert losses.acceleration(now, now, now + torch.tensor([1.0, 2, 3])).item() == pytest.approx(6)
+    assert losses.acceleration(now, now, now + torch.tensor([1.0, 2, 3])).item() == pytest.approx(2)
 
 
 def test_depth_range_counts_only_the_overshoot():
     depth = torch.tensor([0.0, 1.0, 2.0, -0.5, 2.25])
     expected = (0.25 + 0.0625) / 5
     assert losses.depth_range(depth, 0, 2).item() == pytest.approx(expected)
-
-
-def test_the_surface_map_moves_towards_rendered_depth_and_not_the_reverse():
-    mapped = torch.tensor([[1.2]], requires_grad=True)
-    rendered = torch.tensor([[1.0]], requires_grad=True)
-    losses.surface_map(mapped, rendered).backward()
-    assert mapped.grad.item() > 0 and rendered.grad is None
-
-
-@pytest.mark.parametrize(
-    "depth, visible, hidden, zero",
-    [
-        (1.0, 1, 0, True),
-        (1.3, 1, 0, False),
-        (0.7, 1, 0, False),
-        (1.3, 0, 1, True),
-        (1.05, 0, 1, False),
-        (0.7, 0, 1, False),
-        (0.7, 0, 0, True),
-    ],
-)
-def test_visible_points_lie_on_the_surface_and_hidden_ones_behind_it(depth, visible, hidden, zero):
-    def one(value):
-        return torch.tensor([[float(value)]])
-
-    loss = losses.surface_order(one(depth), one(1), one(visible), one(hidden), margin=0.1)
-    assert (loss.item() < 1e-9) == zero
 
 
 def test_total_weighs_every_term_by_its_ramp():

@@ -1,4 +1,4 @@
-"""Checkpoints of older versions and crafted ones."""
+"""Resuming from crafted checkpoints."""
 
 import os
 import signal
@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import torch
-from fits import at_step, differences, trainer
+from fits import at_step, trainer
 
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
@@ -78,27 +78,6 @@ def test_a_crafted_checkpoint_is_refused(small_store, tiny_config, tmp_path, hal
     run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2)
     with pytest.raises(DamagedError, match=r"c\.pt does not fit itself"):
         run.run()
-
-
-def test_a_checkpoint_with_the_measures_of_older_versions_is_resumed(
-    small_store, tiny_config, tmp_path, halfway, caplog
-):
-    """The share of outliers was called "astray", in the history of the good state as well."""
-    older = load_checkpoint(halfway)
-    for part in (older, older["good"]):
-        assert part["history"]
-        for entry in part["history"]:
-            entry["astray"] = entry.pop("outliers")
-    save_checkpoint(tmp_path / "older.pt", older)
-    save_checkpoint(tmp_path / "today.pt", load_checkpoint(halfway))
-    results = []
-    for name in ("older.pt", "today.pt"):
-        run = trainer(small_store, tiny_config, tmp_path / name, steps=6, evaluate_every=2)
-        run.run()
-        results.append(torch.load(tmp_path / name, weights_only=True))
-    assert "anew" not in caplog.text and differences(*results) == []
-    for part in (results[0], results[0]["good"]):
-        assert all("outliers" in entry and "astray" not in entry for entry in part["history"])
 
 
 CRAFTED = """

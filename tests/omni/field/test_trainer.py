@@ -11,12 +11,11 @@ import torch
 from fits import at_step, differences, trainer
 from omni.preprocess.flow.pairs import schedule
 
-from omni.config import Term
+from omni.config import Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT
-from omni.field.initialisation import surface_depth
-from omni.field.trainer import MAX_ROLLBACKS, fit_key, fit_progress
-from omni.maths.coords import grid_queries, inside
+from omni.field.trainer import MAX_ROLLBACKS, fit_progress
+from omni.maths.coords import grid_queries, inside, pixel_centers
 from omni.system.signals import Interrupted
 from omni.tracking.readout import Reader
 
@@ -30,20 +29,25 @@ def uninterrupted(small_store, tiny_config, tmp_path_factory):
     return load_checkpoint(path)
 
 
-def test_fitting_lowers_the_loss_and_the_held_out_error(fitted):
-    """The background is explained from the start; the square is what is left to fit."""
-    values = [values for _, values in fitted.scalars if "loss/total" in values]
+@pytest.mark.slow
+def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, small_config, tmp_path):
+    """Without layers, global motion explains the background, and the square must be learned."""
+    config = load_config(small_config, ["render.samples=4", "model.planes=0"])
+    run = trainer(small_store, config, tmp_path / "c.pt", steps=450, evaluate_every=150)
+    before, values = run.evaluate(), []
+    run.on_scalars = lambda step, scalars: values.append(scalars)
+    run.run()
     for term, most in (("flow", 0.2), ("photometric", 0.5)):  # the total gains a term on the way
-        losses = [value[f"loss/{term}"] for value in values]
-        assert sum(losses[-3:]) < most * sum(losses[:2]), term
-    assert fitted.before["mean"] > 0.5
-    assert fitted.trainer.history[-1]["mean"] < 0.2 * fitted.before["mean"]
-    assert [entry["step"] for entry in fitted.trainer.history] == [50, 100, 150]
+        losses = [value[f"loss/{term}"] for value in values if "loss/total" in value]
+        assert np.mean(losses[-30:]) < most * np.mean(losses[:20]), term
+    assert before["mean"] > 0.5
+    assert run.history[-1]["mean"] < 0.2 * before["mean"]
+    assert [entry["step"] for entry in run.history] == [150, 300, 450]
 
 
 def test_every_weighted_loss_term_is_reported(fitted):
     _, values = fitted.scalars[0]
-    terms = {"flow", "surface", "photometric", "constancy", "acceleration", "distortion"}
+    terms = {"flow", "photometric", "constancy", "acceleration", "distortion"}
     terms |= {"depth_range", "total"}
     assert {f"loss/{name}" for name in terms} <= values.keys()
     assert {"lr/mapping", "lr/motion"} <= values.keys()
@@ -80,7 +84,7 @@ def test_a_resumed_fit_takes_its_layers_from_the_checkpoint(
     small_store, tiny_config, tmp_path, monkeypatch
 ):
     """Finding them again would take minutes in a long video."""
-    config = replace(tiny_config, model=replace(tiny_config.model, planes=3))
+    config = load_config(tiny_config, ["model.planes=3", "render.samples=1"])
     whole, parts = tmp_path / "whole.pt", tmp_path / "parts.pt"
     trainer(small_store, config, whole, steps=20).run()
     first = trainer(small_store, config, parts, steps=20)
@@ -103,12 +107,13 @@ def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
     flows = {pair: scene.flow(*pair) for pair in pairs}
     store = write_store(tmp_path / "run", frames, pairs, flows)
 
-    def opposite(store, motion, cells):
-        return 2 - surface_depth(store, motion, cells)
+    def square_behind_background(store, motion, tracks, planes, cells):
+        xy = pixel_centers((cells, cells)) * np.divide(scene.size[::-1], cells)
+        labels = np.stack([scene.on_square(xy, t) for t in range(scene.num_frames)])
+        return np.tile(np.eye(3)[:2], (planes, scene.num_frames, 1, 1)), labels
 
-    monkeypatch.setattr("omni.field.trainer.surface_depth", opposite)
-    monkeypatch.setattr("omni.field.optimizer.SURFACE_RATE", 0.0)
-    monkeypatch.setattr("omni.field.trainer.PATIENCE", 100)
+    monkeypatch.setattr("omni.field.trainer.find_layers", square_behind_background)
+    small_config = load_config(small_config, ["model.planes=2", "render.samples=1"])
     still = dict(lr_mapping=0.0, lr_motion=0.0, lr_code=0.0)
     settings = dict(steps=20, evaluate_every=4, **still)
     path, other = tmp_path / "checkpoint.pt", tmp_path / "other.pt"
@@ -153,8 +158,8 @@ def test_nothing_of_a_batch_is_held_while_it_is_halved(small_store, tiny_config,
     run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=3)
     alive, draw, halve, seen = [], run.sampler.draw, run._halve, []
 
-    def watched_draw():
-        batch = draw()
+    def watched_draw(progress):
+        batch = draw(progress)
         alive.append(weakref.ref(batch.xy))
         return batch
 
@@ -205,23 +210,6 @@ def test_a_fit_is_known_again_by_what_decides_its_result(small_store, tiny_confi
     ):
         assert fit_progress(path, small_store, other) == (0, False)
     assert fit_progress(path, small_store, config, "other tracks") == (0, False)
-
-
-def test_a_setting_that_came_or_went_since_does_not_restart_a_finished_fit(
-    small_store, tiny_config, tmp_path
-):
-    """Its value then was, or has been since, the only one there is."""
-    path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=3).run()
-    config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
-    for change in ({"canonical": "grid", "pre_layers": 0}, {"octaves": None}, {"pre_layers": 1}):
-        state = load_checkpoint(path)
-        model = state["config"]["model"] | change
-        state["config"]["model"] = {k: value for k, value in model.items() if value is not None}
-        state["key"] = fit_key(small_store, state["config"])
-        save_checkpoint(tmp_path / "other.pt", state)
-        known = fit_progress(tmp_path / "other.pt", small_store, config)
-        assert known == ((3, True) if change != {"pre_layers": 1} else (0, False)), change
 
 
 @pytest.mark.parametrize(
@@ -330,13 +318,11 @@ def test_a_fit_that_never_becomes_finite_ends(small_store, tiny_config, tmp_path
     assert all(torch.isfinite(p).all() for p in run.field.parameters())
 
 
-def test_patience_stops_a_fit_that_no_longer_improves(
-    small_store, tiny_config, tmp_path, monkeypatch
-):
-    monkeypatch.setattr("omni.field.trainer.PATIENCE", 2)
-    monkeypatch.setattr("omni.field.optimizer.SURFACE_RATE", 0.0)
+def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, tmp_path):
     still = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_motion=0.0)
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, **still)
+    run = trainer(
+        small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **still
+    )
     run.run()
     assert run.step == 15, "the first evaluation and two that are no better"
 

@@ -6,7 +6,7 @@ from fits import CPU, differences, trainer
 from simulated.devices import Graph, simulated
 from torch.profiler import ProfilerActivity, profile
 
-from omni.config import Term, load_config
+from omni.config import load_config
 from omni.field.update import CapturedUpdate, term_weights
 from omni.run import make_trainer
 
@@ -36,8 +36,8 @@ def arguments(run, step):
 
 @pytest.fixture
 def pair(small_store, tiny_config, tmp_path):
-    """Two equal trainers on a simulated device; the surface map has no gradient."""
-    config = replace(tiny_config, loss=replace(tiny_config.loss, surface=Term(0.0)))
+    """Two equal trainers on a simulated device; the layer map has no gradient."""
+    config = replace(tiny_config, render=replace(tiny_config.render, samples=1))
     path, device = tmp_path / "c.pt", torch.device("cuda:1")
     with simulated():
         yield [make_trainer(small_store, config, path, device) for _ in range(2)]

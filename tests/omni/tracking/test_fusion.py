@@ -49,7 +49,8 @@ def chains_of(xy, level, frames, sigma=0.3):
 
 
 def field_at(xy):
-    return FieldEstimate(xy.astype(np.float32), np.ones(xy.shape[:2], np.float32))
+    ones = np.ones(xy.shape[:2], np.float32)
+    return FieldEstimate(xy.astype(np.float32), ones, 0 * ones)
 
 
 @pytest.mark.parametrize("drift", [0.0, 0.4])

@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from omni.config import ModelConfig, RenderConfig
-from omni.field.model.field import Field, LayerMap, Rays, SurfaceMap
+from omni.field.model.field import Field, LayerMap
 
 FRAMES = 5
 SMALL = ModelConfig(
@@ -28,7 +28,6 @@ def random_field(model=SMALL, dtype=torch.float64, samples=4, **render):
         field.motion.matrices.add_(0.1 * torch.randn_like(field.motion.matrices))
         if field.planes is not None:
             field.planes.values.add_(0.3 * torch.randn_like(field.planes.values))
-        field.surface.depth.add_(0.3 * torch.randn_like(field.surface.depth))
     return field.to(dtype)
 
 
@@ -82,81 +81,23 @@ def test_a_ray_followed_to_its_own_time_stays_on_its_pixel():
 
 
 @torch.no_grad()
-def test_rays_sample_around_the_surface_map():
+def test_rays_cover_the_depth_range_and_are_opaque():
     times, xy = torch.zeros(1, dtype=torch.float64), local_points(1, 30)[..., :2]
-    guided = random_field(samples=4)
-    rays = guided.cast(times, xy)
-    assert torch.allclose(rays.depth.mean(-1), guided.surface.at(times, xy))
+    rays = random_field(samples=4).cast(times, xy)
+    assert rays.depth[0].tolist() == [[0.25, 0.75, 1.25, 1.75]] * 30
+    assert rays.weight.sum(-1)[0].tolist() == pytest.approx([1] * 30)
     assert rays.canonical.shape == (1, 30, 4, 3) and rays.weight.shape == (1, 30, 4)
 
 
-@torch.no_grad()
-def test_samples_mapped_out_of_the_depth_range_do_not_count():
-    field = Field(FRAMES, SMALL, RenderConfig())
-    canonical = torch.tensor([[[[0.1, 0, 0], [0.3, 0, 0], [0.9, 0, 5.0]]]])
-    rays = Rays(canonical, torch.ones(1, 1, 3), torch.full((1, 1, 3), 0.3), canonical, 0.1)
-    reached, _ = field.follow(rays, torch.tensor([2.0]))
-    assert reached[0, 0, 0].item() == pytest.approx(0.2, abs=1e-4)
-
-
-def test_flow_gradient_reaches_mapping_code_motion_and_volume_but_not_the_surface_map():
+def test_flow_gradient_reaches_mapping_code_motion_and_volume():
     field = random_field()
     times, xy = torch.tensor([0.0, 2.0]).double(), local_points(2, 30)[..., :2]
     reached, _ = field.follow(field.cast(times, xy), times.flip(0))
     reached[..., :2].square().sum().backward()
-    assert field.surface.depth.grad is None
     for name in ("bijection.code.points", "motion.matrices", "volume.encoding.params"):
         assert field.get_parameter(name).grad.abs().max() > 0, name
     for layer in field.bijection.couplings:
         assert layer.output.weight.grad.abs().max() > 0
-
-
-def slow_surface(depth, t, x, y):
-    """One point of a surface map, from bilinear sampling with cell centres at half cells."""
-    grid = torch.tensor([[[[x, y]]]], dtype=depth.dtype)
-    both = torch.nn.functional.grid_sample(
-        depth[None], grid, align_corners=False, padding_mode="border"
-    ).flatten()
-    first = min(int(t), len(depth) - 2)
-    return both[first] * (1 - (t - first)) + both[first + 1] * (t - first)
-
-
-@torch.no_grad()
-def test_surface_map_is_bilinear_in_space_and_linear_in_time():
-    surface = SurfaceMap(FRAMES, 8).double().eval()
-    surface.depth.copy_(torch.rand(FRAMES, 8, 8))
-    for t in (0.0, 1.0, 2.25, 3.9, 4.0):
-        for x, y in ((0.0, 0.0), (-0.37, 0.81), (0.99, -1.0), (3.0, -4.0)):
-            got = surface.at(torch.tensor([t]).double(), torch.tensor([[[x, y]]]).double())
-            assert got.item() == pytest.approx(
-                slow_surface(surface.depth, t, x, y).item(), abs=1e-6
-            )
-
-
-def test_surface_map_has_a_gradient_to_depth_and_position():
-    surface = SurfaceMap(FRAMES, 8).eval()
-    torch.nn.init.normal_(surface.depth)
-    xy = torch.tensor([[[0.1, 0.2]]], requires_grad=True)
-    surface.at(torch.tensor([1.5]), xy).sum().backward()
-    assert (surface.depth.grad != 0).sum() == 8 and xy.grad.abs().min() > 0
-
-
-def test_gradients_of_the_surface_do_not_depend_on_the_number_of_threads():
-    """Thousands of points share few cells, whose gradients are sums."""
-    torch.manual_seed(0)
-    surface, times = SurfaceMap(FRAMES, 4), 4 * torch.rand(64)
-    xy, scale = 2 * torch.rand(64, 512, 2) - 1, torch.randn(64, 512)
-
-    def gradient(threads):
-        torch.set_num_threads(threads)
-        surface.depth.grad = None
-        (surface.at(times, xy) * scale).sum().backward()
-        return surface.depth.grad
-
-    try:
-        assert all(torch.equal(gradient(4), gradient(1)) for _ in range(5))
-    finally:
-        torch.set_num_threads(1)
 
 
 def test_a_layer_map_gives_the_nearest_cell_of_the_nearest_frame():
@@ -166,5 +107,3 @@ def test_a_layer_map_gives_the_nearest_cell_of_the_nearest_frame():
     xy = torch.tensor([[[-0.99, -0.99], [-0.26, 0.01], [5.0, float("nan")]]]).expand(2, -1, -1)
     depth = layers.at(torch.tensor([0.4, 7.0]), xy)
     assert depth.tolist() == [[0, 9, 11], [32, 41, 43]]
-    depth.sum().backward()
-    assert (layers.depth.grad > 0).sum() == 6

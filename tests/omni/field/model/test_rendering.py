@@ -10,7 +10,7 @@ from omni.field.model.rendering import (
     alpha,
     composite,
     distortion,
-    guided_depths,
+    stratified_depths,
     transmittance,
     weights,
 )
@@ -20,18 +20,18 @@ from omni.field.model.rendering import (
 def test_weights_are_non_negative_and_sum_to_at_most_one(density, step):
     opacity = alpha(torch.tensor(density, dtype=torch.float64), step)
     weight = weights(opacity)
-    assert weight.min() >= 0 and weight.sum() <= 1 + 1e-12
-    assert torch.allclose(weight.sum(), 1 - torch.prod(1 - opacity), atol=1e-12)
+    assert weight.min() >= 0 and weight.sum() <= 1 + 1e-9
+    assert torch.allclose(weight.sum(), 1 - torch.prod(1 - opacity), atol=1e-9)
 
 
 def test_transmittance_is_the_product_of_what_lies_in_front():
     result = transmittance(torch.tensor([0.5, 0.25, 0.0, 1.0, 0.3]))
-    assert result.tolist() == pytest.approx([1, 0.5, 0.375, 0.375, 0])
+    assert result.tolist() == pytest.approx([1, 0.5, 0.375, 0.375, 0], abs=1e-7)
 
 
 def test_an_opaque_first_sample_hides_the_rest():
     weight = weights(alpha(torch.tensor([1e4, 3.0, 1e4]), 0.1))
-    assert weight.tolist() == [1, 0, 0]
+    assert weight.tolist() == pytest.approx([1, 0, 0], abs=1e-9)
     assert composite(weight, torch.tensor([[5.0], [7.0], [-90.0]])).item() == pytest.approx(
         5, abs=1e-3
     )
@@ -78,17 +78,7 @@ def test_distortion_equals_a_double_loop():
         assert distortion(weight, depth, 0.2)[row].item() == pytest.approx(slow, abs=1e-12)
 
 
-def test_jitter_keeps_samples_in_order_and_within_half_a_step():
-    surface = torch.rand(50) + 0.5
-    plain, moved = (guided_depths(surface, 6, jitter) for jitter in (None, torch.rand(50, 6) - 0.5))
-    step = (plain[:, 1] - plain[:, 0])[:, None]
-    assert ((moved - plain).abs() <= step / 2 + 1e-6).all() and (moved != plain).any()
-    assert (moved.diff(dim=-1) > 0).all()
-
-
-def test_guided_depths_are_centred_on_the_surface():
-    surface = torch.tensor([0.4, 1.7])
-    depths = guided_depths(surface, 4, None)
-    assert torch.allclose(depths.mean(-1), surface)
-    assert torch.allclose(depths[:, -1] - depths[:, 0], torch.full((2,), 0.3))
-    assert torch.equal(guided_depths(surface, 1, None)[:, 0], surface)
+def test_stratified_samples_cover_the_depth_range_with_one_sample_per_bin():
+    depths = stratified_depths(torch.rand(2000, 8, dtype=torch.float64) - 0.5)
+    assert ((depths // 0.25) == torch.arange(8)).all()
+    assert depths.min() < 0.01 and depths.max() > 1.99

@@ -1,0 +1,45 @@
+"""Measure the threshold of the appearance filter for DINOv2 on generated clips.
+
+    python scripts/calibrate_appearance.py
+
+For each threshold, print the fraction of true correspondences that the filter keeps, and the
+fractions of occluded and of random targets that it rejects.
+"""
+
+import numpy as np
+from omni.preprocess.descriptors import load_describer
+from omni.preprocess.evidence import feature_similarity
+from omni.preprocess.weights import find_weights
+
+from omni.maths import encode_descriptors, inside
+from omni.synthetic import make_clip
+
+SCENES = "outdoors", "walk", "mixed", "blocks", "cloth", "tripod"
+SIZE = 256, 256
+TARGET_FRAMES = 3, 7, 15
+
+
+def main() -> None:
+    """Print the table of thresholds."""
+    extractor, rng = load_describer(find_weights("dinov2"), "cpu"), np.random.default_rng(0)
+    correct, occluded, random = [], [], []
+    for seed, scene in enumerate(SCENES, 300):
+        clip = make_clip(scene, seed=seed, size=SIZE, frames=max(TARGET_FRAMES) + 1)
+        start = rng.uniform(0, SIZE[::-1], (2000, 2))
+        tracks, visible = clip.track(np.column_stack([np.zeros(len(start)), start[:, ::-1]]))
+        source = encode_descriptors(extractor.describe(clip.video[0]))
+        for t in TARGET_FRAMES:
+            target = encode_descriptors(extractor.describe(clip.video[t]))
+            end = np.nan_to_num(tracks[:, t], nan=-1)
+            similarity = feature_similarity(source, target, start, end, SIZE)
+            correct.extend(similarity[visible[:, t]])
+            occluded.extend(similarity[~visible[:, t] & inside(end, SIZE)])
+            random.extend(feature_similarity(source, target, start, rng.permutation(start), SIZE))
+    print("threshold  correct kept  occluded rejected  random rejected")
+    for threshold in np.arange(0.4, 0.91, 0.05):
+        lost, *rejected = (np.less(each, threshold).mean() for each in (correct, occluded, random))
+        print(f"{threshold:9.2f}  {1 - lost:12.1%}  {rejected[0]:17.1%}  {rejected[1]:15.1%}")
+
+
+if __name__ == "__main__":
+    main()
