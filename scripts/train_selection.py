@@ -10,7 +10,7 @@ has selected itself. Clips that nothing is trained on show what it is worth. The
 are not used. At last the errors of its tracks are learned (`scripts/train_uncertainty.py`).
 
 With `--start` it goes on from trained weights, and needs only a quarter of the clips with the flow
-of DIS. A third of all then have `mixed` flow, and a fifth that of GMFlow alone.
+of DIS. A third of all then have `mixed-gmflow` flow, and a fifth that of GMFlow alone.
 
 Letters: N points, T frames, K candidates, F features.
 """
