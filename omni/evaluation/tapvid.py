@@ -207,4 +207,7 @@ def _load_pickle(path: Path) -> Any:
     except OSError as error:
         raise OmniError(f"{path} cannot be read ({error.strerror}): check the path") from None
     except Exception as error:  # a damaged or hostile pickle can raise anything
-        raise OmniError(f"{path} is no TAP-Vid pickle of plain arrays ({error!s:.200})") from None
+        reason = str(error)[:200] or "unexpected end of file"
+        raise OmniError(
+            f"{path} is no TAP-Vid pickle of plain arrays ({reason}): download it again"
+        ) from None

@@ -86,9 +86,15 @@ def run_benchmark(
         name: PredictionCache(experiment, task.video, task.queries, task.masks, Path(task.run))
         for name, task in tasks.items()
     }
+    if empty := [name for name, cache in caches.items() if not cache.list_required()]:
+        problem = f"no visible point to query in {', '.join(empty)}"
+        if len(empty) == len(caches):
+            raise OmniError(f"{problem}: select other --clips or --modes")
+        log.warning("%s: excluded from the results", problem)
+        caches = {name: cache for name, cache in caches.items() if name not in empty}
     make_folder(out)
     pending = {name: tasks[name] for name, cache in caches.items() if cache.list_missing()}
-    log.info("clips: %d cached, %d to compute", len(tasks) - len(pending), len(pending))
+    log.info("clips: %d cached, %d to compute", len(caches) - len(pending), len(pending))
     failed = {}
     if pending:
         batch = Batch([*pending.values()], "benchmark", keep=keep, experiment=asdict(experiment))

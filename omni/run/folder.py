@@ -592,7 +592,7 @@ def load(run: Path | str, device: str = "auto") -> Run:
         if not (folder / "config.yaml").is_file():
             opened.config = of_fit
     else:
-        log.warning("%s has no fit: its flows alone are followed, which is less exact", folder)
+        log.warning("%s has no fit: only tracks from optical flow are available", folder)
     opened.fitted = fitted
     opened.use_threads()
     return opened

@@ -131,6 +131,8 @@ def expecting(path: Path, kind: str, remedy: str) -> Iterator[None]:
         yield
     except Exception as error:  # a torn file raises whatever its reader meets first
         reason = " ".join(str(error).split())[:200] or type(error).__name__
+        if "weights_only" in str(error):  # do not repeat torch's advice to disable safe loading
+            reason = "not a checkpoint of plain tensors"
         raise OmniError(
             f"{path} does not hold {kind} weights ({reason}): give another file as {remedy}"
         ) from None

@@ -132,3 +132,12 @@ def test_frame_selection_is_refused_before_any_work(measure, tmp_path):
     with pytest.raises(OmniError, match="3 frames are read"):
         measure("data.stop=3")
     assert not (tmp_path / "tiny").exists()
+
+
+def test_clips_without_queries_are_reported(measure, tmp_path, caplog):
+    arrays = dict(np.load(tmp_path / "data" / "tiny.npz"))
+    np.savez(tmp_path / "data" / "occluded.npz", **arrays | {"visible": arrays["visible"] & False})
+    assert [row["clip"] for row in measure(modes=["first"])["results"]] == ["tiny"]
+    assert "no visible point to query in occluded" in caplog.text
+    with pytest.raises(OmniError, match="no visible point"):
+        measure(modes=["first"], clips=["occluded"])

@@ -401,7 +401,7 @@ def test_the_overlay_is_the_same_whatever_was_answered_before(run):
 def test_a_run_without_a_fit_follows_its_flows(run, tmp_path, caplog):
     """As the page does, whose answers these commands then give."""
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
-    assert "has no fit: its flows alone are followed" in caplog.text
+    assert "has no fit: only tracks from optical flow" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
     expected = Reader(Store.open(run), None, 8192).tracks(points)
     np.testing.assert_array_equal(Tracks.load(tmp_path / "t.npz").tracks, expected.tracks)
