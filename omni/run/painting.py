@@ -150,8 +150,9 @@ def inpaint_video(
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
-        for result in opened.inpaint(things, wanted):
-            unseen += int(result.unseen.sum())
+        for t, result in zip(wanted, opened.inpaint(things, wanted), strict=True):
+            if t in things:  # the filled region is dilated; count only the mask itself
+                unseen += int(result.unseen[things[t] > 0].sum())
             alpha = (~result.unseen)[..., None].astype(np.float32)
             layer = np.concatenate([result.picture * alpha, alpha], -1) if holes else None
             yield result.picture if layer is None else _alone(layer, kind, out)
