@@ -85,6 +85,7 @@ def prepare(
     config: Config,
     masks: Labels | Path | str | None = None,
     progress: bool = True,
+    on_start: Callable[[], None] = lambda: None,
 ) -> Store:
     """Everything the fit needs from a video, in the run folder's store (see `omni.store`).
 
@@ -98,6 +99,7 @@ def prepare(
         masks: labels of some or all frames, or where `omni.video.load_masks` finds them; None
             keeps those given before.
         progress: whether to show progress bars on a terminal.
+        on_start: called once inputs and weights are loaded, before any stage changes.
 
     Raises:
         OmniError: unreadable video or masks, fewer than 2 frames, RAFT without weights, or too
@@ -107,6 +109,7 @@ def prepare(
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     store = Store.create(run)
     job = _Job(source, store, config, labels, progress)
+    on_start()
     job.drop_outdated_stages()
     job.check_resources()
     job.write_frames()

@@ -3,8 +3,8 @@
     python scripts/documented_commands.py README.md docs/own_video.md --folder /tmp/new_user
 
 The `omni` that this Python imports is run, in a folder of its own. Servers are asked for a page and
-stopped; what needs a cluster, or a host that this machine cannot reach, is listed. The exit code is
-1 where a command fails.
+stopped; commands that need a cluster, an unreachable host or a long fit are only listed. The exit
+code is 1 if a command fails.
 """
 
 import argparse
@@ -69,6 +69,9 @@ def main() -> None:
         line = shlex.join(words)
         if set(ELSEWHERE) & set(words):
             print(f"needs a cluster  {line}", flush=True)
+            continue
+        if {"omnimotion", "omnimotion-cpu"} & set(words):
+            print(f"needs RAFT weights and a long fit  {line}", flush=True)
             continue
         if words[1:3] == ("weights", "get") and not is_known(HOSTS.get(words[-1], "localhost")):
             print(f"needs the internet  {line}", flush=True)

@@ -16,7 +16,7 @@ __all__ = ["config", "doctor", "weights"]
 
 def weights(
     action: Positional[Literal["list", "get"]] = "list",
-    networks: Positional[Annotated[tuple[str, ...], arg(metavar="NETWORK")]] = (),
+    networks: Positional[Annotated[tuple[str, ...], given("NETWORK")]] = (),
     /,
 ) -> None:
     """List pretrained weights, or download them ahead of time for offline use.

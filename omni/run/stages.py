@@ -132,15 +132,18 @@ def preprocess_video(
     inputs = video if isinstance(video, Inputs) else open_inputs(video, folder, settings, masks)
     with held(run, lambda folder: new_run(folder, settings)) as opened:
         with timed(folder, "preprocess") as record:
-            opened.write_settings()
             if inputs.video is None:
+                opened.write_settings()
                 opened.store = Store.open(folder)
             else:
                 if np.isnan(inputs.video.timeline.fps):
                     log.info(
                         "no frame rate is known: seconds stay empty (--set data.fps=24 sets it)"
                     )
-                opened.store = prepare(inputs.video, folder, settings, inputs.masks)
+                # Settings whose weights are unavailable must not replace those of a finished run.
+                opened.store = prepare(
+                    inputs.video, folder, settings, inputs.masks, on_start=opened.write_settings
+                )
             opened.forget_reader()
             plate, frames = folder / "plate.mp4", opened.store.file("frames")
             if plate.is_file() and plate.stat().st_mtime < frames.stat().st_mtime:

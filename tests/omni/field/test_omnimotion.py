@@ -1,6 +1,7 @@
 """Guards that fail if any part of the OmniMotion method is disabled in its presets."""
 
 import os
+import shutil
 import signal
 from copy import deepcopy
 
@@ -183,3 +184,11 @@ def test_any_fitted_run_exports_field_only_tracks(plate_run, tmp_path):
 def test_field_only_tracks_require_a_fit(small_store):
     with pytest.raises(omni.OmniError, match="has no fitted field"):
         Run(small_store.run, load_config("cpu")).tracks(QUERIES, source="field")
+
+
+def test_a_preset_without_weights_fails_and_leaves_a_finished_run_unchanged(plate_run, tmp_path):
+    folder = shutil.copytree(plate_run.folder, tmp_path / "run")
+    with pytest.raises(omni.OmniError, match="could not be downloaded"):
+        omni.optimize(plate_run.video.path, folder, "omnimotion-cpu")
+    for name in ("config.yaml", "manifest.json"):
+        assert (folder / name).read_bytes() == (plate_run.folder / name).read_bytes()

@@ -99,7 +99,9 @@ def offline(tmp_path, monkeypatch):
 
 
 def test_without_any_weights_one_sentence_says_what_to_do(offline):
-    with pytest.raises(OmniError, match="could not be downloaded.*use flow.provider=dis"):
+    with pytest.raises(
+        OmniError, match="could not be downloaded.*omni weights get.*set flow.weights"
+    ):
         resolve_provider(FlowConfig("raft"), "cpu")
 
 
