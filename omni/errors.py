@@ -1,6 +1,6 @@
 """The one error type a user ever sees."""
 
-__all__ = ["BusyError", "DamagedError", "OmniError"]
+__all__ = ["BusyError", "DamagedError", "OmniError", "reject_options"]
 
 
 class OmniError(ValueError):
@@ -16,3 +16,24 @@ class BusyError(OmniError):
 
 class DamagedError(OmniError):
     """A file of a run folder is not as it was written; the stage that made it can make it again."""
+
+
+def reject_options(reason: str, /, **options: object) -> None:
+    """Raise an `OmniError` if any of `options` is given, because it would have no effect.
+
+    Args:
+        reason: Why the options do not apply.
+        options: Values by option name. None, False, and empty strings, lists and tuples mean "not
+            given"; 0 is a value. For an option with another default, pass `value != default`.
+
+    >>> reject_options("maps have no tracks", names=(), max_sigma=0)
+    Traceback (most recent call last):
+    omni.errors.OmniError: maps have no tracks: leave out --max-sigma
+    """
+    given = [
+        "--" + name.replace("_", "-")
+        for name, value in options.items()
+        if (value if isinstance(value, bool | str | list | tuple) else value is not None)
+    ]
+    if given:
+        raise OmniError(f"{reason}: leave out {', '.join(given)}")
