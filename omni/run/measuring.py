@@ -24,7 +24,7 @@ from omni.measurement import (
     strain,
 )
 from omni.run.folder import Run
-from omni.run.painting import footage_of, open_run
+from omni.run.opening import footage_of, open_run
 from omni.run.points import object_queries, parse_points
 from omni.run.tables import TABLES, write_table
 from omni.system import map_in_order, progress_bar, watched, write_atomic

@@ -12,11 +12,11 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import Timeline, mapped
 from omni.run.edits import Edits
-from omni.run.folder import Run, load, preprocessed_run, video_of
+from omni.run.folder import preprocessed_run
 from omni.run.following import can_follow, carry_labels
-from omni.run.inputs import Queries, default_folder
+from omni.run.inputs import Queries
+from omni.run.opening import footage_of, make_run, open_run
 from omni.run.points import object_queries, things_in
-from omni.run.stages import optimize
 from omni.run.tables import write_table
 from omni.store import UNKNOWN, Store, shots_of
 from omni.system import (
@@ -44,9 +44,7 @@ from omni.video import (
 from omni.warping import Model, Propagation, Transforms, paintings, soft_mask
 
 __all__ = [
-    "footage_of",
     "inpaint_video",
-    "open_run",
     "paint_video",
     "propagate_masks",
     "stabilise_video",
@@ -336,28 +334,6 @@ def _write_transforms(out: Path, transforms: Transforms, source: VideoSource) ->
     write_table(out, columns, facts)
 
 
-def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
-    """The folder of a run, or of a video that need not have one yet, and the video itself."""
-    if (Path(path) / "manifest.json").is_file():
-        return Path(path), video_of(Path(path), video)
-    folder = default_folder(path, None)
-    return folder, video_of(folder, path)
-
-
-def _make(folder: Path, source: VideoSource) -> None:
-    """Make the run of a video where there is none."""
-    if not (folder / "manifest.json").is_file():
-        optimize(source.path, folder)
-
-
-def open_run(folder: Path, source: VideoSource) -> Run:
-    """The run in a folder, made first where there is none."""
-    _make(folder, source)
-    found = load(folder)
-    found.video = source
-    return found
-
-
 def _alone(layer: np.ndarray, kind: np.dtype, out: Path) -> np.ndarray:
     """A layer as its format stores it: EXR premultiplied, others not, in the type of the plate."""
     if out.suffix.lower() == ".exr":
@@ -376,7 +352,7 @@ def _carried(
     propagation = Propagation({t: cut(labels) for t, labels in masks.items()})
     run = folder if (folder / "manifest.json").is_file() else None
     if not can_follow(propagation, device, run):
-        _make(folder, legible)
+        make_run(folder, legible)
         propagation, run = preprocessed_run(folder).propagation(masks), folder
     return carry_labels(propagation, legible, device, unknown, run)
 
