@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import TYPE_CHECKING, Any, Literal
@@ -33,6 +33,7 @@ from omni.field import Field, LongTracks, load_field
 from omni.run.edits import Edits, check_edits
 from omni.run.following import carry_labels
 from omni.run.inputs import Queries, check_output, source_of
+from omni.run.stabilization import lock_background, lock_target, render_stabilized
 from omni.store import Store
 from omni.system import (
     choose_device,
@@ -70,12 +71,9 @@ from omni.warping import (
     Propagation,
     Transforms,
     Warper,
-    hold_still,
     over,
     paint,
     paintings,
-    still_picture,
-    still_pixels,
 )
 
 if TYPE_CHECKING:  # what it describes with takes seconds to import
@@ -84,13 +82,6 @@ if TYPE_CHECKING:  # what it describes with takes seconds to import
 __all__ = ["Run", "held", "load", "new_run", "preprocessed_run", "settings_of", "video_of"]
 
 log = logging.getLogger(__name__)
-
-MOST_CHAINS = 4000
-"""Tracks by which the camera's motion is found."""
-
-LOST = 0.04
-"""Share of the short side of the picture from which the median sigma of a thing's points says that
-it is lost (docs/experiments/measurement.md)."""
 
 ANCHORED = 600
 """Most frames that all anchors of a warper together are followed through, if there are several."""
@@ -467,63 +458,43 @@ class Run:
     def transforms(
         self, frame: int = 0, model: Model = "perspective", query_points: np.ndarray | None = None
     ) -> Transforms:
-        """The transforms by which something is where one frame shows it.
+        """Estimate the transforms that align the background or a target to a reference frame.
 
-        A warning tells of frames in which most of the points are lost.
+        Logs a warning if most points of the target are lost in some frames.
 
         Args:
-            frame: counted from 0.
-            model: of the motion that is taken out.
-            query_points: (N, 3) t, y, x on what shall hold still; None: the background, so that
-                the camera does.
+            frame: Index of the reference frame.
+            model: Motion model to remove.
+            query_points: (N, 3) queries (t, y, x) on the target. Defaults to the background.
 
         Raises:
-            OmniError: queries outside of the video, or too few of them are seen in the frame.
+            OmniError: A query is outside the video, or too few are visible in the reference frame.
 
         >>> still = run.transforms().held(tracks)  # doctest: +SKIP
         """
         if query_points is None:
-            store, chains = self.store, self._chains
-            some = slice(None, None, -(-len(chains.xy) // MOST_CHAINS))
-            xy = store.region.original(chains.xy[some].numpy())
-            seen = chains.seen[some].numpy() > 0
-            sigma = np.where(seen, chains.sigma[some].numpy() / store.region.scale, np.inf)
-            return hold_still(xy, seen, sigma, frame, model)
-        tracks = self.tracks(query_points)
-        held = hold_still(tracks.tracks, tracks.visible, tracks.sigma, frame, model)
-        sure = np.median(tracks.sigma, axis=0) < LOST * min(self.store.region.extent)
-        if not sure.all():
-            log.warning(
-                "what shall hold still is lost in %d of %d frames, first in frame %g, and may move "
-                "there: hold it by a few points, and pin these where they are (omni edit --pin)",
-                *((~sure).sum(), len(sure), self.store.timeline.numbers[sure.argmin()]),
-            )
-        return held
+            return lock_background(self.store, self._chains, frame, model)
+        return lock_target(self.store, self.tracks(query_points), frame, model)
 
     def stabilise(
         self, transforms: Transforms, fill: bool = True
     ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-        """The video as a picture that holds still.
+        """Render the stabilized video.
 
         Args:
-            transforms: of `transforms`.
-            fill: borders that a frame does not show come from others.
+            transforms: Result of `transforms`, optionally smoothed or cropped.
+            fill: Whether to fill the borders from other frames of the same shot.
 
         Yields:
-            each frame (H, W, 3) in the values of `video.stored`, and (H, W) bool, where it is black
-            because no frame shows anything.
+            Each frame (H, W, 3) in the values of `video.stored`, and an (H, W) bool mask of the
+            pixels that remain black because no frame covers them.
 
         Raises:
-            OmniError: the footage cannot be read.
+            OmniError: The video cannot be read.
         """
-        links, region = Links(self.store), self.store.region
         camera = self.transforms() if fill else None
-        background = cache(lambda t: region.laid(still_pixels(t, links, region.extent), True))
         with self._plates() as plates:
-            yield from map_in_order(
-                lambda t: still_picture(t, plates, transforms, camera, background),
-                range(len(plates)),
-            )
+            yield from render_stabilized(self.store, plates, transforms, camera)
 
     def propagation(self, masks: Mapping[int, np.ndarray]) -> Propagation:
         """Labels of some frames, ready to be carried to any other one, in the run's region.
