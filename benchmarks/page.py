@@ -45,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             size = store.video_size[::-1]
             plate = (cv2.resize(frame, size) for frame in store.frames)
             write_video(copy / "plate.mp4", plate, store.timeline.played)
-            runs.export(copy, copy / "tracks.npz", grid=options.grid)
+            runs.export(copy, None, grid=options.grid)
             rows.append(
                 {"run": run.name, "size": "x".join(map(str, size)), **measure(copy, options)}
             )

@@ -177,7 +177,7 @@ def _stage(run, options: argparse.Namespace) -> None:
         with timed(options.run, "anchors"):
             run.dense_reader(0)
     elif options.action == "export":
-        runs.export(run, options.run / "tracks.npz")
+        runs.export(run, None)
     else:
         runs.visualize(run)
 

@@ -109,7 +109,7 @@ def _load(weights: Path, side: int) -> torch.nn.Module:
     """The network for frames of side x side pixels."""
     from transformers import Sam2VideoConfig, Sam2VideoModel
 
-    with expecting(weights, "SAM 2", "`omni weights get sam2` has it"):
+    with expecting(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
         values = json.loads((weights.parent / "config.json").read_text())
         del values["memory_attention_rope_theta"]  # the default, of whose name transformers warns
         values["image_size"] = values["prompt_encoder_config"]["image_size"] = side

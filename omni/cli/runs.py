@@ -718,8 +718,12 @@ def evaluate(
 
     from omni.evaluation import evaluate as score
     from omni.evaluation import format_scores, load_prediction, load_truth
+    from omni.run import ProtectedInputs
     from omni.system import write_atomic
 
+    if out is not None:
+        pickle = truth.rpartition(":")[0] if ".pkl:" in truth else None
+        ProtectedInputs(prediction, truth, pickle).check_output(out)
     known = load_truth(truth)
     scores = score(load_prediction(prediction, known.size), known, mode)
     if out is not None:

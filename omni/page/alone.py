@@ -1,15 +1,13 @@
 """The page without TensorBoard: `omni view RUN`."""
 
 import logging
-import socket
 import webbrowser
-from ipaddress import ip_address
 from pathlib import Path
 
 from werkzeug.serving import make_server
 
 from omni.errors import OmniError
-from omni.page.app import Application, find_runs
+from omni.page.app import Application, find_runs, trusted_hosts
 
 __all__ = ["serve"]
 
@@ -28,8 +26,7 @@ def serve(folder: Path, port: int, host: str, browser: bool) -> None:
     """
     if not folder.is_dir() or not find_runs(folder, 1):
         raise OmniError(f"{folder} holds no preprocessed run: make one with `omni optimize VIDEO`")
-    names = {"localhost", "127.0.0.1", "::1", host.lower()}
-    application = Application(folder, names if _is_loopback(host) else None)
+    application = Application(folder, trusted_hosts(host))
     logging.getLogger("werkzeug").setLevel(logging.WARNING)  # no line for each picture of the page
     server = None
     for wanted in (port, 0):
@@ -48,11 +45,3 @@ def serve(folder: Path, port: int, host: str, browser: bool) -> None:
         server.serve_forever()
     except KeyboardInterrupt:
         pass
-
-
-def _is_loopback(host: str) -> bool:
-    """Whether an address or a name is reached from this machine only."""
-    try:
-        return ip_address(socket.getaddrinfo(host, None)[0][4][0]).is_loopback
-    except OSError:  # unknown: listening there fails, too
-        return False

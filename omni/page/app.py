@@ -4,8 +4,10 @@ Those of READ only read; those of CHANGE write, and only for the page itself.
 """
 
 import json
+import socket
 import threading
 from collections.abc import Callable, Collection, Iterable
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -15,7 +17,7 @@ from werkzeug.wrappers import Request, Response
 
 from omni.errors import OmniError
 
-__all__ = ["ROUTES", "Application", "find_runs"]
+__all__ = ["ROUTES", "Application", "find_runs", "trusted_hosts"]
 
 SCRIPTS = ("index.js", "layers.js")
 READ = ("info", "frame", "tracks", "query", "explain", "moments", "export", "layer", "saved")
@@ -58,15 +60,32 @@ def find_runs(folder: Path, most: int = _MOST_RUNS) -> dict[str, Path]:
     return {name if name != "." else base.name: place for name, place in found.items()}
 
 
+def trusted_hosts(host: str) -> set[str] | None:
+    """Return the Host names of a server that listens on `host`; None (any) unless it is local."""
+    return {"localhost", "127.0.0.1", "::1", host.lower()} if _is_loopback(host) else None
+
+
+def _is_loopback(host: str) -> bool:
+    """Whether an address or a name is reached from this machine only."""
+    try:
+        return ip_address(socket.getaddrinfo(host, None)[0][4][0]).is_loopback
+    except OSError:  # unknown: listening there fails, too
+        return False
+
+
 class Application:
     """Answers the page's requests.
 
     Args:
         folder: a run folder, or one with runs below it.
         hosts: names of this server, without ports; requests to others are refused. None: any name.
+        read_anywhere: Apply `hosts` only to changes, so that a proxy can display the page.
     """
 
-    def __init__(self, folder: Path, hosts: Collection[str] | None = None):
+    def __init__(
+        self, folder: Path, hosts: Collection[str] | None = None, read_anywhere: bool = False
+    ):
+        self._read_anywhere = read_anywhere
         self._folder, self._hosts, self._lock = folder, hosts, threading.Lock()
         self._runs: dict[tuple, Any] = {}
 
@@ -88,9 +107,10 @@ class Application:
     def _respond(self, request: Request) -> Response:
         # A hostile site can let its own name point to this machine (DNS rebinding): the browser
         # then takes the page for a part of that site.
-        if self._hosts is not None and urlsplit(f"//{request.host}").hostname not in self._hosts:
-            return _json({"error": "open the page as localhost, or see omni view --host"}, 403)
+        trusted = self._hosts is None or urlsplit(f"//{request.host}").hostname in self._hosts
         route = request.path.rstrip("/").rpartition("/")[2]
+        if not trusted and (route in CHANGE or not self._read_anywhere):
+            return _json({"error": "open the page as localhost, or serve it with --host"}, 403)
         if route in SCRIPTS:
             script = Path(__file__).with_name(route).read_bytes()
             return Response(script, content_type="text/javascript; charset=utf-8")

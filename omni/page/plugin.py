@@ -23,12 +23,15 @@ def __getattr__(name: str) -> object:
 
         def __init__(self, context: base_plugin.TBContext):
             self._folder = Path(context.logdir or ".")
+            flags = getattr(context, "flags", None)
+            default = "0.0.0.0" if getattr(flags, "bind_all", False) else "localhost"
+            self._host = getattr(flags, "host", None) or default
 
         def get_plugin_apps(self) -> dict:
             """The same application for every route."""
-            from omni.page.app import ROUTES, Application
+            from omni.page.app import ROUTES, Application, trusted_hosts
 
-            application = Application(self._folder)
+            application = Application(self._folder, trusted_hosts(self._host), read_anywhere=True)
             return {f"/{route}": application for route in ROUTES}
 
         def is_active(self) -> bool:

@@ -18,6 +18,7 @@ from omni.run.painting import inpaint_video, paint_video, propagate_masks, stabi
 from omni.run.pictures import draw, explain, visualize
 from omni.run.points import object_queries, parse_points
 from omni.run.predictions import FITTED_METHODS, METHODS, predict_tracks
+from omni.run.protection import ProtectedInputs
 from omni.run.scores import format_results
 from omni.run.stages import (
     fit,
@@ -36,6 +37,7 @@ __all__ = [
     "Change",
     "Edits",
     "Engine",
+    "ProtectedInputs",
     "Run",
     "as_json",
     "as_table",

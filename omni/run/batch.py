@@ -26,6 +26,7 @@ from typing import Any, Literal
 from omni.errors import BusyError, OmniError
 from omni.run.inputs import default_folder
 from omni.run.predictions import Experiment, predict_clip
+from omni.run.protection import ProtectedInputs
 from omni.run.stages import optimize, track
 from omni.system import (
     available_memory,
@@ -194,6 +195,11 @@ def plan(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
                 f"{clip.run}: name one for each in the column run of a list"
             )
     batch = Batch(clips, **settings)
+    paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
+    config_file = batch.config if Path(batch.config or "").is_file() else None
+    protected = ProtectedInputs(*videos, *paths, config_file)
+    protected.check_folders([runs], ["batch.json"])
+    protected.check_run_folders(*map(Path, owners))
     write_batch(runs, batch)
     return batch
 

@@ -18,6 +18,7 @@ from omni.evaluation import Clip, Mode, evaluate, load_clips, resize_clip
 from omni.run.batch import Batch, Task, outcomes, write_batch
 from omni.run.engines import Engine, run_batch
 from omni.run.predictions import METHODS, PredictionCache, define_experiment
+from omni.run.protection import ProtectedInputs
 from omni.run.scores import Row, average_rows
 from omni.system import commit, describe_machine, make_folder, remove, write_atomic
 
@@ -77,7 +78,14 @@ def run_benchmark(
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
     settings, version = load_config(config or preset_for(overrides), overrides), commit()
+    config_file = config if isinstance(config, str) and Path(config).is_file() else None
+    inputs = [*datasets, config_file, settings.flow.weights, settings.descriptors.weights]
+    ProtectedInputs(*inputs).check_folders([out], ["_clips", "results.json"])
     selected = load_clips(datasets, out / "_clips", clips)
+    inputs += [path for clip in selected for path in (clip.source, clip.frames, clip.masks)]
+    protected = ProtectedInputs(*inputs)
+    protected.check_folders([out], ["results.json"])
+    protected.check_run_folders(*(out / clip.name for clip in selected))
     if resize:
         selected = [resize_clip(clip, resize, out / "_clips") for clip in selected]
     tasks = {clip.name: _make_task(clip, out, masks) for clip in selected}

@@ -9,11 +9,19 @@ import numpy as np
 from omni.config import TrackSource
 from omni.errors import OmniError
 from omni.evaluation import load_prediction
-from omni.run.folder import Run, load, preprocessed_run
+from omni.run.folder import Run, load, preprocessed_run, protect_inputs
 from omni.run.inputs import Queries
 from omni.run.points import cover, label_queries
-from omni.system import make_folder, progress_bar, refuse_folder, timed
-from omni.tracking import Tracks, chosen_format, read_queries, track_names, write_dense
+from omni.run.protection import ProtectedInputs
+from omni.system import make_folder, progress_bar, timed
+from omni.tracking import (
+    Tracks,
+    check_replaceable,
+    chosen_format,
+    read_queries,
+    track_names,
+    write_dense,
+)
 from omni.views import (
     Map,
     back_maps,
@@ -29,7 +37,7 @@ __all__ = ["convert", "export", "export_maps"]
 
 def export(
     run: Run | Path | str,
-    path: Path | str,
+    path: Path | str | None,
     queries: Queries = None,
     frame: int | None = None,
     grid: int | None = None,
@@ -47,7 +55,7 @@ def export(
 
     Args:
         run: preprocessed, or its folder, which is only read. Without a fit its flows are followed.
-        path: file to write; see docs/formats.md.
+        path: file to write; see docs/formats.md. None updates the run's own `tracks.npz`.
         queries: points to track; files as `omni.tracking.read_queries` takes them.
         frame: number of the frame of the grid, as the footage counts; default `output.frame`, and
             one of each other shot, see `Run.queries`.
@@ -68,11 +76,15 @@ def export(
             any work; no such run, not preprocessed, damaged; bad queries or times; or the file
             cannot be written.
     """
+    if path is None:
+        path = Path(run.folder if isinstance(run, Run) else run, "tracks.npz")
+        ProtectedInputs(queries).check_folders([path.parent], [path.name])
+    else:
+        protect_inputs(path, run, queries, options.get("images"))
     path = Path(path)
     if grid is not None and grid < 1:
         raise OmniError(f"the grid's stride is {grid}: give 1 or more pixels")
-    if path.suffix != ".zarr":
-        refuse_folder(path)
+    check_replaceable(path, options.get("format", ""))
     chosen = chosen_format(path, options.get("format", ""))
     chosen.writer()
     streamed = dense and chosen.name == "npz"
@@ -158,6 +170,7 @@ def convert(
     Raises:
         OmniError: unknown format, a missing library, unreadable tracks, or it cannot be written.
     """
+    ProtectedInputs(tracks, options.get("images")).check_output(path)
     chosen_format(Path(path), options.get("format", "")).writer()
     load_prediction(tracks, size).save(path, **options)
 
@@ -186,6 +199,7 @@ def export_maps(
     Raises:
         OmniError: no such run or frame, or the files cannot be written.
     """
+    protect_inputs(pattern, run)
     pattern = Path(pattern)
     check_pattern(pattern)
     if kind in ("motion", "stmap_back", "smartvector"):

@@ -32,7 +32,8 @@ from omni.errors import OmniError
 from omni.field import Field, LongTracks, load_field
 from omni.run.edits import Edits, check_edits
 from omni.run.following import carry_labels
-from omni.run.inputs import Queries, check_output, source_of
+from omni.run.inputs import Queries, check_output, default_folder, source_of
+from omni.run.protection import ProtectedInputs
 from omni.run.stabilization import lock_background, lock_target, render_stabilized
 from omni.store import Store
 from omni.system import (
@@ -79,7 +80,16 @@ from omni.warping import (
 if TYPE_CHECKING:  # what it describes with takes seconds to import
     from omni.preprocess.descriptors import Describer
 
-__all__ = ["Run", "held", "load", "new_run", "preprocessed_run", "settings_of", "video_of"]
+__all__ = [
+    "Run",
+    "held",
+    "load",
+    "new_run",
+    "preprocessed_run",
+    "protect_inputs",
+    "settings_of",
+    "video_of",
+]
 
 log = logging.getLogger(__name__)
 
@@ -606,6 +616,18 @@ def held(run: Run | Path | str, open_folder: Callable[[Path], Run]) -> Iterator[
     opened = open_folder(Path(run))
     with locked(opened.folder):
         yield opened
+
+
+def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
+    """Check the output of a command that takes a run, its folder or its video.
+
+    Raises:
+        OmniError: Writing `out` would damage the run, its footage or one of `inputs`.
+    """
+    folder = run.folder if isinstance(run, Run) else Path(run)
+    if not (folder / "manifest.json").is_file():
+        folder, inputs = default_folder(folder, None), (folder, *inputs)
+    ProtectedInputs(*inputs, run=folder).check_output(out)
 
 
 def settings_of(

@@ -2,7 +2,7 @@
 
 import logging
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +10,7 @@ import numpy as np
 from omni.config import Config, load_config
 from omni.errors import OmniError
 from omni.evaluation import load_prediction
+from omni.run.protection import ProtectedInputs
 from omni.store import Store
 from omni.system import read_json
 from omni.tracking import Tracks, check_queries, read_queries
@@ -40,10 +41,12 @@ class Inputs:
     Attributes:
         video: None where it is gone, and the run was preprocessed to the end before.
         masks: selected index to (H, W) uint8 labels, None without.
+        given: The masks, queries and matches as passed in, for `record_inputs`.
     """
 
     video: VideoSource | None
     masks: dict[int, np.ndarray] | None
+    given: dict[str, object] = field(default_factory=dict)
 
 
 def default_folder(video: Path | str, run: Path | str | None) -> Path:
@@ -87,6 +90,8 @@ def open_inputs(
         OmniError: anything is missing, unreadable or does not fit the video; or the folder holds
             the run of another one.
     """
+    weights = config.flow.weights, config.descriptors.weights
+    ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
     path = Path(video)
     if _is_finished_without(path, folder, config):
         log.warning("%s is gone: continuing with its frames in %s", path, folder)
@@ -100,7 +105,7 @@ def open_inputs(
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     if matches is not None:
         check_matches(matches, source.num_frames, source.size)
-    return Inputs(source, labels)
+    return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches})
 
 
 def check_output(config: Config, num_frames: int) -> None:

@@ -5,6 +5,7 @@ The centres of its pixels are whole numbers.
 """
 
 import csv
+import json
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,10 +14,29 @@ import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.system import make_folder, replacing
+from omni.system import crc32_of, make_folder, read_json, replacing, write_atomic
 from omni.video import read_image
 
-__all__ = ["best_labels", "write_labelled"]
+__all__ = ["best_labels", "check_labels_unedited", "write_labelled"]
+
+_CHECKSUM_FILE = ".omni-checksums.json"
+
+
+def check_labels_unedited(project: Path, video: str) -> None:
+    """Check that any label tables that `write_labelled` would replace are its own, unchanged.
+
+    Raises:
+        OmniError: A table was created or edited by another program.
+    """
+    folder = project / "labeled-data" / video
+    checksums = read_json(folder / _CHECKSUM_FILE)
+    for suffix in (".csv", ".h5"):
+        path = folder / f"CollectedData_{_scorer(project)}{suffix}"
+        if path.is_file() and not (isinstance(checksums, list) and crc32_of(path) in checksums):
+            raise OmniError(
+                f"{path} holds labels that omni did not write: move them, or choose another "
+                "project with -o"
+            )
 
 
 def write_labelled(
@@ -62,6 +82,8 @@ def write_labelled(
         table.to_csv(temporary)
     with replacing(path.with_suffix(".h5")) as temporary:
         table.to_hdf(temporary, key="df_with_missing", mode="w")
+    checksums = [crc32_of(path), crc32_of(path.with_suffix(".h5"))]
+    write_atomic(folder / _CHECKSUM_FILE, json.dumps(checksums).encode())
     return folder
 
 

@@ -23,7 +23,7 @@ from omni.measurement import (
     slopes,
     strain,
 )
-from omni.run.folder import Run
+from omni.run.folder import Run, protect_inputs
 from omni.run.opening import footage_of, open_run
 from omni.run.points import object_queries, parse_points
 from omni.run.tables import TABLES, write_table
@@ -120,6 +120,7 @@ def measure_points(
         OmniError: a text that means nothing, a point that is hidden throughout, a scale without
             length, a single frame; or as `omni.run.video_of`.
     """
+    protect_inputs(out, run, queries, None if still == "camera" else still, video)
     out = Path(out)
     is_file = out.suffix.lower() in (*TABLES, *PLOTS) and numbered_name(out, 0) == out
     if not is_file:
@@ -213,6 +214,7 @@ def measure_strain(
     Raises:
         OmniError: no such frame or region, a single frame; or as `omni.run.video_of`.
     """
+    protect_inputs(out, run, video)
     out, suffix = Path(out), Path(out).suffix.lower()
     if suffix == ".exr":
         check_pattern(out)

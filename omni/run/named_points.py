@@ -10,9 +10,9 @@ from omni.errors import OmniError
 from omni.maths import decode_descriptors, evenly
 from omni.preprocess.descriptors import Describer
 from omni.preprocess.weights import find_weights
-from omni.run.folder import Run, load, settings_of
+from omni.run.folder import Run, load, protect_inputs, settings_of
 from omni.run.inputs import default_folder
-from omni.run.labels import best_labels, write_labelled
+from omni.run.labels import best_labels, check_labels_unedited, write_labelled
 from omni.run.pictures import plate
 from omni.run.stages import preprocess_video
 from omni.system import progress_bar
@@ -56,6 +56,7 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
         OmniError: no such run, fewer than three named points, no descriptors, or it cannot be
             written.
     """
+    protect_inputs(path, run)
     _points_of_run(run if isinstance(run, Run) else load(run)).save(Path(path))
 
 
@@ -205,6 +206,10 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
         OmniError: no named points, a library is missing, or it cannot be written.
     """
     opened = run if isinstance(run, Run) else load(run)
+    folder = Path(project, "labeled-data", opened.folder.name)
+    for pattern in ("img####.png", "CollectedData_*"):
+        protect_inputs(folder / pattern, opened)
+    check_labels_unedited(Path(project), opened.folder.name)
     names, tracks = named_tracks(opened)
     pinned = [edit.first for edit in opened.edits.active if edit.kind == "pin"]
     spread = evenly(opened.store.num_frames, count).tolist()

@@ -12,7 +12,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import Timeline, mapped
 from omni.run.edits import Edits
-from omni.run.folder import preprocessed_run
+from omni.run.folder import preprocessed_run, protect_inputs
 from omni.run.following import can_follow, carry_labels
 from omni.run.inputs import Queries
 from omni.run.opening import footage_of, make_run, open_run
@@ -85,6 +85,7 @@ def paint_video(
         OmniError: a picture of another size or without a frame; nothing is painted, or nothing on
             frames beyond a cut; or as `omni.run.video_of` and `write_plates`.
     """
+    protect_inputs(out, run, pictures, video)
     out = Path(out)
     check_plates(out, layer)
     folder, source = footage_of(run, video)
@@ -129,6 +130,7 @@ def inpaint_video(
     Raises:
         OmniError: no such masks or frame, nothing in them or everything; or as `omni.run.video_of`.
     """
+    protect_inputs(out, run, masks, video)
     out = Path(out)
     check_plates(out, holes, still=plate is not None)
     folder, source = footage_of(run, video)
@@ -190,8 +192,10 @@ def propagate_masks(
             installed; or as `omni.run.video_of`.
     """
     out = Path(out)
-    if masks and out.resolve() in (Path(masks).resolve(), Path(masks).parent.resolve()):
-        raise OmniError(f"{out} holds the masks to start from: write to another folder")
+    protect_inputs(out / "*.png", run, masks, video)
+    if matte:
+        for place in (out, *(path for path in out.glob("*") if path.name.isdigit())):
+            protect_inputs(place / "*.exr", run, masks, video)
     if matte and find_spec("pymatting") is None:
         raise OmniError('soft masks need pymatting: pip install "omni-motion[matting]"')
     folder, source = footage_of(run, video)
@@ -259,6 +263,7 @@ def stabilise_video(
     Raises:
         OmniError: no such masks or frame, too few points; or as `omni.run.video_of`.
     """
+    protect_inputs(out, run, masks, queries, video)
     out, is_table = Path(out), Path(out).suffix.lower() in TRANSFORMS
     if is_table and model == "warp":
         raise OmniError("a warp is no matrix: choose another model, or write the video")

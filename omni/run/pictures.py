@@ -12,7 +12,7 @@ from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.maths import inside
 from omni.run.exports import export
-from omni.run.folder import Run, held, load, video_of
+from omni.run.folder import Run, held, load, protect_inputs, video_of
 from omni.run.points import cover
 from omni.system import make_folder, progress_bar, replacing, timed, watched
 from omni.tracking import Explanation, Tracks
@@ -47,7 +47,7 @@ def visualize(
     with held(run, load) as opened:
         folder, store, output = opened.folder, opened.store, opened.config.output
         if opened.fitted and not (folder / "tracks.npz").is_file():
-            export(opened, folder / "tracks.npz", edits=False)
+            export(opened, None, edits=False)
         with timed(folder, "visualize"):
             rate = store.timeline.played
             if video is not None:
@@ -92,6 +92,7 @@ def draw(
     Raises:
         OmniError: no such run or file, tracks of other frames, or it cannot be written.
     """
+    protect_inputs(out, run, video, compare, tracks)
     check_pictures(Path(out))
     opened = load(run)
     source = None if video is None else video_of(opened.folder, video)
@@ -130,6 +131,8 @@ def explain(
     Raises:
         OmniError: no such run, the query lies outside of it, or the picture cannot be written.
     """
+    if out is not None:
+        protect_inputs(out, run)
     opened = run if isinstance(run, Run) else load(run)
     explanation = opened.reader.explain(query)
     if out is not None:

@@ -19,9 +19,10 @@ from omni.evaluation import Method, baseline
 from omni.field import Trainer, fit_progress
 from omni.run.edits import Edits
 from omni.run.exports import export
-from omni.run.folder import Run, held, new_run, preprocessed_run, settings_of
+from omni.run.folder import Run, held, new_run, preprocessed_run, protect_inputs, settings_of
 from omni.run.inputs import Inputs, Queries, check_matches, default_folder, open_inputs
 from omni.run.pictures import visualize
+from omni.run.protection import ProtectedInputs, record_inputs
 from omni.run.summary import forecast
 from omni.store import Store
 from omni.system import (
@@ -106,7 +107,7 @@ def optimize(
         if settings.output.source == "fused":
             _integrate_chains(opened)
         fit(opened)
-        export(opened, opened.folder / "tracks.npz", queries, edits=False)
+        export(opened, None, queries, edits=False)
         if refit:
             fit(opened, refit=True)
         visualize(opened, inputs.video, answered=Tracks.load(opened.folder / "tracks.npz"))
@@ -148,6 +149,7 @@ def preprocess_video(
             plate, frames = folder / "plate.mp4", opened.store.file("frames")
             if plate.is_file() and plate.stat().st_mtime < frames.stat().st_mtime:
                 remove(plate)  # it shows the frames of an earlier store
+            record_inputs(folder, inputs.given)
             record["pairs"] = len(opened.store.pairs)
             record["store_bytes"] = sum(f.stat().st_size for f in opened.store.folder.iterdir())
     return opened
@@ -246,6 +248,7 @@ def import_matches(run: Run | Path | str, path: Path | str) -> None:
     """
     with held(run, preprocessed_run) as opened:
         store = opened.store
+        ProtectedInputs(path).check_folders([opened.folder], ["matches.npz"])
         tracks = check_matches(path, store.num_frames, store.video_size)
         tracks.save(opened.folder / "matches.npz")
         opened.forget_reader()
@@ -312,6 +315,7 @@ def track_baseline(
     Raises:
         OmniError: not preprocessed, damaged; bad queries; or the file cannot be written.
     """
+    protect_inputs(path, run, queries)
     refuse_folder(Path(path))
     opened = preprocessed_run(Path(run))
     baseline(opened.store, opened.queries(queries), method).save(path)

@@ -15,6 +15,7 @@ from typing import Any
 
 import psutil
 
+from omni import __version__
 from omni.errors import OmniError
 from omni.system.files import read_json, write_atomic
 
@@ -98,15 +99,17 @@ def read_report(run: Path) -> dict[str, Any]:
 
 
 def commit() -> str:
-    """What `git describe` says of the checkout that this code lies in; `unknown` without one."""
+    """Return `git describe` of omni's own checkout, or the version of an installed package."""
     command = ["git", "describe", "--always", "--dirty"]
-    folder = Path(__file__).parent
+    folder = Path(__file__).parents[2]
+    if not (folder / ".git").exists():  # Git would search upward and find the user's repository
+        return __version__
     try:
         result = subprocess.run(
             command, cwd=folder, capture_output=True, encoding="utf-8", check=True
         )
     except (OSError, subprocess.CalledProcessError):
-        return "unknown"
+        return __version__
     return result.stdout.strip()
 
 

@@ -16,7 +16,14 @@ from omni.tracking.corrections import KINDS, Corrections, Edit, doubt
 from omni.tracking.dense import anchor_stage, answer_anchors, write_dense
 from omni.tracking.explanation import Explanation
 from omni.tracking.field_tracker import FieldTracker
-from omni.tracking.formats import FORMATS, chosen_format, corner_pin, read_queries, track_names
+from omni.tracking.formats import (
+    FORMATS,
+    check_replaceable,
+    chosen_format,
+    corner_pin,
+    read_queries,
+    track_names,
+)
 from omni.tracking.links import Links, sample_flow
 from omni.tracking.pins import ControlPoints
 from omni.tracking.readout import Reader
@@ -46,6 +53,7 @@ __all__ = [
     "answer_anchors",
     "chain_tracks",
     "check_queries",
+    "check_replaceable",
     "chosen_format",
     "corner_pin",
     "doubt",

@@ -3,10 +3,10 @@
 May import `omni.errors`, `omni.maths`, `omni.system` and `omni.config`.
 """
 
-from omni.video.images import image_size, list_images, read_image, read_layer, read_mask
+from omni.video.images import SUFFIXES, image_size, list_images, read_image, read_layer, read_mask
 from omni.video.levels import in_type, white_of
 from omni.video.masks import frames_of, load_masks, write_labels
-from omni.video.names import numbered_name
+from omni.video.names import compile_pattern, numbered_name
 from omni.video.pictures import check_pictures, write_pictures
 from omni.video.plates import check_plates, write_image, write_plates
 from omni.video.source import (
@@ -20,11 +20,13 @@ from omni.video.source import (
 from omni.video.writing import check_codecs, write_video
 
 __all__ = [
+    "SUFFIXES",
     "VideoSource",
     "check_codecs",
     "check_pictures",
     "check_plates",
     "check_size",
+    "compile_pattern",
     "expand",
     "frames_of",
     "image_size",

@@ -12,6 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 
 __all__ = [
+    "compile_pattern",
     "frame_numbers",
     "natural_key",
     "numbered_name",
@@ -120,6 +121,16 @@ def sequence_files(pattern: Path) -> list[Path]:
     As many # as digits, or more digits; `%d` any number of them. A name without such a part fits
     itself.
     """
+    fits = compile_pattern(pattern.name)
+    if not pattern.parent.is_dir():
+        return []
+    # Only regular files: opening a pipe would wait forever.
+    files = [file for file in pattern.parent.iterdir() if fits.fullmatch(file.name)]
+    return sorted((file for file in files if file.is_file()), key=natural_key)
+
+
+def compile_pattern(name: str) -> re.Pattern[str]:
+    """Translate a file name pattern, as in `sequence_files`, to a regular expression."""
 
     def translated(part: str) -> str:
         if part == "*":
@@ -129,11 +140,6 @@ def sequence_files(pattern: Path) -> list[Path]:
         digits = len(part) if part[0] == "#" else int(part[1:-1] or 1)
         return rf"(?:-?\d{{{digits},}})"
 
-    parts = _WILDCARD.split(pattern.name)
+    parts = _WILDCARD.split(name)
     text = "".join(translated(p) if index % 2 else re.escape(p) for index, p in enumerate(parts))
-    fits = re.compile(text, re.ASCII)
-    if not pattern.parent.is_dir():
-        return []
-    # Only regular files: opening a pipe would wait forever.
-    files = [file for file in pattern.parent.iterdir() if fits.fullmatch(file.name)]
-    return sorted((file for file in files if file.is_file()), key=natural_key)
+    return re.compile(text, re.ASCII)

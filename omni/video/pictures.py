@@ -64,4 +64,5 @@ def _write(
     else:
         for index, picture in enumerate(pictures):
             number = index if numbers is None else numbers[index]
-            Image.fromarray(picture).save(numbered_name(path, number))
+            with replacing(numbered_name(path, number)) as temporary:
+                Image.fromarray(picture).save(temporary)

@@ -39,7 +39,7 @@ class DinoV2:
 
     def __init__(self, weights: Weights, device: str):
         self.name, self._device = weights.name, torch.device(device)
-        remedy = "descriptors.weights, or leave that setting empty to use the published weights"
+        remedy = "give another file as descriptors.weights, or leave it empty for the default"
         with expecting(weights.path, "DINOv2", remedy):
             network = VisionTransformer.of(read_weights(weights.path))
         self._network = network.to(self._device)

@@ -63,7 +63,7 @@ def detect_network(path: Path) -> str:
     """
     if not path.is_file():
         raise OmniError(f"{path} is not a file: set flow.weights to a .pth or .safetensors file")
-    with expecting(path, "RAFT or GMFlow", "flow.weights, or leave it empty"):
+    with expecting(path, "RAFT or GMFlow", "give another file as flow.weights, or leave it empty"):
         state = convert_raft_names(read_weights(path))
         for network, parameter in _SIGNATURES.items():
             if parameter in state:

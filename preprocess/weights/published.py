@@ -122,7 +122,7 @@ def expecting(path: Path, kind: str, remedy: str) -> Iterator[None]:
     Args:
         path: the file.
         kind: what it should hold weights of, for people.
-        remedy: what to do else, after `give another file as `.
+        remedy: Complete advice that ends the message.
 
     Raises:
         OmniError: the file is torn, or of another network.
@@ -133,9 +133,7 @@ def expecting(path: Path, kind: str, remedy: str) -> Iterator[None]:
         reason = " ".join(str(error).split())[:200] or type(error).__name__
         if "weights_only" in str(error):  # do not repeat torch's advice to disable safe loading
             reason = "not a checkpoint of plain tensors"
-        raise OmniError(
-            f"{path} does not hold {kind} weights ({reason}): give another file as {remedy}"
-        ) from None
+        raise OmniError(f"{path} does not hold {kind} weights ({reason}): {remedy}") from None
 
 
 def find_weights(network: str, path: str = "") -> Weights:

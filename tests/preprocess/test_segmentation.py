@@ -6,6 +6,8 @@ import pytest
 import torch
 from omni.preprocess.segmentation import follow_things
 
+from omni import OmniError
+
 pytestmark = pytest.mark.slow
 
 SIZE, COUNT = (180, 240), 7
@@ -44,3 +46,9 @@ def test_a_thing_is_told_from_another_of_its_kind_before_and_after_it_is_covered
     for t, true in enumerate(own):
         (labelled,) = (cv2.resize(each, SIZE[::-1]) > 0 for each in odds[t].astype("f4"))
         assert (labelled & true).sum() / (labelled | true).sum() > 0.8
+
+
+def test_damaged_weights_give_complete_advice(tmp_path):
+    frames, masks = [np.zeros((*SIZE, 3), np.uint8)], {0: ball(40, 60)[None]}
+    with pytest.raises(OmniError, match=r"\): delete the file and run `omni weights get sam2`$"):
+        list(follow_things(tmp_path / "model.safetensors", torch.device("cpu"), frames, 1, masks))

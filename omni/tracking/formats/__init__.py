@@ -10,10 +10,17 @@ May import the modules of `omni.tracking` that `tracks` may import.
 from omni.tracking.formats.cornerpin import corner_pin
 from omni.tracking.formats.facts import rows
 from omni.tracking.formats.queries import read_queries
-from omni.tracking.formats.table import FORMATS, chosen_format, save_tracks, track_names
+from omni.tracking.formats.table import (
+    FORMATS,
+    check_replaceable,
+    chosen_format,
+    save_tracks,
+    track_names,
+)
 
 __all__ = [
     "FORMATS",
+    "check_replaceable",
     "chosen_format",
     "corner_pin",
     "read_queries",

@@ -12,10 +12,10 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.maths import Timeline
-from omni.system import make_folder, refuse_folder, replacing, unwritable
+from omni.system import make_folder, read_json, refuse_folder, replacing, unwritable
 from omni.tracking.tracks import Tracks
 
-__all__ = ["FORMATS", "chosen_format", "save_tracks", "track_names"]
+__all__ = ["FORMATS", "check_replaceable", "chosen_format", "save_tracks", "track_names"]
 
 Write = Callable[[Tracks, Sequence[str], Path], None]
 
@@ -140,6 +140,30 @@ def _offered(point: EntryPoint) -> Format:
     return Format(point.name, tuple(getattr(write, "suffixes", ())), point.value, write)
 
 
+def check_replaceable(path: Path, format: str = "") -> None:
+    """Check that saving tracks at a path deletes nothing but an earlier export.
+
+    Raises:
+        OmniError: The path is a folder, other than a Zarr store that holds only what omni wrote.
+    """
+    if (format or path.suffix.lower()[1:]) != "zarr":
+        return refuse_folder(path)
+    try:
+        arrays = "|".join(
+            map(re.escape, read_json(path / "zarr.json")["attributes"]["omni_arrays"])
+        )
+    except (KeyError, TypeError):
+        arrays = ""
+    exported = re.compile(rf"zarr\.json|({arrays})(/zarr\.json|/c(/\d+)*)?")
+    for file in path.rglob("*"):
+        name = file.relative_to(path).as_posix()
+        if file.name != ".DS_Store" and not (arrays and exported.fullmatch(name)):
+            raise OmniError(
+                f"replacing {path} would delete {name}, which omni did not write: move it, or "
+                "choose another output with -o"
+            )
+
+
 def track_names(tracks: Tracks) -> list[str]:
     """Names of tracks that were given none."""
     digits = len(str(max(0, len(tracks.tracks) - 1)))
@@ -197,8 +221,7 @@ def save_tracks(
     texts = (_readable(np.asarray(text, str)) for text in (timeline.names, names))
     files, names = next(texts), next(texts).tolist()
     tracks = replace(tracks, timeline=replace(timeline, names=files))
-    if path.suffix != ".zarr":
-        refuse_folder(path)
+    check_replaceable(path, format)
     make_folder(path.parent)
     try:
         with replacing(path) as temporary:

@@ -24,6 +24,7 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     arrays = tracks.labelled()
     arrays["name"] = ("track",), np.asarray(names, object)
     arrays["file"] = ("time",), timeline.names.astype(object)
+    group.attrs["omni_arrays"] = list(arrays)  # what a later export may delete
     for name, (dimensions, values) in arrays.items():
         first = min(together, len(values)) or 1
         chunks = tuple(max(1, side) for side in (first, *values.shape[1:]))

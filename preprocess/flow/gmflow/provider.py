@@ -46,7 +46,10 @@ class GmFlow(NetworkFlow):
 
     def __init__(self, weights: Weights, device: str = "cpu"):
         self.name, network = weights.name, GMFlow()
-        remedy = "flow.weights, run `omni weights get gmflow`, or use flow.provider=dis"
+        remedy = (
+            "give another file as flow.weights, run `omni weights get gmflow`, "
+            "or use flow.provider=dis"
+        )
         with expecting(weights.path, "GMFlow", remedy):
             network.load_state_dict(read_weights(weights.path))
         super().__init__(network, device, "GMFlow", CACHED_FRAMES)

@@ -42,7 +42,11 @@ class RaftFlow(NetworkFlow):
         self.name = f"{weights.name}-{updates}updates"
         self._updates = updates
         variant = weights.network.removeprefix("raft-")
-        with expecting(weights.path, f"RAFT-{variant}", "flow.weights, or use flow.provider=dis"):
+        with expecting(
+            weights.path,
+            f"RAFT-{variant}",
+            "give another file as flow.weights, or use flow.provider=dis",
+        ):
             network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
         super().__init__(network, device, "RAFT", _CACHED_FRAMES)
 

@@ -156,6 +156,24 @@ def test_a_local_page_answers_under_local_names_alone(
     assert answer.status_code == status
 
 
+@pytest.mark.parametrize("route", ["/edit", "/draw", "/save"])
+@pytest.mark.parametrize(
+    ("flags", "name", "refused"),
+    [
+        ({}, "evil.example:6006", True),
+        ({"host": "127.0.0.1"}, "evil.example", True),
+        ({}, "localhost:6006", False),
+        ({"host": "0.0.0.0"}, "workstation", False),
+        ({"bind_all": True}, "workstation", False),
+    ],
+)
+def test_tab_checks_the_host_of_edits(tmp_path, route, flags, name, refused):
+    plugin = TracksPlugin(SimpleNamespace(logdir=tmp_path, flags=SimpleNamespace(**flags)))
+    headers = SAME | {"Host": name, "Origin": f"http://{name}"}
+    answer = Client(plugin.get_plugin_apps()[route]).post(f"{route}?run=x", headers=headers)
+    assert ("as localhost" if refused else "there is no run") in answer.json["error"]
+
+
 def test_the_tab_is_seen_through_a_proxy(client):
     application = TracksPlugin(SimpleNamespace(logdir=client.folder)).get_plugin_apps()["/runs"]
     assert Client(application).get("/runs", headers={"Host": "proxy.example"}).json["runs"]
