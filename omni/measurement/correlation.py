@@ -20,6 +20,9 @@ ROUNDS, ENOUGH = 15, 0.002
 FARTHEST = 3.0
 """Pixels from its start beyond which a part was lost."""
 
+BORDER_TOLERANCE_PX = 0.25
+"""Distance by which a subset may extend beyond the outermost pixel centers, to allow for noise."""
+
 TOGETHER = 1000
 """Parts at once, which bounds memory."""
 
@@ -48,8 +51,8 @@ class Correlation:
             gradient: (N, 2, 2) of those places by those of the reference.
 
         Returns:
-            places (N, 2), and how alike (N,) both are there: the correlation, at most 1; that of a
-            part that was lost is 0, and its place that of the start.
+            Positions (N, 2) and their zero-mean normalized cross-correlation (N,). A subset that
+            is lost or extends beyond the image keeps its start position and has correlation 0.
         """
         smooth = _spline(picture)
         found, alike = start.astype(np.float32), np.zeros(len(start), np.float32)
@@ -106,6 +109,9 @@ class _Parts:
                 break
         places = maps[:, :2, 2]
         lost = ~(np.hypot(*(places - start).T) < FARTHEST)
+        # Samples beyond the border are mirrored. They still correlate well, but bias the position.
+        extent = np.abs(maps[:, :2, :2]).sum(-1) * self.offsets.max() + 0.5 - BORDER_TOLERANCE_PX
+        lost |= ((places < extent) | (places + extent > smooth.shape[::-1])).any(-1)
         return np.where(lost[:, None], start, places), np.where(lost, 0, alike)
 
 

@@ -9,14 +9,14 @@ from typing import Literal
 import cv2
 import numpy as np
 
-__all__ = ["Strain", "Tensor", "slopes", "strain"]
+__all__ = ["Strain", "Tensor", "slopes", "strain", "window_radius"]
 
 Tensor = Literal["green-lagrange", "small"]
 
 
 @dataclass(frozen=True)
 class Strain:
-    """Strain at the points of a grid; NaN where too little is known around.
+    """Strain at the points of a grid; NaN where a point or most of its neighbors are unknown.
 
     Attributes:
         xx, yy, xy: (R, C) components; 0.01 is 1 %.
@@ -46,8 +46,8 @@ def strain(
         window: side of the square around each point from which displacements count, pixels.
         tensor: `green-lagrange` or `small`.
     """
-    reach = max(1, round(window / step / 2))
-    slope = slopes(displacement, known, reach) / step  # [..., component, axis]
+    slope = slopes(displacement, known, window_radius(window, step)) / step  # [component, axis]
+    slope[~known] = np.nan
     slope[..., 1] *= -1  # rows count downwards
     deformation = slope + np.eye(2)
     if tensor == "small":
@@ -58,6 +58,11 @@ def strain(
     middle, radius = (xx + yy) / 2, np.hypot((xx - yy) / 2, xy)
     direction = np.degrees(np.arctan2(2 * xy, xx - yy)) / 2
     return Strain(xx, yy, xy, middle + radius, middle - radius, direction)
+
+
+def window_radius(window: float, step: float) -> int:
+    """Convert the side of a strain window, in pixels, to its radius in grid points."""
+    return max(1, round(window / step / 2))
 
 
 def slopes(values: np.ndarray, known: np.ndarray, reach: int) -> np.ndarray:

@@ -1,19 +1,27 @@
 """Position, speed, distance, angle and frequency of points in a plane, with standard errors.
 
-Positions are filtered without delay; speed is the length of their central difference, so that a
-spreadsheet gets the same. Nothing reaches across frames in which a point is hidden. Letters: N
-points, T frames.
+Positions are low-pass filtered and differentiated at their timestamps, never across frames in which
+a point is occluded. Shapes: N points, T frames.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from scipy.ndimage import convolve1d, distance_transform_edt
 from scipy.optimize import minimize_scalar
 
 from omni.errors import OmniError
 from omni.maths import covariance, deviations, ellipses_of, length, mapped_covariance
+from omni.measurement.filtering import (
+    MIN_SEGMENT_FRAMES,
+    check_cutoff,
+    frame_interval,
+    impulse_response,
+    low_pass,
+)
 from omni.measurement.plane import Plane
 
 __all__ = ["Points", "check_names", "measure"]
@@ -21,13 +29,6 @@ __all__ = ["Points", "check_names", "measure"]
 LASTING = 6.0
 """Errors of one track that lie n frames apart have about the correlation exp(-n / LASTING), as
 measured on generated clips (docs/experiments/measurement.md)."""
-
-TWICE = 0.802
-"""A Butterworth filter of second order that runs forwards and backwards has its half power at this
-share of its own cutoff (Winter, Biomechanics and Motor Control of Human Movement, 2009)."""
-
-SHORTEST = 8
-"""Frames below which a part of a track is not filtered."""
 
 CUBIC = np.array([1, -4, 6, -4, 1]) / 6
 """Weights of five frames that tell how far the third is from the cubic through the others."""
@@ -85,21 +86,26 @@ def measure(
     angles: Sequence[Sequence[str]] = (),
     frequencies: Sequence[str] = (),
 ) -> tuple[dict[str, np.ndarray], float]:
-    """Columns (T,) by name, with their units and `se` for standard errors, and the cutoff.
+    """Compute positions, speeds, distances, angles and frequencies with standard errors.
 
     Args:
-        points: that are measured.
-        plane: in which they move.
-        cutoff: of the low-pass filter, cycles per unit of time; 0 for none; None: a quarter
-            above the lowest at which the errors of the tracks explain what it takes away.
+        points: tracks to measure. Their timestamps may be unevenly spaced.
+        plane: plane in which the points move.
+        cutoff: low-pass cutoff in cycles per unit of time. 0 disables the filter, and None selects
+            the cutoff from the errors of the tracks.
         distances: pairs of names.
-        angles: names of three points, the second of which is the vertex; degrees, without jumps.
-        frequencies: names of points that swing.
+        angles: triples of names with the vertex second. Angles are unwrapped, in degrees.
+        frequencies: names of oscillating points.
+
+    Returns:
+        Columns (T,), whose names include the unit and `se` for standard errors, and the applied
+        cutoff, which is 0 if nothing was filtered. `NAME_filtered` is 1 in filtered frames.
 
     Raises:
-        OmniError: a name is none of the points', or a point is hidden throughout.
+        OmniError: invalid names, timestamps or cutoff, or a point is never visible.
     """
     check_names(points.names, distances, angles, frequencies)
+    check_cutoff(cutoff, points.times, points.moment)
     hidden = [
         name for name, seen in zip(points.names, points.visible, strict=True) if not seen.any()
     ]
@@ -108,21 +114,15 @@ def measure(
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
     given = covariance(points.sigma, points.aspect, points.correlation)
     errors = mapped_covariance(plane.locate, points.xy, given)
-    step = float(np.median(np.diff(points.times))) if len(points.times) > 1 else 1.0
-    sigma = ellipses_of(errors)[0]
-    share = HEADROOM * _least_cutoff(raw, sigma) if cutoff is None else cutoff * step
-    places, moment, unit = _filtered(raw, share), points.moment, plane.unit
+    if cutoff is None:
+        cutoff = HEADROOM * _least_cutoff(raw, ellipses_of(errors)[0], points.times)
+    places, filtered = low_pass(raw, points.times, cutoff)
+    moment, unit = points.moment, plane.unit
     velocity = _central(places, points.times)
     acceleration = _central(velocity, points.times)
-    weights = _impulse(share)
-    roots = _roots(errors, points.visible)
-    jitter, jump = (each[..., None, None] for each in _roughness(raw, roots))
-    position_error = _propagated(roots * np.maximum(1, jump), weights)
-    position_error[~points.visible] = np.nan
-    # Jitter counts as far as the filter lets it pass: the middle weight is its mean gain.
-    roots *= np.maximum(jitter ** (JITTER * weights.max()), jump)
-    speed_error = _propagated(roots, _difference(weights) / step)
-    acceleration_error = _propagated(roots, _difference(_difference(weights)) / step**2)
+    position_error, speed_error, acceleration_error = _propagate_errors(
+        raw, _roots(errors, points.visible), points.times, cutoff * filtered
+    )
     columns: dict[str, np.ndarray] = {}
     for k, name in enumerate(points.names):
         for axis, letter in enumerate("xy"):
@@ -139,6 +139,7 @@ def measure(
         ):
             columns[f"{name}_{what}_{unit}{per}"] = length(vector)
             columns[f"{name}_{what}_se_{unit}{per}"] = _along(vector, error)
+        columns[f"{name}_filtered"] = filtered[k].astype(np.uint8)
     index = {name: k for k, name in enumerate(points.names)}
     for first, second in distances:
         apart = places[index[first]] - places[index[second]]
@@ -155,7 +156,7 @@ def measure(
         found = _frequency(raw[index[name]], points.times)
         for column, value in zip((f"frequency_{per}", f"frequency_se_{per}"), found, strict=True):
             columns[f"{name}_{column}"] = np.full(len(points.times), value)
-    return columns, share / step
+    return columns, float(cutoff) if filtered.any() else 0.0
 
 
 def check_names(
@@ -164,11 +165,21 @@ def check_names(
     angles: Sequence[Sequence[str]] = (),
     frequencies: Sequence[str] = (),
 ) -> None:
-    """Raise where `measure` would not know what is asked for.
+    """Check the names of points and the groups that refer to them.
 
     Raises:
-        OmniError: a name is none of the points', or a group has too few, too many or one twice.
+        OmniError: a name is empty, repeated or unknown, a group has the wrong size, or two
+            measurements would share a column.
     """
+    for name, count in Counter(names).items():
+        if count > 1 or not name.strip():
+            problem = "duplicate" if count > 1 else "empty"
+            raise OmniError(f"{problem} point name {name!r}: give each point a unique name")
+    prefixes = [f"{name}{suffix}" for name in names for suffix in ("_x", "_raw_x")]
+    for quantity, requested in (("distance", distances), ("angle", angles)):
+        prefixes += {tuple(group): "_".join([*group, quantity]) for group in requested}.values()
+    if shared := [prefix for prefix, count in Counter(prefixes).items() if count > 1]:
+        raise OmniError(f"two measurements would share the column {shared[0]}: rename a point")
     groups = [(group, 2) for group in distances] + [(group, 3) for group in angles]
     for group, count in [*groups, *(([name], 1) for name in frequencies)]:
         unknown = [name for name in group if name not in names]
@@ -179,52 +190,69 @@ def check_names(
             raise OmniError(f"{','.join(group)} names a point twice: give {count} different ones")
 
 
-def _filtered(places: np.ndarray, cutoff: float) -> np.ndarray:
-    """Places (N, T, 2) below a frequency in cycles per frame, each visible part by itself."""
-    # A fifth of what every command takes to start, and needed here alone.
-    from scipy.signal import butter, sosfiltfilt
-
-    found = places.copy()
-    if not 0 < cutoff < 0.5 * TWICE:
-        return found
-    sections = butter(2, 2 * cutoff / TWICE, output="sos")
-    for path in found:
-        for part in np.ma.clump_unmasked(np.ma.masked_invalid(path[:, 0])):
-            if part.stop - part.start >= SHORTEST:
-                margin = min(part.stop - part.start - 1, round(1 / cutoff))
-                around = _continued(path[part], max(SHORTEST, margin // 2), margin)
-                path[part] = sosfiltfilt(sections, around, 0, padtype=None)[margin:-margin]
-    return found
-
-
-def _continued(path: np.ndarray, fitted: int, margin: int) -> np.ndarray:
-    """A path (T, 2) with some frames more at either end: turned about it, as filters usually have
-    it, but with its curvature there, without which acceleration would end in 0.
-    """
-    ends = []
-    for way in (path[::-1], path):
-        last = np.arange(-min(fitted, len(path)) + 1, 1)
-        curvature = np.polynomial.polynomial.polyfit(last, way[last - 1], 3)[2]
-        ahead = np.arange(1, margin + 1)[:, None]
-        ends.append(2 * way[-1] - way[-2 : -margin - 2 : -1] + 2 * curvature * ahead**2)
-    return np.concatenate([ends[0][::-1], path, ends[1]])
-
-
 def _central(values: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Rates of change (N, T, 2), by the frames before and after."""
+    """Differentiate values (N, T, 2) with the parabola through each frame and its neighbors."""
     found = np.full_like(values, np.nan)
     if len(times) > 2:
-        found[:, 1:-1] = (values[:, 2:] - values[:, :-2]) / (times[2:] - times[:-2])[:, None]
+        found[:, 1:-1] = np.gradient(values, times, axis=1)[:, 1:-1]
     # A difference of two frames around a hidden one would reach across it.
     return np.where(np.isfinite(values), found, np.nan)
 
 
-def _impulse(cutoff: float) -> np.ndarray:
-    """Weights of the frames around in a filtered position."""
-    reach = 8 if cutoff <= 0 else round(3 / cutoff) + 8
-    single = np.zeros((1, 2 * reach + 1, 2))
-    single[0, reach] = 1
-    return _filtered(single, cutoff)[0, :, 0]
+def _propagate_errors(
+    raw: np.ndarray, roots: np.ndarray, times: np.ndarray, cutoffs: np.ndarray
+) -> np.ndarray:
+    """Compute the covariances (3, N, T, 2, 2) of position, velocity and acceleration.
+
+    Each frame is treated as part of an evenly spaced track with the local frame interval.
+
+    Args:
+        raw: (N, T, 2) unfiltered positions, NaN where occluded.
+        roots: (N, T, 2, 2) square roots of their covariances.
+        times: (T,) timestamps.
+        cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
+    """
+    jitter, jump = (each[..., None, None] for each in _roughness(raw, roots, times))
+    intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
+    visible, result = np.isfinite(raw[..., 0]), np.full((3, *roots.shape), np.nan)
+    for cutoff, interval in set(zip(cutoffs[visible], intervals[visible], strict=True)):
+        selected = visible & (cutoffs == cutoff) & (intervals == interval)
+        weights = impulse_response(cutoff * interval)
+        # Jitter counts as far as the filter passes it: the central weight is the mean gain.
+        noise = jitter ** (JITTER * weights.max())
+        for order in range(3):
+            scaled = roots * np.maximum(noise if order else 1.0, jump)
+            result[order][selected] = _propagated(scaled, weights)[selected]
+            weights = _difference(weights) / interval
+    return result
+
+
+def _local_intervals(times: np.ndarray) -> np.ndarray:
+    """Return the even spacing (T,) at which `_central` would amplify tracking drift equally.
+
+    Values are rounded to quarter octaves around the median interval, so that few are distinct.
+    """
+    median = frame_interval(times)
+    if len(times) < 3:
+        return np.full(len(times), median)
+    before, after = np.diff(times)[:-1], np.diff(times)[1:]
+    local = (before + after) / (np.sqrt(2) * np.hypot(before / after, after / before))
+    return np.pad(median * 2 ** (np.round(4 * np.log2(local / median)) / 4), 1, mode="edge")
+
+
+def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the distance (N, T) of each position from the cubic through its four neighbors.
+
+    This is the fourth divided difference, scaled to the noise gain of CUBIC.
+    """
+    residuals = np.full(positions.shape[:2], np.nan)
+    if len(times) >= len(CUBIC):
+        windows = sliding_window_view(times, len(CUBIC))
+        weights = 1 / (windows[:, :, None] - windows[:, None] + np.eye(len(CUBIC))).prod(-1)
+        weights *= np.linalg.norm(CUBIC) / np.linalg.norm(weights, axis=1, keepdims=True)
+        neighbors = sliding_window_view(positions, len(CUBIC), axis=1)
+        residuals[:, 2:-2] = length(np.einsum("ntck,tk->ntc", neighbors, weights))
+    return residuals
 
 
 def _difference(weights: np.ndarray) -> np.ndarray:
@@ -260,7 +288,9 @@ def _roots(errors: np.ndarray, visible: np.ndarray) -> np.ndarray:
     return (errors + area * np.eye(2)) / np.sqrt(xx + yy + 2 * area).clip(1e-300)
 
 
-def _roughness(places: np.ndarray, roots: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _roughness(
+    places: np.ndarray, roots: np.ndarray, times: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
     """How many times farther than their errors explain places are from the cubic through others.
 
     A standard deviation does not say whether a track drifts or jitters, and need not know that it
@@ -270,7 +300,7 @@ def _roughness(places: np.ndarray, roots: np.ndarray) -> tuple[np.ndarray, np.nd
         (N, T) that ratio in the frames nearby, 1 where it is unknown; (N, T) that of a jump, 0
         where there is none.
     """
-    away = length(convolve1d(places, CUBIC, 1, mode="constant", cval=np.nan))
+    away = _cubic_residuals(places, times)
     ratio = np.ma.masked_invalid(away) / length(deviations(_propagated(roots, CUBIC)))
     usual = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
     known, ratio = 1.0 - np.ma.getmaskarray(ratio), ratio.filled(0)
@@ -279,23 +309,23 @@ def _roughness(places: np.ndarray, roots: np.ndarray) -> tuple[np.ndarray, np.nd
     return jitter, ratio * (ratio > JUMP * usual)
 
 
-def _least_cutoff(raw: np.ndarray, sigma: np.ndarray) -> float:
-    """The lowest cutoff, cycles per frame, that takes away no more than errors explain.
+def _least_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
+    """Find the lowest cutoff, in cycles per unit of time, whose residuals the errors explain.
 
-    Over all points the highest one; 0, no filter, where one moves faster than any would keep.
+    Returns the maximum over all points, or 0 (no filter) if a point moves too fast for any cutoff.
 
     Source: the discrepancy principle (Morozov, 1966).
     """
     chosen, explained = 0.0, []
     for cutoff in CUTOFFS:
-        weights = -_impulse(cutoff)
+        weights = -impulse_response(cutoff)
         weights[len(weights) // 2] += 1
         explained.append(CHANCE * _propagated(np.eye(2)[None, None], weights)[0, 0, 0, 0])
     for path, size in zip(raw, sigma[..., None], strict=True):
         # A filter spreads the errors of all frames, also to a query, which has none of its own.
         error = np.maximum(size, np.median(size[np.isfinite(path[:, 0])]))
-        for cutoff, most in zip(CUTOFFS, explained, strict=True):
-            away = (path - _filtered(path[None], cutoff)[0]) / error
+        for cutoff, most in zip(CUTOFFS / frame_interval(times), explained, strict=True):
+            away = (path - low_pass(path[None], times, cutoff)[0][0]) / error
             if np.nanmean(away**2) <= most:
                 break
         else:
@@ -346,7 +376,7 @@ def _frequency(places: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     """
     known = np.isfinite(places[:, 0])
     t, values = times[known] - times[known].mean(), places[known]
-    if len(t) < SHORTEST:
+    if len(t) < MIN_SEGMENT_FRAMES:
         return np.nan, np.nan
     span, step = float(np.ptp(t)), float(np.median(np.diff(t)))
 

@@ -69,3 +69,18 @@ def test_a_part_that_is_not_there_is_lost_and_leaves_a_gap_in_the_strain():
     assert not known[inner].any() and known[:3].all()
     still = strain(np.zeros(points.shape), known, STEP, 24, "small")
     assert np.isnan(still.xx[inner]).any() and np.nanmax(np.abs(still.xx)) == 0
+
+
+@pytest.mark.parametrize("shift", [(-1.5, 0), (1.5, 0), (0, -4.5), (0, 0.7), (0, 0)])
+def test_strain_is_empty_exactly_where_a_subset_leaves_the_image(shift):
+    surface, crop = speckled(), np.s_[100:173, 100:189]
+    points = np.stack(np.meshgrid(np.arange(16.5, 73, STEP), np.arange(16.5, 57, STEP)), -1)
+    flat, shifted = points.reshape(-1, 2), deformed(surface, np.eye(2), shift)
+    positions, score = Correlation(surface[crop], flat, 33).find(
+        shifted[crop], flat + shift, np.tile(np.eye(2), (len(flat), 1, 1))
+    )
+    displacement = (positions.reshape(points.shape) - points) * (1, -1)
+    result = strain(displacement, score.reshape(points.shape[:2]) > 0.8, STEP, 40, "small")
+    inside = ((points + shift >= 16.5) & (points + shift <= (72.5, 56.5))).all(-1)
+    np.testing.assert_array_equal(np.isfinite(result.largest), inside)
+    assert np.nanmax(np.abs(result.largest)) < 5e-4

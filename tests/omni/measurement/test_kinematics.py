@@ -201,3 +201,68 @@ def test_an_exact_query_does_not_switch_the_filter_off():
     _, usual = measure(points, GROUND)
     points.sigma[:, 100] = 1e-4
     assert measure(points, GROUND)[1] == usual > 0
+
+
+UNEVEN_TIMES = {
+    "dropped": np.delete(np.arange(90), [12, 40, 41, 42]) / 60,
+    "jittered": (np.arange(90) + np.random.default_rng(0).uniform(-0.3, 0.3, 90)) / 60,
+    "rate_change": np.r_[0:60, 60:120:2] / 60,
+    "paused": np.r_[0:40, 100:140] / 60,
+}
+
+
+def measure_line(x, times, cutoff):
+    points = replace(seen(np.stack([x, 0 * x], -1)[None], 1), times=times)
+    return measure(points, Plane.of_picture(SIZE), cutoff)
+
+
+@pytest.mark.parametrize("cutoff", [0, None, 6])
+@pytest.mark.parametrize("timing", UNEVEN_TIMES)
+def test_speed_and_acceleration_use_the_timestamps(timing, cutoff):
+    t = UNEVEN_TIMES[timing]
+    columns, _ = measure_line(180 * t, t, cutoff)
+    np.testing.assert_allclose(columns["a_speed_px_per_s"][1:-1], 180, rtol=1e-6)
+    assert np.nanmax(columns["a_speed_se_px_per_s"]) < 2  # a dropped frame is not a tracking jump
+    columns, _ = measure_line(180 * t + 50 * t**2, t, cutoff)
+    np.testing.assert_allclose(columns["a_speed_px_per_s"][1:-1], 180 + 100 * t[1:-1], rtol=0.005)
+    np.testing.assert_allclose(columns["a_acceleration_px_per_s2"][2:-2], 100, rtol=0.1)
+
+
+def test_the_cutoff_and_errors_hold_on_both_sides_of_a_rate_change():
+    t = UNEVEN_TIMES["rate_change"]
+    wave = np.sin(2 * np.pi * 4 * t)
+    columns, _ = measure_line(wave, t, 4)
+    np.testing.assert_allclose(columns["a_x_px"][15:-8], wave[15:-8] / np.sqrt(2), atol=0.02)
+    error = measure_line(t, t, 0)[0]["a_speed_se_px_per_s"]
+    assert error[30] == pytest.approx(2 * error[75])
+
+
+@pytest.mark.parametrize("cutoff", [13, 100, -1, 1e-9, np.nan, np.inf])
+def test_a_cutoff_that_cannot_be_applied_is_rejected(cutoff):
+    with pytest.raises(OmniError, match="invalid --cutoff .* 12.03 Hz"):
+        measure(seen(swing(30, 1.0, 1)[2], 30), GROUND, cutoff)
+
+
+def test_short_segments_are_reported_as_unfiltered():
+    points = seen(swing(30, 1.0, 1)[2], 30)
+    points.visible[:, 5] = False
+    (columns, cutoff), (raw, _) = measure(points, GROUND, 3), measure(points, GROUND, 0)
+    assert cutoff == 3 and columns["a_filtered"].tolist() == [0] * 6 + [1] * 24
+    for name in ("a_x_mm", "a_speed_se_mm_per_s"):
+        np.testing.assert_array_equal(columns[name][:5], raw[name][:5])
+    points.visible[:, ::5] = False
+    assert measure(points, GROUND, 3)[1] == measure(points, GROUND)[1] == 0
+
+
+@pytest.mark.parametrize(
+    ("names", "distances", "message"),
+    [
+        (["a", "a"], [], "duplicate point name 'a'"),
+        (["a", ""], [], "empty point name"),
+        (["a", "a_raw"], [], "share the column a_raw_x"),
+        (["a", "b_c", "a_b", "c"], [["a", "b_c"], ["a_b", "c"]], "share the column a_b_c"),
+    ],
+)
+def test_names_cannot_overwrite_columns(names, distances, message):
+    with pytest.raises(OmniError, match=message):
+        measure(seen(np.ones((len(names), 9, 2)), 30, names=names), GROUND, 0, distances)

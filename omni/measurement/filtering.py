@@ -1,0 +1,125 @@
+"""Zero-phase low-pass filtering of tracks whose frames may be unevenly spaced in time.
+
+Source: Winter, Biomechanics and Motor Control of Human Movement, 2009.
+"""
+
+import numpy as np
+
+from omni.errors import OmniError
+
+__all__ = ["MIN_SEGMENT_FRAMES", "check_cutoff", "frame_interval", "impulse_response", "low_pass"]
+
+TWO_PASS_CUTOFF_RATIO = 0.802
+"""Cutoff of a second-order Butterworth filter run forward and backward, relative to one pass."""
+
+MAX_CUTOFF_PER_FRAME = 0.5 * TWO_PASS_CUTOFF_RATIO
+"""Cutoff, in cycles per frame, at which a single pass reaches the Nyquist frequency."""
+
+MIN_CUTOFF_PER_FRAME = 1e-4
+"""Lowest cutoff, in cycles per frame. It bounds the length of the impulse response."""
+
+MIN_SEGMENT_FRAMES = 8
+"""Shorter segments of a track are not filtered."""
+
+MAX_GAP_INTERVALS = 8.5
+"""Longest time between two frames that is interpolated, in median frame intervals."""
+
+
+def frame_interval(times: np.ndarray) -> float:
+    """Return the median interval of timestamps (T,), or 1 for a single frame."""
+    return float(np.median(np.diff(times))) if len(times) > 1 else 1.0
+
+
+def check_cutoff(cutoff: float | None, times: np.ndarray, time_unit: str = "s") -> None:
+    """Check that a filter with this cutoff exists for timestamps (T,) in `s` or `frame`.
+
+    Raises:
+        OmniError: the timestamps do not increase, or the cutoff is out of range.
+    """
+    if not (np.isfinite(times).all() and (np.diff(times) > 0).all()):
+        raise OmniError("timestamps must be finite and increasing: use frame numbers if unknown")
+    interval = frame_interval(times)
+    if cutoff and not MIN_CUTOFF_PER_FRAME <= cutoff * interval < MAX_CUTOFF_PER_FRAME:
+        unit = "Hz" if time_unit == "s" else "cycles per frame (set --fps to use Hz)"
+        raise OmniError(
+            f"invalid --cutoff {cutoff:g} for this frame rate: use 0 for no filter, or a value "
+            f"between {MIN_CUTOFF_PER_FRAME / interval:.4g} and "
+            f"{MAX_CUTOFF_PER_FRAME / interval:.4g} {unit}"
+        )
+
+
+def low_pass(
+    positions: np.ndarray, times: np.ndarray, cutoff: float
+) -> tuple[np.ndarray, np.ndarray]:
+    """Filter each segment of a track between occlusions and long gaps in the recording.
+
+    Args:
+        positions: (N, T, 2), NaN where a point is occluded.
+        times: (T,) increasing timestamps.
+        cutoff: cycles per unit of time; 0 disables the filter.
+
+    Returns:
+        The positions (N, T, 2), and a mask (N, T) of those that were filtered.
+    """
+    result, applied = positions.copy(), np.zeros(positions.shape[:2], bool)
+    interval = frame_interval(times)
+    if not 0 < cutoff * interval < MAX_CUTOFF_PER_FRAME:
+        return result, applied
+    for track, mask in zip(result, applied, strict=True):
+        visible = np.flatnonzero(np.isfinite(track[:, 0]))
+        gaps = (np.diff(visible) > 1) | (np.diff(times[visible]) > MAX_GAP_INTERVALS * interval)
+        for segment in np.split(visible, np.flatnonzero(gaps) + 1):
+            if len(segment) >= MIN_SEGMENT_FRAMES:
+                track[segment] = _filter_segment(track[segment], times[segment], cutoff, interval)
+                mask[segment] = True
+    return result, applied
+
+
+def impulse_response(cutoff: float) -> np.ndarray:
+    """Return the filter's weights on evenly spaced frames, for a cutoff in cycles per frame."""
+    radius = 8 if cutoff <= 0 else round(3 / cutoff) + 8
+    impulse = np.zeros((1, 2 * radius + 1, 2))
+    impulse[0, radius] = 1
+    return low_pass(impulse, np.arange(2 * radius + 1), cutoff)[0][0, :, 0]
+
+
+def _filter_segment(
+    track: np.ndarray, times: np.ndarray, cutoff: float, interval: float
+) -> np.ndarray:
+    """Filter positions (T, 2) on an even time grid whose spacing is at most `interval`."""
+    from scipy.interpolate import CubicSpline
+
+    if np.abs(np.diff(times) / interval - 1).max() < 1e-6:
+        return _filter_even(track, cutoff * interval)
+    count = max(len(times), int(np.ceil(np.ptp(times) / interval - 1e-6)) + 1)
+    grid = np.linspace(times[0], times[-1], count)
+    filtered = _filter_even(CubicSpline(times, track)(grid), float(cutoff * (grid[1] - grid[0])))
+    return CubicSpline(grid, filtered)(times)
+
+
+def _filter_even(track: np.ndarray, cutoff: float) -> np.ndarray:
+    """Filter evenly spaced positions (T, 2), with a cutoff in cycles per sample."""
+    # Importing scipy.signal would add a fifth to the startup time of every command.
+    from scipy.signal import butter, sosfiltfilt
+
+    sections = butter(2, cutoff / MAX_CUTOFF_PER_FRAME, output="sos")
+    margin = min(len(track) - 1, round(1 / cutoff))
+    # The filter starts with zero velocity, which would slow down a short segment.
+    trend = np.linspace(track[0], track[-1], len(track))
+    padded = _pad_signal(track - trend, max(MIN_SEGMENT_FRAMES, margin // 2), margin)
+    return trend + sosfiltfilt(sections, padded, 0, padtype=None)[margin:-margin]
+
+
+def _pad_signal(track: np.ndarray, fitted: int, margin: int) -> np.ndarray:
+    """Extend positions (T, 2) by `margin` samples at both ends.
+
+    Odd reflection alone would force the acceleration to 0 at the ends, so the curvature of the
+    outermost `fitted` samples is added.
+    """
+    ends = []
+    for signal in (track[::-1], track):
+        last = np.arange(-min(fitted, len(track)) + 1, 1)
+        curvature = np.polynomial.polynomial.polyfit(last, signal[last - 1], 3)[2]
+        ahead = np.arange(1, margin + 1)[:, None]
+        ends.append(2 * signal[-1] - signal[-2 : -margin - 2 : -1] + 2 * curvature * ahead**2)
+    return np.concatenate([ends[0][::-1], track, ends[1]])
