@@ -10,6 +10,7 @@ import tyro
 
 from omni import __version__
 from omni.cli import batch, benchmark, runs, setup
+from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
 from omni.system import interruptible, out_of_memory
 
@@ -37,10 +38,13 @@ def main(args: list[str] | None = None) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # As standard error is: where Windows writes to a pipe, it has a few hundred characters.
         sys.stdout.reconfigure(errors="backslashreplace")
-    if (sys.argv[1:] if args is None else args) == ["--version"]:
+    args = sys.argv[1:] if args is None else args
+    if args == ["--version"]:
         print(f"omni {__version__}")
         return
     try:
+        if args and args[0] in COMMANDS:
+            args = merge_repeated_options(COMMANDS[args[0]], args)
         with interruptible():
             tyro.extras.subcommand_cli_from_dict(
                 COMMANDS,

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Literal
 
 from tyro.conf import UseAppendAction, arg
 
-from omni.config import ColorSpace
+from omni import config
 
 __all__ = [
     "Color",
@@ -47,6 +47,7 @@ Result = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
 Settings = Annotated[str | None, given("NAME|FILE")]
 Overrides = UseAppendAction[Annotated[list[str], arg(name="set", metavar="KEY=VALUE")]]
 Frames = Annotated[str, given("1001-1096")]
+ColorSpace = Annotated[config.ColorSpace | None, given("auto|display|linear")]
 Text = Annotated[str, given("NAME")]
 Number = Annotated[int | None, given("N")]
 Pixels = Annotated[float | None, given("PIXELS")]

@@ -32,7 +32,7 @@ from omni.cli.options import (
     Text,
     Times,
 )
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 
 if TYPE_CHECKING:
     import numpy as np
@@ -60,10 +60,11 @@ __all__ = [
 ]
 
 
-def _footage(overrides: list[str], frames: str, colorspace: str, region: str) -> list[str]:
-    """Settings with those of the footage that have options of their own."""
-    given = {"data.frames": frames, "data.region": region}
-    given["data.colorspace"] = colorspace.replace("auto", "")
+def _footage(overrides: list[str], frames: str, colorspace: str | None, region: str) -> list[str]:
+    """Append the settings that have dedicated options to the `--set` overrides."""
+    given = {"data.frames": frames, "data.region": region, "data.colorspace": colorspace}
+    for key in given.keys() & {text.partition("=")[0].strip() for text in overrides}:
+        reject_options(f"--set {key} is also given", **{key.removeprefix("data."): given[key]})
     return [*overrides, *(f"{name}={value}" for name, value in given.items() if value)]
 
 
@@ -98,7 +99,7 @@ def optimize(
     points: Points = (),
     frames: Frames = "",
     region: Region = "",
-    colorspace: ColorSpace = "auto",
+    colorspace: ColorSpace = None,
     refit_with_edits: bool = False,
 ) -> None:
     """Preprocess, fit, export and visualise one video. Run again to continue.
@@ -144,7 +145,7 @@ def track(
     points: Points = (),
     frames: Frames = "",
     region: Region = "",
-    colorspace: ColorSpace = "auto",
+    colorspace: ColorSpace = None,
 ) -> None:
     """Track by integrating flows, without a fit: a quick result. Writes RUN/chains.npz.
 
@@ -175,7 +176,7 @@ def preprocess(
     masks: File = None,
     frames: Frames = "",
     region: Region = "",
-    colorspace: ColorSpace = "auto",
+    colorspace: ColorSpace = None,
 ) -> None:
     """Frames, flows, consistency and masks of a video into a run folder.
 
@@ -276,10 +277,26 @@ def export(
 
     from omni import run as runs
 
+    options = _written(format, names, first_frame, fps, images, max_sigma, visible_only)
     if map is not None:
+        reject_options(
+            "--map writes images, not tracks",
+            queries=queries,
+            points=points,
+            frame=frame,
+            label=label,
+            cover=cover,
+            dense=dense,
+            exact=exact,
+            times=times,
+            stabilise=stabilise,
+            no_edits=not edits,
+            **options,
+        )
         written = runs.export_maps(run, out, map, reference, grid, v_down, source)
         print(f"{written[0]} to {written[-1].name}")
         return
+    reject_options("no --map is given", reference=reference, v_down=v_down)
     runs.export(
         run,
         out,
@@ -294,7 +311,7 @@ def export(
         stabilise,
         edits,
         source,
-        **_written(format, names, first_frame, fps, images, max_sigma, visible_only),
+        **options,
     )
     print(out)
 
@@ -375,6 +392,16 @@ def visualize(
     from omni import run as runs
 
     if out is None:
+        reject_options(
+            "without -o FILE, only the run's standard videos are written",
+            video=video,
+            color=color != "track",
+            trail=trail != 12,
+            stabilise=stabilise,
+            numbers=numbers,
+            compare=compare,
+            tracks=tracks,
+        )
         runs.visualize(run)
         print(run / "overlay.mp4")
         return
@@ -627,15 +654,34 @@ def edit(
     from omni.run import Edits, parse_points
     from omni.tracking import Edit
 
+    if undo or redo:
+        reject_options(
+            "--undo and --redo must be used on their own",
+            redo=undo and redo,
+            pin=pin,
+            reject=reject,
+            name=name,
+        )
+    if not (run / "manifest.json").is_file():
+        raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
     edits, added = Edits(run), list[Edit]()
     for text in pin:
         query, _, place = text.partition(":")
+        if not place:
+            raise OmniError(f"--pin {text} has no target: write T,Y,X:T,Y,X")
         (t, y, x), (frame, py, px) = parse_points([query, place]).tolist()
-        added.append(Edit("pin", (t, y, x), round(frame), x=px, y=py))
-    for text in (*reject, *name):
-        query, _, called = text.partition(":")
+        if not frame.is_integer():
+            raise OmniError(f"--pin {text} lies between two frames: pin a whole frame")
+        added.append(Edit("pin", (t, y, x), int(frame), x=px, y=py))
+    for text in reject:
+        ((t, y, x),) = parse_points([text]).tolist()
+        added.append(Edit("reject", (t, y, x)))
+    for text in name:
+        query, _, label = text.partition(":")
+        if not label.strip():
+            raise OmniError(f"--name {text} has no name: write T,Y,X:NAME")
         ((t, y, x),) = parse_points([query]).tolist()
-        added.append(Edit("name" if called else "reject", (t, y, x), text=called))
+        added.append(Edit("name", (t, y, x), text=label))
     if undo and not edits.undo():
         print("there is nothing to undo")
     if redo and not edits.redo():
@@ -665,6 +711,12 @@ def points(
     """
     from omni import run as runs
 
+    reject_options(
+        f"not used by `omni points {action}`",
+        out=action == "find" and out,
+        like=action != "find" and like,
+        count=action != "label" and count != 20,
+    )
     if action == "find":
         if like is None:
             raise OmniError("say whose points to look for: --like RUN")

@@ -23,7 +23,7 @@ def weights(
 
     Args:
         action: list the weights and their locations, or get (download) them
-        networks: networks to download, e.g. omni weights get dinov2 sam2
+        networks: networks to list or download, e.g. omni weights get dinov2 sam2
     """
     from omni.preprocess.weights import PUBLISHED, cached_weights, find_weights
 
@@ -33,7 +33,10 @@ def weights(
         for name in networks:
             print(find_weights(name).path)
         return
-    for name, published in PUBLISHED.items():
+    if unknown := [name for name in networks if name not in PUBLISHED]:
+        raise OmniError(f"unknown network {unknown[0]!r}: choose from {', '.join(PUBLISHED)}")
+    for name in networks or PUBLISHED:
+        published = PUBLISHED[name]
         cached, source = cached_weights(name), published.source
         print(f"{name:<13}{published.purpose}; {published.size_mb} MB; {published.license}")
         print(f"{'':<13}{source.url} (SHA-256 {source.digest}...)")

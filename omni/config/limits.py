@@ -1,10 +1,11 @@
 """The range of sensible values of every number among the settings."""
 
+from collections.abc import Collection
 from typing import Any
 
 from omni.errors import OmniError
 
-__all__ = ["check_limits"]
+__all__ = ["check_applicable", "check_limits"]
 
 _LIMITS: dict[str, tuple[float, float]] = {
     "data.resolution": (0, 1 << 16),
@@ -82,3 +83,24 @@ def check_limits(config: Any) -> None:
             f"{config.descriptors.provider}: set descriptors.provider=dinov2 or "
             "flow.appearance_threshold=0"
         )
+
+
+def check_applicable(config: Any, keys: Collection[str]) -> None:
+    """Raise `OmniError` if the rest of a `Config` makes one of the explicitly set `keys` unused."""
+    flow, resolution = config.flow, config.data.resolution
+    no_raft = flow.provider in ("dis", "search", "gmflow", "mixed-gmflow")
+    for key, unused, cause in (
+        ("flow.raft", no_raft, f"flow.provider={flow.provider}"),
+        ("flow.raft", flow.weights, "flow.weights"),
+        ("flow.updates", no_raft, f"flow.provider={flow.provider}"),
+        ("flow.max_gap", flow.pairs == "exhaustive", "flow.pairs=exhaustive"),
+        ("flow.resolution", 0 < flow.resolution < resolution, f"data.resolution={resolution}"),
+        ("model.surface", config.render.samples > 1, f"render.samples={config.render.samples}"),
+        (
+            "optim.patience",
+            config.optim.patience and not config.sampling.held_out,
+            "sampling.held_out=0",
+        ),
+    ):
+        if unused and key in keys:
+            raise OmniError(f"--set {key} has no effect with {cause}: change one of the two")

@@ -5,17 +5,24 @@ differs. Unknown keys and wrong types are errors that name the nearest valid key
 """
 
 import typing
-from dataclasses import is_dataclass
+from dataclasses import asdict, is_dataclass
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from omni import configs
-from omni.config.limits import check_limits
+from omni.config.limits import check_applicable, check_limits
 from omni.config.schema import Config
 from omni.errors import OmniError
-from omni.system import apply_settings, choose_device, parse_yaml, shorten, to_dict
+from omni.system import (
+    apply_settings,
+    choose_device,
+    parse_yaml,
+    shorten,
+    to_dict,
+    validate_arguments,
+)
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 
@@ -33,7 +40,8 @@ def presets() -> list[str]:
     return sorted(path.stem for path in PRESET_FOLDER.glob("*.yaml"))
 
 
-def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -> Config:
+@validate_arguments
+def load_config(base: Config | Path | str = "", overrides: typing.Sequence[str] = ()) -> Config:
     """Resolve a preset or YAML file plus `key=value` overrides into a `Config`.
 
     Args:
@@ -42,14 +50,17 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
             is text is taken as it stands, unless it is quoted.
 
     Raises:
-        OmniError: file missing or unreadable, unknown key, wrong type.
+        OmniError: file missing or unreadable, unknown key, wrong type, or an override that has
+            no effect with the other settings.
 
     >>> load_config("cpu", ["optim.steps=500"]).optim.steps
     500
     """
-    config = base if isinstance(base, Config) else Config()
-    if isinstance(base, str) and base:
-        config = apply_settings(config, _read_yaml(base), where=base)
+    config = Config()
+    if isinstance(base, Config):  # dataclasses do not validate their fields
+        config = apply_settings(config, asdict(base), where="config")
+    elif base:
+        config = apply_settings(config, _read_yaml(str(base)), where=str(base))
     for text in overrides:
         key, equals, value = text.partition("=")
         if not equals:
@@ -62,6 +73,7 @@ def load_config(base: Config | str = "", overrides: typing.Sequence[str] = ()) -
             tree = {part: tree}
         config = apply_settings(config, tree, where="--set")
     check_limits(config)
+    check_applicable(config, [text.partition("=")[0].strip() for text in overrides])
     return config
 
 

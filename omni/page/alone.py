@@ -24,6 +24,8 @@ def serve(folder: Path, port: int, host: str, browser: bool) -> None:
     Raises:
         OmniError: no such folder, no run in it, or nothing can listen there.
     """
+    if not 0 <= port <= 65535:
+        raise OmniError(f"invalid --port {port}: use a number from 0 to 65535")
     if not folder.is_dir() or not find_runs(folder, 1):
         raise OmniError(f"{folder} holds no preprocessed run: make one with `omni optimize VIDEO`")
     application = Application(folder, trusted_hosts(host))

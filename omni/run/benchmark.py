@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from omni.config import Config, load_config, preset_for
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 from omni.evaluation import Clip, Mode, evaluate, load_clips, resize_clip
 from omni.run.batch import Batch, Task, outcomes, write_batch
 from omni.run.engines import Engine, run_batch
@@ -75,6 +75,8 @@ def run_benchmark(
         raise OmniError("no dataset given: pass a TAP-Vid pickle or a folder of clips")
     if jobs < 0:
         raise OmniError(f"invalid --jobs {jobs}: use a positive number, or 0 for the default")
+    if engine != "ray":
+        reject_options("only --engine ray connects to a cluster address", address=address)
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
     settings, version = load_config(config or preset_for(overrides), overrides), commit()

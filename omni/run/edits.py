@@ -1,4 +1,4 @@
-"""The corrections of a run, in RUN/edits.json, with all that was undone.
+"""The corrections of a run, in RUN/edits.json, with undo and redo.
 
 They may change while another process fits the run: the folder RUN/edits has a lock of its own.
 """
@@ -77,7 +77,7 @@ class Edits:
 
     @property
     def history(self) -> list[Change]:
-        """All changes in the order in which they were made, with those that were undone.
+        """All changes in the order in which they were made, with those that can be redone.
 
         Raises:
             OmniError: the file is not as `omni` writes it.
@@ -108,21 +108,27 @@ class Edits:
         return tuple(edit for edit in self.active if edit.kind not in PICTURES)
 
     def add(self, *edits: Edit) -> None:
-        """Make some corrections, as one change.
+        """Add corrections as one change, discarding the changes that could have been redone.
 
         Raises:
-            OmniError: one lies outside of the video, there are too many, another process changes
-                them now, or the file cannot be written.
+            OmniError: An edit is invalid or outside the video, there are too many, another process
+                is changing them, or the file cannot be written.
         """
         if not edits:
             return
+        try:  # An edit that cannot be read back would make the whole file unreadable.
+            stored = json.dumps([asdict(edit) for edit in edits], default=float)
+            edits = tuple(map(parse_edit, json.loads(stored)))
+        except (TypeError, ValueError) as error:
+            raise OmniError(f"invalid edit: {error}") from None
         check_edits(edits, Store.open(self._run))
         for edit in edits:
             if edit.kind in PICTURES and not (self._run / "edits" / edit.text).is_file():
                 raise OmniError(f"there is no picture {edit.text} in {self._run / 'edits'}")
         with locked(self._run / "edits"):
             made = datetime.now(UTC).isoformat(timespec="seconds")
-            self._save([*self.history, Change(edits, made)])
+            applied = [change for change in self.history if not change.undone]
+            self._save([*applied, Change(edits, made)])
 
     def undo(self) -> bool:
         """Take back the last change that holds; returns whether there was one.
@@ -231,7 +237,7 @@ def parse_edit(values: Any) -> Edit:
     if not all(type(n) in (int, float) and abs(n) < 1 << 31 for n in numbers):
         raise ValueError("an edit holds finite numbers")
     if type(text) is not str or len(text) > LONGEST or not text.isprintable():
-        raise ValueError("a text is a short line")
+        raise ValueError(f"text must be one line of at most {LONGEST} characters")
     form = PICTURE if kind in PICTURES else COLOR if kind == "color" else None
     if form and not form.fullmatch(text):
         raise ValueError("no such picture or colour")

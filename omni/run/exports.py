@@ -1,5 +1,6 @@
 """Tracks and maps of a run in files for other programs."""
 
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -7,13 +8,14 @@ from typing import Any, Literal
 import numpy as np
 
 from omni.config import TrackSource
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 from omni.evaluation import load_prediction
+from omni.run.checks import check_stride
 from omni.run.folder import Run, load, preprocessed_run, protect_inputs
 from omni.run.inputs import Queries
 from omni.run.points import cover, label_queries
 from omni.run.protection import ProtectedInputs
-from omni.system import make_folder, progress_bar, timed
+from omni.system import make_folder, progress_bar, timed, validate_arguments
 from omni.tracking import (
     Tracks,
     check_replaceable,
@@ -35,6 +37,7 @@ from omni.views import (
 __all__ = ["convert", "export", "export_maps"]
 
 
+@validate_arguments
 def export(
     run: Run | Path | str,
     path: Path | str | None,
@@ -82,8 +85,7 @@ def export(
     else:
         protect_inputs(path, run, queries, options.get("images"))
     path = Path(path)
-    if grid is not None and grid < 1:
-        raise OmniError(f"the grid's stride is {grid}: give 1 or more pixels")
+    check_stride(grid)
     check_replaceable(path, options.get("format", ""))
     chosen = chosen_format(path, options.get("format", ""))
     chosen.writer()
@@ -92,12 +94,25 @@ def export(
         given = {"queries": queries, "label": label, "cover": covering or None}
         # Pixels go to the file one part after the other, without what `Tracks.save` adds.
         given |= options | {"format": None, "stabilise": stabilise} if streamed else {}
-        _refuse("a dense export holds every pixel of a frame", given)
-    elif covering:
-        _refuse("cover looks for points in every frame", {"times": times})
+        reject_options("a dense export holds every pixel of a frame", **given)
+    else:
+        reject_options("this is not a --dense export", exact=exact)
+    if covering:
+        reject_options("--cover looks for points in every frame", times=times)
+    if queries is not None:
+        reject_options(
+            "explicit points replace the grid",
+            frame=frame,
+            label=label,
+            grid=None if covering else grid,
+        )
+    chosen.check_options(**options)
+    given_names = _check_names(options.get("names"))
     opened = run if isinstance(run, Run) else load(run)
     opened = (opened if edits else opened.uncorrected()).with_source(source)
     output = opened.config.output
+    if output.source == "field" and opened.fitted:
+        reject_options("field-only tracks have no candidates to select among", exact=exact)
     start = output.frame if frame is None else opened.store.timeline.index(frame)
     make_folder(path.parent)
     with timed(opened.folder, "export"):
@@ -112,7 +127,7 @@ def export(
         if queries is None and label is None and frame is None:
             queries = opened.queries(stride=stride)
         points, names = _queries(opened, queries, label, start, stride)
-        names = options.get("names") or names
+        names = given_names or names
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks")
         corrections = opened.reader.corrections
@@ -123,7 +138,8 @@ def export(
             tracks = opened.reader.tracks(kept, times, bar.update)
         if covering:
             tracks = cover(opened, stride, tracks)
-        options["names"] = _names(points, names, tracks) if names else None
+        if names and chosen.supports("names"):
+            options["names"] = _names(points, names, tracks)
         (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
 
 
@@ -138,11 +154,13 @@ def _queries(
     return (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
 
 
-def _refuse(because: str, given: dict[str, Any]) -> None:
-    """Raise where arguments are given that would have no effect."""
-    useless = [n for n, value in given.items() if value is not None and value is not False]
-    if useless:
-        raise OmniError(f"{because}: leave out {', '.join(useless).replace('_', '-')}")
+@validate_arguments
+def _check_names(names: Sequence[str] | None) -> Sequence[str] | None:
+    """Return the track names as a list; raise `OmniError` if they are not unique."""
+    for name, count in Counter(names or ()).items():
+        if name and count > 1:
+            raise OmniError(f"{count} tracks are named {name!r}: give unique --names")
+    return names
 
 
 def _names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str]:
@@ -156,6 +174,7 @@ def _names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str
     ]
 
 
+@validate_arguments
 def convert(
     tracks: Path | str, path: Path | str, size: tuple[int, int] | None = None, **options: Any
 ) -> None:
@@ -172,9 +191,14 @@ def convert(
     """
     ProtectedInputs(tracks, options.get("images")).check_output(path)
     chosen_format(Path(path), options.get("format", "")).writer()
-    load_prediction(tracks, size).save(path, **options)
+    _check_names(options.get("names"))
+    loaded = load_prediction(tracks, size)
+    if loaded.size != size:
+        reject_options(f"{tracks} already records the frame size {loaded.size}", size=size)
+    loaded.save(path, **options)
 
 
+@validate_arguments
 def export_maps(
     run: Path | str,
     pattern: Path | str,
@@ -202,8 +226,15 @@ def export_maps(
     protect_inputs(pattern, run)
     pattern = Path(pattern)
     check_pattern(pattern)
+    check_stride(grid)
     if kind in ("motion", "stmap_back", "smartvector"):
-        _refuse(f"the map {kind} is not computed from tracks", {"--source": source != "auto"})
+        reject_options(
+            f"the map {kind} is not computed from tracks", source=source != "auto", grid=grid
+        )
+    if kind in ("motion", "smartvector"):
+        reject_options(f"the map {kind} has no reference frame", reference=reference)
+    if kind != "smartvector":
+        reject_options("only the map smartvector can be flipped", v_down=down)
     make_folder(pattern.parent)
     if kind == "motion":
         store = preprocessed_run(Path(run)).store
@@ -212,11 +243,8 @@ def export_maps(
     timeline = opened.store.timeline
     chosen = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":
-        _refuse("stmap_back looks for the place of every pixel", {"grid": grid})
         return write_maps(pattern, timeline.numbers, back_maps(opened.warper([chosen]), chosen))
     if kind == "smartvector":
-        useless = {"grid": grid, "reference": reference}
-        _refuse("smart vectors lead from every frame to others", useless)
         warper = opened.warper([opened.config.output.frame])
         return write_maps(pattern, timeline.numbers, smart_vectors(warper, down))
     stride = grid or max(1, round(1 / opened.store.region.scale))

@@ -205,6 +205,8 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
     Raises:
         OmniError: no named points, a library is missing, or it cannot be written.
     """
+    if count < 1:
+        raise OmniError(f"invalid --count {count}: label at least one frame")
     opened = run if isinstance(run, Run) else load(run)
     folder = Path(project, "labeled-data", opened.folder.name)
     for pattern in ("img####.png", "CollectedData_*"):

@@ -4,6 +4,7 @@ May import `omni.errors`. It loads neither torch nor OpenCV before a function ne
 `omni --help` answers at once.
 """
 
+from omni.system.arguments import validate_arguments
 from omni.system.device import choose_device, has_idle_gpu
 from omni.system.doctor import Finding, examine_machine, look
 from omni.system.files import (
@@ -96,6 +97,7 @@ __all__ = [
     "torch_threads",
     "unwatched",
     "unwritable",
+    "validate_arguments",
     "watched",
     "write_atomic",
 ]

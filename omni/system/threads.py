@@ -4,10 +4,10 @@ numpy and OpenCV do most of a read-out on one core and release the interpreter l
 that slices run in parallel; libraries with threads of their own are limited to one.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import islice
 from typing import Any
 
 from omni.system.memory import available_memory
@@ -56,21 +56,18 @@ def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: i
 
 
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
-    """What `work` returns for each item, in their order, on as many threads as torch may use.
+    """Yield `work(item)` for each item in order, using as many threads as torch may use.
 
-    No more items are taken than threads work on, so that memory does not grow with their number.
+    Items are processed in batches of one per thread, which bounds memory. The process-wide thread
+    limits of torch and OpenCV are restored before a batch is yielded.
     """
     import torch
 
-    allowed = torch.get_num_threads()
-    with torch_threads(1), single_threaded_opencv(), ThreadPoolExecutor(allowed) as pool:
-        waiting: deque[Future] = deque()
-        for item in items:
-            waiting.append(pool.submit(work, item))
-            if len(waiting) > allowed:
-                yield waiting.popleft().result()
-        while waiting:
-            yield waiting.popleft().result()
+    allowed, remaining = torch.get_num_threads(), iter(items)
+    while batch := list(islice(remaining, allowed)):
+        with torch_threads(1), single_threaded_opencv(), ThreadPoolExecutor(allowed) as pool:
+            results = list(pool.map(work, batch))
+        yield from results
 
 
 @contextmanager

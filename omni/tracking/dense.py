@@ -17,7 +17,7 @@ from omni.system import Progress, Stage, locked, progress_bar, replacing, unwatc
 from omni.tracking.anchors import Anchors
 from omni.tracking.readout import Reader
 from omni.tracking.selection import Selection, node_grid
-from omni.tracking.tracks import ARRAYS
+from omni.tracking.tracks import ARRAYS, check_times
 
 __all__ = ["anchor_stage", "answer_anchors", "write_dense"]
 
@@ -102,7 +102,7 @@ def write_dense(
     """
     rows = len(pixel_centers(reader.region.extent, stride))
     points = reader.region.queries(frame, stride).reshape(rows, -1, 3)
-    count = reader.num_frames if times is None else len(times)
+    count = reader.num_frames if times is None else len(check_times(times, reader.num_frames))
     folder = path.with_name(f".{path.name}.partial")
     try:
         with locked(folder):

@@ -10,7 +10,6 @@ from functools import cached_property
 import numpy as np
 import torch
 
-from omni.errors import OmniError
 from omni.field import Field, global_motion
 from omni.maths import REFERENCE_SIDE, Camera, Rows, find_overlay, inside, pixel_centers
 from omni.store import Store
@@ -43,7 +42,7 @@ from omni.tracking.selection import (
 )
 from omni.tracking.smoothing import Trajectories
 from omni.tracking.structure import Structures
-from omni.tracking.tracks import ARRAYS, Tracks, check_queries
+from omni.tracking.tracks import ARRAYS, Tracks, check_queries, check_times
 from omni.tracking.uncertainty import LEAST_SIGMA, error_features
 
 __all__ = ["Reader"]
@@ -164,12 +163,7 @@ class Reader(FieldReader):
             OmniError: a query outside the video's time range or frame, or a time outside it.
         """
         points = self._checked(query_points)
-        times = np.arange(self.num_frames) if times is None else np.asarray(times, np.float64)
-        if len(times) and not (np.min(times) >= 0 and np.max(times) <= self.num_frames - 1):
-            raise OmniError(
-                f"times {np.min(times):g} to {np.max(times):g} reach beyond the video, which has "
-                f"frames 0 to {self.num_frames - 1}"
-            )
+        times = np.arange(self.num_frames) if times is None else check_times(times, self.num_frames)
         if not self.corrections.edits:
             return self._uncorrected(points, times, progress)
         every = np.union1d(np.arange(self.num_frames), times)
@@ -252,7 +246,7 @@ class Reader(FieldReader):
         Differences of the tracks over a tenth of a frame, one-sided at the ends of the video.
         Arguments and errors are those of `tracks`.
         """
-        times = np.asarray(times, np.float64)
+        times = check_times(times, self.num_frames)
         before = np.maximum(times - HALF_STEP, 0)
         after = np.minimum(times + HALF_STEP, self.num_frames - 1)
         path = self.tracks(query_points, np.concatenate([before, after])).tracks

@@ -14,9 +14,9 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.maths import Region, Timeline, covariance, evenly, inside, rescale
-from omni.system import read_arrays, require_arrays, require_memory
+from omni.system import read_arrays, require_arrays, require_memory, validate_arguments
 
-__all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "frame_size"]
+__all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "check_times", "frame_size"]
 
 FORMAT_VERSION = 1
 
@@ -170,27 +170,42 @@ class Tracks:
 
     def select_times(self, index: np.ndarray) -> "Tracks":
         """The same tracks at some of their times, given by index."""
+        index = _check_index(index, self.tracks.shape[1], "times")
         values: dict[str, Any] = {name: each[:, index] for name, each in self.arrays.items()}
         return replace(self, timeline=self.timeline.part(index), **values)
 
     def subset(self, index: slice | np.ndarray) -> "Tracks":
         """The tracks of some points."""
+        index = _check_index(index, len(self.tracks), "tracks")
         arrays = (*ARRAYS, "query_points")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
 
+    @validate_arguments
     def resized(self, size: tuple[int, int]) -> "Tracks":
-        """The same tracks in pixels of a frame of another `size` (H, W)."""
+        """Rescale positions and their covariances to frames of another `size` (H, W).
+
+        Raises:
+            OmniError: `size` is not two positive integers.
+        """
+        if min(size) < 1:
+            raise OmniError(f"size must be a positive height and width, not {size}")
+        scale_y, scale_x = size[0] / self.size[0], size[1] / self.size[1]
+        # Scaling the axes leaves the correlation unchanged. This form also tolerates NaN sigmas.
+        aspect = self.aspect * np.float32(scale_x / scale_y)
+        gain = np.float32(scale_y) * np.sqrt((1 + aspect**2) / (1 + self.aspect**2))
         points = self.query_points.copy()
         points[:, :0:-1] = rescale(points[:, :0:-1], self.size, size)
         return replace(
             self,
             tracks=rescale(self.tracks, self.size, size),
-            sigma=self.sigma * np.float32(size[0] / self.size[0]),
+            sigma=self.sigma * gain,
+            aspect=aspect,
             query_points=points,
             size=size,
         )
 
     @classmethod
+    @validate_arguments
     def load(cls, path: Path | str) -> "Tracks":
         """Read a `tracks.npz`.
 
@@ -293,6 +308,33 @@ def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> 
             query = f"query {which} {points[which].tolist()} (t, y, x)"
             raise OmniError(f"{query} lies outside the {what}: {why}")
     return points
+
+
+def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
+    """Validate times in frames and return them as a (T,) float64 array.
+
+    Raises:
+        OmniError: The times have another shape, are not finite, or are outside the video.
+    """
+    times = np.asarray(times, np.float64)
+    if times.ndim != 1:
+        raise OmniError(f"times must have shape (T,), not {times.shape}")
+    if len(times) and not (times.min() >= 0 and times.max() <= num_frames - 1):
+        raise OmniError(
+            f"times {times.min():g} to {times.max():g} reach beyond the video, which has "
+            f"frames 0 to {num_frames - 1}"
+        )
+    return times
+
+
+def _check_index(index: Any, count: int, what: str) -> Any:
+    """Validate an index into `count` items; a single integer keeps its axis."""
+    if isinstance(index, slice):
+        return index
+    try:
+        return np.arange(count)[index].reshape(-1)
+    except (IndexError, ValueError) as error:
+        raise OmniError(f"invalid index into {count} {what}: {error}") from None
 
 
 def frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:

@@ -12,6 +12,7 @@ from omni.preprocess.weights import (
 )
 
 from omni.config import DescriptorConfig
+from omni.errors import OmniError
 
 __all__ = ["Describer", "descriptor_weights", "load_describer"]
 
@@ -50,6 +51,11 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
         OmniError: The weights were explicitly requested and are unavailable.
     """
     if config.provider == "none":
+        if config.weights:
+            raise OmniError(
+                "descriptors.provider=none does not use descriptors.weights: set "
+                "descriptors.provider=dinov2, or clear it with --set descriptors.weights="
+            )
         return None
     network = "dinov2" if config.provider == "auto" else config.provider
     if config.weights:

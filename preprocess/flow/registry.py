@@ -49,14 +49,20 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     Otherwise it is DIS: on a CPU the network takes several times as long as everything else.
 
     Raises:
-        OmniError: the provider is unknown, or its weights are unavailable or invalid.
+        OmniError: the provider is unknown, or its weights are unavailable, invalid or unused.
     """
     if config.provider not in (*_CLASSICAL, *_LEARNED):
         return _offered(config, device)
     workers = worker_count(config.workers)
     weights = _select_weights(config, device)
     if weights is None:
-        _warn_of_unused_weights(config)
+        _reject_unused_weights(config)
+        tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
+        if config.provider == "auto" and device == "cpu" and tunes_raft:
+            raise OmniError(
+                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
+                "a CPU: set flow.provider=mixed to use RAFT"
+            )
         logger.info("flow: DIS")
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
     learned = _load_network(weights, config, device)
@@ -76,7 +82,7 @@ def accepts(config: FlowConfig, name: str) -> bool:
     if config.provider not in _LEARNED:
         accepted = name == config.provider or name.startswith(f"{config.provider}-")
         if accepted and config.provider in _CLASSICAL:
-            _warn_of_unused_weights(config)
+            _reject_unused_weights(config)
         return accepted
     auto = config.provider == "auto"
     stored = _LEARNED_NAME.match(name)
@@ -96,12 +102,11 @@ def accepts(config: FlowConfig, name: str) -> bool:
     return stored["digest"] == weights_digest(config.weights)
 
 
-def _warn_of_unused_weights(config: FlowConfig) -> None:
+def _reject_unused_weights(config: FlowConfig) -> None:
     if config.weights:
-        logger.warning(
-            "flow.provider=%s does not use flow.weights: set flow.provider=mixed to use %s",
-            config.provider,
-            config.weights,
+        raise OmniError(
+            f"flow.provider={config.provider} does not use flow.weights: set flow.provider=mixed "
+            f"to use {config.weights}, or clear it with --set flow.weights="
         )
 
 

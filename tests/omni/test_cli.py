@@ -1,7 +1,9 @@
 """Options mean the same in every command, and the help says what people need."""
 
 import contextlib
+import functools
 import io
+import shutil
 
 import pytest
 
@@ -34,3 +36,68 @@ def test_an_option_means_one_thing(helps):
     for name, text in helps.items():
         assert "--label" not in text or "--label N" in text, name
         assert "--frame " not in text or "--frame N" in text, name
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("track v --points a b -o r --points c", {"points": ("a", "b", "c")}),
+        ("track --points=a v --points=b", {"points": ("a", "b")}),
+        ("track --set a=1 v --set b=2", {"overrides": ["a=1", "b=2"]}),
+        ("track --config cpu v --config cpu", {"config": "cpu"}),
+        ("export r --times -1 2 -o t --times 3", {"times": (-1, 2, 3)}),
+        ("measure r -o t --angle a --names n --angle b", {"angle": ("a", "b"), "names": ("n",)}),
+        ("benchmark d --methods mft --methods chain", {"methods": ("mft", "chain")}),
+        ("edit r --reject a --reject b", {"reject": ["a", "b"]}),
+    ],
+)
+def test_repeated_list_options_accumulate(monkeypatch, line, expected):
+    args, received = line.split(), {}
+    record = functools.wraps(COMMANDS[args[0]])(lambda *_, **options: received.update(options))
+    monkeypatch.setitem(COMMANDS, args[0], record)
+    main(args)
+    assert {name: received[name] for name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("export run -o a.csv --out b.csv", "--out cannot be repeated"),
+        ("export run -o a.csv --max-sigma 1 --max_sigma=2", "--max-sigma cannot be repeated"),
+        ("export run -o a.csv --edits --no-edits", "--edits cannot be repeated"),
+        ("config --config cpu --config draft", "--config cannot be repeated"),
+        ("export run -o a.csv --points", "--points has no value"),
+        ("export run -o a.#.exr --map stmap --no-edits", "leave out --no-edits"),
+        ("export run -o a.#.exr --map stmap --times 0 --stabilise", "--times, --stabilise"),
+        ("export run -o a.####.exr --map stmap --v-down", "leave out --v-down"),
+        ("export run -o a.####.exr --map stmap --grid 0", "stride is 0"),
+        ("export run -o a.####.exr --map motion --reference 0", "leave out --reference"),
+        ("export run -o a.csv --reference 0", "leave out --reference"),
+        ("export run -o a.csv --points 0,1,1 --label 1 --frame 0", "--frame, --label"),
+        ("export run -o a.csv --exact", "leave out --exact"),
+        ("export run -o a.csv --fps 0", "invalid --fps"),
+        ("export run -o a.csv --points 0,1,1 0,2,2 --names a a", "unique"),
+        ("visualize run --color speed --trail 0", "leave out --color, --trail"),
+        ("edit run --name 0,20,20", "has no name"),
+        ("edit run --name 0,20,20:" + "n" * 101, "at most 100 characters"),
+        ("edit run --reject 0,20,20:nose", "not t,y,x"),
+        ("edit run --pin 0,20,20:1.5,20,20", "between two frames"),
+        ("edit run --undo --redo", "leave out --redo"),
+        ("edit missing --history", "not a run folder"),
+        ("points save run --like other --count 3", "leave out --like, --count"),
+        ("track v.mp4 --frames 1-3 --set data.frames=2-4", "leave out --frames"),
+        ("config --config draft --set flow.updates=3", "no effect with flow.provider=search"),
+        ("benchmark clips --address auto", "leave out --address"),
+        ("weights list nothing", "unknown network"),
+    ],
+)
+def test_inapplicable_options_are_rejected_before_anything_is_written(
+    small_store, tmp_path, monkeypatch, capsys, line, message
+):
+    shutil.copytree(small_store.run, tmp_path / "run")
+    monkeypatch.chdir(tmp_path)
+    before = set(tmp_path.rglob("*"))
+    with pytest.raises(SystemExit, match="2"):
+        main(line.split())
+    assert message in capsys.readouterr().err
+    assert set(tmp_path.rglob("*")) == before

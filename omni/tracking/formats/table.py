@@ -7,12 +7,20 @@ from dataclasses import dataclass, replace
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 from omni.maths import Timeline
-from omni.system import make_folder, read_json, refuse_folder, replacing, unwritable
+from omni.system import (
+    make_folder,
+    read_json,
+    refuse_folder,
+    replacing,
+    unwritable,
+    validate_arguments,
+)
 from omni.tracking.tracks import Tracks
 
 __all__ = ["FORMATS", "check_replaceable", "chosen_format", "save_tracks", "track_names"]
@@ -24,6 +32,23 @@ ENTRY_POINTS = "omni.tracks"
 path)` whose attribute `suffixes` lists extensions, if it has any."""
 
 _STRAY = re.compile("[\udc80-\udcff]")
+
+_UNSUPPORTED_OPTIONS = {
+    "npz": ("names",),
+    "nuke": ("images",),
+    "cornerpin": ("names", "images", "max_sigma"),
+    "equalizer": ("fps", "images"),
+    "aftereffects": ("names", "images"),
+    "blender": ("images",),
+    "colmap": ("names", "fps"),
+    "deeplabcut": ("fps", "images"),
+    "deeplabcut_h5": ("fps", "images"),
+    "tapvid": ("names", "first_frame", "fps", "images"),
+    "cotracker": ("names", "first_frame", "images"),
+    "rerun": ("images",),
+    "usd": ("images",),
+}
+"""Options of `save_tracks` that each format has no place for."""
 
 
 @dataclass(frozen=True)
@@ -49,6 +74,25 @@ class Format:
     one_row_each: bool = False
     first: int | None = None
     decoded: bool = False
+
+    def supports(self, option: str) -> bool:
+        """Check whether an option of `save_tracks` affects files of this format."""
+        if option == "visible_only":
+            return self.one_row_each
+        return option not in _UNSUPPORTED_OPTIONS.get(self.name, ())
+
+    @validate_arguments
+    def check_options(
+        self, fps: float | None = None, max_sigma: float | None = None, **others: Any
+    ) -> None:
+        """Raise `OmniError` if an option of `save_tracks` is out of range or unsupported."""
+        if fps is not None and not 0 < fps < 1e6:
+            raise OmniError(f"invalid --fps {fps:g}: give a positive frame rate")
+        if max_sigma is not None and max_sigma <= 0:
+            raise OmniError(f"--max-sigma {max_sigma:g} hides every position: give more than 0 px")
+        options = {"fps": fps, "max_sigma": max_sigma, **others}
+        unsupported = {name: value for name, value in options.items() if not self.supports(name)}
+        reject_options(f"not supported by the {self.name} format", **unsupported)
 
     def writer(self) -> Write:
         """The function that writes it.
@@ -170,6 +214,7 @@ def track_names(tracks: Tracks) -> list[str]:
     return [f"track_{index:0{digits}d}" for index in range(len(tracks.tracks))]
 
 
+@validate_arguments
 def save_tracks(
     tracks: Tracks,
     path: Path | str,
@@ -194,22 +239,30 @@ def save_tracks(
         images: folder of the footage's frames as pictures, whose names the file then uses.
         max_sigma: pixels; positions less certain are hidden.
         visible_only: leave hidden positions out of tables, where they have rows of their own
-            (`.csv`, `.parquet`); other files are the same with and without it.
+            (`.csv`, `.parquet`).
 
     Raises:
-        OmniError: unknown format, a missing library, not as many names as tracks, times between
-            frames where the program knows none, or it cannot be written.
+        OmniError: The format is unknown, lacks its library, or does not support an option or the
+            times; the number of names is wrong; or the file cannot be written.
     """
     path = Path(path)
     chosen = chosen_format(path, format)
+    chosen.check_options(
+        fps,
+        max_sigma,
+        names=names,
+        first_frame=first_frame,
+        images=images,
+        visible_only=visible_only,
+    )
     write, names = chosen.writer(), track_names(tracks) if names is None else list(names)
     if len(names) != len(tracks.tracks):
         raise OmniError(f"there are {len(names)} names for {len(tracks.tracks)} tracks")
     if max_sigma is not None:
-        if not max_sigma > 0:
-            raise OmniError(f"positions less certain than {max_sigma:g} px are all of them")
+        if tracks.sigma.size and np.isnan(tracks.sigma).all():
+            reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
         tracks = replace(tracks, visible=tracks.visible & ~(tracks.sigma > max_sigma))
-    if visible_only and chosen.one_row_each:
+    if visible_only:
         shown = tracks.visible[..., None]
         tracks = replace(tracks, tracks=np.where(shown, tracks.tracks, np.float32(np.nan)))
     timeline = tracks.timeline if images is None else _with_names(tracks, Path(images))

@@ -7,6 +7,8 @@ import sys
 
 import numpy as np
 import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 
 import omni
 from omni import run as runs
@@ -197,12 +199,37 @@ def test_changes_are_undone_and_made_again_in_order(small_store, tmp_path):
     edits.undo()
     edits.add(one)
     assert not edits.redo(), "another change was made since"
-    assert [change.undone for change in edits.history] == [False, True, False]
+    assert [change.undone for change in edits.history] == [False, False]
     assert edits.undo() and edits.undo() and edits.active == []
     with pytest.raises(OmniError, match="lies outside"):
         edits.add(Edit("pin", (0.0, 1.5, 2.5), 90, x=1, y=1))
     with pytest.raises(OmniError, match="lies outside"):
         edits.add(Edit("pin", (0.0, 1.5, 2.5), 1, x=1e4, y=1))
+
+
+def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
+    folder = shutil.copytree(small_store.run, tmp_path / "run")
+
+    @settings(max_examples=40, deadline=None)
+    @given(st.lists(st.sampled_from(["add", "add two", "undo", "redo"]), min_size=5, max_size=20))
+    @example(["add", "undo", "add", "undo", "redo", "redo"])
+    def check(actions):
+        (folder / "edits.json").unlink(missing_ok=True)
+        done, undone = [], []
+        for step, action in enumerate(actions):
+            edits = Edits(folder)
+            if action.startswith("add"):
+                change = [Edit("name", (0, 1, 2), text=f"{word}{step}") for word in action.split()]
+                edits.add(*change)
+                done, undone = [*done, change], []
+            else:
+                source, target = (done, undone) if action == "undo" else (undone, done)
+                assert getattr(edits, action)() == bool(source)
+                if source:
+                    target.append(source.pop())
+            assert edits.active == [edit for change in done for edit in change]
+
+    check()
 
 
 def test_corrections_are_made_while_another_process_works_in_the_run(small_store, tmp_path):

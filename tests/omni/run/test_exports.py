@@ -198,13 +198,13 @@ def test_a_missing_extra_and_an_unknown_extension_are_told_before_any_work(plate
     ("name", "arguments", "named"),
     [
         ("a.npz", {"dense": True, "queries": np.zeros((1, 3))}, "queries"),
-        ("a.npz", {"dense": True, "label": 1, "max_sigma": 0.0}, "label, max-sigma"),
+        ("a.npz", {"dense": True, "label": 1, "max_sigma": 0.0}, "label, --max-sigma"),
         ("a.csv", {"dense": True, "covering": True, "max_sigma": 0.0}, "cover"),
         ("a.npz", {"covering": True, "times": np.array([0, 1])}, "times"),
     ],
 )
 def test_arguments_without_effect_are_refused_before_any_work(tmp_path, name, arguments, named):
-    with pytest.raises(OmniError, match=f"leave out {named}$"):
+    with pytest.raises(OmniError, match=f"leave out --{named}$"):
         runs.export(tmp_path / "no run", tmp_path / name, **arguments)
     assert not any(tmp_path.iterdir())
 

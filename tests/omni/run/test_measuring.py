@@ -84,7 +84,7 @@ def test_smart_vectors_lead_over_one_two_and_four_frames(plate_run, tmp_path):
         ([*POINTS, "--axis", "0,80,10"], "cannot be understood: write it as 0,100,50:0,100,450"),
         ([*POINTS, "--angle", "thing,ground"], "2 points, not 3"),
         ([*POINTS, "--angle", "thing,thing,ground"], "names a point twice"),
-        ([*POINTS, "--names", "one"], "1 names for 2 points"),
+        (POINTS[:-1], "1 names for 2 points"),
         (["--strain", "--region", "100,0,90,90"], "does not lie in the picture"),
         (["--strain", "--region", "wide"], "is not X,Y,WIDTH,HEIGHT"),
     ],

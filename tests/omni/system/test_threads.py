@@ -4,7 +4,7 @@ import cv2
 import pytest
 import torch
 
-from omni.system.threads import SMALLEST_PART, run_in_slices
+from omni.system.threads import SMALLEST_PART, map_in_order, run_in_slices
 
 
 @pytest.fixture(autouse=True)
@@ -61,6 +61,18 @@ def test_no_more_threads_than_memory_holds(monkeypatch):
     most.clear()
     run_in_slices(work, 1000, 500, 1000)
     assert max(most) == 1
+
+
+def test_interleaved_generators_leave_thread_limits_unchanged():
+    def limits(_=None):
+        return torch.get_num_threads(), cv2.getNumThreads()
+
+    before, results = limits(), []
+    for pair in zip(map_in_order(str, range(7)), map_in_order(limits, range(7)), strict=True):
+        assert limits() == before
+        results.append(pair)
+    assert limits() == before
+    assert results == [(str(index), (1, 1)) for index in range(7)]
 
 
 def fail(rows):

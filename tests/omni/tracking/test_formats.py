@@ -16,7 +16,7 @@ from PIL import Image
 from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.maths import Timeline
-from omni.tracking import Tracks
+from omni.tracking import Tracks, chosen_format
 from omni.tracking.formats import FORMATS, save_tracks
 
 EXACT = 1e-3
@@ -311,7 +311,11 @@ def test_any_tracks_come_back(
         tracks, visible=tracks.visible | (shown == 1) if shown else tracks.visible & False
     )
     path = tmp_path_factory.mktemp("any") / f"tracks{SUFFIX[name]}"
-    tracks.save(path, format=name, names=names[:points])
+    tracks.save(
+        path,
+        format=name,
+        names=names[:points] if chosen_format(path, name).supports("names") else None,
+    )
     if name == "deeplabcut" and not points:
         return  # pandas reads no table without columns
     assert_same(globals()[f"read_{name}"](path, tracks), expected(tracks, FIRST.get(name)))
@@ -324,7 +328,8 @@ def test_names_that_are_no_unicode_can_be_written(tmp_path):
     files = np.array([f"\udce9.{t}.png" for t in range(3)])
     tracks = replace(tracks, timeline=replace(tracks.timeline, names=files))
     for name in ("csv", "colmap", "parquet", "zarr", "usd", "nuke"):
-        tracks.save(tmp_path / f"t{SUFFIX[name]}", names=["\udce9", "b"])
+        path = tmp_path / f"t{SUFFIX[name]}"
+        tracks.save(path, names=["\udce9", "b"] if chosen_format(path).supports("names") else None)
     assert "é.0.png" in (tmp_path / "t.csv").read_text(encoding="utf-8")
 
 
@@ -458,20 +463,35 @@ def test_uncertain_positions_are_hidden_and_hidden_ones_left_out_where_asked_for
     pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
     tracks = make_tracks()
     tracks.save(
-        tmp_path / "t.csv", max_sigma=2.0, visible_only=True, first_frame=5, names="abcdefg"
+        tmp_path / "t.csv", max_sigma=2.0, visible_only=True, first_frame=5, names=list("abcdefg")
     )
     table = pd.read_csv(tmp_path / "t.csv", skiprows=1)
     assert len(table) == (tracks.visible & (tracks.sigma <= 2)).sum()
     assert table.sigma.max() <= 2 and table.frame.min() >= 5 and set(table.name) <= set("abcdefg")
 
 
-@pytest.mark.parametrize("name", ["npz", "nuke", "cornerpin", "blender", "tapvid", "cotracker"])
-def test_only_tables_leave_hidden_positions_out(tmp_path, name):
-    tracks, path = make_tracks(4), tmp_path / "tracks"
+@pytest.mark.parametrize("name", [format.name for format in FORMATS if not format.extra])
+def test_every_option_changes_the_file_or_is_rejected(tmp_path, name):
+    tracks, path = make_tracks(4 if name == "cornerpin" else 7), tmp_path / "tracks"
+    unnamed = np.full_like(tracks.timeline.names, "")
+    tracks = replace(tracks, timeline=replace(tracks.timeline, names=unnamed))
     tracks.save(path, format=name)
-    whole = path.read_bytes()
-    tracks.save(path, format=name, visible_only=True)
-    assert path.read_bytes() == whole
+    plain = path.read_bytes()
+    options = {"first_frame": 77, "fps": 7, "max_sigma": 1e-3, "visible_only": True}
+    options["names"] = list("abcdefg")[: len(tracks.tracks)]
+    for option, value in options.items():
+        try:
+            tracks.save(path, format=name, **{option: value})
+        except OmniError as error:
+            assert f"leave out --{option.replace('_', '-')}" in str(error)
+        else:
+            assert path.read_bytes() != plain, option
+
+
+def test_resizing_transforms_the_covariance():
+    tracks = replace(make_tracks(), aspect=np.float32(1.5), correlation=np.float32(0.4))
+    resized = tracks.resized((3 * tracks.size[0], 2 * tracks.size[1]))
+    np.testing.assert_allclose(resized.covariance, tracks.covariance * [[4, 6], [6, 9]], rtol=1e-5)
 
 
 def at_times(tracks, times):

@@ -150,9 +150,14 @@ def test_given_weights_are_mixed_with_dis(weights, provider):
 
 
 @pytest.mark.parametrize("provider", ["dis", "search"])
-def test_unused_weights_cause_a_warning(weights, provider, caplog):
-    resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
-    assert "does not use flow.weights" in caplog.text
+def test_unused_weights_are_rejected(weights, provider):
+    with pytest.raises(OmniError, match="does not use flow.weights"):
+        resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
+
+
+def test_raft_settings_are_rejected_where_auto_selects_dis():
+    with pytest.raises(OmniError, match="uses DIS on a CPU"):
+        resolve_provider(FlowConfig(raft="small"), "cpu")
 
 
 def test_weights_that_contradict_the_provider_are_rejected(weights):
