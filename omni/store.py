@@ -1,6 +1,6 @@
 """The on-disk contract between preprocessing and everything after it: the run folder's store.
 
-    RUN/manifest.json          format version, source, one record per finished stage
+    RUN/manifest.json          format version, source, planned stages, one record per finished stage
     RUN/store/frames.npy       (T, h, w, 3) uint8, processing resolution
     RUN/store/masks.npy        (T, h, w) uint8 object labels, 0 background (only with masks)
     RUN/store/flow.npy         (P, 2) int16, pixels x FLOW_SCALE, source to target, see `PairMaps`
@@ -59,6 +59,8 @@ FORMAT_VERSION = 2
 UNKNOWN = 255
 """Mask label of pixels that the user left open."""
 
+_REQUIRED_STAGES = {"frames", "flow", "evidence"}
+
 _MOST_PIXELS = 1 << 27
 """Of a frame of the video: a grid over more would not fit in memory."""
 
@@ -109,8 +111,10 @@ class Store:
             OmniError: not finished, damaged, or its parts do not fit each other.
         """
         run = self.run
-        if not {"frames", "flow", "evidence"} <= self.manifest["stages"].keys():
-            raise OmniError(f"{run} holds no finished preprocessing: run `omni preprocess` first")
+        if not _REQUIRED_STAGES <= self.manifest["stages"].keys():
+            raise OmniError(
+                f"{run} holds no finished preprocessing: run `omni preprocess VIDEO -o {run}` first"
+            )
         for stage in self.manifest["stages"]:
             if not self.has(stage):
                 raise DamagedError(
@@ -147,6 +151,13 @@ class Store:
             if record is not None and path.name not in record["files"]:
                 with suppress(OSError):
                     path.unlink()
+
+    @property
+    def pending(self) -> set[str]:
+        """Names of the stages that are required or were planned, but are not finished."""
+        planned = self.manifest.get("planned")
+        names = map(str, planned) if isinstance(planned, list) else ()
+        return _REQUIRED_STAGES.union(names).difference(self.manifest["stages"])
 
     def has(self, stage: str, key: str | None = None) -> bool:
         """Whether `stage` is finished (under this `key`) and its files are as they were written."""

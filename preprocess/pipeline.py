@@ -99,7 +99,7 @@ def prepare(
         masks: labels of some or all frames, or where `omni.video.load_masks` finds them; None
             keeps those given before.
         progress: whether to show progress bars on a terminal.
-        on_start: called once inputs and weights are loaded, before any stage changes.
+        on_start: Called once inputs, weights and disk space are checked, before any stage changes.
 
     Raises:
         OmniError: unreadable video or masks, fewer than 2 frames, RAFT without weights, or too
@@ -109,9 +109,10 @@ def prepare(
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     store = Store.create(run)
     job = _Job(source, store, config, labels, progress)
+    job.check_resources()  # a refusal must leave finished stages and their settings in place
     on_start()
     job.drop_outdated_stages()
-    job.check_resources()
+    job.record_plan()
     job.write_frames()
     job.write_masks()
     job.write_descriptors()
@@ -213,6 +214,8 @@ class _Job:
                 masks = self.store.manifest["stages"]["masks"]["key"]
             else:
                 logger.warning("the masks given before do not fit these frames: give them again")
+        elif self.labels is None and "masks" in self.store.pending:
+            logger.warning("the masks given before are not stored in the run: give them again")
         name = self.provider.name if self.provider else self._finished_provider()
         flow = self._flow_key(name)
         sigma = NOISE, calibrated(name, [1, 2, 4, 8, 16, 32])
@@ -237,8 +240,8 @@ class _Job:
 
     def _starts(self, shots: np.ndarray | None) -> list[int]:
         """Where the map of each pair begins in the arrays of flow and evidence."""
-        if self.store.has("flow"):
-            return self.store.flow.starts  # earlier versions wrote flow for every pixel
+        if self.store.has("flow", self.keys["flow"]):
+            return self.store.flow.starts
         return PairMaps.layout(self._pairs(shots), self.size)
 
     def _pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
@@ -259,6 +262,24 @@ class _Job:
             del stages[name]
         if outdated:
             self.store.note()
+
+    def record_plan(self) -> None:
+        """Record the video and the planned stages, so that any command can resume the work."""
+        source = self.source
+        self._update_manifest(
+            planned=sorted(name for name, key in self.keys.items() if key),
+            source={
+                "name": source.path.name,
+                "place": source.place,
+                "path": _relative(source.path, self.store.folder.parent),
+                "fingerprint": source.fingerprint,
+                "levels": None if source.levels is None else str(source.levels),
+            },
+        )
+
+    def _update_manifest(self, **entries: Any) -> None:
+        if any(self.store.manifest.get(name) != value for name, value in entries.items()):
+            self.store.note(**entries)
 
     def check_resources(self) -> None:
         """Log what the work will cost; refuse if the disk cannot hold it. Cuts only lower it."""
@@ -313,23 +334,14 @@ class _Job:
 
         source = self.source
         self._write("frames", source.num_frames, fill)
-        facts: dict[str, dict[str, Any]] = {
-            "source": {
-                "name": source.path.name,
-                "place": source.place,
-                "path": _relative(source.path, self.store.folder.parent),
-                "fingerprint": source.fingerprint,
-                "levels": None if source.levels is None else str(source.levels),
-            },
-            "video": {
+        self._update_manifest(
+            video={
                 "size": list(source.size),
                 **({"region": list(source.part)} if source.part else {}),
                 "num_frames": source.num_frames,
                 **timeline_facts(source.timeline),
-            },
-        }
-        if any(self.store.manifest.get(name) != fact for name, fact in facts.items()):
-            self.store.note(**facts)
+            }
+        )
 
     def write_masks(self) -> None:
         """Store the masks at processing size; frames without one are unknown everywhere."""

@@ -16,7 +16,7 @@ from omni.field.cost import estimate_fit_cost
 from omni.field.initialisation import global_motion
 from omni.field.model import Field, Rays, RealNVP
 from omni.field.sampling import LongTracks
-from omni.field.trainer import Trainer, fit_progress
+from omni.field.trainer import Trainer, fit_progress, has_same_frames, is_same_fit
 from omni.field.update import CapturedUpdate
 
 __all__ = [
@@ -29,7 +29,9 @@ __all__ = [
     "estimate_fit_cost",
     "fit_progress",
     "global_motion",
+    "has_same_frames",
     "is_count",
+    "is_same_fit",
     "load_checkpoint",
     "load_field",
     "restore_optimizer",

@@ -71,14 +71,19 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
     return state
 
 
-def load_field(path: Path, num_frames: int, device: torch.device) -> tuple[Field, Config, int]:
-    """The fitted field of a checkpoint on its device, the settings it was fitted with, its step.
+def load_field(
+    path: Path, num_frames: int, device: torch.device, state: dict[str, Any] | None = None
+) -> tuple[Field, Config, int]:
+    """Load a checkpoint's field onto a device; return it with its settings and step.
+
+    `state` is the result of `load_checkpoint(path)`, if the caller has already read it.
 
     Raises:
         OmniError: as `load_checkpoint`; or of a video with another number of frames, or its parts
             do not fit each other.
     """
-    state = load_checkpoint(path)  # on the CPU: the optimizer's part is of no use elsewhere
+    if state is None:
+        state = load_checkpoint(path)  # on the CPU: the optimizer's part is of no use elsewhere
     damaged = DamagedError(f"{path} does not fit itself: delete it and run `omni fit` again")
     try:
         config = parse_config(state["config"], str(path))

@@ -35,7 +35,7 @@ from omni.system import (
     to_dict,
 )
 
-__all__ = ["Trainer", "fit_progress"]
+__all__ = ["Trainer", "fit_progress", "has_same_frames", "is_same_fit"]
 
 log = logging.getLogger(__name__)
 
@@ -75,6 +75,12 @@ def is_same_fit(state: dict[str, Any], store: Store, config: Config, imported: s
     """Return whether an untrusted checkpoint belongs to the fit of these inputs and settings."""
     key = state.get("key")
     return isinstance(key, str) and key == fit_key(store, config, imported)
+
+
+def has_same_frames(state: dict[str, Any], store: Store) -> bool:
+    """Return False if an untrusted checkpoint names other frames than those of the store."""
+    key = state.get("frames_key")
+    return not isinstance(key, str) or key == store.manifest["stages"]["frames"]["key"]
 
 
 def fit_progress(
@@ -305,6 +311,7 @@ class Trainer:
         return copy.deepcopy(
             {
                 "key": fit_key(self.store, self.config, self.imported),
+                "frames_key": self.store.manifest["stages"]["frames"]["key"],
                 "config": to_dict(self.config),
                 "num_frames": self.store.num_frames,
                 "step": self.step,

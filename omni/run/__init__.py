@@ -29,6 +29,7 @@ from omni.run.stages import (
     track,
     track_baseline,
 )
+from omni.run.state import RunStage, Status
 from omni.run.summary import quality
 
 __all__ = [
@@ -39,6 +40,8 @@ __all__ = [
     "Engine",
     "ProtectedInputs",
     "Run",
+    "RunStage",
+    "Status",
     "as_json",
     "as_table",
     "can_follow",

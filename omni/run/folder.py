@@ -1,13 +1,7 @@
-"""A run folder, opened once: its settings, its store, its device, and its answers once fitted.
+"""`Run`, the read-only facade of a run folder, and the functions that open one.
 
-    RUN/config.yaml    resolved settings        RUN/tracks.npz   the exported grid
-    RUN/chains.npz     the same before the fit  RUN/overlay.mp4  RUN/color.mp4  RUN/depth.mp4
-    RUN/checkpoint.pt  RUN/tensorboard/         RUN/report.json  what each stage took and reached
-    RUN/anchors/       tracks that dense answers start from, by frame
-    RUN/edits.json     corrections made by hand
-    RUN/refit/         the fit that was given their pins
-
-`omni.run.stages` writes these files.
+`omni.run.layout` names the files, `omni.run.state` knows their status, and `omni.run.stages` writes
+them.
 """
 
 import base64
@@ -18,10 +12,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
-from functools import cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import numpy as np
 import torch
@@ -32,9 +25,11 @@ from omni.errors import OmniError
 from omni.field import Field, LongTracks, load_field
 from omni.run.edits import Edits, check_edits
 from omni.run.following import carry_labels
-from omni.run.inputs import Queries, check_output, default_folder, source_of
+from omni.run.inputs import Queries, check_output, default_folder
+from omni.run.layout import RunPaths
 from omni.run.protection import ProtectedInputs
 from omni.run.stabilization import lock_background, lock_target, render_stabilized
+from omni.run.state import RunState, source_of
 from omni.store import Store
 from omni.system import (
     choose_device,
@@ -83,6 +78,7 @@ if TYPE_CHECKING:  # what it describes with takes seconds to import
 __all__ = [
     "Run",
     "held",
+    "inference_device",
     "load",
     "new_run",
     "preprocessed_run",
@@ -92,6 +88,8 @@ __all__ = [
 ]
 
 log = logging.getLogger(__name__)
+
+_Value = TypeVar("_Value")
 
 ANCHORED = 600
 """Most frames that all anchors of a warper together are followed through, if there are several."""
@@ -104,85 +102,108 @@ TRAIL = 12
 
 
 class Run:
-    """A run folder and its settings; preprocessed it gives tracks, fitted more exact ones.
+    """A run folder and its settings. It gives tracks once preprocessed, better ones once fitted.
 
-    Made by `omni.load`, and by `omni.optimize`, which returns it.
+    `omni.load` and `omni.optimize` return one. Files are read on first use and cached until
+    `reload` is called.
 
     Args:
-        folder: the run folder.
-        config: its settings.
-        device: auto, cpu, cuda or cuda:N; default as the settings have it.
+        folder: The run folder.
+        config: Settings of the run.
+        device: auto, cpu, cuda or cuda:N. Defaults to the device in the settings.
+        video: The source video, if it is already open or has been moved.
 
     Attributes:
-        folder: the run folder.
-        config: its settings.
-        device: where the field is fitted and evaluated; chosen on first use.
-        store: frames, flows and their evidence; opened on first use.
-        edits: corrections made by hand: whatever is read from the run heeds them.
+        folder: The run folder.
+        config: Settings of the run.
+        paths: Locations of the run's files.
+        state: Status of the run's stages.
+        edits: Manual corrections, which apply to everything that is read from the run.
     """
 
-    def __init__(self, folder: Path, config: Config, device: str | None = None):
+    def __init__(
+        self,
+        folder: Path,
+        config: Config,
+        device: str | None = None,
+        video: VideoSource | None = None,
+    ):
         self.folder, self.config, self.edits = folder, config, Edits(folder)
+        self.paths = RunPaths(folder)
+        self.state = RunState(self.paths, config, video)
         self._device = config.device if device is None else device
-        self._corrected = True
-        self._fitted: tuple[Path, tuple[Field, int] | None] | None = None
-        self._reader: Reader | None = None
+        self._corrected = self._uses_fit = True
+        self._cache: dict[object, object] = {}
 
-    @cached_property
+    def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
+        if key not in self._cache:
+            self._cache[key] = compute()
+        return cast(_Value, self._cache[key])
+
+    def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
+        """Return a restricted view that shares this run's cache."""
+        view = Run(self.folder, config, self._device, self.state.video)
+        view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
+        view._cache = self._cache
+        return view
+
+    def reload(self) -> None:
+        """Discard everything cached by this run and its views, after its files have changed."""
+        self._cache.clear()
+
+    @property
     def device(self) -> torch.device:
-        """Where the field is fitted and evaluated.
+        """Device on which the field is fitted and evaluated.
 
         Raises:
-            OmniError: no such device, or it is not available.
+            OmniError: The device is unknown or unavailable.
         """
-        return choose_device(self._device)
+        return self._cached("device", lambda: choose_device(self._device))
 
-    @cached_property
+    @property
     def store(self) -> Store:
-        """Frames, flows and their evidence."""
-        return Store.open(self.folder)
+        """Frames, flows and consistency maps."""
+        return self._cached("store", self._open_store)
+
+    def _open_store(self) -> Store:
+        store = Store.open(self.folder)
+        if store.pending:
+            log.warning(
+                "preprocessing is unfinished (%s): run `omni preprocess VIDEO -o %s`",
+                ", ".join(sorted(store.pending)),
+                self.folder,
+            )
+        return store
 
     @property
     def checkpoint(self) -> Path:
-        """That of the fit: of the one which was given pins, as long as they all hold."""
-        refit = self.folder / "refit"
-        pins = Edits(refit).active if self._corrected else []
-        holds = pins and set(pins) <= set(self.edits.active)
-        return (refit if holds else self.folder) / "checkpoint.pt"
+        """Path of the checkpoint in use: the refit's while all its pins are active."""
+        pins = Edits(self.paths.refit).active if self._corrected else []
+        use_refit = pins and set(pins) <= set(self.edits.active)
+        return (RunPaths(self.paths.refit) if use_refit else self.paths).checkpoint
 
     @property
     def fitted(self) -> tuple[Field, int] | None:
-        """The field of the checkpoint and the step it was saved at, read on first use; None without
-        a fit, where points follow the flows alone.
-        """
+        """The fitted field and its step, or None without a fit; see `RunState.load_fit`."""
         path = self.checkpoint
-        if self._fitted is None or self._fitted[0] != path:
-            found = None
-            if path.is_file():
-                field, _, step = load_field(path, self.store.num_frames, self.device)
-                found = field, step
-            self.fitted = found
-        assert self._fitted is not None
-        return self._fitted[1]
-
-    @fitted.setter
-    def fitted(self, found: tuple[Field, int] | None) -> None:
-        self._fitted = self.checkpoint, found
-        self.forget_reader()
+        if not self._uses_fit or (path not in self._cache and not path.is_file()):
+            return None
+        return self._cached(path, lambda: self.state.load_fit(path, self.store, self.device))
 
     @property
     def reader(self) -> Reader:
-        """Tracks, as corrected until now, and renderings once there is a field."""
-        fitted, made = self.fitted, self.edits.of_tracks if self._corrected else ()
-        if self._reader is None:
-            field = fitted[0] if fitted else None
-            field_only = field is not None and self.config.output.source == "field"
-            kind = FieldTracker if field_only else Reader
-            self._reader = kind(self.store, field, self.config.output.chunk, self.matches)
-        if self._reader.corrections.edits != made:
-            check_edits(made, self.store)
-            self._reader.corrections = replace(self._reader.corrections, edits=made)
-        return self._reader
+        """The track predictor, with the current corrections applied."""
+        fitted, edits = self.fitted, self.edits.of_tracks if self._corrected else ()
+        field, output = fitted[0] if fitted else None, self.config.output
+        kind = FieldTracker if fitted and output.source == "field" else Reader
+        reader = self._cached(
+            (kind, field, self._corrected),
+            lambda: kind(self.store, field, output.chunk, self.matches),
+        )
+        if reader.corrections.edits != edits:
+            check_edits(edits, self.store)
+            reader.corrections = replace(reader.corrections, edits=edits)
+        return reader
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.
@@ -205,19 +226,18 @@ class Run:
             )
         if source == "auto" or source == self.config.output.source:
             return self
-        view = copy(self)
-        view.config = replace(self.config, output=replace(self.config.output, source=source))
-        view.forget_reader()
-        return view
+        output = replace(self.config.output, source=source)
+        return self._make_view(replace(self.config, output=output))
 
     def uncorrected(self) -> "Run":
-        """The same run as it was found, without any correction."""
+        """Return a view of this run without manual corrections."""
         if not self._corrected or not self.edits.active:
             return self
-        other = copy(self)
-        other._corrected = False
-        other.forget_reader()
-        return other
+        return self._make_view(self.config, corrected=False)
+
+    def without_fit(self) -> "Run":
+        """Return a view of this run whose tracks come from optical flow alone."""
+        return self._make_view(self.config, uses_fit=False)
 
     def __repr__(self) -> str:
         """One line, as the interpreter shows it."""
@@ -230,7 +250,7 @@ class Run:
         """How a run shows itself in a notebook: its middle frame, with the exported tracks."""
         store, buffer = self.store, io.BytesIO()
         middle = store.num_frames // 2
-        picture, path = np.asarray(store.frames[middle]), self.folder / "tracks.npz"
+        picture, path = np.asarray(store.frames[middle]), self.paths.tracks
         if path.is_file():
             shown = np.arange(max(0, middle - TRAIL), middle + 1)
             *_, picture = draw_tracks(store.frames[shown], Tracks.load(path).select_times(shown))
@@ -238,16 +258,10 @@ class Run:
         data = base64.b64encode(buffer.getvalue()).decode()
         return f'{html.escape(repr(self)[1:-1])}<br><img src="data:image/jpeg;base64,{data}">'
 
-    def forget_reader(self) -> None:
-        """Drop the reader after its store, field or matches changed; the next use makes another."""
-        self._reader = None
-        self.__dict__.pop("_chains", None)
-
     @property
     def matches(self) -> Tracks | None:
         """Another tracker's tracks, where some were imported."""
-        path = self.folder / "matches.npz"
-        return Tracks.load(path) if path.is_file() else None
+        return self.state.load_matches()
 
     @property
     def report(self) -> dict[str, Any]:
@@ -261,7 +275,7 @@ class Run:
 
     def write_settings(self) -> None:
         """Write RUN/config.yaml."""
-        write_atomic(self.folder / "config.yaml", to_yaml(self.config).encode())
+        write_atomic(self.paths.config, to_yaml(self.config).encode())
 
     def queries(self, given: Queries = None, stride: int | None = None) -> np.ndarray:
         """Queries `(N, 3)` t, y, x, of a file where one is given; default a grid.
@@ -330,7 +344,7 @@ class Run:
             OmniError: nor can a temporary folder be written.
         """
         kept, size, count = (
-            self.folder / "anchors" / str(frame),
+            self.paths.anchors / str(frame),
             self.store.size,
             self.store.num_frames,
         )
@@ -352,7 +366,8 @@ class Run:
     def _inputs_of_tracks(self) -> str:
         """Hash of what tracks are computed from."""
         stages = {name: stage["key"] for name, stage in self.store.manifest["stages"].items()}
-        return digest(stages, digest_files(self.checkpoint, self.folder / "matches.npz", WEIGHTS))
+        checkpoints = [self.checkpoint] if self._uses_fit else []
+        return digest(stages, digest_files(*checkpoints, self.paths.matches, WEIGHTS))
 
     def warper(self, frames: Iterable[int] = ()) -> Warper:
         """Where each pixel of a frame lies in any other one; see `omni.warping`.
@@ -367,9 +382,12 @@ class Run:
         found = (self.dense_reader(frame).anchors for frame in chosen)
         return Warper(self.reader, [anchors for anchors in found if anchors is not None])
 
-    @cached_property
+    @property
     def describer(self) -> "Describer | None":
         """Feature extractor of the stored descriptors; None if either is unavailable."""
+        return self._cached("describer", self._load_describer)
+
+    def _load_describer(self) -> "Describer | None":
         from omni.preprocess.descriptors import descriptor_weights, load_describer
 
         if self.store.descriptors is None:
@@ -377,19 +395,19 @@ class Run:
         weights = descriptor_weights(self.config.descriptors)
         return None if weights is None else load_describer(weights, str(self.device))
 
-    @cached_property
+    @property
     def video(self) -> VideoSource:
         """The footage that the run was made from.
 
         Raises:
             OmniError: it has been moved, or it is another one.
         """
-        return video_of(self.folder)
+        return self.state.video or self._cached("video", lambda: video_of(self.folder))
 
-    @cached_property
+    @property
     def legible_video(self) -> VideoSource:
         """The same, lightened or with more contrast where it needs that to be followed."""
-        return self.video.legible()
+        return self._cached("legible_video", self.video.legible)
 
     def paint(
         self,
@@ -460,10 +478,10 @@ class Run:
                 plates[t] = plate
             yield plates
 
-    @cached_property
+    @property
     def _chains(self) -> LongTracks:
         """Integrated chains all over the picture, by which the camera's motion is found."""
-        return chain_tracks(self.store)
+        return self._cached("chains", lambda: chain_tracks(self.store))
 
     def transforms(
         self, frame: int = 0, model: Model = "perspective", query_points: np.ndarray | None = None
@@ -550,33 +568,49 @@ class Run:
         return self.reader.tracks(points, np.array([time]))
 
 
-def load(run: Path | str, device: str = "auto") -> Run:
-    """Open a preprocessed run. Nothing in its folder changes.
+def load(run: Path | str, device: str | None = None, video: VideoSource | None = None) -> Run:
+    """Open a preprocessed run without changing its folder.
 
-    Where it has no fit yet, points follow its flows alone, which is less exact.
-
-    Its settings are those of RUN/config.yaml; where that is missing, those of the fit.
+    Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
+    optical flow alone. Settings come from RUN/config.yaml or, if that is missing, from the fit.
 
     Args:
-        run: the run folder.
-        device: auto, cpu, cuda or cuda:N; that of the settings is the fit's.
+        run: The run folder.
+        device: auto, cpu, cuda or cuda:N; see `inference_device` for the default.
+        video: The source video, if it is already open.
 
     Raises:
-        OmniError: no such run, not preprocessed yet, or damaged.
+        OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
     """
     folder = Path(run)
-    store, opened = Store.open(folder), Run(folder, settings_of(folder), device)
-    opened.store, fitted = store, None
-    if opened.checkpoint.is_file():
-        field, of_fit, step = load_field(opened.checkpoint, store.num_frames, opened.device)
-        fitted = field, step
-        if not (folder / "config.yaml").is_file():
-            opened.config = of_fit
+    paths, num_frames = RunPaths(folder), Store.open(folder).num_frames
+    if paths.checkpoint.is_file() and not paths.config.is_file():
+        _, config, _ = load_field(paths.checkpoint, num_frames, torch.device("cpu"))
     else:
+        config = settings_of(folder)
+    opened = Run(folder, config, inference_device(config, device), video)
+    if opened.fitted is None:
         log.warning("%s has no fit: only tracks from optical flow are available", folder)
-    opened.fitted = fitted
     opened.use_threads()
     return opened
+
+
+def inference_device(config: Config, requested: str | None = None) -> str:
+    """Return the name of the requested device, or else of the device in a run's settings.
+
+    A run may come from another machine, so its setting falls back to auto with a warning.
+
+    Raises:
+        OmniError: The requested device is unknown or unavailable.
+    """
+    try:
+        return str(choose_device(requested or config.device))
+    except OmniError:
+        if requested:
+            raise
+    fallback = str(choose_device("auto"))
+    log.warning("the run's device %r is unavailable: using %s", config.device, fallback)
+    return fallback
 
 
 def video_of(folder: Path, video: Path | str | None = None) -> VideoSource:
@@ -589,7 +623,7 @@ def video_of(folder: Path, video: Path | str | None = None) -> VideoSource:
     Raises:
         OmniError: it is not there, or another one.
     """
-    made_from = source_of(read_json(folder / "manifest.json"))
+    made_from = source_of(read_json(RunPaths(folder).manifest))
     recorded = made_from.get("path", made_from.get("name", ""))
     found = Path(video or folder / str(recorded))
     try:
@@ -625,7 +659,7 @@ def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> N
         OmniError: Writing `out` would damage the run, its footage or one of `inputs`.
     """
     folder = run.folder if isinstance(run, Run) else Path(run)
-    if not (folder / "manifest.json").is_file():
+    if not RunPaths(folder).is_run:
         folder, inputs = default_folder(folder, None), (folder, *inputs)
     ProtectedInputs(*inputs, run=folder).check_output(out)
 
@@ -644,7 +678,7 @@ def settings_of(
     Raises:
         OmniError: bad settings, or there is no such device.
     """
-    own = folder / "config.yaml"
+    own = RunPaths(folder).config
     if config is None:
         config = str(own) if own.is_file() else preset_for(overrides)
     return load_config(config, overrides)
@@ -669,6 +703,5 @@ def preprocessed_run(
         OmniError: bad settings, no such run, not preprocessed yet, or damaged.
     """
     opened = Run(folder, settings_of(folder, config, overrides))
-    opened.store = Store.open(folder)
     check_output(opened.config, opened.store.num_frames)
     return opened

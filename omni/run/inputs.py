@@ -10,11 +10,12 @@ import numpy as np
 from omni.config import Config, load_config
 from omni.errors import OmniError
 from omni.evaluation import load_prediction
+from omni.run.layout import RunPaths
 from omni.run.protection import ProtectedInputs
-from omni.store import Store
+from omni.run.state import RunStage, RunState, source_of
 from omni.system import read_json
 from omni.tracking import Tracks, check_queries, read_queries
-from omni.video import VideoSource, load_masks, open_footage
+from omni.video import VideoSource, load_masks, open_footage, sequence_files
 
 __all__ = [
     "Inputs",
@@ -22,8 +23,8 @@ __all__ = [
     "check_matches",
     "check_output",
     "default_folder",
+    "find_other_video",
     "open_inputs",
-    "source_of",
 ]
 
 Queries = Path | str | np.ndarray | None
@@ -94,10 +95,16 @@ def open_inputs(
     ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
     path = Path(video)
     if _is_finished_without(path, folder, config):
+        if masks is not None:
+            raise OmniError(f"{path} does not exist, but --masks needs it: restore the video")
         log.warning("%s is gone: continuing with its frames in %s", path, folder)
         return Inputs(None, None)
     source = open_footage(path, config.data)
-    _refuse_other(source, folder)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
+            "another folder with -o, or delete it"
+        )
     check_output(config, source.num_frames)
     labels = None if masks is None else load_masks(masks, source)
     if queries is not None:
@@ -138,29 +145,26 @@ def check_matches(path: Path | str, num_frames: int, size: tuple[int, int]) -> T
 
 
 def _is_finished_without(video: Path, folder: Path, config: Config) -> bool:
-    """Whether a video is gone, and the run was preprocessed to the end with the same settings."""
-    own = folder / "config.yaml"
-    if video.exists() or not own.is_file() or not (folder / "manifest.json").is_file():
+    """Return whether the video is gone but was fully preprocessed with the same settings."""
+    paths = RunPaths(folder)
+    if video.exists() or sequence_files(video) or not paths.config.is_file():
         return False
-    store, before = Store.open(folder), load_config(str(own))
-    same = (before.data, before.flow) == (config.data, config.flow)
-    return same and source_of(store.manifest).get("name") == video.name
+    before = load_config(str(paths.config))
+    return (
+        all(getattr(before, k) == getattr(config, k) for k in ("data", "flow", "descriptors"))
+        and source_of(read_json(paths.manifest)).get("name") == video.name
+        and RunState(paths, config).is_complete(RunStage.PREPROCESS)
+    )
 
 
-def source_of(manifest: object) -> dict:
-    """What an untrusted manifest says of the video: name, place, path, fingerprint; maybe none."""
-    source = manifest.get("source") if isinstance(manifest, dict) else None
-    return source if isinstance(source, dict) else {}
-
-
-def _refuse_other(source: VideoSource, folder: Path) -> None:
-    """Raise where a run folder belongs to another video than this one or an older version of it."""
-    found = source_of(read_json(folder / "manifest.json"))
-    name = found.get("name")
-    if not isinstance(name, str) or found.get("fingerprint") == source.fingerprint:
-        return
-    if name != source.path.name or found.get("place", source.place) != source.place:
-        raise OmniError(
-            f"{folder} holds the run of another video, {name}, not of {source.path}: choose "
-            "another folder with -o, or delete it"
-        )
+def find_other_video(source: VideoSource, folder: Path) -> str | None:
+    """Return the name of a run's video, unless that is `source` or an earlier version of it."""
+    manifest = read_json(RunPaths(folder).manifest)
+    recorded = source_of(manifest)
+    name = recorded.get("name")
+    if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
+        return None
+    if "video" not in manifest:  # no frames were ever stored, so there is no work to lose
+        return None
+    same_path = name == source.path.name and recorded.get("place", source.place) == source.place
+    return None if same_path else name

@@ -142,7 +142,7 @@ def measure_points(
     # What cannot be meant is refused before the long work.
     check_names(names, *asked, frequencies)
     _ground(source.size, Transforms.none(len(source)), length, rectangle, direction)
-    opened = open_run(folder, source)
+    opened = open_run(run, source)
     tracks, hold = opened.tracks(points), _still(opened, still, masks)
     ground = _ground(source.size, hold, length, rectangle, direction)
     timeline = tracks.timeline if fps is None else tracks.timeline.with_rate(fps)
@@ -225,7 +225,7 @@ def measure_strain(
     points = _grid(region, source.size, step)
     if len(source) < 2:
         raise OmniError(f"{source.path} has one frame: nothing is strained in it")
-    opened = open_run(folder, source)
+    opened = open_run(run, source)
     with progress_bar("strain", len(source), unit="frames") as bar:
         found = list(watched(strain_maps(opened, points, first, window, tensor), bar.update))
     maps = {name: np.stack([one[name] for one in found]) for name in found[0]}

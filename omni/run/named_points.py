@@ -11,8 +11,9 @@ from omni.maths import decode_descriptors, evenly
 from omni.preprocess.descriptors import Describer
 from omni.preprocess.weights import find_weights
 from omni.run.folder import Run, load, protect_inputs, settings_of
-from omni.run.inputs import default_folder
 from omni.run.labels import best_labels, check_labels_unedited, write_labelled
+from omni.run.layout import RunPaths
+from omni.run.opening import footage_of, is_preprocessed
 from omni.run.pictures import plate
 from omni.run.stages import preprocess_video
 from omni.system import progress_bar
@@ -78,13 +79,14 @@ def find_points(
         OmniError: as `save_points`; no such video; or its frames have no descriptors.
     """
     folder = Path(video)
-    if not (folder / "manifest.json").is_file():
-        folder = default_folder(video, None)
+    source = None
+    if not (RunPaths(folder).is_run and is_preprocessed(folder)):
+        folder, source = footage_of(video, None)
         descriptors = settings_of(folder).descriptors
         if descriptors.provider == "auto":  # not optional here: fail before preprocessing
             find_weights("dinov2", descriptors.weights)
-        preprocess_video(video, folder)
-    run, like = load(folder), Path(like)
+        preprocess_video(source.path, folder)  # also adds missing descriptors
+    run, like = load(folder, video=source), Path(like)
     if like.suffix == ".json":
         points = PointSet.load(like)
     elif (like / "labeled-data").is_dir():

@@ -1,32 +1,98 @@
-"""Open the run of a command that accepts a run folder or a video."""
+"""Open the run of a command that accepts a run folder or a video, and complete its stages."""
 
+import logging
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
-from omni.run.folder import Run, load, video_of
-from omni.run.inputs import default_folder
-from omni.run.stages import optimize
-from omni.video import VideoSource
+from omni.errors import OmniError
+from omni.run.folder import Run, inference_device, load, settings_of, video_of
+from omni.run.inputs import Inputs, check_output, default_folder, find_other_video
+from omni.run.layout import RunPaths
+from omni.run.protection import ProtectedInputs
+from omni.run.stages import fit, preprocess_video
+from omni.run.state import RunStage, Status
+from omni.system import locked
+from omni.video import VideoSource, expand, open_footage
 
-__all__ = ["footage_of", "make_run", "open_run"]
+__all__ = ["footage_of", "is_preprocessed", "open_run"]
+
+log = logging.getLogger(__name__)
+
+_RUNNERS: dict[RunStage, Callable[[Run], object]] = {
+    RunStage.PREPROCESS: lambda run: preprocess_video(Inputs(run.video, None), run),
+    RunStage.FIT: fit,
+}
 
 
 def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
-    """The folder of a run, or of a video that need not have one yet, and the video itself."""
-    if (Path(path) / "manifest.json").is_file():
-        return Path(path), video_of(Path(path), video)
-    folder = default_folder(path, None)
-    return folder, video_of(folder, path)
+    """Return the run folder, which need not exist, and the video. Nothing is written.
+
+    Args:
+        path: A run folder, or a video file, folder of frames or pattern.
+        video: New location of a run folder's video.
+
+    Raises:
+        OmniError: The video is unreadable, or the run belongs to another video.
+    """
+    path = Path(path)
+    if RunPaths(path).is_run:
+        return path, video_of(path, video)
+    if video is not None:
+        raise OmniError(f"--video applies to a run folder, but {path} is not one: omit --video")
+    first, *others = expand(path)
+    if others:
+        raise OmniError(f"{path} names {1 + len(others)} videos: give one")
+    folder = default_folder(first, None)
+    source = open_footage(first, settings_of(folder).data)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
+            "with a new folder, then give that folder"
+        )
+    return folder, source
 
 
-def make_run(folder: Path, source: VideoSource) -> None:
-    """Make the run of a video where there is none."""
-    if not (folder / "manifest.json").is_file():
-        optimize(source.path, folder)
+def is_preprocessed(folder: Path, source: VideoSource | None = None) -> bool:
+    """Return whether a folder holds complete preprocessing, of `source` if that is given."""
+    return Run(folder, settings_of(folder), video=source).state.is_complete(RunStage.PREPROCESS)
 
 
-def open_run(folder: Path, source: VideoSource) -> Run:
-    """The run in a folder, made first where there is none."""
-    make_run(folder, source)
-    found = load(folder)
-    found.video = source
-    return found
+def open_run(
+    path: Path | str,
+    source: VideoSource,
+    needs: RunStage = RunStage.FIT,
+    device: str | None = None,
+) -> Run:
+    """Start, resume or update the stages that a command needs, and open the run.
+
+    A run that is named by its folder is never fitted: its fit is used as it is, with a warning if
+    it is not complete. The folder is only locked if a stage has to run.
+
+    Args:
+        path: The run folder or video that was passed to `footage_of`.
+        source: The video that `footage_of` returned.
+        needs: Stage to complete, with its prerequisites.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+
+    Raises:
+        OmniError: The device is unavailable, a stage fails, or another process holds the run.
+    """
+    source = replace(source, curve=None)  # stages apply their own contrast enhancement
+    is_run = RunPaths(Path(path)).is_run
+    folder = Path(path) if is_run else default_folder(source.path, None)
+    config = settings_of(folder, None, [f"device={device}"] if device else [])
+    run = Run(folder, config, inference_device(config, device), source)
+    target = RunStage.PREPROCESS if is_run and needs is RunStage.FIT else needs
+    if pending := run.state.list_pending(target):
+        ProtectedInputs(source.path).check_run_folders(folder)
+        check_output(config, len(source))
+        with locked(folder):
+            for stage in pending:
+                if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
+                    log.info("the %s stage of %s is %s: running it", stage, folder, status)
+                _RUNNERS[stage](run)
+    if needs is RunStage.FIT:
+        return load(folder, str(run.device), source)
+    run.use_threads()
+    return run

@@ -12,11 +12,12 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import Timeline, mapped
 from omni.run.edits import Edits
-from omni.run.folder import preprocessed_run, protect_inputs
+from omni.run.folder import inference_device, protect_inputs, settings_of
 from omni.run.following import can_follow, carry_labels
 from omni.run.inputs import Queries
-from omni.run.opening import footage_of, make_run, open_run
+from omni.run.opening import footage_of, is_preprocessed, open_run
 from omni.run.points import object_queries, things_in
+from omni.run.state import RunStage
 from omni.run.tables import write_table
 from omni.store import UNKNOWN, Store, shots_of
 from omni.system import (
@@ -95,7 +96,7 @@ def paint_video(
         given = _pictures(Path(pictures), frame, source)
     painted = paintings(given, source)  # refuses what cannot be meant before the long work
     _check_shots(given, folder, source)
-    frames = open_run(folder, source).painted(painted, keep_light, layer)
+    frames = open_run(run, source).painted(painted, keep_light, layer)
     if layer:
         kind = next(source.stored()).dtype
         frames = (_alone(each, kind, out) for each in frames)
@@ -146,7 +147,7 @@ def inpaint_video(
     if plate is None and len(things) < len(source):
         left = len(source) - len(things)
         log.warning("%d of %d frames have no mask and stay as they are", left, len(source))
-    opened, kind, unseen = open_run(folder, source), next(source.stored()).dtype, 0
+    opened, kind, unseen = open_run(run, source), next(source.stored()).dtype, 0
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
@@ -275,7 +276,8 @@ def stabilise_video(
     window = _window(smooth, source.timeline)
     kept = None if frame is None else source.timeline.index(frame)
     found = None if masks is None else load_masks(masks, source)
-    opened = open_run(folder, source)
+    tracks_object = any(option is not None for option in (masks, label, queries))
+    opened = open_run(run, source, RunStage.FIT if tracks_object else RunStage.PREPROCESS)
     points = None if queries is None else opened.queries(queries)
     if found is not None or label is not None:
         points = object_queries(opened, found, label, kept)
@@ -353,12 +355,12 @@ def _carried(
     folder: Path, legible: VideoSource, masks: dict[int, np.ndarray], unknown: int | None = None
 ) -> Iterator[np.ndarray]:
     """Propagate masks to labels (H, W) uint8 of all frames; compute flow only without SAM 2."""
-    cut, device = legible.region(0).cut, choose_device("auto")
+    cut, device = legible.region(0).cut, choose_device(inference_device(settings_of(folder)))
     propagation = Propagation({t: cut(labels) for t, labels in masks.items()})
-    run = folder if (folder / "manifest.json").is_file() else None
+    run = folder if is_preprocessed(folder, legible) else None
     if not can_follow(propagation, device, run):
-        make_run(folder, legible)
-        propagation, run = preprocessed_run(folder).propagation(masks), folder
+        opened = open_run(folder, legible, RunStage.PREPROCESS)
+        propagation, run = opened.propagation(masks), folder
     return carry_labels(propagation, legible, device, unknown, run)
 
 
@@ -388,7 +390,7 @@ def _pictures(path: Path, frame: int | None, source: VideoSource) -> dict[int, n
 
 def _check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:
     """Refuse to leave a shot as it is because nobody thought of its cut."""
-    if (folder / "manifest.json").is_file():
+    if is_preprocessed(folder, source):
         shots = Store.open(folder).shots
     else:
         from omni.preprocess.evidence import find_cuts, number_shots

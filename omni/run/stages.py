@@ -4,10 +4,8 @@ Every stage takes an open `Run`, or a folder, which it then opens itself. What i
 same inputs and settings is skipped, so calling a stage again continues it.
 """
 
-import hashlib
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict
 from pathlib import Path
 
 import numpy as np
@@ -17,12 +15,15 @@ from omni import __version__
 from omni.config import Config
 from omni.evaluation import Method, baseline
 from omni.field import Trainer, fit_progress
+from omni.run.arrays import Video, locate_video
 from omni.run.edits import Edits
 from omni.run.exports import export
 from omni.run.folder import Run, held, new_run, preprocessed_run, protect_inputs, settings_of
-from omni.run.inputs import Inputs, Queries, check_matches, default_folder, open_inputs
+from omni.run.inputs import Inputs, Queries, check_matches, open_inputs
+from omni.run.layout import RunPaths
 from omni.run.pictures import visualize
 from omni.run.protection import ProtectedInputs, record_inputs
+from omni.run.state import hash_supervision
 from omni.run.summary import forecast
 from omni.store import Store
 from omni.system import (
@@ -54,7 +55,7 @@ log = logging.getLogger(__name__)
 
 
 def optimize(
-    video: Path | str,
+    video: Video,
     run: Path | str | None = None,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
@@ -72,7 +73,8 @@ def optimize(
     written again.
 
     Args:
-        video: a video file or a folder of frames.
+        video: A video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
+            (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder.
         run: run folder; default `runs/NAME_OF_VIDEO`.
         config: a Config, a preset's name, or a YAML file; None: the run's own settings if it has
             any, else `default` with a CUDA device and `cpu` without.
@@ -88,9 +90,9 @@ def optimize(
     Raises:
         OmniError: bad input, settings or environment.
     """
-    folder = default_folder(video, run)
-    settings = settings_of(folder, config, overrides)
-    inputs = open_inputs(video, folder, settings, masks, queries, matches)
+    with locate_video(video, run) as (video, folder):
+        settings = settings_of(folder, config, overrides)
+        inputs = open_inputs(video, folder, settings, masks, queries, matches)
     if settings.device == "auto" and has_idle_gpu():
         log.warning(
             "an NVIDIA GPU lies idle: torch %s cannot use it; pytorch.org names the build that can",
@@ -110,7 +112,7 @@ def optimize(
         export(opened, None, queries, edits=False)
         if refit:
             fit(opened, refit=True)
-        visualize(opened, inputs.video, answered=Tracks.load(opened.folder / "tracks.npz"))
+        visualize(opened, inputs.video, answered=Tracks.load(opened.paths.tracks))
     return opened
 
 
@@ -135,18 +137,17 @@ def preprocess_video(
         with timed(folder, "preprocess") as record:
             if inputs.video is None:
                 opened.write_settings()
-                opened.store = Store.open(folder)
             else:
                 if np.isnan(inputs.video.timeline.fps):
                     log.info(
                         "no frame rate is known: seconds stay empty (--set data.fps=24 sets it)"
                     )
                 # Settings whose weights are unavailable must not replace those of a finished run.
-                opened.store = prepare(
+                prepare(
                     inputs.video, folder, settings, inputs.masks, on_start=opened.write_settings
                 )
-            opened.forget_reader()
-            plate, frames = folder / "plate.mp4", opened.store.file("frames")
+            opened.reload()
+            plate, frames = opened.paths.plate, opened.store.file("frames")
             if plate.is_file() and plate.stat().st_mtime < frames.stat().st_mtime:
                 remove(plate)  # it shows the frames of an earlier store
             record_inputs(folder, inputs.given)
@@ -177,14 +178,14 @@ def fit(
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
-        folder, pins = folder / "refit", [e for e in opened.edits.active if e.kind == "pin"]
+        folder, pins = opened.paths.refit, [e for e in opened.edits.active if e.kind == "pin"]
         if not pins:
             log.info("no track is pinned: there is nothing to fit again")
             return
     if matches is not None and not settings.sampling.tracks:
         log.warning("imported matches are not used: sampling.tracks is 0")
-    checkpoint = folder / "checkpoint.pt"
-    step, finished = fit_progress(checkpoint, store, settings, _hash(matches, pins))
+    checkpoint = RunPaths(folder).checkpoint
+    step, finished = fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
         log.info("the fit is finished")
         if refit:
@@ -199,7 +200,7 @@ def fit(
         Summaries(folder / "tensorboard", settings, step) as summaries,
     ):
         opened.write_settings()
-        remove(opened.folder / "refit" / "edits.json")  # that fit no longer answers
+        remove(opened.paths.refit / "edits.json")  # that fit no longer answers
         trainer = make_trainer(store, settings, checkpoint, device, matches, pins, pinned)
         trainer.on_scalars, trainer.on_images = summaries.scalars, summaries.images
         # Its operations are so small that threads spend their time waiting for each other, and
@@ -214,7 +215,7 @@ def fit(
             log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
     if refit:
         Edits(folder).keep(pins)  # from now on it answers
-    opened.fitted = trainer.field.eval(), trainer.step
+    opened.reload()
 
 
 def make_trainer(
@@ -231,13 +232,7 @@ def make_trainer(
     """
     needed = config.sampling.tracks or config.render.samples == 1  # layers are found from tracks
     tracks = long_tracks(store, matches, pinned) if needed else None
-    return Trainer(store, config, checkpoint, device, tracks, _hash(matches, pins))
-
-
-def _hash(matches: Tracks | None, pins: Sequence[Edit] = ()) -> str:
-    """Of what supervises a fit besides the store; empty without."""
-    imported = "" if matches is None else hashlib.sha256(matches.to_bytes()).hexdigest()
-    return digest(imported, [asdict(pin) for pin in pins]) if pins else imported
+    return Trainer(store, config, checkpoint, device, tracks, hash_supervision(matches, pins))
 
 
 def import_matches(run: Run | Path | str, path: Path | str) -> None:
@@ -250,12 +245,12 @@ def import_matches(run: Run | Path | str, path: Path | str) -> None:
         store = opened.store
         ProtectedInputs(path).check_folders([opened.folder], ["matches.npz"])
         tracks = check_matches(path, store.num_frames, store.video_size)
-        tracks.save(opened.folder / "matches.npz")
-        opened.forget_reader()
+        tracks.save(opened.paths.matches)
+        opened.reload()
 
 
 def track(
-    video: Path | str,
+    video: Video,
     run: Path | str | None = None,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
@@ -270,26 +265,25 @@ def track(
     Raises:
         OmniError: bad input, settings or environment.
     """
-    folder = default_folder(video, run)
-    settings = settings_of(folder, config, overrides)
-    inputs = open_inputs(video, folder, settings, masks, queries)
+    with locate_video(video, run) as (video, folder):
+        settings = settings_of(folder, config, overrides)
+        inputs = open_inputs(video, folder, settings, masks, queries)
     with held(folder, lambda folder: new_run(folder, settings)) as opened:
         preprocess_video(inputs, opened)
         path = _integrate_chains(opened, queries)
-        opened.fitted = None  # one from before has nothing to do with these tracks
         found = Tracks.load(path)
-        visualize(opened, inputs.video, None if queries is None else found, found)
+        visualize(opened.without_fit(), inputs.video, None if queries is None else found, found)
         return path
 
 
 def _integrate_chains(run: Run, queries: Queries = None) -> Path:
     """Write RUN/chains.npz, the tracks of integrated flows alone, unless it holds them already."""
-    path, points = run.folder / "chains.npz", run.queries(queries)
+    path, points = run.paths.chains, run.queries(queries)
 
     def key() -> str:
         # With the file itself, so that one which was damaged or replaced is written again.
         stored = [run.store.manifest[part] for part in ("stages", "video")]
-        files = digest_files(path, run.folder / "matches.npz", WEIGHTS)
+        files = digest_files(path, run.paths.matches, WEIGHTS)
         return digest(__version__, commit(), stored, points.tolist(), files)
 
     run.use_threads()

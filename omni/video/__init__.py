@@ -6,7 +6,7 @@ May import `omni.errors`, `omni.maths`, `omni.system` and `omni.config`.
 from omni.video.images import SUFFIXES, image_size, list_images, read_image, read_layer, read_mask
 from omni.video.levels import in_type, white_of
 from omni.video.masks import frames_of, load_masks, write_labels
-from omni.video.names import compile_pattern, numbered_name
+from omni.video.names import compile_pattern, numbered_name, sequence_files
 from omni.video.pictures import check_pictures, write_pictures
 from omni.video.plates import check_plates, write_image, write_plates
 from omni.video.source import (
@@ -40,6 +40,7 @@ __all__ = [
     "read_image",
     "read_layer",
     "read_mask",
+    "sequence_files",
     "white_of",
     "write_image",
     "write_labels",

@@ -281,7 +281,7 @@ class NameReader(Reader):
         return [b"clip.mp4", b"..mp4", b"....mp4", b"frame_0001.png", b"a/../../b.mp4", b"~/x.mp4"]
 
     def __call__(self, plan):
-        from omni.run.stages import default_folder
+        from omni.run.inputs import default_folder
         from omni.video.images import list_images
 
         name = os.fsdecode(crafted(self.seeds, plan)[:200].replace(b"\x00", b""))

@@ -24,7 +24,7 @@ from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_prediction, load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
 from omni.run import make_trainer
-from omni.run.stages import default_folder
+from omni.run.inputs import default_folder
 from omni.store import Store
 from omni.system import lock, memory, read_arrays
 from omni.tracking.readout import Reader

@@ -96,12 +96,11 @@ def test_perturbing_the_volume_changes_the_tracks(trained):
     torch.manual_seed(0)
     for coupling in field.bijection.couplings:  # six steps leave them close to the identity
         torch.nn.init.normal_(coupling.output.weight, std=0.1)
-    run = Run(trained.store.run, trained.config)
-    run.fitted = field, trained.step
-    before = run.tracks(QUERIES).tracks
+    tracker = FieldTracker(trained.store, field, trained.config.output.chunk)
+    before = tracker.tracks(QUERIES).tracks
     for parameter in field.volume.parameters():
         torch.nn.init.normal_(parameter)
-    assert np.abs(run.tracks(QUERIES).tracks - before).max() > 0.01
+    assert np.abs(tracker.tracks(QUERIES).tracks - before).max() > 0.01
 
 
 def test_resuming_is_exact(trained, tmp_path):

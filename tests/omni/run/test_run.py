@@ -225,24 +225,21 @@ def count_calls(monkeypatch, owner, name, calls):
 @pytest.fixture(scope="module")
 def optimized(clip, tmp_path_factory):
     """A finished run, and how often it opened what a run consists of."""
-    calls = {place: Counter() for place in ("run", "stages", "checkpoint")}
+    calls = {place: Counter() for place in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
         count_calls(patch, omni.run.folder, "load_config", calls["run"])
-        count_calls(patch, omni.run.folder, "choose_device", calls["run"])
-        count_calls(patch, omni.run.folder, "load_field", calls["run"])
+        count_calls(patch, omni.run.state, "load_field", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
-        count_calls(patch, Store, "__init__", calls["run"])
         count_calls(patch, omni.run.inputs, "load_config", calls["stages"])
-        count_calls(patch, omni.field.checkpoint, "parse_config", calls["checkpoint"])
         opened = omni.optimize(clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY)
     return opened, calls
 
 
-def test_optimize_opens_each_part_of_its_run_once(optimized):
+def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
     _, calls = optimized
-    once = ("load_config", "choose_device", "_acquire", "__init__")
+    once = ("load_config", "load_field", "_acquire")
     assert calls["run"] == dict.fromkeys(once, 1)
-    assert not calls["stages"] and not calls["checkpoint"]
+    assert not calls["stages"]
 
 
 def test_optimize_gives_the_run_that_load_gives(optimized):
