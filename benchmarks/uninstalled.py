@@ -18,7 +18,7 @@ __all__ = ["REPO", "REPLACED", "Replacements"]
 REPO = Path(__file__).resolve().parents[1]
 """Root of this checkout."""
 
-REPLACED = ("av", "imageio_ffmpeg")
+REPLACED = ("av",)
 """Packages that are replaced where they are missing."""
 
 

@@ -8,6 +8,7 @@ from tyro.conf import UseAppendAction, arg
 from omni import config
 
 __all__ = [
+    "Codec",
     "Color",
     "ColorSpace",
     "File",
@@ -62,6 +63,9 @@ Groups = Annotated[tuple[str, ...], given("NAME,NAME ...")]
 Known = Annotated[str, given("T,Y,X:...=LENGTH")]
 Times = Annotated[tuple[float, ...], given("T ...")]
 Model = Literal["translation", "similarity", "affine", "perspective", "warp"]
+Codec = Annotated[
+    Literal["h264", "hevc", "prores", "ffv1", "vp9"] | None, given("h264|hevc|prores|ffv1|vp9")
+]
 Tensor = Literal["green-lagrange", "small"]
 Color = Literal["track", "sigma", "speed", "visibility"]
 _MAPS = "stmap|stmap_back|motion|smartvector|sigma|visibility"

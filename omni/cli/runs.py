@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, NoReturn
 from tyro.conf import Positional, UseAppendAction, arg
 
 from omni.cli.options import (
+    Codec,
     Color,
     ColorSpace,
     File,
@@ -432,6 +433,8 @@ def paint(
     keep_light: bool = False,
     layer: bool = False,
     video: File = None,
+    codec: Codec = None,
+    crf: Number = None,
 ) -> None:
     """Carry what is painted on one frame, or on several, to all frames of the video.
 
@@ -439,15 +442,17 @@ def paint(
         run: run folder, or a video (without a run it is optimised first)
         picture: picture with transparency, changed copy of a frame, or a folder of them (default:
             what was painted on the page of omni view)
-        out: .mp4, .mov, or NAME.####.png, .exr, ... for a file for each frame
+        out: .mp4, .mov, .mkv, .webm, or NAME.####.png, .exr, ... for a file for each frame
         frame: number of the frame that was painted on (default: by the picture's name)
         keep_light: paint becomes lighter and darker as the surface under it does
         layer: write what was painted alone, with alpha
         video: what the run was made from, where that has been moved
+        codec: video codec (default: that of the source, if the extension allows it)
+        crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
     """
     from omni import run as runs
 
-    runs.paint_video(run, out, picture, frame, keep_light, layer, video)
+    runs.paint_video(run, out, picture, frame, keep_light, layer, video, codec=codec, crf=crf)
     print(out)
 
 
@@ -460,6 +465,8 @@ def inpaint(
     holes: bool = False,
     plate: Number = None,
     video: File = None,
+    codec: Codec = None,
+    crf: Number = None,
 ) -> None:
     """Remove masked things: other frames show what is behind them.
 
@@ -467,15 +474,17 @@ def inpaint(
         run: run folder, or a video (without a run it is optimised first)
         masks: one mask, which is carried to all frames, or a folder or video with one for each
             frame in which the thing is (default: those of the page of omni view)
-        out: .mp4, .mov, or NAME.####.png, .exr, ... for a file for each frame
+        out: .mp4, .mov, .mkv, .webm, or NAME.####.png, .exr, ... for a file for each frame
         label: of the thing in the masks (default: everything masked)
         holes: write alpha, 0 where no frame shows what is behind
         plate: number of a frame, which alone is written, as a clean still
         video: what the run was made from, where that has been moved
+        codec: video codec (default: that of the source, if the extension allows it)
+        crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
     """
     from omni import run as runs
 
-    unseen = runs.inpaint_video(run, out, masks, label, holes, plate, video)
+    unseen = runs.inpaint_video(run, out, masks, label, holes, plate, video, codec=codec, crf=crf)
     print(f"{out}: {100 * unseen:.1f} % of what is masked is seen in no frame")
 
 
@@ -518,12 +527,14 @@ def stabilise(
     smooth: Span = "",
     crop: bool = False,
     video: File = None,
+    codec: Codec = None,
+    crf: Number = None,
 ) -> None:
     """Hold the picture still on a thing, on some points, or on the background.
 
     Args:
         run: run folder, or a video (without a run it is optimised first)
-        out: .mp4, .mov, NAME.####.png, .exr, ...; or the transforms: .csv, .parquet, .nk
+        out: .mp4, .mov, .mkv, .webm, NAME.####.png, .exr, ...; or transforms: .csv, .parquet, .nk
         masks: folder or video of masks, or one mask, with the thing (default: the background)
         label: of the thing in the masks, or in those that the run was made with
         queries: file of points on the thing; see omni export
@@ -533,11 +544,15 @@ def stabilise(
         smooth: leave slow motion, as a calm camera: over 24 (frames) or 1s
         crop: enlarge until no border shows (default: other frames fill the borders)
         video: what the run was made from, where that has been moved
+        codec: video codec (default: that of the source, if the extension allows it)
+        crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
     """
     from omni import run as runs
 
     unseen = runs.stabilise_video(
-        *(run, out, masks, label, _asked(queries, points), frame, model, smooth, crop, video)
+        *(run, out, masks, label, _asked(queries, points), frame, model, smooth, crop, video),
+        codec=codec,
+        crf=crf,
     )
     print(f"{out}: {100 * unseen:.1f} % of the pictures is seen in no frame" if unseen else out)
 

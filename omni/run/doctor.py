@@ -18,7 +18,7 @@ def examine(run: Path | None = None) -> Iterator[Finding]:
 
     `omni.system.examine_machine` comes before: it finds out whether torch can be used.
     """
-    repair = "pip install --force-reinstall imageio-ffmpeg av, and see that the disk is not full"
+    repair = "pip install --force-reinstall av, and see that the disk is not full"
     yield look("H.264 is written and read back", check_codecs, repair)
     flow = ["raft-large"] if torch.cuda.is_available() else []
     yield from map(_check_weights, ["dinov2", "sam2", *flow])  # those that `auto` settings use

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Collection, Iterator
+from copy import copy
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
@@ -12,7 +13,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.maths import Timeline, mapped
 from omni.run.edits import Edits
-from omni.run.folder import inference_device, protect_inputs, settings_of
+from omni.run.folder import Run, inference_device, protect_inputs, settings_of
 from omni.run.following import can_follow, carry_labels
 from omni.run.inputs import Queries
 from omni.run.opening import footage_of, is_preprocessed, open_run
@@ -30,8 +31,9 @@ from omni.system import (
 )
 from omni.tracking import corner_pin
 from omni.video import (
+    EditOutput,
     VideoSource,
-    check_plates,
+    check_output_format,
     frames_of,
     list_images,
     load_masks,
@@ -40,7 +42,6 @@ from omni.video import (
     white_of,
     write_image,
     write_labels,
-    write_plates,
 )
 from omni.warping import Model, Propagation, Transforms, paintings, soft_mask
 
@@ -68,12 +69,14 @@ def paint_video(
     keep_light: bool = False,
     layer: bool = False,
     video: Path | str | None = None,
+    codec: str | None = None,
+    crf: int | None = None,
 ) -> None:
     """Write a video with what is painted on one or several of its frames on all of them.
 
     Args:
         run: run folder, or a video, which is optimised first where it has no run.
-        out: `.mp4`, `.mov` or `NAME.####.EXT`, as `omni.video.write_plates` takes it.
+        out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`.
         pictures: one of the size of the video, or a folder of them: with transparency, or changed
             copies of frames, whose difference counts; default what was painted on the page.
         frame: the number of the frame that a single picture belongs to, as the footage counts;
@@ -81,14 +84,16 @@ def paint_video(
         keep_light: whether paint becomes lighter and darker as the surface under it does.
         layer: write what is painted alone, with alpha; premultiplied in EXR.
         video: what the run was made from, where that has been moved.
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
+        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
 
     Raises:
         OmniError: a picture of another size or without a frame; nothing is painted, or nothing on
-            frames beyond a cut; or as `omni.run.video_of` and `write_plates`.
+            frames beyond a cut; or as `omni.run.video_of` and `EditOutput`.
     """
     protect_inputs(out, run, pictures, video)
     out = Path(out)
-    check_plates(out, layer)
+    check_output_format(out, layer, codec=codec, crf=crf)
     folder, source = footage_of(run, video)
     if pictures is None:
         given = {t: read_layer(path) for t, path in _by_hand(folder, "paint").items()}
@@ -96,12 +101,11 @@ def paint_video(
         given = _pictures(Path(pictures), frame, source)
     painted = paintings(given, source)  # refuses what cannot be meant before the long work
     _check_shots(given, folder, source)
+    adds_color = any(np.ptp(each.layer[..., :3], axis=2).any() for each in painted)
+    output = EditOutput(out, source, "layer" if layer else "edited", codec, crf, adds_color)
     frames = open_run(run, source).painted(painted, keep_light, layer)
-    if layer:
-        kind = next(source.stored()).dtype
-        frames = (_alone(each, kind, out) for each in frames)
     with progress_bar("painting", len(source), unit="frames") as bar:
-        write_plates(out, watched(frames, bar.update), source)
+        output.write(watched(frames, bar.update))
 
 
 def inpaint_video(
@@ -112,18 +116,22 @@ def inpaint_video(
     holes: bool = False,
     plate: int | None = None,
     video: Path | str | None = None,
+    codec: str | None = None,
+    crf: int | None = None,
 ) -> float:
     """Write a video in which masked things are replaced by what other frames show behind them.
 
     Args:
         run: run folder, or a video, which is optimised first where it has no run.
-        out: `.mp4`, `.mov` or `NAME.####.EXT`, as `omni.video.write_plates` takes it.
+        out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`.
         masks: one mask, which is carried to all frames, or a folder or video of masks for each
             frame in which the thing is; no input of the run; default those of the page, too.
         label: of the thing in the masks; default everything that is masked.
         holes: write alpha, which is 0 where no frame shows what is behind.
         plate: the number of a frame, as the footage counts, which alone is written, to `NAME.EXT`.
         video: what the run was made from, where that has been moved.
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
+        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
 
     Returns:
         the share of all that is masked that no frame shows: OpenCV continues its surroundings.
@@ -133,9 +141,11 @@ def inpaint_video(
     """
     protect_inputs(out, run, masks, video)
     out = Path(out)
-    check_plates(out, holes, still=plate is not None)
+    check_output_format(out, holes, plate is not None, codec, crf)
     folder, source = footage_of(run, video)
     wanted = range(len(source)) if plate is None else [source.timeline.index(plate)]
+    still = None if plate is None else wanted[0]
+    output = EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
     found = _masks(folder) if masks is None else load_masks(masks, source)
     things = things_in(found, label)
     share = float(np.mean([thing.mean() for thing in things.values()]))
@@ -147,24 +157,17 @@ def inpaint_video(
     if plate is None and len(things) < len(source):
         left = len(source) - len(things)
         log.warning("%d of %d frames have no mask and stay as they are", left, len(source))
-    opened, kind, unseen = open_run(run, source), next(source.stored()).dtype, 0
+    opened, unseen = open_run(run, source), 0
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
         for t, result in zip(wanted, opened.inpaint(things, wanted), strict=True):
             if t in things:  # the filled region is dilated; count only the mask itself
                 unseen += int(result.unseen[things[t] > 0].sum())
-            alpha = (~result.unseen)[..., None].astype(np.float32)
-            layer = np.concatenate([result.picture * alpha, alpha], -1) if holes else None
-            yield result.picture if layer is None else _alone(layer, kind, out)
+            yield np.dstack([result.picture, ~result.unseen]) if holes else result.picture
 
     with progress_bar("inpainting", len(wanted), unit="frames") as bar:
-        if plate is None:
-            write_plates(out, watched(frames(), bar.update), source)
-        else:
-            make_folder(out.parent)
-            (still,) = watched(frames(), bar.update)
-            write_image(out, still, source.files[wanted[0]])
+        output.write(watched(frames(), bar.update))
     masked = sum(int(things[t].sum()) for t in wanted if t in things)
     return unseen / max(1, masked)
 
@@ -241,12 +244,14 @@ def stabilise_video(
     smooth: str = "",
     crop: bool = False,
     video: Path | str | None = None,
+    codec: str | None = None,
+    crf: int | None = None,
 ) -> float:
     """Write a video in which an object, a region or the background holds still.
 
     Args:
         run: run folder, or a video, which is optimised first where it has no run.
-        out: `.mp4`, `.mov` or `NAME.####.EXT`, as `omni.video.write_plates` takes it; or the
+        out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`; or the
             transforms as a table (`.csv`, `.parquet`) or a CornerPin2D of Nuke (`.nk`).
         masks: folder or video of masks, or one mask, with the object; no input of the run.
         label: of the object in the masks; default everything that is masked.
@@ -257,6 +262,8 @@ def stabilise_video(
         smooth: leaves slow motion, as a calm camera: over `24` frames, or `1s`.
         crop: enlarges the picture until every frame fills it, else other frames fill its borders.
         video: what the run was made from, where that has been moved.
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
+        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
 
     Returns:
         the share of the pictures that no frame shows, which is black.
@@ -269,10 +276,13 @@ def stabilise_video(
     if is_table and model == "warp":
         raise OmniError("a warp is no matrix: choose another model, or write the video")
     if not is_table:
-        check_plates(out)
+        check_output_format(out, codec=codec, crf=crf)
+    elif codec is not None or crf is not None:
+        raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
     if masks is not None and queries is not None:
         raise OmniError("masks and points both say what shall hold still: give one of them")
     folder, source = footage_of(run, video)
+    output = None if is_table else EditOutput(out, source, "warped", codec, crf)
     window = _window(smooth, source.timeline)
     kept = None if frame is None else source.timeline.index(frame)
     found = None if masks is None else load_masks(masks, source)
@@ -286,20 +296,34 @@ def stabilise_video(
     transforms = opened.transforms(kept, model, points)
     transforms = transforms.smoothed(window) if window else transforms
     transforms = transforms.cropped(source.size) if crop else transforms
-    if is_table:
+    if output is None:
         _write_transforms(out, transforms, source)
         return 0.0
     unseen = 0.0
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
-        for picture, missing in opened.stabilise(transforms, fill=not crop):
+        for picture, missing in _stabilize_channels(opened, transforms, fill=not crop):
             unseen += float(missing.mean()) / len(source)
             yield picture
 
     with progress_bar("stabilising", len(source), unit="frames") as bar:
-        write_plates(out, watched(frames(), bar.update), source)
+        output.write(watched(frames(), bar.update))
     return unseen
+
+
+def _stabilize_channels(
+    run: Run, transforms: Transforms, fill: bool
+) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Stabilize as `Run.stabilise` does, with the source's alpha, if any, as a fourth channel."""
+    if not run.video.has_alpha:
+        yield from run.stabilise(transforms, fill)
+        return
+    colors, matte = copy(run), copy(run)
+    colors.video, matte.video = run.video.split_alpha()
+    pairs = zip(colors.stabilise(transforms, fill), matte.stabilise(transforms, fill), strict=True)
+    for (image, missing), (alpha, _) in pairs:
+        yield np.dstack([image, alpha[..., 0].clip(0, white_of(alpha.dtype))]), missing
 
 
 def _window(text: str, timeline: Timeline) -> float:
@@ -339,16 +363,6 @@ def _write_transforms(out: Path, transforms: Transforms, source: VideoSource) ->
         "left one is 0.5, 0.5, y points down",
     }
     write_table(out, columns, facts)
-
-
-def _alone(layer: np.ndarray, kind: np.dtype, out: Path) -> np.ndarray:
-    """A layer as its format stores it: EXR premultiplied, others not, in the type of the plate."""
-    if out.suffix.lower() == ".exr":
-        return layer
-    top = white_of(kind)
-    colors = layer[..., :3] / np.maximum(layer[..., 3:], 1e-3)
-    values = np.concatenate([colors, layer[..., 3:] * top], -1)
-    return np.rint(values).clip(0, top).astype(kind) if top > 1 else values
 
 
 def _carried(

@@ -18,7 +18,7 @@ from omni.system.memory import available_memory
 
 __all__ = ["Finding", "examine_machine", "look"]
 
-_PACKAGES = "omni-motion torch torchvision numpy scipy av imageio-ffmpeg pillow tensorboard tyro"
+_PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
 _OPENCV = (
     "opencv-python",
     "opencv-python-headless",

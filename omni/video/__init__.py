@@ -1,4 +1,4 @@
-"""Video and image files: reading frames and masks, writing H.264.
+"""Video and image files: reading frames and masks, writing videos and images.
 
 May import `omni.errors`, `omni.maths`, `omni.system` and `omni.config`.
 """
@@ -7,8 +7,9 @@ from omni.video.images import SUFFIXES, image_size, list_images, read_image, rea
 from omni.video.levels import in_type, white_of
 from omni.video.masks import frames_of, load_masks, write_labels
 from omni.video.names import compile_pattern, numbered_name, sequence_files
+from omni.video.output import EditOutput, check_output_format
 from omni.video.pictures import check_pictures, write_pictures
-from omni.video.plates import check_plates, write_image, write_plates
+from omni.video.plates import write_image
 from omni.video.source import (
     VideoSource,
     check_size,
@@ -21,10 +22,11 @@ from omni.video.writing import check_codecs, write_video
 
 __all__ = [
     "SUFFIXES",
+    "EditOutput",
     "VideoSource",
     "check_codecs",
+    "check_output_format",
     "check_pictures",
-    "check_plates",
     "check_size",
     "compile_pattern",
     "expand",
@@ -45,6 +47,5 @@ __all__ = [
     "write_image",
     "write_labels",
     "write_pictures",
-    "write_plates",
     "write_video",
 ]

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from pathlib import Path
+from typing import cast
 
 import av
 import numpy as np
@@ -19,9 +20,11 @@ from av.video.stream import VideoStream
 from omni.errors import OmniError
 from omni.maths import Timeline
 from omni.system import available_memory, require_memory
-from omni.video.display import Display, opaque
+from omni.video.display import Display
+from omni.video.pixels import frame_to_image
+from omni.video.properties import StreamProperties
 
-__all__ = ["VideoFacts", "decode_rgb", "has_sound", "probe"]
+__all__ = ["VideoFacts", "decode_frames", "decode_images", "open_container", "probe"]
 
 _PIXEL_BYTES = 12
 """Memory per pixel of a frame while it is decoded and converted."""
@@ -46,10 +49,20 @@ class VideoFacts:
         size: (H, W) as displayed.
         timeline: of the frames that decode. Their numbers leave out those that are lost, their
             frames per second the pauses.
+        properties: how the stream is stored.
+        display: the mapping from stored to displayed pixels.
+        first_seconds: timestamp of the first frame.
+        origin_seconds: timestamp at which playback starts; not 0 in transport streams.
+        has_audio: whether the file has an audio track.
     """
 
     size: tuple[int, int]
     timeline: Timeline
+    properties: StreamProperties
+    display: Display
+    first_seconds: float
+    origin_seconds: float
+    has_audio: bool
 
 
 @dataclass
@@ -98,7 +111,9 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
         unit = float(stream.time_base or 0)
         for frame in _decode(container, stream, losses):
             shown = _display(stream, frame).size((frame.height, frame.width))
-            size = size or shown
+            if size is None:
+                size, display = shown, _display(stream, frame)
+                properties = StreamProperties.read(container, stream, frame)
             if shown != size:
                 raise OmniError(
                     f"{path} changes its size at frame {len(stamps.seconds)}, from "
@@ -109,6 +124,9 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
                 break
         declared, listed = float(stream.average_rate or 0), stream.frames
         seconds = _declared_seconds(container, stream)
+        has_free_clock = container.format.flags & av.format.Flags.ts_discont.value
+        origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
+        has_audio = bool(container.streams.audio)
     if size is None:
         raise OmniError(f"{path} is not a readable video (no frame decodes): give another file")
     whole = len(stamps.seconds) != stop
@@ -119,16 +137,15 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
         timeline = replace(timeline, numbers=timeline.numbers + lost)
     breaks_off = whole and timeline.seconds[-1] + 1 / timeline.fps < 0.9 * seconds
     _tell_losses(path, timeline.numbers.astype(int).tolist(), losses, breaks_off)
-    return VideoFacts(size, timeline)
+    return VideoFacts(
+        size, timeline, properties, display, stamps.seconds[0] or 0, origin, has_audio
+    )
 
 
-def decode_rgb(path: Path, selected: range) -> Iterator[tuple[int, np.ndarray]]:
-    """Decode the `selected` of the frames that decode to `(position, (H, W, 3) RGB)`, as displayed.
+def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, Display]]:
+    """Yield the deinterlaced frames at the `selected` positions, and how they are displayed.
 
-    Always decodes from the start: seeking is not frame-exact in every container.
-
-    Returns:
-        uint8; of grey video of more than 8 bits, as depth cameras record it, uint16.
+    Always decodes from the start: seeking is not frame-accurate in every container.
 
     Raises:
         OmniError: not a video.
@@ -136,32 +153,30 @@ def decode_rgb(path: Path, selected: range) -> Iterator[tuple[int, np.ndarray]]:
     with _open(path) as (container, stream):
         for position, frame in enumerate(_whole(_decode(container, stream, _Losses()))):
             if position in selected:
-                deep = frame.format.name.startswith("gray") and frame.format.name != "gray"
-                has_alpha = any(part.is_alpha for part in frame.format.components)
-                kind = "gray16le" if deep else "rgba" if has_alpha else "rgb24"
-                image: np.ndarray = frame.to_ndarray(format=kind, interpolation="BICUBIC")
-                image = np.repeat(image[..., None], 3, axis=2) if deep else image
-                image = opaque(image) if has_alpha and not deep else image
-                yield position, _display(stream, frame).show(image)
+                yield frame, _display(stream, frame)
             if position >= selected[-1]:
                 return
 
 
-def has_sound(path: Path) -> bool:
-    """Whether a video file has a stream of sound.
+def decode_images(path: Path, selected: range) -> Iterator[np.ndarray]:
+    """Yield frames as displayed RGB(A) (H, W, 3 or 4): uint8, or uint16 beyond 8 bits.
 
     Raises:
         OmniError: not a video.
     """
-    with _open(path) as (container, _):
-        return bool(container.streams.audio)
+    for frame, display in decode_frames(path, selected):
+        yield display.show(frame_to_image(frame))
 
 
-@contextmanager
-def _open(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
+def open_container(path: Path) -> InputContainer:
+    """Open an untrusted media file.
+
+    Raises:
+        OmniError: it cannot be read.
+    """
     try:
         # The whitelist keeps playlists disguised as videos from reaching the network.
-        container = av.open(
+        return av.open(
             str(path.absolute()),
             options={"protocol_whitelist": "file"},
             metadata_errors="replace",
@@ -169,7 +184,11 @@ def _open(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
     except (av.FFmpegError, OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise OmniError(f"{path} is not a readable video ({reason}): give another file") from None
-    with container:
+
+
+@contextmanager
+def _open(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
+    with open_container(path) as container:
         stream = _main_stream(path, container)
         codec = stream.codec_context
         pixels = codec.width * codec.height
@@ -275,19 +294,34 @@ def _decode_packets(
     container: InputContainer, stream: VideoStream, losses: _Losses
 ) -> Iterator[list[av.VideoFrame] | None]:
     """Frames that each packet completes, None where it is damaged; the last drains the decoder."""
+    decoder = _choose_decoder(stream)
     try:
         for packet in container.demux(stream):
             losses.packets += packet.dts is not None or packet.size > 0
             if packet.size:
-                yield _decode_packet(stream, packet)
+                yield _decode_packet(decoder, packet)
     except av.FFmpegError:
         yield None
-    yield _decode_packet(stream, None)
+    yield _decode_packet(decoder, None)
 
 
-def _decode_packet(stream: VideoStream, packet: av.Packet | None) -> list[av.VideoFrame] | None:
+def _choose_decoder(stream: VideoStream) -> av.VideoCodecContext:
+    """Return the stream's decoder, or libvpx where FFmpeg's own would ignore the alpha channel."""
+    library = {"vp8": "libvpx", "vp9": "libvpx-vp9"}.get(stream.codec_context.name)
+    tags = {key.lower(): value for key, value in stream.metadata.items()}
+    if library is None or tags.get("alpha_mode") != "1":
+        return stream.codec_context
+    decoder = cast(av.VideoCodecContext, av.CodecContext.create(library, "r"))
+    for name in "options", "color_primaries", "color_trc":
+        setattr(decoder, name, getattr(stream.codec_context, name))
+    return decoder
+
+
+def _decode_packet(
+    decoder: av.VideoCodecContext, packet: av.Packet | None
+) -> list[av.VideoFrame] | None:
     try:
-        return stream.codec_context.decode(packet)
+        return decoder.decode(packet)
     except av.FFmpegError:
         return None
 

@@ -61,6 +61,15 @@ class Display:
         x, y = (-1 if mirrored else 1 for mirrored in self.mirrored)
         return np.ascontiguousarray(image[::y, ::x])
 
+    def store(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+        """Invert `show`: return a displayed image in its stored orientation and `size`."""
+        x, y = (-1 if mirrored else 1 for mirrored in self.mirrored)
+        image = image[::y, ::x]
+        image = np.ascontiguousarray(image.swapaxes(0, 1) if self.transposed else image)
+        if image.shape[:2] == size:
+            return image
+        return cv2.resize(image, size[::-1], interpolation=cv2.INTER_CUBIC)
+
 
 def opaque(image: np.ndarray) -> np.ndarray:
     """The colours of a picture `(h, w, 4)` with alpha, black where nothing of them is seen.

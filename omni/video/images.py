@@ -32,6 +32,7 @@ __all__ = [
     "read_image",
     "read_layer",
     "read_mask",
+    "read_rgba",
 ]
 
 _PILLOW = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
@@ -228,6 +229,23 @@ def read_image(path: Path) -> np.ndarray:
         if spec.alpha_channel < 0:
             return _read_deep(image, _color_channels(spec))
         return opaque(_read_deep(image, [*_color_channels(spec), spec.alpha_channel]))
+
+
+def read_rgba(path: Path) -> np.ndarray | None:
+    """Decode to (H, W, 4) with the stored values, even where transparent; None without alpha.
+
+    Raises:
+        OmniError: the file cannot be decoded.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            if not image.has_transparency_data:
+                return None
+            return np.array(ImageOps.exif_transpose(image).convert("RGBA"))
+        spec = image.spec()
+        if spec.alpha_channel < 0:
+            return None
+        return _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
 
 
 def _display(spec: "oiio.ImageSpec") -> Display:

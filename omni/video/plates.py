@@ -1,25 +1,19 @@
-"""Changed frames written back as the footage holds them: its depth, numbers, rate and sound."""
+"""Writing of single images that keep the depth and the metadata of a source frame."""
 
-from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.system import make_folder, replacing, unwritable
-from omni.video.images import SUFFIXES
-from omni.video.names import numbered_name
-from omni.video.source import VideoSource
-from omni.video.writing import write_video
+from omni.system import replacing, unwritable
 
-__all__ = ["check_plates", "write_image", "write_plates"]
-
-_VIDEOS = (".mp4", ".mov")
+__all__ = ["describe_header", "write_image"]
 
 _KEPT = (
     "compression",
     "chromaticities",
+    "ICCProfile",
     "oiio:ColorSpace",
     "oiio:BitsPerSample",
     "dpx:Transfer",
@@ -32,50 +26,21 @@ _KEPT = (
 """What the header of a plate says of its colours, storage and time."""
 
 
-_TRANSPARENT = (".png", ".exr", ".tif", ".tiff")
+def describe_header(path: Path) -> tuple[bool, tuple[str, ...]]:
+    """Return whether an image is grayscale, and what an edited copy of it does not preserve."""
+    import OpenImageIO as oiio
 
-
-def check_plates(path: Path, alpha: bool = False, still: bool = False) -> None:
-    """Raise where `write_plates` could not write files of this name, or `write_image` a `still`.
-
-    Raises:
-        OmniError: it is neither a video nor a picture with a place for the number, or no picture;
-            or it cannot hold `alpha`.
-    """
-    suffix = path.suffix.lower()
-    if still and suffix not in SUFFIXES:
-        raise OmniError(f"{path}: one frame is written as .png, .exr, ...")
-    is_series = suffix in _VIDEOS or (suffix in SUFFIXES and numbered_name(path, 0) != path)
-    if not (still or is_series):
-        raise OmniError(f"{path}: frames are written as .mp4, .mov or NAME.####.png, .exr, ...")
-    if alpha and suffix not in _TRANSPARENT:
-        raise OmniError(f"{path} cannot hold transparency: write NAME.####.png or .exr")
-
-
-def write_plates(path: Path, frames: Iterable[np.ndarray], source: VideoSource) -> None:
-    """Write one frame for each that a source selects.
-
-    Args:
-        path: `.mp4` or `.mov`, with the sound of the source; or `NAME.####.EXT`, a file for
-            each frame, called by the footage's own number.
-        frames: (H, W, 3) in the values of `source.stored`, or (H, W, 4) as `write_image` has
-            them.
-        source: the footage that they were made from.
-
-    Raises:
-        OmniError: another extension, or it cannot be written.
-    """
-    check_plates(path)
-    if path.suffix.lower() in _VIDEOS:
-        shown = (source.show(frame) for frame in frames)
-        write_video(
-            path, shown, source.timeline.played, sound=source.path if source.has_sound else None
-        )
-        return
-    make_folder(path.parent)
-    likes: Iterator[Path | None] = iter(source.files)
-    for number, frame, like in zip(source.timeline.numbers, frames, likes, strict=True):
-        write_image(numbered_name(path, number), frame, like)
+    image = oiio.ImageInput.open(str(path))
+    if image is None:
+        oiio.geterror()  # otherwise it is printed at exit
+        return False, ()
+    spec = image.spec()
+    image.close()
+    extras = {
+        "channels other than RGBA": spec.nchannels > 3 + (spec.alpha_channel >= 0),
+        "non-square pixels": spec.get_float_attribute("PixelAspectRatio", 1.0) != 1,
+    }
+    return spec.nchannels == 1, tuple(name for name, present in extras.items() if present)
 
 
 def write_image(

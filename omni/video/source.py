@@ -22,7 +22,8 @@ import numpy as np
 from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.maths import Region, Timeline, processing_size
-from omni.video.decoding import decode_rgb, has_sound, probe
+from omni.video.decoding import VideoFacts, decode_images, probe
+from omni.video.display import opaque
 from omni.video.images import (
     SUFFIXES,
     image_rate,
@@ -30,8 +31,9 @@ from omni.video.images import (
     list_images,
     one_sequence,
     read_image,
+    read_rgba,
 )
-from omni.video.levels import Levels, full_range, legible
+from omni.video.levels import Levels, full_range, legible, white_of
 from omni.video.names import frame_numbers, sequence_files
 from omni.video.stacks import (
     animation_seconds,
@@ -46,7 +48,6 @@ from omni.video.stacks import (
 __all__ = ["VideoSource", "check_size", "expand", "open_footage", "open_video"]
 
 _ANIMATED = (".avif", ".png", ".webp")
-_STACKS = (".npy", ".npz", ".tif", ".tiff", *_ANIMATED)
 _LINEAR = {".exr", ".hdr"}
 """Formats whose values are proportional to light by convention."""
 _LEVEL_FRAMES = 16
@@ -69,6 +70,7 @@ class _Footage:
         read: frames `(H, W, 3)` at some positions, of uint8, uint16 or float32.
         files: all of them; of a sequence one for each frame.
         is_cut: whether a video file was not looked at to its end, and may have more frames.
+        facts: of a video file; None for other footage.
     """
 
     path: Path
@@ -77,6 +79,7 @@ class _Footage:
     read: _Read
     files: list[Path]
     is_cut: bool = False
+    facts: VideoFacts | None = None
 
     @property
     def is_sequence(self) -> bool:
@@ -161,12 +164,34 @@ class VideoSource:
         return [self.footage.files[position] for position in self.frames]
 
     @property
-    def has_sound(self) -> bool:
-        """Whether it is a video file with sound, all of whose frames are selected."""
-        footage = self.footage
-        whole = self.frames == range(len(footage)) and not footage.is_cut
-        a_file = not footage.is_sequence and footage.path.suffix.lower() not in _STACKS
-        return whole and a_file and has_sound(footage.path)
+    def has_alpha(self) -> bool:
+        """Whether the video file or the first selected image has an alpha channel."""
+        if self.footage.facts is not None:
+            return self.footage.facts.properties.pixels.alpha
+        first = self.files[0]
+        return first is not None and read_rgba(first) is not None
+
+    def stored_rgba(self) -> Iterator[np.ndarray]:
+        """Yield the frames (H, W, 4) of a source with alpha, including transparent colors."""
+        if self.footage.facts is not None:
+            yield from decode_images(self.path, self.frames)
+        for file in filter(None, self.files):
+            if (image := read_rgba(file)) is None:
+                colors = read_image(file)
+                image = np.dstack([colors, np.full_like(colors[..., 0], white_of(colors.dtype))])
+            yield image
+
+    def split_alpha(self) -> tuple["VideoSource", "VideoSource"]:
+        """Split a source with alpha into a video of its colors and a gray video of its alpha."""
+
+        def select(channels: list[int]) -> VideoSource:
+            def read(frames: range) -> Iterator[np.ndarray]:
+                images = replace(self, frames=frames).stored_rgba()
+                return (image.take(channels, axis=2) for image in images)
+
+            return replace(self, footage=replace(self.footage, read=read))
+
+        return select([0, 1, 2]), select([3, 3, 3])
 
     def stored(self) -> Iterator[np.ndarray]:
         """The selected frames `(H, W, 3)` in the values of the files: uint8, uint16 or float32.
@@ -335,10 +360,11 @@ def _find(path: Path, stop: int) -> _Footage:
     facts = probe(path, stop)
 
     def read(frames: range) -> Iterator[np.ndarray]:
-        return (image for _, image in decode_rgb(path, frames))
+        for image in decode_images(path, frames):
+            yield opaque(image) if image.shape[2] == 4 else image
 
     is_cut = len(facts.timeline.times) == stop
-    return _Footage(path, facts.size, facts.timeline, read, [path], is_cut)
+    return _Footage(path, facts.size, facts.timeline, read, [path], is_cut, facts)
 
 
 def _sequence(path: Path, files: list[Path]) -> _Footage:
@@ -448,6 +474,12 @@ def _fingerprint(footage: _Footage, frames: range) -> str:
 def _levels(source: VideoSource, colorspace: str) -> Levels | None:
     """Levels of a clip whose first frame has more than 8 bits, from frames all over it."""
     footage, frames = source.footage, source.frames
+    if (
+        footage.facts
+        and footage.facts.properties.pixels.layout != "gray"
+        and colorspace != "linear"
+    ):
+        return None  # color video has standard black and white levels at any depth
     first = next(iter(footage.read(frames[:1])), None)
     if first is None or first.dtype == np.uint8:
         return None
