@@ -610,12 +610,35 @@ def measure(
     from omni.video import parse_region
 
     if strain:
+        reject_options(
+            "--strain measures a surface in pixels, not points over time",
+            queries=queries,
+            points=points,
+            names=names,
+            distance=distance,
+            angle=angle,
+            frequency=frequency,
+            scale=scale,
+            plane=plane,
+            axis=axis,
+            still=still,
+            fps=fps,
+            cutoff=cutoff,
+        )
         part = parse_region(region) if region else None
         runs.measure_strain(run, out, part, reference, step, window, tensor, video)
     else:
         asked = _asked(queries, points)
         if asked is None:
             raise OmniError("name points with --points or --queries, or a surface with --strain")
+        reject_options(
+            "surface options need --strain",
+            region=region,
+            reference=reference,
+            step=step != 8,
+            window=window != 40,
+            tensor=tensor != "green-lagrange",
+        )
         known = scale, plane, axis, still, fps, cutoff, video
         runs.measure_points(run, out, asked, names, distance, angle, frequency, *known)
     print(out)

@@ -2,38 +2,44 @@
 
 import io
 import json
+import logging
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import cv2
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 from omni.maths import pixel_centers
 from omni.measurement import (
+    MIN_SEGMENT_FRAMES,
     Correlation,
     Plane,
     Points,
     Tensor,
+    check_cutoff,
     check_names,
     measure,
     slopes,
     strain,
+    window_radius,
 )
 from omni.run.folder import Run, protect_inputs
 from omni.run.opening import footage_of, open_run
 from omni.run.points import object_queries, parse_points
 from omni.run.tables import TABLES, write_table
 from omni.system import map_in_order, progress_bar, watched, write_atomic
-from omni.tracking import read_queries
+from omni.tracking import check_queries, read_queries
 from omni.video import check_pictures, load_masks, numbered_name, write_pictures
 from omni.views import check_pattern, draw_measures, draw_values, plot, write_maps
 from omni.warping import Transforms
 
 __all__ = ["measure_points", "measure_strain", "strain_maps"]
+
+log = logging.getLogger(__name__)
 
 PLOTS = (".png", ".svg", ".pdf")
 
@@ -43,8 +49,8 @@ SIDE = 33
 ALIKE = 0.8
 """Least correlation of a part with the place where it is found."""
 
-_NUMBER = r"[\d.]+(?:e-?\d+)?"
-_KNOWN = re.compile(rf"(.+?)(?:=({_NUMBER}(?:x{_NUMBER})*)\s*([^\d\s]+))?")
+_NUMBER = r"(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?"
+_KNOWN = re.compile(rf"([^=]+)(?:=({_NUMBER}(?:x{_NUMBER})*)\s*([^\d\s.,=]+))?")
 
 
 @dataclass(frozen=True)
@@ -62,21 +68,34 @@ class Known:
 
     @classmethod
     def of(cls, text: str, count: int, lengths: int, example: str) -> "Known | None":
-        """From text such as `0,100,50:0,100,450=42mm`; None where it is empty.
+        """Parse text such as `0,100,50:0,100,450=42mm`; return None if it is empty.
 
         Raises:
-            OmniError: it has another form.
+            OmniError: the text does not consist of `count` points and `lengths` lengths.
         """
-        found = _KNOWN.fullmatch(text)
-        if found is None:
+        if not text:
             return None
+        invalid = OmniError(f"{text!r:.80} cannot be understood: write it as {example}")
+        found = _KNOWN.fullmatch(str(text))
+        if found is None:
+            raise invalid
         points, given = parse_points(found[1].split(":")), found[2].split("x") if found[2] else []
         if len(points) != count or len(given) != lengths:
-            raise OmniError(f"{text!r:.80} cannot be understood: write it as {example}")
+            raise invalid
         return cls(points, tuple(map(float, given)), found[3] or "")
 
     def held(self, still: Transforms) -> np.ndarray:
-        """Pixels (n, 2) of the points in a picture that holds still."""
+        """Return the positions (n, 2) of the points in the stabilized frame.
+
+        Raises:
+            OmniError: the frame of a point does not exist.
+        """
+        last = len(still.matrices) - 1
+        for t in self.points[:, 0]:
+            if not 0 <= t <= last:
+                raise OmniError(
+                    f"invalid frame {t:g} in --scale, --plane or --axis: use 0 to {last}"
+                )
         return still.apply(self.points[:, :0:-1].astype(np.float64), self.points[:, 0])
 
 
@@ -125,6 +144,12 @@ def measure_points(
     is_file = out.suffix.lower() in (*TABLES, *PLOTS) and numbered_name(out, 0) == out
     if not is_file:
         check_pictures(out)
+    if out.suffix.lower() not in TABLES:
+        reject_options(
+            "only .csv and .parquet outputs hold frequencies", frequency=list(frequencies)
+        )
+    if fps is not None and not 0 < fps < np.inf:
+        raise OmniError(f"invalid --fps {fps:g}: use a positive number")
     length = Known.of(scale, 2, 1, "0,100,50:0,100,450=42mm")
     rectangle = Known.of(plane, 4, 2, "0,10,10:0,10,90:0,60,95:0,60,5=210x297mm")
     direction = Known.of(axis, 2, 0, "0,100,50:0,100,450")
@@ -134,32 +159,46 @@ def measure_points(
     if len(source) < 3:
         raise OmniError(f"{source.path} has {len(source)} frames: nothing moves in less than 3")
     masks = load_masks(still, source) if still not in ("", "camera") else None
-    points, given = (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
+    points, given = read_queries(queries) if isinstance(queries, Path | str) else (queries, None)
+    points = check_queries(points, len(source), source.region(min(source.size)))
+    if not len(points):
+        raise OmniError("there are no points to measure: give at least one")
     names = list(names or given or (f"point{k}" for k in range(len(points))))
     if len(names) != len(points):
         raise OmniError(f"there are {len(names)} names for {len(points)} points")
     asked = [text.split(",") for text in distances], [text.split(",") for text in angles]
     # What cannot be meant is refused before the long work.
     check_names(names, *asked, frequencies)
+    timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
+    has_rate = bool(np.isfinite(timeline.seconds).all())
+    # Frame numbers, unlike indices, account for files that are missing from a sequence.
+    times, moment = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
+    check_cutoff(cutoff, times, moment)
     _ground(source.size, Transforms.none(len(source)), length, rectangle, direction)
     opened = open_run(run, source)
     tracks, hold = opened.tracks(points), _still(opened, still, masks)
     ground = _ground(source.size, hold, length, rectangle, direction)
-    timeline = tracks.timeline if fps is None else tracks.timeline.with_rate(fps)
-    has_rate = bool(np.isfinite(timeline.seconds).all())
-    times, moment = (timeline.seconds, "s") if has_rate else (timeline.times, "frame")
     held = hold.held(tracks)
     shape = held.aspect, held.correlation
     measured = Points(names, held.tracks, held.visible, held.sigma, times, moment, *shape)
     columns, used = measure(measured, ground, cutoff, *asked, frequencies)
+    unfiltered = held.visible.sum() - sum(columns[f"{name}_filtered"].sum() for name in names)
+    if (cutoff or used) and unfiltered:
+        log.warning(
+            "%d of %d positions were not filtered: the filter needs %d consecutive visible frames",
+            unfiltered,
+            held.visible.sum(),
+            MIN_SEGMENT_FRAMES,
+        )
     if out.suffix.lower() in TABLES:
         facts = {
             "made_by": "omni",
             "origin": "given" if axis or plane else "lower left corner of the picture",
             "axes": "x as given, y to its left" if axis else "x to the right, y up",
-            "cutoff": round(used, 4),
+            "filter": "Butterworth, order 2, forward and backward" if used else "none",
+            "cutoff": float(f"{used:.6g}"),
             "cutoff_unit": "Hz" if has_rate else "cycles per frame",
-            "still": still or "nothing",
+            "still": str(still or "nothing"),
             "se": "standard error; cells are empty where a point, or the frame beside, is hidden",
         }
         clock = {"frame": timeline.numbers, "seconds": timeline.seconds}
@@ -216,6 +255,13 @@ def measure_strain(
     """
     protect_inputs(out, run, video)
     out, suffix = Path(out), Path(out).suffix.lower()
+    if tensor not in get_args(Tensor):
+        raise OmniError(f"invalid --tensor {tensor}: use green-lagrange or small")
+    for option, value in (("step", step), ("window", window)):
+        if not isinstance(value, int | np.integer) or value < 1:
+            raise OmniError(f"invalid --{option} {value}: use a positive whole number of pixels")
+    if region is not None and np.shape(region) != (4,):
+        raise OmniError(f"invalid region {region}: use (x, y, width, height) in pixels")
     if suffix == ".exr":
         check_pattern(out)
     elif suffix not in (*TABLES, ".npz"):
@@ -233,8 +279,8 @@ def measure_strain(
     facts = {
         "made_by": "omni",
         "reference": float(numbers[first]),
-        "step_px": step,
-        "window_px": window,
+        "step_px": int(step),
+        "window_px": (2 * window_radius(window, step) + 1) * int(step),
         "tensor": tensor,
         "axes": "x to the right, y up; positions from the upper left corner",
     }
@@ -271,8 +317,8 @@ def strain_maps(
         tensor: see `omni.measurement.strain`.
 
     Yields:
-        (R, C) arrays, NaN where the surface is hidden: `u`, `v`, pixels to the right and up, and
-        the attributes of `omni.measurement.Strain`.
+        (R, C) arrays, NaN where the surface is occluded or a subset leaves the image: `u` and `v`
+        in pixels to the right and up, and the attributes of `omni.measurement.Strain`.
     """
     step, size = float(points[0, 1, 0] - points[0, 0, 0]), run.store.video_size
     where = np.zeros(size, bool)
@@ -307,10 +353,10 @@ def _grid(region: tuple[int, int, int, int] | None, size: tuple[int, int], step:
     inner = SIDE // 2
     low = max(left, inner), max(top, inner)
     high = min(left + width, size[1] - inner), min(top + height, size[0] - inner)
-    x, y = (np.arange(a, b, max(1, step)) + 0.5 for a, b in zip(low, high, strict=True))
-    if left < 0 or top < 0 or left + width > size[1] or top + height > size[0] or step < 1:
+    x, y = (np.arange(a, b, step) + 0.5 for a, b in zip(low, high, strict=True))
+    if left < 0 or top < 0 or left + width > size[1] or top + height > size[0]:
         raise OmniError(
-            f"the region {left},{top},{width},{height} with steps of {step} does not lie in the "
+            f"the region {left},{top},{width},{height} does not lie in the "
             f"picture of {size[1]} x {size[0]}: give X,Y,WIDTH,HEIGHT within it"
         )
     if min(len(x), len(y)) < 3:

@@ -1,5 +1,6 @@
 """What was measured, drawn: numbers beside the points of a video, curves, and coloured maps."""
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -14,8 +15,8 @@ from omni.views.overlay import draw_tracks
 
 __all__ = ["draw_measures", "draw_values", "plot"]
 
-_SHOWN = ("speed", "distance", "angle")
-"""Quantities of which curves are drawn, one below the other."""
+_COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
+"""Splits the name of a drawn column into label, quantity and unit."""
 
 OPACITY = 0.65
 """Of colours over a frame."""
@@ -73,19 +74,19 @@ def draw_measures(
 
 
 def _found(columns: _Measures, start: str) -> tuple[np.ndarray, str]:
-    """The column of a quantity, and its unit as people write it."""
-    name = next(name for name in columns if name.startswith(f"{start}_") and "_se_" not in name)
-    return columns[name], _unit(name)
+    """Return the column whose name starts with a label and quantity, and its unit."""
+    return next(
+        (columns[f"{start}_{unit}"], unit.replace("_per_", "/"))
+        for label, quantity, unit in _list_quantities(columns)
+        if f"{label}_{quantity}" == start
+    )
 
 
-def _unit(column: str) -> str:
-    """What stands behind the quantity in the name of a column.
-
-    >>> _unit("knee_speed_mm_per_s")
-    'mm/s'
-    """
-    quantity = next(word for word in _SHOWN if f"_{word}_" in column)
-    return column.split(f"_{quantity}_")[1].replace("_per_", "/")
+def _list_quantities(columns: _Measures) -> Iterator[tuple[str, ...]]:
+    """Yield the label, quantity and unit of each speed, distance and angle."""
+    for match in map(_COLUMN.fullmatch, columns):
+        if match and match.expand(r"\1_\2_se_\3") in columns:
+            yield match.groups()
 
 
 def plot(path: Path, columns: _Measures, times: np.ndarray, moment: str) -> None:
@@ -104,23 +105,17 @@ def plot(path: Path, columns: _Measures, times: np.ndarray, moment: str) -> None
         from matplotlib.figure import Figure
     except ImportError:
         raise OmniError('plots need matplotlib: pip install "omni-motion[science]"') from None
-    panels: dict[str, list[str]] = {}
-    for name in columns:
-        for quantity in _SHOWN:
-            if f"_{quantity}_" in name and "_se_" not in name:
-                panels.setdefault(f"{quantity} ({_unit(name)})", []).append(name)
+    panels: dict[tuple[str, str], list[str]] = {}
+    for label, quantity, unit in _list_quantities(columns):
+        panels.setdefault((quantity, unit), []).append(label)
     figure = Figure((9, 2.6 * len(panels)), layout="constrained")
     axes = np.ravel(figure.subplots(len(panels), sharex=True))
-    for axis, (title, names) in zip(axes, panels.items(), strict=True):
-        quantity = title.split()[0]
-        for name in names:
-            values, error = (
-                columns[name],
-                columns[name.replace(f"_{quantity}_", f"_{quantity}_se_")],
-            )
-            axis.plot(times, values, label=name.split(f"_{quantity}_")[0].replace("_", " "))
+    for axis, ((quantity, unit), labels) in zip(axes, panels.items(), strict=True):
+        for label in labels:
+            values, error = (columns[f"{label}_{quantity}{se}_{unit}"] for se in ("", "_se"))
+            axis.plot(times, values, label=label.replace("_", " "))
             axis.fill_between(times, values - error, values + error, alpha=0.25)
-        axis.set_ylabel(title)
+        axis.set_ylabel(f"{quantity} ({unit.replace('_per_', '/')})")
         axis.legend(loc="upper right", fontsize="small")
         axis.grid(alpha=0.3)
     axes[-1].set_xlabel(f"time ({moment})")

@@ -3,6 +3,7 @@ over it by (3, 1)."""
 
 import json
 
+import cv2
 import numpy as np
 import OpenImageIO as oiio
 import pytest
@@ -43,7 +44,8 @@ def test_speeds_are_those_beside_the_ground_in_the_units_that_are_known(plate_ru
 
 @pytest.mark.parametrize("name", ["m.png", "m.mp4", "m.parquet"])
 def test_measurements_are_drawn_or_written_by_the_extension(plate_run, tmp_path, name):
-    main(["measure", str(plate_run.folder), "-o", str(tmp_path / name), *POINTS])
+    points = [*POINTS[:4], "corner_se", "left_angle"]  # names that resemble parts of column names
+    main(["measure", str(plate_run.folder), "-o", str(tmp_path / name), *points])
     assert (tmp_path / name).stat().st_size > 1000
 
 
@@ -86,6 +88,14 @@ def test_smart_vectors_lead_over_one_two_and_four_frames(plate_run, tmp_path):
         ([*POINTS, "--angle", "thing,thing,ground"], "names a point twice"),
         (POINTS[:-1], "1 names for 2 points"),
         (["--strain", "--region", "100,0,90,90"], "does not lie in the picture"),
+        ([*POINTS[:4], "a", "a"], "duplicate point name"),
+        ([*POINTS, "--scale", "0,8,1:0,8,9=1.2.3mm"], "cannot be understood"),
+        ([*POINTS, "--scale", "0,8,1:99,8,9=1mm"], "invalid frame 99"),
+        ([*POINTS, "--fps", "0"], "invalid --fps"),
+        ([*POINTS, "--fps", "30", "--cutoff", "13"], "invalid --cutoff 13"),
+        ([*POINTS, "--reference", "0", "--step", "4"], "leave out --reference, --step"),
+        (["--strain", "--scale", "x", "--plane", "x", "--still", "x"], "--scale, --plane, --still"),
+        (["--strain", "--window", "0"], "invalid --window"),
         (["--strain", "--region", "wide"], "is not X,Y,WIDTH,HEIGHT"),
     ],
 )
@@ -99,3 +109,22 @@ def test_what_cannot_be_measured_is_told_in_a_sentence(plate_run, tmp_path, caps
 def test_another_extension_is_refused(plate_run, tmp_path):
     with pytest.raises(OmniError, match=r"\.mp4, \.gif"):
         runs.measure_strain(plate_run.folder, tmp_path / "s.txt")
+
+
+def test_the_api_rejects_invalid_options(plate_run, tmp_path):
+    with pytest.raises(OmniError, match="--tensor"):
+        runs.measure_strain(plate_run.folder, tmp_path / "s.npz", tensor="linear")
+    with pytest.raises(OmniError, match="leave out --frequency"):
+        runs.measure_points(plate_run.folder, tmp_path / "m.png", [[0, 9, 9]], frequencies=["a"])
+
+
+def test_speed_is_constant_across_a_missing_file(tmp_path):
+    noise = np.random.default_rng(0).integers(0, 256, (16, 24, 3), np.uint8)
+    surface = cv2.resize(noise, (96, 64), interpolation=cv2.INTER_CUBIC)
+    (tmp_path / "frames").mkdir()
+    for t in (0, 1, 2, 4, 5):
+        cv2.imwrite(str(tmp_path / f"frames/{t:04d}.png"), surface[:, 2 * t : 2 * t + 64])
+    runs.track(tmp_path / "frames", tmp_path / "run", "draft")
+    runs.measure_points(tmp_path / "run", tmp_path / "m.csv", [[0, 32, 40]], ["a"], cutoff=0.2)
+    np.testing.assert_allclose(table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07)
+    assert '"filter": "none", "cutoff": 0.0' in (tmp_path / "m.csv").read_text()  # too few frames
