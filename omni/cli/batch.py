@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from tyro.conf import Positional, arg
 
 from omni.cli.options import Overrides, Settings, given
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 
 __all__ = ["batch"]
 
@@ -20,6 +20,11 @@ def batch(
     jobs: int = 0,
     engine: Literal["local", "ray", "slurm"] = "local",
     address: Annotated[str | None, given("ADDRESS")] = None,
+    gpus_per_job: Annotated[float | None, given("N")] = None,
+    cpus_per_job: Annotated[int | None, given("N")] = None,
+    memory_per_job: Annotated[str | None, given("16G")] = None,
+    time: Annotated[str | None, given("4h|HH:MM:SS")] = None,
+    partition: Annotated[str | None, given("NAME")] = None,
     keep: Literal["tracks", "all"] = "all",
     retries: int = 1,
     config: Settings = None,
@@ -34,7 +39,12 @@ def batch(
         command: what is done with each video
         jobs: videos at a time (default: half as many as there are cores)
         engine: where: processes here, an existing Ray cluster, or a Slurm array
-        address: of the Ray cluster (default: found by itself)
+        address: address of the Ray cluster (default: detected)
+        gpus_per_job: GPUs of a cluster job (default: 1 with device=cuda or if Ray has GPUs)
+        cpus_per_job: CPU cores of a job (default: 4 on Slurm, else an equal part of all cores)
+        memory_per_job: memory of a cluster job (default: the cluster's)
+        time: time limit of a Slurm job, after which it is requeued and resumes (default: 4h)
+        partition: Slurm partition (default: the cluster's)
         keep: tracks removes flows and checkpoints of finished runs
         retries: times a video is tried again after a failure
         config: preset or YAML file (default: by device)
@@ -44,17 +54,36 @@ def batch(
     from omni import run
     from omni.video import expand
 
-    if str(videos[0]) == "status":
+    if videos and str(videos[0]) == "status":
         if len(videos) != 2:
             raise OmniError("name one folder: omni batch status RUNS")
+        reject_options(
+            "omni batch status only reports progress",
+            out=out != Path("runs"),
+            command=command != "optimize",
+            jobs=jobs != 0,
+            engine=engine != "local",
+            address=address,
+            gpus_per_job=gpus_per_job,
+            cpus_per_job=cpus_per_job,
+            memory_per_job=memory_per_job,
+            time=time,
+            partition=partition,
+            keep=keep != "all",
+            retries=retries != 1,
+            config=config,
+            set=overrides,
+        )
         found = run.outcomes(run.read_batch(videos[1]))
         print(run.as_json(found) if json else run.as_table(found))
         return
+    resources = run.Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition)
+    run.check_engine(jobs, engine, address, resources)
     settings = {"config": config, "overrides": overrides, "keep": keep, "retries": retries}
     named = [video for pattern in videos for video in expand(pattern)]
     planned = run.plan(named, out, command=command, **settings)
-    run.run_batch(out, jobs, engine, address)
+    run.run_batch(out, jobs, engine, address, resources)
     found = run.outcomes(planned)
-    print(run.as_table(found))
+    print(run.as_json(found) if json else run.as_table(found))
     if any(one.state != "done" for one in found):
         sys.exit(1)

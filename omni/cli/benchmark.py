@@ -30,6 +30,11 @@ def benchmark(
     jobs: int = 0,
     engine: Literal["local", "ray", "slurm"] = "local",
     address: Annotated[str | None, given("ADDRESS")] = None,
+    gpus_per_job: Annotated[float | None, given("N")] = None,
+    cpus_per_job: Annotated[int | None, given("N")] = None,
+    memory_per_job: Annotated[str | None, given("16G")] = None,
+    time: Annotated[str | None, given("4h|HH:MM:SS")] = None,
+    partition: Annotated[str | None, given("NAME")] = None,
     json: bool = False,
 ) -> None:
     """Measure tracking accuracy on a dataset with ground truth. Run again to resume.
@@ -49,6 +54,11 @@ def benchmark(
         jobs: number of clips processed at once; 0 is half the number of cores
         engine: run the workers locally, on an existing Ray cluster, or as a Slurm array
         address: address of the Ray cluster (default: detected)
+        gpus_per_job: GPUs of a cluster job (default: 1 with device=cuda or if Ray has GPUs)
+        cpus_per_job: CPU cores of a job (default: 4 on Slurm, else an equal part of all cores)
+        memory_per_job: memory of a cluster job (default: the cluster's)
+        time: time limit of a Slurm job, after which it is requeued and resumes (default: 4h)
+        partition: Slurm partition (default: the cluster's)
         json: print JSON instead of tables
     """
     from omni import run
@@ -72,6 +82,7 @@ def benchmark(
         jobs=jobs,
         engine=engine,
         address=address,
+        resources=run.Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition),
     )
     print(dumps(record, indent=1) if json else run.format_results(record))
     print(f"wrote {out / 'results.json'}", file=sys.stderr)

@@ -7,7 +7,7 @@ from omni.run.batch import as_json, as_table, outcomes, plan, read_batch
 from omni.run.benchmark import run_benchmark
 from omni.run.doctor import examine
 from omni.run.edits import Change, Edits, parse_edit
-from omni.run.engines import Engine, run_batch
+from omni.run.engines import Engine, check_engine, run_batch
 from omni.run.exports import convert, export, export_maps
 from omni.run.folder import Run, load, preprocessed_run, settings_of
 from omni.run.following import can_follow, follow_labels
@@ -19,6 +19,7 @@ from omni.run.pictures import draw, explain, visualize
 from omni.run.points import object_queries, parse_points
 from omni.run.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.run.protection import ProtectedInputs
+from omni.run.resources import Resources
 from omni.run.scores import format_results
 from omni.run.stages import (
     fit,
@@ -39,11 +40,13 @@ __all__ = [
     "Edits",
     "Engine",
     "ProtectedInputs",
+    "Resources",
     "Run",
     "RunStage",
     "Status",
     "as_json",
     "as_table",
+    "check_engine",
     "can_follow",
     "convert",
     "default_folder",

@@ -21,8 +21,9 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
+from omni.config import load_config
 from omni.errors import BusyError, OmniError
 from omni.run.inputs import default_folder
 from omni.run.predictions import Experiment, predict_clip
@@ -110,6 +111,14 @@ class Batch:
     token: str = field(default_factory=lambda: secrets.token_hex(8))
     experiment: dict[str, Any] = field(default_factory=dict)
 
+    def __post_init__(self) -> None:
+        if self.command not in get_args(Command):
+            raise OmniError(f"invalid --command {self.command}: use track or optimize")
+        if self.keep not in ("tracks", "all"):
+            raise OmniError(f"invalid --keep {self.keep}: use tracks or all")
+        if not isinstance(self.retries, int) or self.retries < 0:
+            raise OmniError(f"invalid --retries {self.retries}: use 0 or a positive integer")
+
     def key_of(self, clip: Task) -> str:
         """Hash of everything that a clip's result depends on."""
         if self.command == "benchmark":
@@ -179,8 +188,9 @@ def plan(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
         settings: the other attributes of the `Batch`.
 
     Raises:
-        OmniError: an unreadable list, nothing in it, or two different clips with one run folder.
+        OmniError: invalid settings, an unreadable or empty list, or two clips share a run folder.
     """
+    videos, runs = [Path(video) for video in videos], Path(runs)
     if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
         clips = read_list(videos[0], runs)
     else:
@@ -195,6 +205,7 @@ def plan(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
                 f"{clip.run}: name one for each in the column run of a list"
             )
     batch = Batch(clips, **settings)
+    load_config(batch.config or "", batch.overrides)  # fail here, not in every queued job
     paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
     config_file = batch.config if Path(batch.config or "").is_file() else None
     protected = ProtectedInputs(*videos, *paths, config_file)

@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Any, Literal
 
 from omni.config import Config, load_config, preset_for
-from omni.errors import OmniError, reject_options
+from omni.errors import OmniError
 from omni.evaluation import Clip, Mode, evaluate, load_clips, resize_clip
 from omni.run.batch import Batch, Task, outcomes, write_batch
-from omni.run.engines import Engine, run_batch
+from omni.run.engines import Engine, check_engine, run_batch
 from omni.run.predictions import METHODS, PredictionCache, define_experiment
 from omni.run.protection import ProtectedInputs
+from omni.run.resources import Resources
 from omni.run.scores import Row, average_rows
 from omni.system import commit, describe_machine, make_folder, remove, write_atomic
 
@@ -45,6 +46,7 @@ def run_benchmark(
     jobs: int = 0,
     engine: Engine = "local",
     address: str | None = None,
+    resources: Resources | None = None,
 ) -> dict[str, Any]:
     """Score methods against ground truth, computing only the predictions that are not cached.
 
@@ -63,6 +65,7 @@ def run_benchmark(
         jobs: number of clips processed at once; see `run_batch`.
         engine: where the workers run.
         address: address of the Ray cluster.
+        resources: resources that each job requests.
 
     Returns:
         The contents of `results.json` (docs/benchmark.md). Clips that fail during processing are
@@ -73,10 +76,7 @@ def run_benchmark(
     """
     if not datasets:
         raise OmniError("no dataset given: pass a TAP-Vid pickle or a folder of clips")
-    if jobs < 0:
-        raise OmniError(f"invalid --jobs {jobs}: use a positive number, or 0 for the default")
-    if engine != "ray":
-        reject_options("only --engine ray connects to a cluster address", address=address)
+    check_engine(jobs, engine, address, resources or Resources())
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
     settings, version = load_config(config or preset_for(overrides), overrides), commit()
@@ -110,7 +110,7 @@ def run_benchmark(
         batch = Batch([*pending.values()], "benchmark", keep=keep, experiment=asdict(experiment))
         folder = out / f"_batch-{batch.token}"  # concurrent commands can share `out`
         write_batch(folder, batch)
-        run_batch(folder, jobs, engine, address)
+        run_batch(folder, jobs, engine, address, resources)
         for name, outcome in zip(pending, outcomes(batch), strict=True):
             if caches[name].list_missing():
                 failed[name] = outcome.message or f"see {Path(outcome.clip.run, 'log.txt')}"

@@ -1,0 +1,65 @@
+"""Resources that each job of a batch requests from a cluster."""
+
+import math
+import re
+from dataclasses import dataclass
+
+from omni.errors import OmniError
+
+__all__ = ["Resources"]
+
+MIN_TIME_LIMIT_MINUTES = 5
+"""Slurm stops a job up to 2.5 minutes before its limit, so a shorter job may make no progress."""
+
+
+@dataclass(frozen=True)
+class Resources:
+    """Resources of one job. None selects the engine's default.
+
+    Attributes:
+        gpus: number of GPUs. On Ray, a fraction below 1 lets jobs share a GPU.
+        cpus: number of CPU cores, which is also the number of threads.
+        memory: size such as `16G` or `500M`. Units are binary, and a plain number is in GiB.
+        time: Slurm time limit, as minutes, `90m`, `4h`, `2d` or `[D-]HH:MM:SS`.
+        partition: Slurm partition.
+
+    Raises:
+        OmniError: a value is invalid.
+    """
+
+    gpus: float | None = None
+    cpus: int | None = None
+    memory: str | None = None
+    time: str | None = None
+    partition: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.gpus and not (self.gpus >= 0.01 and (self.gpus < 1 or self.gpus % 1 == 0)):
+            raise OmniError(
+                f"invalid --gpus-per-job {self.gpus:g}: use 0, 1 or more, or a fraction such as 0.5"
+            )
+        if self.cpus is not None and not (isinstance(self.cpus, int) and self.cpus > 0):
+            raise OmniError(f"invalid --cpus-per-job {self.cpus}: use a positive integer")
+        if self.memory is not None and not self.memory_mib:
+            raise OmniError(f"invalid --memory-per-job {self.memory}: use a size such as 16G")
+        if self.time is not None and self.minutes < MIN_TIME_LIMIT_MINUTES:
+            raise OmniError(
+                f"invalid --time {self.time}: use at least {MIN_TIME_LIMIT_MINUTES} minutes, "
+                "written as 90m, 4h or [D-]HH:MM:SS"
+            )
+
+    @property
+    def memory_mib(self) -> int:
+        """Memory in MiB; 0 if not set."""
+        match = re.fullmatch(r"(\d*\.?\d+) ?(?:([MGT])I?B?)?", str(self.memory).upper())
+        return math.ceil(float(match[1]) * 1024 ** "MGT".index(match[2] or "G")) if match else 0
+
+    @property
+    def minutes(self) -> int:
+        """Time limit in minutes, rounded up; 0 if not set."""
+        if match := re.fullmatch(r"(\d*\.?\d+)([mhd]?)", str(self.time)):
+            return math.ceil(float(match[1]) * {"h": 60, "d": 1440}.get(match[2], 1))
+        if match := re.fullmatch(r"(?:(\d+)-)?(\d+):(\d\d):(\d\d)", str(self.time)):
+            days, hours, minutes, seconds = map(int, match.groups("0"))
+            return 1440 * days + 60 * hours + minutes + math.ceil(seconds / 60)
+        return 0
