@@ -29,7 +29,7 @@ from omni.synthetic import SyntheticClip
 from omni.system import make_folder
 from omni.tracking import Links, Reader
 from omni.video import load_masks
-from omni.warping import Inpainting, Painting, Warp, Warper, changed, over, paint
+from omni.warping import Inpainting, Painting, Warp, Warper, extract_edit, over, paint
 
 PAINTED = (0, FRAMES // 2, FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
@@ -202,7 +202,7 @@ def by_other(t: int, folder: Path, plate: np.ndarray) -> np.ndarray:
     picture = cv2.imread(str(folder / f"{t:05d}.png"))
     if picture is None or picture.shape != plate.shape:
         raise OmniError(f"{folder} has no {t:05d}.png of the size of the clip")
-    alpha = changed(plate, picture[..., ::-1])[..., None]
+    alpha = extract_edit(plate, picture[..., ::-1])[1][..., None]
     return np.dstack([picture[..., ::-1] * alpha, alpha]).astype(np.float32)
 
 

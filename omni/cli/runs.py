@@ -462,6 +462,8 @@ def inpaint(
     out: Result,
     masks: File = None,
     label: Number = None,
+    static_mask: bool = False,
+    track_mask: bool = False,
     holes: bool = False,
     plate: Number = None,
     video: File = None,
@@ -476,6 +478,8 @@ def inpaint(
             frame in which the thing is (default: those of the page of omni view)
         out: .mp4, .mov, .mkv, .webm, or NAME.####.png, .exr, ... for a file for each frame
         label: of the thing in the masks (default: everything masked)
+        static_mask: keep the mask in place in every frame, as for a logo (default: detected)
+        track_mask: track the masks even if they seem to cover a static logo
         holes: write alpha, 0 where no frame shows what is behind
         plate: number of a frame, which alone is written, as a clean still
         video: what the run was made from, where that has been moved
@@ -484,7 +488,10 @@ def inpaint(
     """
     from omni import run as runs
 
-    unseen = runs.inpaint_video(run, out, masks, label, holes, plate, video, codec=codec, crf=crf)
+    if static_mask and track_mask:
+        raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
+    static = static_mask if static_mask or track_mask else None
+    unseen = runs.inpaint_video(run, out, masks, label, holes, plate, video, codec=codec, crf=crf, static_mask=static)
     print(f"{out}: {100 * unseen:.1f} % of what is masked is seen in no frame")
 
 

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Collection, Iterator
 from copy import copy
+from functools import reduce
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
@@ -43,7 +44,7 @@ from omni.video import (
     write_image,
     write_labels,
 )
-from omni.warping import Model, Propagation, Transforms, paintings, soft_mask
+from omni.warping import Model, Propagation, Transforms, covers_static_logo, paintings, soft_mask
 
 __all__ = [
     "inpaint_video",
@@ -118,6 +119,7 @@ def inpaint_video(
     video: Path | str | None = None,
     codec: str | None = None,
     crf: int | None = None,
+    static_mask: bool | None = None,
 ) -> float:
     """Write a video in which masked things are replaced by what other frames show behind them.
 
@@ -132,6 +134,8 @@ def inpaint_video(
         video: what the run was made from, where that has been moved.
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
         crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
+        static_mask: True applies the mask (the union of several) to every frame without tracking
+            it; False tracks it. By default, a single mask over a fixed logo is recognized.
 
     Returns:
         the share of all that is masked that no frame shows: OpenCV continues its surroundings.
@@ -152,7 +156,9 @@ def inpaint_video(
     if not 0 < share < MOST_MASKED:
         what = "cover nearly everything" if share else "are empty"
         raise OmniError(f"the masks in {masks or folder} {what}: mask the thing to remove")
-    if masks is None or len(found) == 1:
+    if static_mask or (static_mask is None and _is_logo_mask(things, source)):
+        things = dict.fromkeys(range(len(source)), reduce(np.logical_or, things.values()))
+    elif static_mask is False or masks is None or len(found) == 1:
         things = things_in(dict(enumerate(_carried(folder, source.legible(), found))), label)
     if plate is None and len(things) < len(source):
         left = len(source) - len(things)
@@ -376,6 +382,18 @@ def _carried(
         opened = open_run(folder, legible, RunStage.PREPROCESS)
         propagation, run = opened.propagation(masks), folder
     return carry_labels(propagation, legible, device, unknown, run)
+
+
+def _is_logo_mask(masks: dict[int, np.ndarray], source: VideoSource) -> bool:
+    """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
+    if len(masks) != 1:
+        return False
+    sampled = set(np.linspace(0, len(source) - 1, 12).astype(int).tolist())
+    frames = (frame for t, frame in enumerate(source) if t in sampled)
+    is_logo = covers_static_logo(next(iter(masks.values())), frames)
+    if is_logo:
+        log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")
+    return is_logo
 
 
 def _by_hand(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:

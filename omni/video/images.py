@@ -4,11 +4,12 @@ Pillow reads what it reads to the last bit, OpenImageIO the rest: plates (EXR, D
 16 bits. Sizes are (height, width) as displayed.
 """
 
+import logging
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from PIL import Image, ImageOps
@@ -16,8 +17,9 @@ from PIL import Image, ImageOps
 from omni.errors import OmniError
 from omni.system import require_memory
 from omni.video.display import Display, opaque
-from omni.video.levels import white_of
+from omni.video.levels import in_type, white_of
 from omni.video.names import natural_key, pattern_of, template_of
+from omni.video.profiles import Profile, convert_cmyk, parse_metadata
 
 if TYPE_CHECKING:
     # Loaded where it is needed: most commands do without.
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "SUFFIXES",
+    "extract_mask",
     "image_rate",
     "image_size",
     "list_images",
@@ -32,6 +35,7 @@ __all__ = [
     "read_image",
     "read_layer",
     "read_mask",
+    "read_profile",
     "read_rgba",
 ]
 
@@ -57,6 +61,12 @@ _FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
 """Pillow goes by content, whatever the name, and passes some formats to other programs."""
 _DEEP_PNG = 24, 16
 """The 25th byte of a PNG is its bits per channel."""
+_MAX_TINT = 0.1
+"""Difference between the channels of a gray mask that compression may cause, relative to white."""
+_MAX_PALETTE_LABELS = 32
+"""A palette image with transparency and more colors than this is a cut-out, not a label image."""
+
+_log = logging.getLogger(__name__)
 
 
 def list_images(path: Path) -> list[Path]:
@@ -185,28 +195,71 @@ def image_rate(path: Path) -> float:
         return found[0] if found else math.nan
 
 
+def read_profile(path: Path) -> Profile | None:
+    """Read the color space of an image; None if it has none or, with a warning, an unusable one.
+
+    Raises:
+        OmniError: the file is not an image.
+    """
+    metadata: dict[Any, Any] = {}
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            metadata |= image.info
+        elif image.format_name() == "png":
+            with Image.open(path, formats=["PNG"]) as header:
+                metadata |= header.info
+        elif image.format_name() in ("openexr", "hdr"):
+            metadata["gamma"] = 1.0
+            if xy := image.spec().getattribute("chromaticities"):
+                metadata["chromaticity"] = (*xy[6:], *xy[:6])
+        elif (icc := image.spec().getattribute("ICCProfile")) is not None:
+            metadata["icc_profile"] = bytes(icc)
+        metadata["cicp"] = _read_cicp(path)
+    try:
+        return parse_metadata(metadata)
+    except ValueError:
+        _log.warning("ignoring the unsupported color profile of %s: convert it to sRGB", path)
+        return None
+
+
+def _read_cicp(path: Path) -> bytes | None:
+    """Read the cICP chunk of a PNG file, which Pillow skips."""
+    with open(path, "rb") as file:
+        if file.read(8).startswith(b"\x89PNG"):
+            while len(header := file.read(8)) == 8 and header[4:] != b"IDAT":
+                if header == b"\0\0\0\4cICP":
+                    return file.read(4)
+                file.seek(int.from_bytes(header[:4]) + 4, 1)
+    return None
+
+
 def read_layer(path: Path) -> np.ndarray:
-    """Decode to `(H, W, 3)` RGB as displayed, or where it is transparent to `(H, W, 4)`.
+    """Decode an image to `(H, W, 3)` RGB, or to `(H, W, 4)` with straight alpha if it has any.
 
     Returns:
-        the values as stored, uint8, uint16 or float32; colours are not premultiplied.
+        uint8, uint16 or float32 values in the file's color space, oriented as displayed.
 
     Raises:
         OmniError: the file cannot be decoded.
     """
+    premultiplied = False
     with _opened(path) as image:
         if isinstance(image, Image.Image):
-            values = np.array(ImageOps.exif_transpose(image).convert("RGBA"))
+            values = np.array(convert_cmyk(ImageOps.exif_transpose(image)).convert("RGBA"))
         else:
             spec = image.spec()
             if spec.alpha_channel < 0:
                 return _read_deep(image, _color_channels(spec))
             values = _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
-    alpha = values[..., 3:]
-    if alpha.min() >= white_of(alpha.dtype):
-        return values[..., :3]
-    if path.suffix.lower() == ".exr":  # by convention premultiplied
-        values[..., :3] /= np.maximum(alpha, 1e-6)
+            straight = spec.get_int_attribute("oiio:UnassociatedAlpha")
+            kind = image.format_name()
+            premultiplied = kind == "openexr" or (kind == "tiff" and not straight)
+    colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_of(values.dtype))
+    # Compositors write an alpha of zero for images that have none.
+    if alpha.min() >= 1 or (premultiplied and colors.any() and not alpha.any()):
+        return colors
+    if premultiplied:
+        colors[:] = in_type(colors / np.maximum(alpha, 1e-6), values.dtype)
     return values
 
 
@@ -224,7 +277,7 @@ def read_image(path: Path) -> np.ndarray:
             image = ImageOps.exif_transpose(image)
             if image.has_transparency_data:
                 return opaque(np.array(image.convert("RGBA")))
-            return np.array(image.convert("RGB"))
+            return np.array(convert_cmyk(image).convert("RGB"))
         spec = image.spec()
         if spec.alpha_channel < 0:
             return _read_deep(image, _color_channels(spec))
@@ -283,35 +336,48 @@ def _read_deep(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray:
 
 
 def read_mask(path: Path) -> tuple[np.ndarray, bool]:
-    """Decode a mask to `(H, W)` values as displayed, and whether they are palette indices (labels).
-
-    Of an image that is transparent in places, as a cut-out is, the mask is its alpha channel.
+    """Decode a mask: the labels of a palette image, else as `extract_mask` does.
 
     Returns:
-        values of uint8 or uint16.
+        `(H, W)` uint8 or uint16 values, oriented as displayed, and whether they are labels.
 
     Raises:
-        OmniError: the file cannot be decoded or is in colour.
+        OmniError: the file cannot be decoded or is in color.
     """
     with _opened(path) as image:
-        if isinstance(image, Image.Image):
-            image = ImageOps.exif_transpose(image)
-            if image.mode == "P":
-                return np.array(image), True
-            alpha = np.array(image.getchannel("A")) if image.mode in ("RGBA", "LA") else None
-            values = np.array(image.convert("RGB"))
-        else:
-            spec = image.spec()
-            channels = _color_channels(spec)
-            if spec.alpha_channel >= 0 and len(set(channels)) > 1:
-                channels = [*channels, spec.alpha_channel]
-            values = _read_deep(image, channels)
-            if values.dtype == np.float32:
-                values = np.rint(values.clip(0, 1) * 255).astype(np.uint8)
-            alpha = values[..., 3] if len(channels) == 4 else None
-            values = values[..., :3]
-    if alpha is not None and alpha.min() < alpha.max():
-        return alpha, False
-    if (values == values[..., :1]).all():
-        return values[..., 0], False
-    raise OmniError(f"mask {path} is a colour image: save it as an indexed or grey image")
+        if isinstance(image, Image.Image) and image.mode == "P" and _holds_labels(image):
+            return np.array(ImageOps.exif_transpose(image)), True
+    values = read_layer(path)
+    if values.dtype == np.float32:
+        values = in_type(np.nan_to_num(values).clip(0, 1) * 255, np.dtype(np.uint8))
+    return extract_mask(values, path), False
+
+
+def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
+    """Return the mask `(H, W)` in an RGB(A) image: its binarized alpha, or else its gray values.
+
+    Raises:
+        OmniError: the image, read from `path`, is opaque and in color.
+    """
+    if image.shape[2] == 4:
+        alpha, white = image[..., 3], white_of(image.dtype)
+        if alpha.min() < white / 2:
+            # The object may be translucent or absent, and lossy alpha is never exactly 0.
+            return (alpha > max(alpha.max() / 2, white / 10)).astype(np.uint8) * np.uint8(255)
+    colors = image[..., :3]
+    if np.ptp(colors, axis=-1).max() > _MAX_TINT * max(
+        float(colors.max()), white_of(image.dtype) / 4
+    ):
+        raise OmniError(f"mask {path} is a color image: save it as indexed, gray or with alpha")
+    return colors[..., 1].copy()
+
+
+def _holds_labels(image: Image.Image) -> bool:
+    """Tell label images from cut-outs and black-and-white masks that were saved with a palette."""
+    indices, first = np.unique(np.array(image), return_index=True)
+    colors = np.array(image.convert("RGBA")).reshape(-1, 4)[first]
+    rgb, alpha = colors[:, :3], colors[:, 3]
+    if alpha.min() == 0:
+        is_uniform = len(np.unique(alpha)) <= 2 and len(indices) <= _MAX_PALETTE_LABELS
+        return is_uniform and indices[alpha == 0].tolist() in ([0], [0, 255])
+    return not ((rgb == rgb[:, :1]).all() and rgb.min() == 0 and rgb.max() == 255)

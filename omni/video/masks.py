@@ -21,7 +21,7 @@ _MOST = 254
 """Most objects: 0 is the background, 255 unknown."""
 _SOFT = 128
 """Least largest value of a mask with soft edges: labels are small numbers."""
-_LOSSY, _RIPPLE = {".jpg", ".jpeg", ".webp"}, 0.03
+_LOSSY, _RIPPLE = {".jpg", ".jpeg", ".webp", ".avif"}, 0.1
 """Formats that change even areas, and by which share of the largest value."""
 
 _log = logging.getLogger(__name__)

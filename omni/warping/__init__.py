@@ -6,9 +6,11 @@ labelled things (`Propagation`), and the points of another video (`PointSet`). M
 `omni.tracking` and the packages below it.
 """
 
+from omni.warping.difference import extract_edit
 from omni.warping.inpainting import Inpainted, Inpainting
+from omni.warping.logos import covers_static_logo
 from omni.warping.motion import still_pixels
-from omni.warping.painting import Painting, changed, over, paint, paintings
+from omni.warping.painting import Painting, over, paint, paintings
 from omni.warping.point_sets import Found, PointSet, sample_descriptors
 from omni.warping.propagation import Propagation
 from omni.warping.refinement import soft_mask
@@ -26,7 +28,8 @@ __all__ = [
     "Transforms",
     "Warp",
     "Warper",
-    "changed",
+    "covers_static_logo",
+    "extract_edit",
     "hold_still",
     "over",
     "paint",

@@ -32,6 +32,9 @@ NEAR, APART, FARTHEST = (1, 2, 4), 8, 64
 """Frames before and after that are looked at, and the distance of those further away: these are the
 same ones for neighbouring frames, so that the picture does not change from one to the next."""
 
+EXTRA_SOURCES = 8
+"""Evenly spaced frames that are tried where those leave a hole."""
+
 FAR = 60.0
 """Distance in frames at which a source counts half as much."""
 
@@ -102,6 +105,12 @@ class Inpainting:
         missing, picture = hole[box].copy(), plate[box].astype(np.float32)
         area = missing.sum()
         views = {s: self._view(t, s, hole, box) for s in sources(t, len(self.plates))}
+        uncovered = hole.copy()
+        for view in views.values():
+            uncovered[box] &= ~view.seen
+        if uncovered.sum() >= ENOUGH * area:
+            extra = find_extra_sources(self.masks, uncovered, {t, *views})
+            views |= {s: self._view(t, s, hole, box) for s in extra}
         while missing.any() and views:
             best = max(views, key=lambda s: (views[s].seen & missing).sum() * self._worth(s, t))
             view = views.pop(best)
@@ -157,6 +166,33 @@ def sources(t: int, count: int) -> set[int]:
     near = [t + step for gap in NEAR for step in (-gap, gap)]
     far = [(t // APART + step) * APART for step in range(-FARTHEST // APART, FARTHEST // APART)]
     return {s for s in near + far if 0 <= s < count and s != t}
+
+
+def find_extra_sources(
+    masks: Sequence[np.ndarray] | np.ndarray, missing: np.ndarray, tried: set[int]
+) -> set[int]:
+    """Choose frames from the whole video that may show pixels that the usual sources do not.
+
+    Aligning every pair of frames would take quadratic time. Evenly spaced frames serve a moving
+    camera; the frames whose masks have moved off the pixels serve a static one.
+
+    Args:
+        masks: T masks (H, W) bool.
+        missing: (H, W) bool, the pixels to fill.
+        tried: frames to leave out.
+    """
+    chosen = set(np.linspace(0, len(masks) - 1, EXTRA_SOURCES).astype(int).tolist())
+    rows, columns = np.argwhere(missing)[:: 1 + int(missing.sum()) // POINTS].T
+    free = np.array([~mask[rows, columns] for mask in masks])
+    free[list(tried)] = False
+    weight = np.ones(len(rows))
+    for _ in range(EXTRA_SOURCES // 2):
+        best = int((free @ weight).argmax())
+        if free[best].any():
+            chosen.add(best)
+            weight[free[best]] *= 0.1
+            free[best] = False
+    return chosen - tried
 
 
 def nearness(s: int, t: int) -> float:

@@ -14,13 +14,10 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.video import VideoSource, check_size, in_type, white_of
+from omni.warping.difference import extract_edit
 from omni.warping.warper import Warper
 
-__all__ = ["Painting", "changed", "over", "paint", "paintings"]
-
-NOISE, CLEAR = 0.012, 0.04
-"""Share of the largest value by which compression changes a copy of a frame, and from which a
-difference is certainly painted."""
+__all__ = ["Painting", "over", "paint", "paintings"]
 
 LIGHT = 24
 """Part of the picture's height over which light is compared (Gaussian)."""
@@ -74,21 +71,12 @@ def paintings(pictures: Mapping[int, np.ndarray], video: VideoSource) -> list[Pa
             if picture.shape[2] == 4:
                 alpha = picture[..., 3].astype(np.float32) / white_of(picture.dtype)
             else:
-                alpha = changed(plate, colors)
+                colors, alpha = extract_edit(plate, colors)
             found.append(Painting.of(t, colors, alpha, plate))
     if not any(painting.layer[..., 3].any() for painting in found):
         frames = ", ".join(f"{numbers[t]:g}" for t in sorted(pictures))
         raise OmniError(f"nothing is painted on frame {frames}: is that the frame of the picture?")
     return found
-
-
-def changed(plate: np.ndarray, copy: np.ndarray) -> np.ndarray:
-    """The alpha (H, W) float32 of what differs between a frame (H, W, 3) and a copy of it."""
-    top = white_of(plate.dtype) if plate.dtype.kind == "u" else max(1.0, float(plate.max()))
-    difference = np.abs(copy.astype(np.float32) - plate.astype(np.float32)).max(-1) / top
-    certain = cv2.medianBlur((difference > CLEAR).astype(np.uint8), 3)
-    near = cv2.dilate(certain, np.ones((5, 5), np.uint8)) > 0
-    return np.clip((difference - NOISE) / (CLEAR - NOISE), 0, 1) * near
 
 
 def paint(

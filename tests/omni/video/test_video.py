@@ -419,7 +419,7 @@ def test_bad_masks_are_one_sentence(tmp_path):
     save_indexed(masks / "1.png", labels_of(0)[:20, :30])
     check_error(lambda: load_masks(masks, source), "1.png", "30x20", "96x64")
     Image.fromarray(coded_frame(1)).save(masks / "1.png")
-    check_error(lambda: load_masks(masks, source), "1.png is a colour image")
+    check_error(lambda: load_masks(masks, source), "1.png is a color image")
     (masks / "1.png").write_bytes(b"x")
     check_error(lambda: load_masks(masks, source), "1.png cannot be read")
 

@@ -2,8 +2,10 @@
 
 import cv2
 import numpy as np
+import pytest
 
-from omni.warping.inpainting import blurred_alike
+from omni.warping import covers_static_logo
+from omni.warping.inpainting import blurred_alike, find_extra_sources
 from tests.footage import pan
 
 
@@ -18,3 +20,32 @@ def test_a_sharp_source_is_blurred_as_the_camera_moved():
     assert np.abs(found - moved)[inner].mean() < 0.25 * np.abs(sharp - moved)[inner].mean()
     assert blurred_alike(sharp, sharp, around) is sharp
     assert blurred_alike(moved, sharp, around) is moved  # nothing makes it sharper
+
+
+@pytest.mark.parametrize("count, revealing", [(16, 15), (16, 11), (300, 203)])
+def test_any_frame_can_be_a_source(count, revealing):
+    masks = np.zeros((count, 8, 8), bool)
+    masks[:, 2:5, 2:5] = True
+    masks[revealing] = False
+    found = find_extra_sources(masks, masks[0], {0, 1, 2, 4, 8})
+    assert revealing in found and len(found) <= 12
+
+
+@pytest.mark.parametrize(
+    "camera_speed, offsets, opacity, expected",
+    [
+        (3, [0] * 12, 1, True),
+        (3, [0] * 12, 0.5, True),
+        (3, [0] * 12, 0, False),
+        (3, range(12), 1, False),
+        (3, [0] * 10 + [10, 20], 1, False),
+        (0, range(0, 24, 2), 1, False),
+    ],
+)
+def test_only_a_logo_fixed_to_the_screen_is_static(camera_speed, offsets, opacity, expected):
+    letters, mask = np.zeros((96, 128), np.uint8), np.zeros((96, 128), bool)
+    cv2.putText(letters, "TV7", (62, 34), cv2.FONT_HERSHEY_SIMPLEX, 0.55, 255, 1)
+    mask[18:40, 58:98] = True
+    cover = np.stack([np.roll(letters, offset, 1) for offset in offsets]) / 255 * opacity
+    frames = np.uint8(pan(12, camera_speed, 0) * (1 - cover) + 255 * cover)
+    assert covers_static_logo(mask, frames[..., None].repeat(3, -1)) == expected

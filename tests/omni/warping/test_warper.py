@@ -142,3 +142,10 @@ def test_masks_that_mean_nothing_are_refused(plate_run, tmp_path, value, told):
     Image.fromarray(np.full((HEIGHT, WIDTH), value, np.uint8)).save(tmp_path / "shot.1001.png")
     with pytest.raises(OmniError, match=told):
         runs.inpaint_video(plate_run.folder, tmp_path / "o.mp4", tmp_path / "shot.1001.png")
+
+
+def test_a_static_mask_stays_in_place(plate_run, plates, tmp_path):
+    mask, out = plate_run.folder.parent / "masks" / "shot.1001.png", tmp_path / "still.png"
+    runs.inpaint_video(plate_run.folder, out, mask, plate=1008, static_mask=True)
+    changed = np.argwhere((np.array(Image.open(out)) != plates[7]).any(-1))
+    np.testing.assert_allclose([changed.min(0), changed.max(0)], [[20, 40], [49, 69]], atol=2)
