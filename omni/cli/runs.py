@@ -491,7 +491,9 @@ def inpaint(
     if static_mask and track_mask:
         raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
     static = static_mask if static_mask or track_mask else None
-    unseen = runs.inpaint_video(run, out, masks, label, holes, plate, video, codec=codec, crf=crf, static_mask=static)
+    unseen = runs.inpaint_video(
+        run, out, masks, label, holes, plate, video, codec=codec, crf=crf, static_mask=static
+    )
     print(f"{out}: {100 * unseen:.1f} % of what is masked is seen in no frame")
 
 

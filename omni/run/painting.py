@@ -38,6 +38,7 @@ from omni.video import (
     frames_of,
     list_images,
     load_masks,
+    read_key_frame,
     read_layer,
     read_mask,
     white_of,
@@ -417,7 +418,7 @@ def _pictures(path: Path, frame: int | None, source: VideoSource) -> dict[int, n
     if frame is not None and len(files) > 1:
         raise OmniError(f"{path} holds {len(files)} pictures: their names tell their frames")
     frames = frames_of(files, source) if frame is None else [source.timeline.index(frame)]
-    return {t: read_layer(file) for t, file in zip(frames, files, strict=True)}
+    return {t: read_key_frame(file, source) for t, file in zip(frames, files, strict=True)}
 
 
 def _check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:

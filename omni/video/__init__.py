@@ -4,6 +4,7 @@ May import `omni.errors`, `omni.maths`, `omni.system` and `omni.config`.
 """
 
 from omni.video.images import SUFFIXES, image_size, list_images, read_image, read_layer, read_mask
+from omni.video.key_frames import read_key_frame
 from omni.video.levels import in_type, white_of
 from omni.video.masks import frames_of, load_masks, write_labels
 from omni.video.names import compile_pattern, numbered_name, sequence_files
@@ -40,6 +41,7 @@ __all__ = [
     "open_video",
     "parse_region",
     "read_image",
+    "read_key_frame",
     "read_layer",
     "read_mask",
     "sequence_files",

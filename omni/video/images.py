@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "SUFFIXES",
+    "count_frames",
     "extract_mask",
     "image_rate",
     "image_size",
@@ -175,6 +176,16 @@ def image_size(path: Path) -> tuple[int, int]:
             return Display.of_orientation(orientation).size((image.height, image.width))
         spec = image.spec()
         return _display(spec).size((spec.full_height, spec.full_width))
+
+
+def count_frames(path: Path) -> int:
+    """Count the frames of an animated PNG, WebP or AVIF; a still has one.
+
+    Raises:
+        OmniError: the file is not an image.
+    """
+    with _opened(path) as image:
+        return getattr(image, "n_frames", 1)
 
 
 def image_rate(path: Path) -> float:

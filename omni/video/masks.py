@@ -10,10 +10,11 @@ from PIL import Image
 
 from omni.errors import OmniError
 from omni.system import require_memory, unwritable, write_atomic
-from omni.video.images import SUFFIXES, list_images, read_mask
+from omni.video.images import SUFFIXES, count_frames, extract_mask, list_images, read_mask
+from omni.video.levels import full_range
 from omni.video.names import frame_numbers
 from omni.video.source import VideoSource, check_size, open_video
-from omni.video.stacks import tiff_shape
+from omni.video.stacks import read_animation, tiff_shape
 
 __all__ = ["frames_of", "load_masks", "write_labels"]
 
@@ -23,6 +24,8 @@ _SOFT = 128
 """Least largest value of a mask with soft edges: labels are small numbers."""
 _LOSSY, _RIPPLE = {".jpg", ".jpeg", ".webp", ".avif"}, 0.1
 """Formats that change even areas, and by which share of the largest value."""
+_ANIMATED = {".avif", ".png", ".webp"}
+_LOSSLESS_STACKS = {".npy", ".npz", ".png", ".tif", ".tiff"}
 
 _log = logging.getLogger(__name__)
 
@@ -55,7 +58,8 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
     elif not path.is_file():
         raise OmniError(f"{path} does not exist: give a mask or a folder of masks")
     elif _is_film(path):
-        return _as_labels(path, _filmed(path, source), _RIPPLE)
+        lossy = path.suffix.lower() not in _LOSSLESS_STACKS
+        return _as_labels(path, _filmed(path, source), _RIPPLE * lossy)
     else:
         files = [path]
     chosen = _chosen(path, files, source)
@@ -90,11 +94,13 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
 def _is_film(path: Path) -> bool:
     """Whether a file holds masks of many frames."""
     suffix = path.suffix.lower()
+    if suffix in _ANIMATED:
+        return count_frames(path) > 1
     return suffix not in SUFFIXES or (suffix in (".tif", ".tiff") and tiff_shape(path)[0] > 1)
 
 
 def _filmed(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
-    """The masks of a video of masks, by selected index, as `read_mask` gives them."""
+    """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
     film, source = open_video(path), source.with_all_frames()
     positions = range(len(source.footage))
     if len(film) != len(positions):
@@ -105,15 +111,19 @@ def _filmed(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool
             "for each frame"
         )
     check_size(f"{path}: a mask", film.size, source.size)
+    if path.suffix.lower() in _ANIMATED:
+        frames = read_animation(path, film.frames, alpha=True)
+    else:
+        frames = film.stored_rgba() if film.has_alpha else film.stored()
+    if film.levels is None:  # 10-bit mattes share the scale of binarized alpha
+        frames = map(full_range, frames)
     found = {}
-    for position, frame in zip(positions, film.stored(), strict=True):
+    for position, frame in zip(positions, frames, strict=True):
         if position in source.frames:
-            values, others = frame[..., 1], frame[..., ::2].astype(np.float32)
-            if np.abs(others - values[..., None]).max() > _RIPPLE * max(1, int(values.max())):
-                raise OmniError(f"{path} is in colour: save masks in black and white")
-            if values.dtype == np.float32:  # other kinds of whole numbers, as arrays have them
+            values = extract_mask(frame, path)
+            if values.dtype == np.float32:  # arrays of other integer types
                 values = np.rint(values.clip(0, 65535)).astype(np.uint16)
-            found[source.frames.index(position)] = values.copy(), False
+            found[source.frames.index(position)] = values, False
     return found
 
 

@@ -10,11 +10,11 @@ import numpy as np
 from PIL import Image, ImageCms
 
 from omni.video.levels import in_type, white_of
+from omni.video.transfer import to_linear
 
 __all__ = ["SRGB", "Profile", "convert_cmyk", "parse_cicp", "parse_metadata"]
 
 _CODES = np.linspace(0, 1, 4096)
-_SRGB_CURVE = np.where(_CODES <= 0.04045, _CODES / 12.92, ((_CODES + 0.055) / 1.055) ** 2.4)
 _D50_XYZ = np.array([0.9642, 1.0, 0.8249])
 _BRADFORD = np.array(
     [[0.8951, 0.2664, -0.1614], [-0.7502, 1.7135, 0.0367], [0.0389, -0.0685, 1.0296]]
@@ -26,8 +26,8 @@ _CHROMATICITIES = {
     12: (0.3127, 0.329, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06),
 }
 """(x, y) of white, red, green and blue by H.273 code: BT.709, BT.2020, DCI-P3, Display P3."""
-_LINEAR, _PQ, _HLG = 8, 16, 18
-"""H.273 transfer characteristics."""
+_LINEAR = 8
+"""H.273 transfer characteristic."""
 
 
 @dataclass(frozen=True)
@@ -49,9 +49,10 @@ class Profile:
         if same_curves and np.allclose(matrix, np.eye(3), atol=3e-3):
             return image
         white = white_of(image.dtype)
-        light = np.dstack(
-            [np.interp(image[..., c] / white, _CODES, self.curves[c]) for c in range(3)]
-        )
+        light = image / white
+        for c, curve in enumerate(self.curves):
+            if not np.array_equal(curve, _CODES):  # linear values may exceed 1
+                light[..., c] = np.interp(light[..., c], _CODES, curve)
         light = light @ matrix.T
         codes = np.dstack([np.interp(light[..., c], target.curves[c], _CODES) for c in range(3)])
         return in_type(codes * white, image.dtype)
@@ -63,14 +64,8 @@ def parse_cicp(primaries: int, transfer: int) -> Profile:
     SDR video curves count as sRGB, since frame grabbers and browsers pass such values unchanged.
     HDR curves (BT.2100) have their diffuse white where BT.2408 puts it.
     """
-    curve = _CODES if transfer == _LINEAR else _SRGB_CURVE
-    if transfer == _PQ:
-        power = _CODES ** (1 / 78.84375)
-        ratio = np.maximum(power - 0.8359375, 0) / (18.8515625 - 18.6875 * power)
-        curve = ratio ** (16384 / 2610) * 10000 / 203
-    elif transfer == _HLG:
-        upper = (np.exp((_CODES - 0.55991073) / 0.17883277) + 0.28466892) / 12
-        curve = np.where(_CODES <= 0.5, _CODES**2 / 3, upper) ** 1.2 * 1000 / 203
+    gray = np.stack([_CODES] * 3, -1)
+    curve = _CODES if transfer == _LINEAR else to_linear(gray, transfer)[:, 0]
     return Profile(_build_matrix(_CHROMATICITIES.get(primaries, _CHROMATICITIES[1])), [curve] * 3)
 
 
@@ -95,7 +90,7 @@ def parse_metadata(metadata: Mapping[str, Any]) -> Profile | None:
                 return None
             exponent = 1 / metadata.get("gamma", 1 / 2.2)
             # Encoders write 2.2 for sRGB and 1.96 for BT.709.
-            curve = _SRGB_CURVE if 1.9 < exponent < 2.3 else _CODES**exponent
+            curve = SRGB.curves[0] if 1.9 < exponent < 2.3 else _CODES**exponent
             matrix = _build_matrix(metadata.get("chromaticity", _CHROMATICITIES[1]))
             return Profile(matrix, [curve] * 3)
     except (ArithmeticError, LookupError, struct.error) as error:

@@ -189,8 +189,10 @@ def animation_seconds(path: Path) -> np.ndarray:
         return np.concatenate([[0.0], np.cumsum(pauses[:-1]) / 1000])
 
 
-def read_animation(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
-    """Frames `(H, W, 3)` uint8 of an animated picture.
+def read_animation(
+    path: Path, positions: Sequence[int], alpha: bool = False
+) -> Iterator[np.ndarray]:
+    """Yield uint8 frames of an animated image: `(H, W, 3)`, or `(H, W, 4)` with `alpha`.
 
     Raises:
         OmniError: unreadable.
@@ -198,7 +200,8 @@ def read_animation(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]
     with _animation(path) as image:
         for position in positions:
             image.seek(position)
-            yield opaque(np.array(image.convert("RGBA")))
+            rgba = np.array(image.convert("RGBA"))
+            yield rgba if alpha else opaque(rgba)
 
 
 @contextmanager
