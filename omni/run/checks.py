@@ -1,13 +1,22 @@
-"""Range and shape checks for the arguments of a run's methods."""
+"""Checks of arguments and settings against an existing run."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, replace
 
 import numpy as np
 
+from omni.config import Config
 from omni.errors import OmniError
 from omni.store import Store
 
-__all__ = ["check_frames", "check_label", "check_masks", "check_pictures", "check_stride"]
+__all__ = [
+    "check_frames",
+    "check_label",
+    "check_masks",
+    "check_pictures",
+    "check_stride",
+    "keep_preprocessing_settings",
+]
 
 
 def check_frames(frames: Iterable[float], store: Store) -> None:
@@ -49,6 +58,32 @@ def check_pictures(pictures: Mapping[int, np.ndarray], store: Store) -> None:
             raise OmniError(
                 f"the picture of frame {frame} is {picture.dtype}: use uint8, uint16 or float32"
             )
+
+
+def keep_preprocessing_settings(
+    requested: Config, stored: Config, overrides: Sequence[str]
+) -> Config:
+    """Return the `requested` settings of a fit with the run's `stored` preprocessing settings.
+
+    Raises:
+        OmniError: An override or a non-default value asks for different preprocessing.
+    """
+    # The fit also reads cycle_threshold, and the number of workers does not affect the flow.
+    flow = replace(
+        stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
+    )
+    kept = replace(requested, data=stored.data, flow=flow, descriptors=stored.descriptors)
+    explicit = {text.partition("=")[0].strip() for text in overrides}
+    wanted, actual, defaults = asdict(requested), asdict(kept), asdict(Config())
+    for section in ("data", "flow", "descriptors"):
+        for name, value in wanted[section].items():
+            key, used = f"{section}.{name}", actual[section][name]
+            if value != used and (key in explicit or value != defaults[section][name]):
+                raise OmniError(
+                    f"a fit cannot apply {key}={value} because the run was preprocessed with "
+                    f"{used!r}: use `omni optimize VIDEO -o RUN` with these settings"
+                )
+    return kept
 
 
 def _check_images(

@@ -23,6 +23,7 @@ from PIL import Image
 from omni.config import Config, TrackSource, load_config, preset_for, to_yaml
 from omni.errors import OmniError
 from omni.field import Field, LongTracks, load_field
+from omni.run.checks import check_frames, check_label, check_masks, check_pictures, check_stride
 from omni.run.edits import Edits, check_edits
 from omni.run.following import carry_labels
 from omni.run.inputs import Queries, check_output, default_folder
@@ -41,6 +42,7 @@ from omni.system import (
     progress_bar,
     read_json,
     read_report,
+    validate_arguments,
     write_atomic,
 )
 from omni.tracking import (
@@ -121,6 +123,7 @@ class Run:
         edits: Manual corrections, which apply to everything that is read from the run.
     """
 
+    @validate_arguments
     def __init__(
         self,
         folder: Path,
@@ -277,6 +280,7 @@ class Run:
         """Write RUN/config.yaml."""
         write_atomic(self.paths.config, to_yaml(self.config).encode())
 
+    @validate_arguments
     def queries(self, given: Queries = None, stride: int | None = None) -> np.ndarray:
         """Queries `(N, 3)` t, y, x, of a file where one is given; default a grid.
 
@@ -287,6 +291,7 @@ class Run:
             given: queries, or a file of them.
             stride: of the grid, original pixels; default `output.grid`.
         """
+        check_stride(stride)
         if given is not None:
             return given if isinstance(given, np.ndarray) else read_queries(given)[0]
         output, region, shots = self.config.output, self.store.region, self.store.shots
@@ -295,6 +300,7 @@ class Run:
         spacing = round((stride or output.grid) * len(frames) ** 0.5)
         return np.concatenate([region.queries(frame, spacing) for frame in frames])
 
+    @validate_arguments
     def tracks(
         self,
         query_points: np.ndarray,
@@ -313,11 +319,15 @@ class Run:
         """
         return self.with_source(source).reader.tracks(query_points, times)
 
+    @validate_arguments
     def dense(self, frame: float = 0, stride: int = 1, exact: bool = False) -> Tracks:
         """Trajectories of every `stride`-th pixel of a frame, row by row; see `pixel_reader`."""
+        check_frames([frame], self.store)
+        check_stride(stride)
         points = self.store.region.queries(frame, stride)
         return self.pixel_reader(frame, len(points), exact).tracks(points)
 
+    @validate_arguments
     def pixel_reader(self, frame: float, count: int, exact: bool = False) -> Reader:
         """The reader that answers `count` pixels spread over one frame.
 
@@ -334,6 +344,7 @@ class Run:
             return self.reader
         return self.dense_reader(int(frame))
 
+    @validate_arguments
     def dense_reader(self, frame: int) -> Reader:
         """A reader of all pixels of one frame.
 
@@ -343,6 +354,7 @@ class Run:
         Raises:
             OmniError: nor can a temporary folder be written.
         """
+        check_frames([frame], self.store)
         kept, size, count = (
             self.paths.anchors / str(frame),
             self.store.size,
@@ -369,6 +381,7 @@ class Run:
         checkpoints = [self.checkpoint] if self._uses_fit else []
         return digest(stages, digest_files(*checkpoints, self.paths.matches, WEIGHTS))
 
+    @validate_arguments
     def warper(self, frames: Iterable[int] = ()) -> Warper:
         """Where each pixel of a frame lies in any other one; see `omni.warping`.
 
@@ -376,6 +389,7 @@ class Run:
             frames: counted from 0, that warps will lead to or from. After a fit their anchors
                 correct the field; in a long video those of some, as each pass through all frames.
         """
+        check_frames(frames, self.store)
         wanted = sorted(set(frames)) if self.fitted else []
         most = max(1, ANCHORED // self.store.num_frames)
         chosen = [int(part[len(part) // 2]) for part in np.array_split(wanted, most) if len(part)]
@@ -409,6 +423,7 @@ class Run:
         """The same, lightened or with more contrast where it needs that to be followed."""
         return self._cached("legible_video", self.video.legible)
 
+    @validate_arguments
     def paint(
         self,
         pictures: Mapping[int, np.ndarray],
@@ -435,6 +450,7 @@ class Run:
         >>> edited[100:150, 200:260] = 255, 0, 0  # doctest: +SKIP
         >>> frames = list(run.paint({0: edited}))  # doctest: +SKIP
         """
+        check_pictures(pictures, self.store)
         return self.painted(paintings(pictures, self.video), keep_light, layer)
 
     def painted(
@@ -450,6 +466,7 @@ class Run:
 
         return map_in_order(one, enumerate(self.video.stored()))
 
+    @validate_arguments
     def inpaint(
         self, masks: Mapping[int, np.ndarray], frames: Iterable[int] | None = None
     ) -> Iterator[Inpainted]:
@@ -462,6 +479,8 @@ class Run:
         Raises:
             OmniError: the footage cannot be read.
         """
+        check_masks(masks, self.store)
+        check_frames(frames or (), self.store)
         count, size = len(self.video), self.video.size
         things = [masks[t] > 0 if t in masks else np.zeros(size, bool) for t in range(count)]
         with self._plates() as plates:
@@ -483,6 +502,7 @@ class Run:
         """Integrated chains all over the picture, by which the camera's motion is found."""
         return self._cached("chains", lambda: chain_tracks(self.store))
 
+    @validate_arguments
     def transforms(
         self, frame: int = 0, model: Model = "perspective", query_points: np.ndarray | None = None
     ) -> Transforms:
@@ -500,10 +520,12 @@ class Run:
 
         >>> still = run.transforms().held(tracks)  # doctest: +SKIP
         """
+        check_frames([frame], self.store)
         if query_points is None:
             return lock_background(self.store, self._chains, frame, model)
         return lock_target(self.store, self.tracks(query_points), frame, model)
 
+    @validate_arguments
     def stabilise(
         self, transforms: Transforms, fill: bool = True
     ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
@@ -520,19 +542,29 @@ class Run:
         Raises:
             OmniError: The video cannot be read.
         """
+        if len(transforms.matrices) != self.store.num_frames:
+            raise OmniError(
+                f"the transforms cover {len(transforms.matrices)} frames, but the video has "
+                f"{self.store.num_frames}: use the transforms of this run"
+            )
         camera = self.transforms() if fill else None
         with self._plates() as plates:
             yield from render_stabilized(self.store, plates, transforms, camera)
 
+    @validate_arguments
     def propagation(self, masks: Mapping[int, np.ndarray]) -> Propagation:
         """Labels of some frames, ready to be carried to any other one, in the run's region.
 
         Args:
             masks: by frame, counted from 0: (H, W) uint8 labels, 0 the background, 255 unknown.
         """
-        annotated = {t: self.store.region.cut(labels) for t, labels in masks.items()}
+        check_masks(masks, self.store, labels=True)
+        annotated = {
+            t: self.store.region.cut(np.asarray(labels, np.uint8)) for t, labels in masks.items()
+        }
         return Propagation(annotated, Links(self.store), self.reader.control_points())
 
+    @validate_arguments
     def propagate(
         self, masks: Mapping[int, np.ndarray], unknown: int | None = None
     ) -> Iterator[np.ndarray]:
@@ -545,9 +577,11 @@ class Run:
         Raises:
             OmniError: the footage cannot be read.
         """
+        check_label("unknown", unknown)
         propagation, video = self.propagation(masks), self.legible_video
         return carry_labels(propagation, video, self.device, unknown, self.folder)
 
+    @validate_arguments
     def explain(self, query: Sequence[float]) -> Explanation:
         """Why the track of a query t, y, x is where it is; see `omni.run.explain`.
 
@@ -555,10 +589,12 @@ class Run:
         """
         return self.reader.explain(query)
 
+    @validate_arguments
     def velocity(self, query_points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Velocities `(N, M, 2)` of queries at `(M,)` real times, original pixels per frame."""
         return self.reader.velocity(query_points, times)
 
+    @validate_arguments
     def at(self, time: float, query_points: np.ndarray | None = None) -> Tracks:
         """Where points are at one, possibly fractional, time in frames: `Tracks` with T = 1.
 
@@ -568,7 +604,10 @@ class Run:
         return self.reader.tracks(points, np.array([time]))
 
 
-def load(run: Path | str, device: str | None = None, video: VideoSource | None = None) -> Run:
+@validate_arguments
+def load(
+    run: Path | str, device: torch.device | str | None = None, video: VideoSource | None = None
+) -> Run:
     """Open a preprocessed run without changing its folder.
 
     Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
@@ -582,6 +621,7 @@ def load(run: Path | str, device: str | None = None, video: VideoSource | None =
     Raises:
         OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
     """
+    device = None if device is None else str(device)
     folder = Path(run)
     paths, num_frames = RunPaths(folder), Store.open(folder).num_frames
     if paths.checkpoint.is_file() and not paths.config.is_file():

@@ -11,8 +11,9 @@ from typing import Literal
 import cv2
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 from omni.maths import Timeline, mapped
+from omni.run.checks import check_label
 from omni.run.edits import Edits
 from omni.run.folder import Run, inference_device, protect_inputs, settings_of
 from omni.run.following import can_follow, carry_labels
@@ -27,6 +28,7 @@ from omni.system import (
     make_folder,
     map_in_order,
     progress_bar,
+    validate_arguments,
     watched,
     write_atomic,
 )
@@ -63,6 +65,7 @@ MOST_MASKED = 0.9
 log = logging.getLogger(__name__)
 
 
+@validate_arguments
 def paint_video(
     run: Path | str,
     out: Path | str,
@@ -93,6 +96,8 @@ def paint_video(
         OmniError: a picture of another size or without a frame; nothing is painted, or nothing on
             frames beyond a cut; or as `omni.run.video_of` and `EditOutput`.
     """
+    if pictures is None:
+        reject_options("no --picture is given", frame=frame)
     protect_inputs(out, run, pictures, video)
     out = Path(out)
     check_output_format(out, layer, codec=codec, crf=crf)
@@ -110,6 +115,7 @@ def paint_video(
         output.write(watched(frames, bar.update))
 
 
+@validate_arguments
 def inpaint_video(
     run: Path | str,
     out: Path | str,
@@ -179,6 +185,7 @@ def inpaint_video(
     return unseen / max(1, masked)
 
 
+@validate_arguments
 def propagate_masks(
     run: Path | str,
     out: Path | str,
@@ -202,6 +209,7 @@ def propagate_masks(
         OmniError: no such masks, nothing in them or everything; they are in `out`; pymatting is not
             installed; or as `omni.run.video_of`.
     """
+    check_label("--unknown", unknown)
     out = Path(out)
     protect_inputs(out / "*.png", run, masks, video)
     if matte:
@@ -240,6 +248,7 @@ def propagate_masks(
             bar.update()
 
 
+@validate_arguments
 def stabilise_video(
     run: Path | str,
     out: Path | str,
@@ -278,6 +287,8 @@ def stabilise_video(
     Raises:
         OmniError: no such masks or frame, too few points; or as `omni.run.video_of`.
     """
+    if queries is not None:
+        reject_options("the points already select the target", label=label)
     protect_inputs(out, run, masks, queries, video)
     out, is_table = Path(out), Path(out).suffix.lower() in TRANSFORMS
     if is_table and model == "warp":

@@ -14,7 +14,7 @@ from omni.maths import inside
 from omni.run.exports import export
 from omni.run.folder import Run, held, load, protect_inputs, video_of
 from omni.run.points import cover
-from omni.system import make_folder, progress_bar, replacing, timed, watched
+from omni.system import make_folder, progress_bar, replacing, timed, validate_arguments, watched
 from omni.tracking import Explanation, Tracks
 from omni.video import VideoSource, check_pictures, write_pictures, write_video
 from omni.views import Summaries, draw_moments, draw_tracks, render_videos, value_colors
@@ -27,9 +27,10 @@ SHOWN, NUMBERED = 800, 80
 """About as many tracks as a picture holds, without numbers and with them."""
 
 
+@validate_arguments
 def visualize(
     run: Run | Path | str,
-    video: VideoSource | None = None,
+    video: VideoSource | Path | str | None = None,
     tracks: Tracks | None = None,
     answered: Tracks | None = None,
 ) -> None:
@@ -46,6 +47,10 @@ def visualize(
     """
     with held(run, load) as opened:
         folder, store, output = opened.folder, opened.store, opened.config.output
+        if isinstance(video, Path | str):
+            video = video_of(folder, video)
+        if tracks is not None:
+            tracks = _fit_to_video(tracks, opened)
         if opened.fitted and not (folder / "tracks.npz").is_file():
             export(opened, None, edits=False)
         with timed(folder, "visualize"):
@@ -64,6 +69,7 @@ def visualize(
                 summaries.results(opened.fitted[1], store, shown, opened.report)
 
 
+@validate_arguments
 def draw(
     run: Path | str,
     out: Path | str,
@@ -92,6 +98,8 @@ def draw(
     Raises:
         OmniError: no such run or file, tracks of other frames, or it cannot be written.
     """
+    if trail < 0:
+        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
     protect_inputs(out, run, video, compare, tracks)
     check_pictures(Path(out))
     opened = load(run)
@@ -105,10 +113,7 @@ def draw(
     if compare is not None:
         shown.append(load_prediction(compare, size))
     drawn = []
-    for one in shown:
-        if one.tracks.shape[1] != store.num_frames:
-            count = one.tracks.shape[1]
-            raise OmniError(f"the tracks cover {count} frames, the video {store.num_frames}")
+    for one in [_fit_to_video(each, opened) for each in shown]:
         frames = plate(opened, source)
         if stabilise:
             one, frames = _stabilised(opened, one, frames)
@@ -118,6 +123,7 @@ def draw(
     write_pictures(Path(out), pictures, store.timeline.played, store.timeline.numbers)
 
 
+@validate_arguments
 def explain(
     run: Run | Path | str, query: Sequence[float], out: Path | str | None = None
 ) -> Explanation:
@@ -134,6 +140,8 @@ def explain(
     if out is not None:
         protect_inputs(out, run)
     opened = run if isinstance(run, Run) else load(run)
+    if out is not None and Path(out).suffix.lower() != ".png":
+        raise OmniError(f"cannot write {out}: the explanation is a PNG image, so use NAME.png")
     explanation = opened.reader.explain(query)
     if out is not None:
         make_folder(Path(out).parent)
@@ -141,6 +149,14 @@ def explain(
         with replacing(Path(out)) as temporary:
             Image.fromarray(picture).save(temporary, "PNG")
     return explanation
+
+
+def _fit_to_video(tracks: Tracks, run: Run) -> Tracks:
+    """Rescale tracks to the run's frame size; raise `OmniError` if their length differs."""
+    count = tracks.tracks.shape[1]
+    if count != run.store.num_frames:
+        raise OmniError(f"the tracks cover {count} frames, the video {run.store.num_frames}")
+    return tracks.resized(run.store.video_size)
 
 
 def _overlay_tracks(run: Run, count: int, answered: Tracks | None = None) -> Tracks:

@@ -13,9 +13,11 @@ import torch
 
 from omni import __version__
 from omni.config import Config
+from omni.errors import reject_options
 from omni.evaluation import Method, baseline
 from omni.field import Trainer, fit_progress
 from omni.run.arrays import Video, locate_video
+from omni.run.checks import keep_preprocessing_settings
 from omni.run.edits import Edits
 from omni.run.exports import export
 from omni.run.folder import Run, held, new_run, preprocessed_run, protect_inputs, settings_of
@@ -37,6 +39,7 @@ from omni.system import (
     remove,
     timed,
     torch_threads,
+    validate_arguments,
 )
 from omni.tracking import WEIGHTS, Edit, Reader, Tracks, long_tracks
 from omni.views import Summaries
@@ -53,7 +56,10 @@ __all__ = [
 
 log = logging.getLogger(__name__)
 
+_OPEN_RUN = "an open Run keeps its settings (pass its folder to change them)"
 
+
+@validate_arguments
 def optimize(
     video: Video,
     run: Path | str | None = None,
@@ -116,6 +122,7 @@ def optimize(
     return opened
 
 
+@validate_arguments
 def preprocess_video(
     video: Inputs | Path | str,
     run: Run | Path | str,
@@ -130,6 +137,8 @@ def preprocess_video(
     """
     from omni.preprocess import prepare
 
+    if isinstance(run, Run):
+        reject_options(_OPEN_RUN, config=config, set=overrides)
     folder = run.folder if isinstance(run, Run) else Path(run)
     settings = run.config if isinstance(run, Run) else settings_of(folder, config, overrides)
     inputs = video if isinstance(video, Inputs) else open_inputs(video, folder, settings, masks)
@@ -156,6 +165,7 @@ def preprocess_video(
     return opened
 
 
+@validate_arguments
 def fit(
     run: Run | Path | str,
     config: Config | str | None = None,
@@ -166,7 +176,8 @@ def fit(
 
     Args:
         run: preprocessed run, or its folder; left alone where its fit is finished.
-        config: as in `optimize`; only for a folder, as are `overrides`.
+        config: as in `optimize`; only for a folder, as are `overrides`. Neither may change the
+            preprocessing settings.
         overrides: `section.key=value` texts laid over it.
         refit: fit once more in RUN/refit, with the tracks that were pinned by hand. The first fit
             stays, and answers again as soon as one of those pins is undone.
@@ -174,7 +185,14 @@ def fit(
     Raises:
         OmniError: bad settings, no such run, not preprocessed yet, damaged, or in use.
     """
-    opened = run if isinstance(run, Run) else preprocessed_run(Path(run), config, overrides)
+    if isinstance(run, Run):
+        reject_options(_OPEN_RUN, config=config, set=overrides)
+        opened = run
+    else:
+        settings = settings_of(Path(run), config, overrides)
+        if RunPaths(Path(run)).config.is_file():
+            settings = keep_preprocessing_settings(settings, settings_of(Path(run)), overrides)
+        opened = preprocessed_run(Path(run), settings)
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
@@ -188,6 +206,9 @@ def fit(
     step, finished = fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
         log.info("the fit is finished")
+        if config or overrides:  # output settings can change without a new fit
+            with locked(opened.folder):
+                opened.write_settings()
         if refit:
             Edits(folder).keep(pins)
         return
@@ -249,6 +270,7 @@ def import_matches(run: Run | Path | str, path: Path | str) -> None:
         opened.reload()
 
 
+@validate_arguments
 def track(
     video: Video,
     run: Path | str | None = None,
@@ -301,6 +323,7 @@ def _integrate_chains(run: Run, queries: Queries = None) -> Path:
     return path
 
 
+@validate_arguments
 def track_baseline(
     run: Path | str, path: Path | str, method: Method, queries: Queries = None
 ) -> None:

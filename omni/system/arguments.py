@@ -60,6 +60,8 @@ def _convert(value: Any, hint: Any) -> Any:
     origin, inner = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):
         exact = [kind for kind in inner if kind in type(value).__mro__]
+        if isinstance(value, list | tuple):  # avoids stacking a list of frames
+            exact += [kind for kind in inner if get_origin(kind) is Sequence]
         for kind in exact or inner:
             with suppress(TypeError, ValueError):
                 return _convert(value, kind)

@@ -88,6 +88,10 @@ def test_repeated_list_options_accumulate(monkeypatch, line, expected):
         ("track v.mp4 --frames 1-3 --set data.frames=2-4", "leave out --frames"),
         ("config --config draft --set flow.updates=3", "no effect with flow.provider=search"),
         ("benchmark clips --address auto", "leave out --address"),
+        ("paint run -o a.mp4 --frame 0", "leave out --frame"),
+        ("stabilise run -o a.csv --points 0,1,1 --label 1", "leave out --label"),
+        ("propagate run -o labels --unknown 256", "from 0 to 255"),
+        ("visualize run -o a.mp4 --trail -1", "invalid --trail"),
         ("weights list nothing", "unknown network"),
     ],
 )
