@@ -11,6 +11,7 @@ __all__ = [
     "Codec",
     "Color",
     "ColorSpace",
+    "Device",
     "File",
     "Frames",
     "Groups",
@@ -42,6 +43,7 @@ def given(metavar: str, *aliases: str) -> Any:
     return arg(metavar=metavar, aliases=aliases, help_behavior_hint="")
 
 
+Device = Annotated[str | None, given("DEVICE")]
 File = Annotated[Path | None, given("PATH")]
 Out = Annotated[Path | None, given("PATH", "-o")]
 Result = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]

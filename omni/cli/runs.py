@@ -10,6 +10,7 @@ from omni.cli.options import (
     Codec,
     Color,
     ColorSpace,
+    Device,
     File,
     Frames,
     Groups,
@@ -241,6 +242,7 @@ def export(
     visible_only: bool = False,
     edits: bool = True,
     source: Literal["auto", "fused", "field"] = "auto",
+    device: Device = None,
 ) -> None:
     """Write trajectories or maps of a run, for the program that reads the extension.
 
@@ -273,6 +275,7 @@ def export(
         edits: apply the corrections made by hand
         source: Use the fitted field alone (field), or select among flow chains and the field
             (fused). auto follows the run's output.source setting.
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     import numpy as np
 
@@ -294,7 +297,7 @@ def export(
             no_edits=not edits,
             **options,
         )
-        written = runs.export_maps(run, out, map, reference, grid, v_down, source)
+        written = runs.export_maps(run, out, map, reference, grid, v_down, source, device=device)
         print(f"{written[0]} to {written[-1].name}")
         return
     reject_options("no --map is given", reference=reference, v_down=v_down)
@@ -313,6 +316,7 @@ def export(
         edits,
         source,
         **options,
+        device=device,
     )
     print(out)
 
@@ -376,6 +380,7 @@ def visualize(
     numbers: bool = False,
     compare: File = None,
     tracks: File = None,
+    device: Device = None,
 ) -> None:
     """Draw tracks on the video; without -o, all videos and summaries of a run.
 
@@ -389,6 +394,7 @@ def visualize(
         numbers: write the tracks' numbers
         compare: tracks of another method, drawn beside ours
         tracks: what to draw (default: points all over the picture in every frame)
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
@@ -403,10 +409,10 @@ def visualize(
             compare=compare,
             tracks=tracks,
         )
-        runs.visualize(run)
+        runs.visualize(run, device=device)
         print(run / "overlay.mp4")
         return
-    runs.draw(run, out, video, color, trail, stabilise, numbers, compare, tracks)
+    runs.draw(run, out, video, color, trail, stabilise, numbers, compare, tracks, device=device)
     print(out)
 
 
@@ -435,11 +441,12 @@ def paint(
     video: File = None,
     codec: Codec = None,
     crf: Number = None,
+    device: Device = None,
 ) -> None:
     """Carry what is painted on one frame, or on several, to all frames of the video.
 
     Args:
-        run: run folder, or a video (without a run it is optimised first)
+        run: run folder, or a video (the stages that are needed are run or resumed first)
         picture: picture with transparency, changed copy of a frame, or a folder of them (default:
             what was painted on the page of omni view)
         out: .mp4, .mov, .mkv, .webm, or NAME.####.png, .exr, ... for a file for each frame
@@ -449,10 +456,13 @@ def paint(
         video: what the run was made from, where that has been moved
         codec: video codec (default: that of the source, if the extension allows it)
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
-    runs.paint_video(run, out, picture, frame, keep_light, layer, video, codec=codec, crf=crf)
+    runs.paint_video(
+        run, out, picture, frame, keep_light, layer, video, codec=codec, crf=crf, device=device
+    )
     print(out)
 
 
@@ -469,11 +479,12 @@ def inpaint(
     video: File = None,
     codec: Codec = None,
     crf: Number = None,
+    device: Device = None,
 ) -> None:
     """Remove masked things: other frames show what is behind them.
 
     Args:
-        run: run folder, or a video (without a run it is optimised first)
+        run: run folder, or a video (the stages that are needed are run or resumed first)
         masks: one mask, which is carried to all frames, or a folder or video with one for each
             frame in which the thing is (default: those of the page of omni view)
         out: .mp4, .mov, .mkv, .webm, or NAME.####.png, .exr, ... for a file for each frame
@@ -485,6 +496,7 @@ def inpaint(
         video: what the run was made from, where that has been moved
         codec: video codec (default: that of the source, if the extension allows it)
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
@@ -492,7 +504,17 @@ def inpaint(
         raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
     static = static_mask if static_mask or track_mask else None
     unseen = runs.inpaint_video(
-        run, out, masks, label, holes, plate, video, codec=codec, crf=crf, static_mask=static
+        run,
+        out,
+        masks,
+        label,
+        holes,
+        plate,
+        video,
+        codec=codec,
+        crf=crf,
+        static_mask=static,
+        device=device,
     )
     print(f"{out}: {100 * unseen:.1f} % of what is masked is seen in no frame")
 
@@ -505,21 +527,23 @@ def propagate(
     unknown: Number = None,
     matte: bool = False,
     video: File = None,
+    device: Device = None,
 ) -> None:
     """Carry the masks of one frame, or of several, to all frames.
 
     Args:
-        run: run folder, or a video (without a run it is optimised first)
+        run: run folder, or a video (the stages that are needed are run or resumed first)
         masks: mask of one frame, or a folder with those of some, called as their frames (default:
             those of the page of omni view)
         out: folder to write an indexed PNG to for each frame
         unknown: value of pixels whose label is not sure, such as 255 (default: the likeliest label)
         matte: write soft masks for hair and blur, too, as .exr
         video: what the run was made from, where that has been moved
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
-    runs.propagate_masks(run, out, masks, unknown, matte, video)
+    runs.propagate_masks(run, out, masks, unknown, matte, video, device=device)
     print(out)
 
 
@@ -538,11 +562,12 @@ def stabilise(
     video: File = None,
     codec: Codec = None,
     crf: Number = None,
+    device: Device = None,
 ) -> None:
     """Hold the picture still on a thing, on some points, or on the background.
 
     Args:
-        run: run folder, or a video (without a run it is optimised first)
+        run: run folder, or a video (the stages that are needed are run or resumed first)
         out: .mp4, .mov, .mkv, .webm, NAME.####.png, .exr, ...; or transforms: .csv, .parquet, .nk
         masks: folder or video of masks, or one mask, with the thing (default: the background)
         label: of the thing in the masks, or in those that the run was made with
@@ -555,6 +580,7 @@ def stabilise(
         video: what the run was made from, where that has been moved
         codec: video codec (default: that of the source, if the extension allows it)
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
@@ -562,6 +588,7 @@ def stabilise(
         *(run, out, masks, label, _asked(queries, points), frame, model, smooth, crop, video),
         codec=codec,
         crf=crf,
+        device=device,
     )
     print(f"{out}: {100 * unseen:.1f} % of the pictures is seen in no frame" if unseen else out)
 
@@ -589,11 +616,12 @@ def measure(
     window: int = 40,
     tensor: Tensor = "green-lagrange",
     video: File = None,
+    device: Device = None,
 ) -> None:
     """Speeds, distances and angles of points, or the strain of a surface, with error bars.
 
     Args:
-        run: run folder, or a video (without a run it is optimised first)
+        run: run folder, or a video (the stages that are needed are run or resumed first)
         out: .csv, .parquet; a plot .png, .svg, .pdf; a video .mp4. Strain: also .npz, NAME.####.exr
         queries: file of points; see omni export
         points: single points t,y,x such as 0,240.5,200.5
@@ -614,6 +642,7 @@ def measure(
         window: over which strain is averaged, pixels
         tensor: Green and Lagrange's, or for small deformations
         video: what the run was made from, where that has been moved
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
     from omni.video import parse_region
@@ -635,7 +664,7 @@ def measure(
             cutoff=cutoff,
         )
         part = parse_region(region) if region else None
-        runs.measure_strain(run, out, part, reference, step, window, tensor, video)
+        runs.measure_strain(run, out, part, reference, step, window, tensor, video, device=device)
     else:
         asked = _asked(queries, points)
         if asked is None:
@@ -649,7 +678,9 @@ def measure(
             tensor=tensor != "green-lagrange",
         )
         known = scale, plane, axis, still, fps, cutoff, video
-        runs.measure_points(run, out, asked, names, distance, angle, frequency, *known)
+        runs.measure_points(
+            run, out, asked, names, distance, angle, frequency, *known, device=device
+        )
     print(out)
 
 
@@ -781,7 +812,11 @@ def points(
 
 
 def explain(
-    run: Positional[Path], /, point: Annotated[str, arg(metavar="T,Y,X")], out: Out = None
+    run: Positional[Path],
+    /,
+    point: Annotated[str, arg(metavar="T,Y,X")],
+    out: Out = None,
+    device: Device = None,
 ) -> None:
     """Say why a track is where it is: what it follows, how surely, and why it is hidden.
 
@@ -789,12 +824,13 @@ def explain(
         run: run folder
         point: t,y,x such as 0,240.5,200.5
         out: picture of the frames that matter (default: RUN/explained.png)
+        device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni import run as runs
 
     (query,) = runs.parse_points([point]).tolist()
     picture = out or run / "explained.png"
-    print(runs.explain(run, query, picture))
+    print(runs.explain(run, query, picture, device=device))
     print(picture)
 
 

@@ -11,7 +11,7 @@ from omni.config import TrackSource
 from omni.errors import OmniError, reject_options
 from omni.evaluation import load_prediction
 from omni.run.checks import check_stride
-from omni.run.folder import Run, load, preprocessed_run, protect_inputs
+from omni.run.folder import Run, as_run, load, preprocessed_run, protect_inputs
 from omni.run.inputs import Queries
 from omni.run.points import cover, label_queries
 from omni.run.protection import ProtectedInputs
@@ -52,6 +52,7 @@ def export(
     stabilise: bool = False,
     edits: bool = True,
     source: TrackSource | Literal["auto"] = "auto",
+    device: str | None = None,
     **options: Any,
 ) -> None:
     """Write trajectories of a run, for the program that reads the extension of the file.
@@ -72,6 +73,7 @@ def export(
         edits: heed the corrections made by hand. Tracks rejected are left out, but for those of a
             dense export, which are hidden; where a track was split, the other point's is added.
         source: Source of the tracks; see `Run.with_source`.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
         options: of `Tracks.save`.
 
     Raises:
@@ -108,7 +110,7 @@ def export(
         )
     chosen.check_options(**options)
     given_names = _check_names(options.get("names"))
-    opened = run if isinstance(run, Run) else load(run)
+    opened = as_run(run, device)
     opened = (opened if edits else opened.uncorrected()).with_source(source)
     output = opened.config.output
     if output.source == "field" and opened.fitted:
@@ -207,6 +209,7 @@ def export_maps(
     grid: int | None = None,
     down: bool = False,
     source: TrackSource | Literal["auto"] = "auto",
+    device: str | None = None,
 ) -> list[Path]:
     """Write dense maps for compositing, one EXR for each frame; see `omni.views.maps`.
 
@@ -219,6 +222,7 @@ def export_maps(
             Default: about as fine as the frames are processed.
         down: whether v of a smart vector points down; see `omni.views.smart_vectors`.
         source: Source of the tracks behind stmap, sigma and visibility; see `Run.with_source`.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such run or frame, or the files cannot be written.
@@ -237,9 +241,10 @@ def export_maps(
         reject_options("only the map smartvector can be flipped", v_down=down)
     make_folder(pattern.parent)
     if kind == "motion":
+        reject_options("the motion map copies stored optical flow", device=device)
         store = preprocessed_run(Path(run)).store
         return write_maps(pattern, store.timeline.numbers, motion_maps(store), half=True)
-    opened = load(run).with_source(source)
+    opened = load(run, device=device).with_source(source)
     timeline = opened.store.timeline
     chosen = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":

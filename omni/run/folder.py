@@ -79,6 +79,7 @@ if TYPE_CHECKING:  # what it describes with takes seconds to import
 
 __all__ = [
     "Run",
+    "as_run",
     "held",
     "inference_device",
     "load",
@@ -633,6 +634,19 @@ def load(
         log.warning("%s has no fit: only tracks from optical flow are available", folder)
     opened.use_threads()
     return opened
+
+
+def as_run(run: Run | Path | str, device: str | None = None) -> Run:
+    """Load a run folder, or return a run that is already open.
+
+    Raises:
+        OmniError: As `load`, or the run is open on another device than the requested one.
+    """
+    if not isinstance(run, Run):
+        return load(run, device)
+    if device is not None and choose_device(device) != run.device:
+        raise OmniError(f"the run is open on {run.device}: use omni.load(folder, {device!r})")
+    return run
 
 
 def inference_device(config: Config, requested: str | None = None) -> str:

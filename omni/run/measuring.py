@@ -114,11 +114,12 @@ def measure_points(
     fps: float | None = None,
     cutoff: float | None = None,
     video: Path | str | None = None,
+    device: str | None = None,
 ) -> None:
     """Write positions, speeds, distances and angles of points, with standard errors.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: `.csv` or `.parquet`; a plot `.png`, `.svg` or `.pdf`; or a video with the numbers, as
             `omni.video.write_pictures` takes it.
         queries: the points.
@@ -134,6 +135,7 @@ def measure_points(
         fps: at which the camera recorded, where the file says another rate.
         cutoff: of the low-pass filter, see `omni.measurement.measure`.
         video: what the run was made from, where that has been moved.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: a text that means nothing, a point that is hidden throughout, a scale without
@@ -175,7 +177,7 @@ def measure_points(
     times, moment = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
     check_cutoff(cutoff, times, moment)
     _ground(source.size, Transforms.none(len(source)), length, rectangle, direction)
-    opened = open_run(run, source)
+    opened = open_run(run, source, device=device)
     tracks, hold = opened.tracks(points), _still(opened, still, masks)
     ground = _ground(source.size, hold, length, rectangle, direction)
     held = hold.held(tracks)
@@ -236,11 +238,12 @@ def measure_strain(
     window: int = 40,
     tensor: Tensor = "green-lagrange",
     video: Path | str | None = None,
+    device: str | None = None,
 ) -> None:
     """Write displacement and strain of a surface in every frame.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: `.npz`, `.csv`, `.parquet`, `NAME.####.exr` for a map of each frame; or pictures of the
             largest principal strain, as `omni.video.write_pictures` takes them.
         region: left, top, width and height of what is measured, pixels; default all.
@@ -249,6 +252,7 @@ def measure_strain(
         window: side of the square over which strain is averaged, pixels.
         tensor: Green and Lagrange's, or that of small deformations.
         video: what the run was made from, where that has been moved.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such frame or region, a single frame; or as `omni.run.video_of`.
@@ -271,7 +275,7 @@ def measure_strain(
     points = _grid(region, source.size, step)
     if len(source) < 2:
         raise OmniError(f"{source.path} has one frame: nothing is strained in it")
-    opened = open_run(run, source)
+    opened = open_run(run, source, device=device)
     with progress_bar("strain", len(source), unit="frames") as bar:
         found = list(watched(strain_maps(opened, points, first, window, tensor), bar.update))
     maps = {name: np.stack([one[name] for one in found]) for name in found[0]}

@@ -76,11 +76,12 @@ def paint_video(
     video: Path | str | None = None,
     codec: str | None = None,
     crf: int | None = None,
+    device: str | None = None,
 ) -> None:
     """Write a video with what is painted on one or several of its frames on all of them.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`.
         pictures: one of the size of the video, or a folder of them: with transparency, or changed
             copies of frames, whose difference counts; default what was painted on the page.
@@ -91,6 +92,7 @@ def paint_video(
         video: what the run was made from, where that has been moved.
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
         crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: a picture of another size or without a frame; nothing is painted, or nothing on
@@ -110,7 +112,7 @@ def paint_video(
     _check_shots(given, folder, source)
     adds_color = any(np.ptp(each.layer[..., :3], axis=2).any() for each in painted)
     output = EditOutput(out, source, "layer" if layer else "edited", codec, crf, adds_color)
-    frames = open_run(run, source).painted(painted, keep_light, layer)
+    frames = open_run(run, source, device=device).painted(painted, keep_light, layer)
     with progress_bar("painting", len(source), unit="frames") as bar:
         output.write(watched(frames, bar.update))
 
@@ -127,11 +129,12 @@ def inpaint_video(
     codec: str | None = None,
     crf: int | None = None,
     static_mask: bool | None = None,
+    device: str | None = None,
 ) -> float:
     """Write a video in which masked things are replaced by what other frames show behind them.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`.
         masks: one mask, which is carried to all frames, or a folder or video of masks for each
             frame in which the thing is; no input of the run; default those of the page, too.
@@ -143,6 +146,7 @@ def inpaint_video(
         crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
         static_mask: True applies the mask (the union of several) to every frame without tracking
             it; False tracks it. By default, a single mask over a fixed logo is recognized.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Returns:
         the share of all that is masked that no frame shows: OpenCV continues its surroundings.
@@ -166,11 +170,13 @@ def inpaint_video(
     if static_mask or (static_mask is None and _is_logo_mask(things, source)):
         things = dict.fromkeys(range(len(source)), reduce(np.logical_or, things.values()))
     elif static_mask is False or masks is None or len(found) == 1:
-        things = things_in(dict(enumerate(_carried(folder, source.legible(), found))), label)
+        things = things_in(
+            dict(enumerate(_carried(folder, source.legible(), found, device=device))), label
+        )
     if plate is None and len(things) < len(source):
         left = len(source) - len(things)
         log.warning("%d of %d frames have no mask and stay as they are", left, len(source))
-    opened, unseen = open_run(run, source), 0
+    opened, unseen = open_run(run, source, device=device), 0
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
@@ -193,17 +199,19 @@ def propagate_masks(
     unknown: int | None = None,
     matte: bool = False,
     video: Path | str | None = None,
+    device: str | None = None,
 ) -> None:
     """Write the labels of one or several annotated frames for all frames.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: folder for an indexed PNG for each frame, called as the frame.
         masks: one mask, or a folder with those of some frames; no input of the run; default those
             that were painted on the page.
         unknown: the value of pixels whose label is not sure; default the likeliest label.
         matte: write soft masks, too, for hair and blur: NAME.exr, or LABEL/NAME.exr of several.
         video: what the run was made from, where that has been moved.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such masks, nothing in them or everything; they are in `out`; pymatting is not
@@ -224,7 +232,7 @@ def propagate_masks(
         what = "label everything alike" if kinds - {0} else "are empty"
         raise OmniError(f"the masks in {masks or folder} {what}: mask a thing, leave the rest 0")
     things, legible = sorted(kinds - {0}), source.legible()
-    carried = _carried(folder, legible, annotated, unknown)
+    carried = _carried(folder, legible, annotated, unknown, device=device)
 
     def softened(frame: tuple[np.ndarray, np.ndarray]) -> tuple[np.ndarray, list[np.ndarray]]:
         labels, plate = frame
@@ -262,11 +270,12 @@ def stabilise_video(
     video: Path | str | None = None,
     codec: str | None = None,
     crf: int | None = None,
+    device: str | None = None,
 ) -> float:
     """Write a video in which an object, a region or the background holds still.
 
     Args:
-        run: run folder, or a video, which is optimised first where it has no run.
+        run: Run folder or video; see `omni.run.opening.open_run`.
         out: a video file or `NAME.####.EXT`; see `omni.video.EditOutput`; or the
             transforms as a table (`.csv`, `.parquet`) or a CornerPin2D of Nuke (`.nk`).
         masks: folder or video of masks, or one mask, with the object; no input of the run.
@@ -280,6 +289,7 @@ def stabilise_video(
         video: what the run was made from, where that has been moved.
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
         crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Returns:
         the share of the pictures that no frame shows, which is black.
@@ -305,7 +315,9 @@ def stabilise_video(
     kept = None if frame is None else source.timeline.index(frame)
     found = None if masks is None else load_masks(masks, source)
     tracks_object = any(option is not None for option in (masks, label, queries))
-    opened = open_run(run, source, RunStage.FIT if tracks_object else RunStage.PREPROCESS)
+    opened = open_run(
+        run, source, RunStage.FIT if tracks_object else RunStage.PREPROCESS, device=device
+    )
     points = None if queries is None else opened.queries(queries)
     if found is not None or label is not None:
         points = object_queries(opened, found, label, kept)
@@ -384,16 +396,21 @@ def _write_transforms(out: Path, transforms: Transforms, source: VideoSource) ->
 
 
 def _carried(
-    folder: Path, legible: VideoSource, masks: dict[int, np.ndarray], unknown: int | None = None
+    folder: Path,
+    legible: VideoSource,
+    masks: dict[int, np.ndarray],
+    unknown: int | None = None,
+    device: str | None = None,
 ) -> Iterator[np.ndarray]:
     """Propagate masks to labels (H, W) uint8 of all frames; compute flow only without SAM 2."""
-    cut, device = legible.region(0).cut, choose_device(inference_device(settings_of(folder)))
+    cut = legible.region(0).cut
+    sam_device = choose_device(inference_device(settings_of(folder), device))
     propagation = Propagation({t: cut(labels) for t, labels in masks.items()})
     run = folder if is_preprocessed(folder, legible) else None
-    if not can_follow(propagation, device, run):
-        opened = open_run(folder, legible, RunStage.PREPROCESS)
+    if not can_follow(propagation, sam_device, run):
+        opened = open_run(folder, legible, RunStage.PREPROCESS, device=device)
         propagation, run = opened.propagation(masks), folder
-    return carry_labels(propagation, legible, device, unknown, run)
+    return carry_labels(propagation, legible, sam_device, unknown, run)
 
 
 def _is_logo_mask(masks: dict[int, np.ndarray], source: VideoSource) -> bool:

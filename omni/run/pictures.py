@@ -12,9 +12,17 @@ from omni.errors import OmniError
 from omni.evaluation import load_prediction
 from omni.maths import inside
 from omni.run.exports import export
-from omni.run.folder import Run, held, load, protect_inputs, video_of
+from omni.run.folder import Run, as_run, load, protect_inputs, video_of
 from omni.run.points import cover
-from omni.system import make_folder, progress_bar, replacing, timed, validate_arguments, watched
+from omni.system import (
+    locked,
+    make_folder,
+    progress_bar,
+    replacing,
+    timed,
+    validate_arguments,
+    watched,
+)
 from omni.tracking import Explanation, Tracks
 from omni.video import VideoSource, check_pictures, write_pictures, write_video
 from omni.views import Summaries, draw_moments, draw_tracks, render_videos, value_colors
@@ -33,6 +41,7 @@ def visualize(
     video: VideoSource | Path | str | None = None,
     tracks: Tracks | None = None,
     answered: Tracks | None = None,
+    device: str | None = None,
 ) -> None:
     """Write the overlay of a run, and once it is fitted colour, depth and TensorBoard summaries.
 
@@ -41,11 +50,13 @@ def visualize(
         video: what it was made from, to draw on; None: as `draw`.
         tracks: what is drawn; default points all over the picture in every frame.
         answered: tracks just read out of the run without corrections, which need not be again.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such run, not preprocessed, damaged, in use, or it cannot be written.
     """
-    with held(run, load) as opened:
+    opened = as_run(run, device)
+    with locked(opened.folder):
         folder, store, output = opened.folder, opened.store, opened.config.output
         if isinstance(video, Path | str):
             video = video_of(folder, video)
@@ -80,6 +91,7 @@ def draw(
     numbered: bool = False,
     compare: Path | str | None = None,
     tracks: Path | str | None = None,
+    device: str | None = None,
 ) -> None:
     """Draw tracks on the video of a run.
 
@@ -94,6 +106,7 @@ def draw(
         numbered: write each track's number beside it.
         compare: tracks of another method, drawn on the same frames beside ours.
         tracks: what to draw; default a set that covers the picture in all frames.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such run or file, tracks of other frames, or it cannot be written.
@@ -102,7 +115,7 @@ def draw(
         raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
     protect_inputs(out, run, video, compare, tracks)
     check_pictures(Path(out))
-    opened = load(run)
+    opened = load(run, device=device)
     source = None if video is None else video_of(opened.folder, video)
     store, size = opened.store, opened.store.video_size
     shown = [
@@ -125,7 +138,10 @@ def draw(
 
 @validate_arguments
 def explain(
-    run: Run | Path | str, query: Sequence[float], out: Path | str | None = None
+    run: Run | Path | str,
+    query: Sequence[float],
+    out: Path | str | None = None,
+    device: str | None = None,
 ) -> Explanation:
     """Why the track of a query t, y, x is where it is.
 
@@ -133,13 +149,14 @@ def explain(
         run: preprocessed, or its folder, which is only read.
         query: of the track.
         out: `.png` with what lies around the point in the frames that matter.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
         OmniError: no such run, the query lies outside of it, or the picture cannot be written.
     """
     if out is not None:
         protect_inputs(out, run)
-    opened = run if isinstance(run, Run) else load(run)
+    opened = as_run(run, device)
     if out is not None and Path(out).suffix.lower() != ".png":
         raise OmniError(f"cannot write {out}: the explanation is a PNG image, so use NAME.png")
     explanation = opened.reader.explain(query)

@@ -196,6 +196,20 @@ def test_run_is_read_on_its_own_device(monkeypatch):
     assert omni.load(RUN, "auto").device.type == "cuda"
 
 
+def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
+    preprocess_video("clip", RUN)
+    (RUN / "config.yaml").write_text(to_yaml(settings_of(RUN, None, ["device=cuda:99"])))
+    run_command("export -o out/tracks.npz --device cpu", RUN)
+    assert "cuda:99" not in caplog.text
+    omni.load(RUN)
+    assert "'cuda:99' is unavailable" in caplog.text
+    editing = [line for line in COMMANDS if "-o out" in line]
+    for line in *editing, "export -o t.npz", "visualize", "explain --point 0,9,9":
+        with pytest.raises(SystemExit):
+            run_command(f"{line} --device abacus", RUN)
+        assert "'abacus' is not one of" in capsys.readouterr().err, line
+
+
 def test_array_gives_the_tracks_of_the_same_frames_on_disk():
     expected = omni.Tracks.load(omni.track("clip")).tracks
     path = omni.track(FRAMES[:3], None, "cpu", SETTINGS)
