@@ -20,7 +20,8 @@ DOCUMENTS = [REPO / "README.md", REPO / "CONTRIBUTING.md", *sorted((REPO / "docs
 
 FILE = re.compile(r"([\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::([\w.]+))?")
 MADE = re.compile(
-    r"(report|results|manifest|outcome|edits|points|anchors\.partial)\.json|config\.yaml|log\.txt"
+    r"(report|results|manifest|inputs|outcome|edits|points|anchors\.partial)\.json"
+    r"|config\.yaml|log\.txt"
 )
 """Files of a run, of which documents speak as well."""
 EXAMPLES = re.compile(r"NAME|THEME|LIST|^(tracks|t|q)\.")

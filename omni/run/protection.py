@@ -156,7 +156,7 @@ def _is_run(folder: Path) -> bool:
         settings = folder / "config.yaml"
         if to_yaml(load_config(str(settings))) == settings.read_text(encoding="utf-8"):
             return True
-    return any((folder / "store" / name).is_file() for name in ("evidence.npy", "frames.done"))
+    return any(os.path.isfile(folder / "store" / name) for name in ("evidence.npy", "frames.done"))
 
 
 def _is_run_entry(path: Path) -> bool:

@@ -54,7 +54,7 @@ def test_masks_that_label_nothing_are_refused(plate_run, tmp_path, value, told):
     write_labels(tmp_path / NAMES[0], np.full((96, 128), value, np.uint8))
     with pytest.raises(OmniError, match=told):
         runs.propagate_masks(plate_run.folder, tmp_path / "out", tmp_path / NAMES[0])
-    with pytest.raises(OmniError, match="write to another folder"):
+    with pytest.raises(OmniError, match="would overwrite the input"):
         runs.propagate_masks(plate_run.folder, tmp_path, tmp_path / NAMES[0])
 
 
