@@ -22,14 +22,14 @@ from PIL import Image
 
 from omni.config import Config, TrackSource, load_config, preset_for, to_yaml
 from omni.errors import OmniError
-from omni.field import Field, LongTracks, load_field
+from omni.field import Field, load_field
 from omni.run.checks import check_frames, check_label, check_masks, check_pictures, check_stride
 from omni.run.edits import Edits, check_edits
 from omni.run.following import carry_labels
 from omni.run.inputs import Queries, check_output, default_folder
 from omni.run.layout import RunPaths
 from omni.run.protection import ProtectedInputs
-from omni.run.stabilization import lock_background, lock_target, render_stabilized
+from omni.run.stabilization import SceneTracks, estimate_transforms, render_stabilized, track_scene
 from omni.run.state import RunState, source_of
 from omni.store import Store
 from omni.system import (
@@ -55,7 +55,6 @@ from omni.tracking import (
     Tracks,
     anchor_stage,
     answer_anchors,
-    chain_tracks,
     node_grid,
     read_queries,
 )
@@ -498,10 +497,9 @@ class Run:
                 plates[t] = plate
             yield plates
 
-    @property
-    def _chains(self) -> LongTracks:
-        """Integrated chains all over the picture, by which the camera's motion is found."""
-        return self._cached("chains", lambda: chain_tracks(self.store))
+    def _track_scene(self) -> dict[int, SceneTracks]:
+        """Return the tracks of each shot, from which the camera motion is estimated."""
+        return self._cached("scene", lambda: track_scene(self.store))
 
     @validate_arguments
     def transforms(
@@ -509,7 +507,8 @@ class Run:
     ) -> Transforms:
         """Estimate the transforms that align the background or a target to a reference frame.
 
-        Logs a warning if most points of the target are lost in some frames.
+        Shots that do not contain `frame` are aligned to the frame of their first query or, without
+        queries, to the background of their first frame. Logs a warning where the target is lost.
 
         Args:
             frame: Index of the reference frame.
@@ -522,9 +521,8 @@ class Run:
         >>> still = run.transforms().held(tracks)  # doctest: +SKIP
         """
         check_frames([frame], self.store)
-        if query_points is None:
-            return lock_background(self.store, self._chains, frame, model)
-        return lock_target(self.store, self.tracks(query_points), frame, model)
+        target = None if query_points is None else self.tracks(query_points)
+        return estimate_transforms(self.store, self._track_scene, target, frame, model)
 
     @validate_arguments
     def stabilise(

@@ -324,7 +324,11 @@ def stabilise_video(
     if kept is None:
         kept = 0 if points is None else int(points[0, 0])
     transforms = opened.transforms(kept, model, points)
-    transforms = transforms.smoothed(window) if window else transforms
+    if window:
+        times = source.timeline.seconds * source.timeline.fps
+        transforms = transforms.smoothed(
+            window, source.size, times if np.isfinite(times).all() else None
+        )
     transforms = transforms.cropped(source.size) if crop else transforms
     if output is None:
         _write_transforms(out, transforms, source)

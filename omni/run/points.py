@@ -132,8 +132,9 @@ def object_queries(
         )
         raise OmniError(f"the object is in {where}: choose another label or frame")
     others = [shown[k] for k in evenly(len(shown), ROUNDS)]
+    shot_starts = [shown[k] for k in np.unique(store.shots[shown], return_index=True)[1]]
     parts = []
-    for t in dict.fromkeys([first, *others]):
+    for t in dict.fromkeys([first, *shot_starts, *others]):
         rows, columns = np.nonzero(things[t])
         some = evenly(len(rows), ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
         xy = np.stack([columns[some], rows[some]], -1) + 0.5

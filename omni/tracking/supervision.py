@@ -47,12 +47,12 @@ def long_tracks(
     return LongTracks.joined(parts)
 
 
-def chain_tracks(store: Store) -> LongTracks:
-    """Integrated chains from a grid of points on every 8th frame (see `omni.tracking.integration`).
+def chain_tracks(store: Store, frames: np.ndarray | None = None) -> LongTracks:
+    """Chain flows from a grid of points on the given frames, by default every 8th.
 
-    A track is used as far as its chain is STRICT, which is farther than any stored flow.
+    A track is used as far as its chain is STRICT (see `omni.tracking.integration`).
     """
-    frames = np.arange(0, store.num_frames, TRACK_FRAMES)
+    frames = np.arange(0, store.num_frames, TRACK_FRAMES) if frames is None else frames
     area = store.size[0] * store.size[1]
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_TRACKS))))
     points = pixel_centers(store.size, stride).reshape(-1, 2)

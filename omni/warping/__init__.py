@@ -7,6 +7,7 @@ labelled things (`Propagation`), and the points of another video (`PointSet`). M
 """
 
 from omni.warping.difference import extract_edit
+from omni.warping.dominant_motion import weigh_dominant_motion
 from omni.warping.inpainting import Inpainted, Inpainting
 from omni.warping.logos import covers_static_logo
 from omni.warping.motion import still_pixels
@@ -38,4 +39,5 @@ __all__ = [
     "soft_mask",
     "still_picture",
     "still_pixels",
+    "weigh_dominant_motion",
 ]

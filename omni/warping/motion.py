@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.maths import inside, length, pixel_centers
+from omni.maths import Region, inside, length, mapped, pixel_centers
 from omni.tracking import Links
 from omni.warping.refinement import discounted
 
@@ -95,10 +95,25 @@ def own_speed(t: int, links: Links, masked: np.ndarray) -> np.ndarray:
     return cv2.dilate(speed.reshape(size), np.ones((3, 3), np.uint8))
 
 
-def still_pixels(t: int, links: Links, size: tuple[int, int]) -> np.ndarray:
-    """(H, W) bool, what moves with the background, or is not known to move otherwise."""
-    speed = own_speed(t, links, np.zeros(size, bool))
-    return cv2.resize(speed, size[::-1]) < OWN
+def still_pixels(t: int, links: Links, region: Region, camera: np.ndarray) -> np.ndarray:
+    """Return the (H, W) bool mask of the video's pixels that are not known to move on their own.
+
+    Args:
+        t: Index of the frame.
+        links: Stored flows.
+        region: Part of the video that the flows cover.
+        camera: (T, 3, 3) matrices that align the background, in pixels of the video.
+    """
+    grid = pixel_centers(links.size, STEP)
+    points = grid.reshape(-1, 2)
+    deviation = np.zeros(len(points))
+    for other in (t + step for gap in links.gaps[:2] for step in (-gap, gap)):
+        if links.stored(t, other):
+            expected = mapped(np.linalg.solve(camera[other], camera[t]), region.original(points))
+            deviation += length(region.original(links.follow(t, other, points)[0]) - expected)
+    # Fit only the half that follows the camera best, or a large object could pass as background.
+    speed = own_speed(t, links, (deviation > np.median(deviation)).reshape(grid.shape[:2]))
+    return region.laid(cv2.resize(speed, region.extent[::-1]) < OWN, True)
 
 
 def _departures(

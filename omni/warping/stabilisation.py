@@ -5,14 +5,13 @@ to stay. Letters: N points, T frames, H x W the size of a frame. Positions are p
 original video.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, get_args
 
 import cv2
 import numpy as np
 from scipy.interpolate import RBFInterpolator
-from scipy.ndimage import gaussian_filter1d
 from scipy.spatial import cKDTree
 from scipy.spatial.distance import cdist
 
@@ -30,7 +29,8 @@ from omni.maths import (
 )
 from omni.tracking import Tracks
 from omni.video import in_type
-from omni.warping.inpainting import continued, nearness, sources
+from omni.warping.camera_path import interpolate_path, smooth_path
+from omni.warping.inpainting import continued
 
 __all__ = ["Model", "Transforms", "hold_still", "still_picture"]
 
@@ -55,8 +55,11 @@ LEAST_SIGMA = 0.05
 MOST_ANCHORS = 1000
 """Points of a warp; the time of a spline grows with the cube of their number."""
 
+MIN_ANCHOR_WEIGHT = 0.01
+"""A warp of the background ignores tracks with a lower weight: they lie on moving objects."""
+
 LEAST_SHOWN = 0.25
-"""Share of those below which a frame's hidden points count as well."""
+"""Visible fraction of a warp's points below which the occluded ones are used as well."""
 
 FOLDS, ALONE = 0.05, 4.0
 """Share of the others with which a point of a warp may fold the picture, and how many usual
@@ -81,8 +84,17 @@ STEP = 8
 BORDER = np.ones((15, 15), np.uint8)
 """Around what another frame adds, where light is compared."""
 
-LEAST = 0.0002
-"""Share of the picture that another frame must add at its borders."""
+FILL_CANDIDATES = 32
+"""Number of nearby frames, and of frames spread over the shot, searched for border pixels."""
+
+FILL_SAMPLES = 512
+"""Number of missing pixels on which the coverage of a candidate frame is estimated."""
+
+FILL_HALF_WEIGHT_FRAMES = 60.0
+"""Distance in time at which the coverage of a candidate frame counts half."""
+
+FILL_ATTEMPTS = 8
+"""Number of frames searched for the background behind a moving object before it is inpainted."""
 
 
 @dataclass(frozen=True)
@@ -95,18 +107,32 @@ class Transforms:
         anchors: (N, 2) places at which `bends` are known; none unless what holds still bends.
         bends: (N, T, 2) by how much each frame shows them beside the place that its matrix gives;
             NaN where it is not known.
+        shots: (T,) shot of each frame. Every shot has its own reference frame.
     """
 
     matrices: np.ndarray
     views: np.ndarray
     anchors: np.ndarray
     bends: np.ndarray
+    shots: np.ndarray
 
     @classmethod
     def none(cls, count: int) -> "Transforms":
         """Those of so many frames that leave everything where it is."""
         still = np.tile(np.eye(3), (count, 1, 1))
-        return cls(still, still, np.empty((0, 2)), np.empty((0, count, 2)))
+        return cls(still, still, np.empty((0, 2)), np.empty((0, count, 2)), np.zeros(count, int))
+
+    @classmethod
+    def join(cls, parts: Mapping[int, "Transforms"], shots: np.ndarray) -> "Transforms":
+        """Combine the transforms of individual shots, given the (T,) shot of each frame."""
+        matrices, views = np.tile(np.eye(3), (2, len(shots), 1, 1))
+        bends = []
+        for shot, part in parts.items():
+            matrices[shots == shot], views[shots == shot] = part.matrices, part.views
+            bends.append(np.full((len(part.anchors), len(shots), 2), np.nan))
+            bends[-1][:, shots == shot] = part.bends
+        anchors = np.concatenate([part.anchors for part in parts.values()])
+        return cls(matrices, views, anchors, np.concatenate(bends), shots)
 
     @property
     def whole(self) -> np.ndarray:
@@ -116,7 +142,13 @@ class Transforms:
     def apply(self, xy: np.ndarray, times: np.ndarray | None = None) -> np.ndarray:
         """Positions (..., M, 2) at times (M,) in frames, default all of them, in the picture."""
         times = np.arange(len(self.matrices)) if times is None else np.asarray(times, np.float64)
-        matrices, views = (_between_frames(each, times) for each in (self.matrices, self.views))
+        frames = np.arange(len(self.shots))
+        spans_cut = np.isin(np.floor(times), np.flatnonzero(np.diff(self.shots)))
+        times = np.where(spans_cut, np.rint(times), times)
+        matrices, views = (
+            piecewise_linear(times, frames, each.reshape(-1, 9)).reshape(-1, 3, 3)
+            for each in (self.matrices, self.views)
+        )
         still = mapped(matrices, xy)
         if len(self.anchors):
             bendings = [self._bending(t) for t in np.rint(times).astype(int)]
@@ -137,8 +169,8 @@ class Transforms:
 
     def places(self, t: int, size: tuple[int, int]) -> np.ndarray:
         """(H, W, 2) where frame t has each pixel of the picture."""
-        still = mapped(np.linalg.inv(self.views[t]), pixel_centers(size).astype(np.float64))
-        found = mapped(np.linalg.inv(self.matrices[t]), still)
+        inverse = np.linalg.inv(self.views[t] @ self.matrices[t])
+        found = cv2.perspectiveTransform(pixel_centers(size).astype(np.float64), inverse)
         if len(self.anchors):
             coarse = mapped(np.linalg.inv(self.views[t]), pixel_centers(size, STEP))
             found += _enlarged(self._bending(t)(coarse).astype(np.float32), size)
@@ -152,35 +184,42 @@ class Transforms:
         picture, seen = _taken(frame, places)
         return in_type(np.where(seen[..., None], picture, 0), frame.dtype), seen
 
-    def smoothed(self, frames: float) -> "Transforms":
-        """Those that leave the slow part of the motion, as a calm camera would: Gaussian in time,
-        over about so many frames.
+    def smoothed(
+        self, frames: float, size: tuple[int, int], times: np.ndarray | None = None
+    ) -> "Transforms":
+        """Return transforms that follow a smoothed camera path between cuts.
+
+        Args:
+            frames: Smoothing window in frames: twice the standard deviation of a Gaussian.
+            size: (H, W) of a frame.
+            times: (T,) timestamps in nominal frame periods. Defaults to a constant frame rate.
         """
-        ends = ((len(self.matrices) - 1,) * 2, (0, 0), (0, 0))
-        motion = np.pad(self.matrices, ends, "reflect", reflect_type="odd")  # which goes on there
-        calm = gaussian_filter1d(motion, frames / 2, axis=0)[ends[0][0] :][: len(self.matrices)]
-        return replace(self, views=np.linalg.inv(calm))
+        indices, center = np.arange(len(self.shots)), np.divide(size[::-1], 2)
+        times = indices if times is None else times
+        parts = np.split(indices, np.flatnonzero(np.diff(self.shots)) + 1)
+        paths = [smooth_path(self.matrices[at], times[at], frames / 2, center) for at in parts]
+        return replace(self, views=np.linalg.inv(np.concatenate(paths)))
 
     def cropped(self, size: tuple[int, int]) -> "Transforms":
-        """Those that enlarge the picture until every frame fills it.
+        """Return transforms that enlarge each shot until no border shows in frames of size (H, W).
 
         Raises:
-            OmniError: less than a tenth of its width would be left.
+            OmniError: Less than a tenth of the width would remain.
         """
-        filled = np.all(
-            [inside(self.places(t, size), size) for t in range(len(self.matrices))], axis=0
-        )
-        x, y = np.abs(np.moveaxis(pixel_centers(size) - np.divide(size[::-1], 2), -1, 0))
-        away = np.maximum(x / size[1], y / size[0])  # of the middle, half at the border
-        share = 2 * float(away[~filled].min(initial=0.5)) - 2 / min(size)
-        if share < 0.1:
-            raise OmniError(
-                f"nothing in the middle is seen in all {len(self.matrices)} frames: leave out "
-                "--crop, or give --smooth"
-            )
-        zoom = np.diag([1 / share, 1 / share, 1])
-        zoom[:2, 2] = np.divide(size[::-1], 2) * (1 - 1 / share)
-        return replace(self, views=zoom @ self.views)
+        center, views = np.divide(size[::-1], 2), self.views.copy()
+        distance = ((np.abs(pixel_centers(size) - center) - 1) / center).max(-1)
+        for shot in np.unique(self.shots):
+            frames = np.flatnonzero(self.shots == shot).tolist()
+            kept = min(distance[~inside(self.places(t, size), size)].min(initial=1) for t in frames)
+            if kept < 0.1:
+                raise OmniError(
+                    f"cannot crop: the {len(frames)} frames of shot {shot + 1} hardly overlap; "
+                    "omit --crop, or follow the camera with --smooth"
+                )
+            zoom = np.diag([1 / kept, 1 / kept, 1])
+            zoom[:2, 2] = center * (1 - 1 / kept)
+            views[frames] = zoom @ views[frames]
+        return replace(self, views=views)
 
     def _bending(self, t: int) -> Callable[[np.ndarray], np.ndarray]:
         """A function that tells how far frame t shows places (..., 2) from where its matrix does.
@@ -205,28 +244,34 @@ class Transforms:
 
 
 def hold_still(
-    xy: np.ndarray, visible: np.ndarray, sigma: np.ndarray, frame: int, model: Model
+    xy: np.ndarray,
+    visible: np.ndarray,
+    sigma: np.ndarray,
+    frame: int,
+    model: Model,
+    background: np.ndarray | None = None,
 ) -> Transforms:
-    """The transforms that keep tracked points where they are in one frame.
+    """Estimate the transforms that align the tracks of one shot to a reference frame.
 
-    Frames are fitted in the order of their distance from that one; points that it does not show
-    rest where the first frame that does puts them. Then places and transforms are fitted in turns.
-    Where a frame shows too few points, it moves as between the frames around it; a warp goes by
-    where the hidden ones are thought to be.
+    Frames are first fitted outward from the reference frame. The transforms and the stabilized
+    positions are then refined alternately. Frames with too few visible points are interpolated;
+    a warp uses the predicted positions of occluded points there.
 
     Args:
-        xy: (N, T, 2) their positions.
+        xy: (N, T, 2) positions in pixels.
         visible: (N, T) bool.
-        sigma: (N, T) standard deviations, pixels; not finite where nothing is known of them.
-        frame: the one whose picture is kept, counted from 0.
-        model: of their motion.
+        sigma: (N, T) standard deviations in pixels, not finite where unknown.
+        frame: Index of the reference frame.
+        model: Motion model to remove.
+        background: (N,) weights from `weigh_dominant_motion`, if the tracks cover the whole scene.
+            Where all tracks break, as in a whip pan, the alignment then restarts on new ones.
 
     Raises:
-        OmniError: the frame shows too few of them, or they lie in one place or on one line where
-            the model needs more.
+        OmniError: The points in the reference frame are too few, coincident or collinear.
 
-    Source: generalised Procrustes analysis (Gower, 1975), with the weights of Geman and McClure.
+    Source: generalized Procrustes analysis (Gower, 1975) with Geman-McClure weights.
     """
+    prior = np.ones(len(xy)) if background is None else background
     if visible[:, frame].sum() < NEEDED[model]:
         raise OmniError(
             f"{visible[:, frame].sum()} points are seen in the frame that is kept, but the model "
@@ -239,8 +284,9 @@ def hold_still(
         )
     if model == "warp":  # a guess where others would be is wrong by more than they bend
         shown = np.flatnonzero(visible[:, frame])
+        shown = shown[prior[shown] >= min(MIN_ANCHOR_WEIGHT, np.median(prior[shown]))]
         shown = shown[evenly(len(shown), MOST_ANCHORS)]
-        xy, visible, sigma = xy[shown], visible[shown], sigma[shown]
+        xy, visible, sigma, prior = xy[shown], visible[shown], sigma[shown], prior[shown]
         placed = np.isfinite(xy).all(-1) & np.isfinite(sigma)
         visible = visible | (placed & (visible.mean(0) < LEAST_SHOWN))
     count, xy = xy.shape[1], np.where(visible[..., None], xy, np.nan).astype(np.float64)
@@ -249,22 +295,30 @@ def hold_still(
     rest = xy[:, frame].copy()
     for t in sorted(range(count), key=lambda t: abs(t - frame)):
         known = visible[:, t] & np.isfinite(rest[:, 0])
-        if found_now := all(_determined(at[known], model) for at in (rest, xy[:, t])):
-            nearest = matrices[min(np.flatnonzero(found), key=lambda s: abs(s - t), default=t)]
-            matrices[t] = _fitted(xy[known, t], rest[known], sigma[known, t], model, nearest)
-            new = visible[:, t] & ~known
-            rest[new] = mapped(matrices[t], xy[new, t])
-        found[t] = found_now
+        new = visible[:, t] & ~known
+        matrices[t] = matrices[t - np.sign(t - frame)]
+        if all(_determined(at[known], model) for at in (rest, xy[:, t])):
+            matrices[t] = _fitted(
+                xy[known, t], rest[known], sigma[known, t], prior[known], model, matrices[t]
+            )
+        elif background is None or not _determined(xy[new, t], model):
+            continue
+        rest[new], found[t] = mapped(matrices[t], xy[new, t]), True
     for _ in range(ROUNDS):
         weight = np.where(visible & found, 1 / sigma**2, 0)
         still = np.nan_to_num(mapped(matrices, xy))
         rest = (still * weight[..., None]).sum(1) / np.maximum(weight.sum(1), 1e-9)[:, None]
         for t in np.flatnonzero(found).tolist():
             seen = visible[:, t]
-            matrices[t] = _fitted(xy[seen, t], rest[seen], sigma[seen, t], model, matrices[t], 1)
+            matrices[t] = _fitted(
+                xy[seen, t], rest[seen], sigma[seen, t], prior[seen], model, matrices[t], 1
+            )
         matrices = np.linalg.inv(matrices[frame]) @ matrices
         matrices /= matrices[:, 2:, 2:]
-    matrices = _between_frames(matrices[found], np.arange(count), np.flatnonzero(found))
+    if not found.all():
+        poses, pivot = np.linalg.inv(matrices[found]), np.nanmean(xy[:, frame], 0)
+        poses = interpolate_path(poses, np.flatnonzero(found), np.flatnonzero(~found), pivot)
+        matrices[~found] = np.linalg.inv(poses)
     rigid = replace(Transforms.none(count), matrices=matrices)
     if model != "warp":
         return rigid
@@ -281,44 +335,69 @@ def still_picture(
     camera: Transforms | None = None,
     background: Callable[[int], np.ndarray] | None = None,
 ) -> tuple[np.ndarray, np.ndarray]:
-    """What a frame shows of the picture that holds still, with its borders from other frames.
+    """Render a stabilized frame, filling its borders from other frames of the same shot.
 
     Args:
-        t: the frame, counted from 0.
-        plates: T frames (H, W, 3).
-        transforms: of the picture.
-        camera: those by which the background holds still, for the borders; None leaves them black.
-        background: tells (H, W) bool for a frame what does not move on its own; None: all of it.
+        t: Index of the frame.
+        plates: T source frames (H, W, C).
+        transforms: Stabilizing transforms.
+        camera: Transforms that align the background. If None, the borders stay black.
+        background: Returns the (H, W) bool mask of a frame's static pixels. Defaults to all pixels.
 
     Returns:
-        (H, W, 3) in the values of the plates, and (H, W) bool, what no frame shows.
+        The (H, W, C) frame in the dtype of `plates`, and an (H, W) bool mask of uncovered pixels.
     """
     plate, size = plates[t], plates[t].shape[:2]
     places = transforms.places(t, size)
     picture, seen = _taken(plate, places)
-    others, reached = sources(t, len(plates)) if camera else set(), seen.copy()
-    while camera and others:
-        maps = {s: np.linalg.inv(camera.matrices[s]) @ camera.matrices[t] for s in others}
-        some = places[::STEP, ::STEP][~seen[::STEP, ::STEP]]
-        added = {s: inside(mapped(maps[s], some), size).sum() * nearness(s, t) for s in others}
-        best = max(added, key=added.__getitem__)
-        if added[best] * STEP**2 < LEAST * seen.size:
+    maps, reached = _find_fill_sources(t, transforms, camera) if camera else {}, seen.copy()
+    for attempt in range(len(maps)):
+        best = _choose_fill_source(t, maps, places, seen if attempt < FILL_ATTEMPTS else reached)
+        if best is None:
             break
-        there = mapped(maps[best], places)
+        there = cv2.perspectiveTransform(places, maps.pop(best))
         other, shown = _taken(plates[best], there)
         if background is not None:
             shown &= _taken(background(best).astype(np.float32), there)[0] > 0.99
         region = shown & ~seen
         beside = shown & seen & (cv2.dilate(region.astype(np.uint8), BORDER) > 0)
         if beside.any():  # in the same light
-            other += np.median((picture - other)[beside], axis=0)
+            other += np.median(picture[beside] - other[beside], axis=0)
         picture[region] = other[region]
         seen |= shown
         reached |= inside(there, size)
-        others.remove(best)
+    if camera:  # Alignment errors leave slivers along the edges, which are inpainted as well.
+        reached = cv2.morphologyEx(reached.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((5, 5))) > 0
     if (holes := reached & ~seen).any():  # where something moves on its own in every frame
         picture, seen = continued(picture, holes, ~reached), reached
     return in_type(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
+
+
+def _find_fill_sources(t: int, transforms: Transforms, camera: Transforms) -> dict[int, np.ndarray]:
+    """Return the (3, 3) maps from frame t to the frames that may fill its borders."""
+    frames = np.flatnonzero(camera.shots == camera.shots[t])
+    nearest = frames[np.argsort(np.abs(frames - t))[: FILL_CANDIDATES + 1]]
+    reference = frames[np.abs(transforms.matrices[frames] - np.eye(3)).sum((1, 2)).argmin()]
+    sources = {*nearest, *frames[evenly(len(frames), FILL_CANDIDATES)], reference} - {t}
+    return {int(s): np.linalg.solve(camera.matrices[s], camera.matrices[t]) for s in sources}
+
+
+def _choose_fill_source(
+    t: int, maps: Mapping[int, np.ndarray], places: np.ndarray, filled: np.ndarray
+) -> int | None:
+    """Return the frame that best covers the (H, W, 2) places not yet filled; None if none does."""
+    if filled.all():
+        return None
+    # A thin strip beside a large area that no frame covers is only found by sampling the edge.
+    edge = cv2.dilate(filled.astype(np.uint8), np.ones((3, 3))) > filled
+    parts = places[~filled], places[edge]
+    points = np.concatenate([part[evenly(len(part), FILL_SAMPLES)] for part in parts])
+    scores = {
+        s: inside(cv2.perspectiveTransform(points[None], matrix), filled.shape).sum()
+        / (1 + abs(s - t) / FILL_HALF_WEIGHT_FRAMES)
+        for s, matrix in maps.items()
+    }
+    return max(scores, key=scores.__getitem__) if any(scores.values()) else None
 
 
 def _determined(xy: np.ndarray, model: Model) -> bool:
@@ -337,15 +416,17 @@ def _fitted(
     here: np.ndarray,
     there: np.ndarray,
     sigma: np.ndarray,
+    prior: np.ndarray,
     model: Model,
     matrix: np.ndarray,
     rounds: int = ROUNDS,
 ) -> np.ndarray:
-    """The matrix (3, 3) by which points (N, 2) come closest to others, from one that is near."""
+    """Refine the (3, 3) map between (N, 2) points by IRLS, given (N,) prior weights."""
     for _ in range(rounds):
         away = length(mapped(matrix, here) - there)
-        scale = OUTLIER * max(1.5 * float(np.median(away)), float(np.median(sigma)))
-        weight = geman_mcclure(away, scale) / sigma**2
+        median = np.quantile(away, 0.5, weights=prior, method="inverted_cdf")
+        scale = OUTLIER * max(1.5 * float(median), float(np.median(sigma)))
+        weight = prior * geman_mcclure(away, scale) / sigma**2
         matrix = _least_squares(here, there, weight, model)
     return matrix
 
@@ -409,14 +490,6 @@ def _least_squares(
         matrix = np.append(found, [0, 0, 1][len(found) - 6 :]).reshape(3, 3)
     matrix = np.linalg.inv(unit) @ matrix @ unit
     return matrix / matrix[2, 2]
-
-
-def _between_frames(
-    matrices: np.ndarray, times: np.ndarray, frames: np.ndarray | None = None
-) -> np.ndarray:
-    """Matrices (M, 3, 3) at times (M,) from those of some frames, default all."""
-    frames = np.arange(len(matrices)) if frames is None else frames
-    return piecewise_linear(times, frames, matrices.reshape(-1, 9)).reshape(-1, 3, 3)
 
 
 def _taken(picture: np.ndarray, places: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

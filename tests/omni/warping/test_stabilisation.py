@@ -16,7 +16,7 @@ from omni.errors import OmniError
 from omni.maths import Timeline, length, mapped
 from omni.synthetic import make_clip
 from omni.tracking import Tracks
-from omni.warping import Transforms, hold_still, still_picture
+from omni.warping import Transforms, hold_still, still_picture, weigh_dominant_motion
 
 COUNT, FRAME = 12, 4
 
@@ -157,14 +157,113 @@ def test_a_calm_camera_keeps_the_pan_and_loses_the_shaking():
     shaking = np.random.default_rng(2).normal(size=60) * 4
     matrices = np.tile(np.eye(3), (60, 1, 1))
     matrices[:, 0, 2] = 3 * t + shaking
-    calm = Transforms(matrices, np.tile(np.eye(3), (60, 1, 1)), *_none(60)).smoothed(12)
+    calm = from_matrices(matrices).smoothed(12, SIZE)
     seen = 3 * t + shaking - calm.whole[:, 0, 2]  # where the calm camera looks
     assert np.std(seen - 3 * t) < 0.35 * np.std(shaking)
 
 
-def _none(count):
-    none = Transforms.none(count)
-    return none.anchors, none.bends
+def from_matrices(matrices):
+    return replace(Transforms.none(len(matrices)), matrices=matrices)
+
+
+def from_shifts(shifts):
+    return from_matrices(np.array([[[1.0, 0, x], [0, 1, y], [0, 0, 1]] for x, y in shifts]))
+
+
+def make_roll(times, degrees, zoom=1.0):
+    """Return (T, 3, 3) maps of a steady roll and zoom about the center of a 640 x 480 frame."""
+    maps = [cv2.getRotationMatrix2D((320, 240), float(degrees * t), zoom**t) for t in times]
+    return np.array([[*matrix, (0, 0, 1)] for matrix in maps])
+
+
+@pytest.mark.parametrize(("degrees", "zoom"), [(4, 1.0), (-25, 1.0), (0, 1.05), (10, 0.97)])
+def test_smoothing_preserves_steady_motion_despite_dropped_frames(degrees, zoom):
+    times = np.delete(np.arange(34), [9, 20])
+    tilt = np.array([[1.1, 0.1, 0], [0, 1, 0], [2e-4, -1e-4, 1]])
+    to_center, back = from_shifts([(-320, -240), (320, 240)]).matrices
+    path = from_shifts(np.outer(times, (3, -1))).matrices @ make_roll(times, degrees, zoom)
+    smooth = from_matrices(path @ back @ tilt @ to_center).smoothed(24, (480, 640), times)
+    assert np.abs(smooth.whole - np.eye(3)).max() < 1e-6
+
+
+def test_a_roll_keeps_its_scale_while_the_target_is_occluded():
+    rest = np.array([[300.0, 240], [340, 240]])
+    paths = mapped(make_roll(range(COUNT), 15), np.repeat(rest[:, None], COUNT, 1))
+    shown = np.tile(np.abs(np.arange(COUNT) - 6) > 3, (2, 1))
+    transforms = hold_still(paths, shown, np.full(shown.shape, 0.1), 0, "similarity")
+    assert np.abs(transforms.apply(paths) - rest[:, None]).max() < 1e-6
+
+
+def measure_background_drift(paths, shown, shake, model):
+    """Return the largest motion of a static corner point after locking onto the dominant motion."""
+    paths = paths + shake + np.random.default_rng(1).normal(0, 0.1, paths.shape)
+    weights = weigh_dominant_motion(paths, shown, 0.25)
+    transforms = hold_still(paths, shown, np.full(shown.shape, 0.25), 0, model, weights)
+    return np.abs(transforms.apply(60 + shake) - 60 - shake[0]).max()
+
+
+@pytest.mark.parametrize("model", ["translation", "similarity", "affine", "perspective"])
+@pytest.mark.parametrize("center", [(310, 240), (0, 240)], ids=["centered", "at the side"])
+def test_a_large_densely_tracked_foreground_is_ignored(model, center):
+    grid, t = lattice(20), np.arange(16)
+    distance = length(grid - center)
+    on_object = distance < np.quantile(distance, 0.45)
+    swaying = grid[on_object, None] + np.outer(np.sin(t / 3), (10, 0))
+    paths = np.concatenate([np.repeat(grid[~on_object, None], 16, 1), swaying, swaying])
+    shake = np.random.default_rng(0).uniform(-3, 3, (16, 2))
+    assert measure_background_drift(paths, np.ones(paths.shape[:2], bool), shake, model) < 0.25
+
+
+def test_a_passing_object_may_briefly_cover_most_of_the_frame():
+    grid, top = lattice(20), 15.0 * np.arange(48) - 260
+    static = np.repeat(grid[:, None], 48, 1)
+    truck = grid[grid[:, 1] < 320, None] + np.outer(top - 40, (0, 1))
+    shown = np.r_[np.abs(static[..., 1] - top - 140) > 140, np.abs(truck[..., 1] - 240) <= 200]
+    shake = np.random.default_rng(0).uniform(-3, 3, (48, 2))
+    assert measure_background_drift(np.r_[static, truck], shown, shake, "similarity") < 0.25
+
+
+def test_the_background_lock_restarts_after_all_tracks_break():
+    paths = lattice(40)[:, None] + np.random.default_rng(0).uniform(-3, 3, (COUNT, 2))
+    shown = np.arange(len(paths))[:, None] % 2 == np.arange(COUNT) // 6
+    transforms = hold_still(paths, shown, 0.1 * shown, 0, "similarity", np.ones(len(paths)))
+    assert np.ptp(transforms.apply(paths)[:, 6:], axis=1).max() < 1e-6
+
+
+@pytest.mark.parametrize("width", [1, 5])
+@pytest.mark.parametrize("side", [(1, 0), (0, 1), (-1, 0), (0, -1)])
+def test_every_border_is_filled_from_a_distant_reference_frame(side, width):
+    scene = np.random.default_rng(0).integers(1, 256, (60, 80, 3), np.uint8)
+    shifts = np.outer(np.arange(200) != 3, side) * width
+    plates = [scene[6 + y : 54 + y, 6 + x : 70 + x] for x, y in shifts]
+    frame, missing = still_picture(150, plates, from_shifts(shifts), from_shifts(shifts))
+    assert not missing.any()
+    np.testing.assert_array_equal(frame, plates[3])
+
+
+def test_smoothing_cropping_filling_and_interpolation_stop_at_cuts():
+    parts = {0: from_shifts([(0, 0)] * 3), 1: from_shifts([(8, 0)] * 3)}
+    both = Transforms.join(parts, np.repeat([0, 1], 3))
+    assert np.abs(both.smoothed(6, (48, 64)).whole - np.eye(3)).max() < 1e-9
+    np.testing.assert_allclose(both.cropped((48, 64)).whole[2:4, 0, 0], [1, 4 / 3], rtol=0.03)
+    assert still_picture(3, np.ones((6, 48, 64, 3), np.uint8), both, both)[1][:, :8].all()
+    assert both.apply(np.zeros((2, 2)), np.array([2.25, 2.75]))[:, 0].tolist() == [0, 8]
+
+
+def test_every_shot_of_a_run_is_stabilized(tmp_path, caplog):
+    rng, shots = np.random.default_rng(0), np.repeat([0, 1, 2], [9, 5, 6])
+    noise = [cv2.GaussianBlur(rng.normal(size=(80, 100, 3)), (0, 0), 2) for _ in range(3)]
+    shake = rng.integers(0, 5, (len(shots), 2))
+    for t, (shot, (x, y)) in enumerate(zip(shots, shake, strict=True)):
+        frame = 250 * noise[shot][y : y + 64, x : x + 80] + np.roll((80, 120, 170), shot)
+        Image.fromarray(frame.clip(0, 255).astype(np.uint8)).save(tmp_path / f"{t}.png")
+    run = runs.preprocess_video(tmp_path, tmp_path / "run", "draft")
+    places = run.transforms(11, "similarity").apply(40.0 - shake)
+    np.testing.assert_allclose(places, 40 - shake[[0, 11, 14]][shots], atol=0.3)
+    queries = np.array([[2, 30, 40], [16, 30, 40]], np.float32)
+    places = run.transforms(2, "translation", queries).apply(40.0 - shake)
+    np.testing.assert_allclose(places, 40 - shake[[2, 9, 16]][shots], atol=0.5)
+    assert "the shot at frame 9 has no target" in caplog.text
 
 
 def test_borders_are_filled_or_cut_away():
@@ -173,7 +272,7 @@ def test_borders_are_filled_or_cut_away():
     plates = np.stack([wide[50:250, 50 + 10 * t : 350 + 10 * t] for t in range(8)])
     matrices = np.tile(np.eye(3), (8, 1, 1))
     matrices[:, 0, 2] = 10 * np.arange(8)
-    still = Transforms(matrices, np.tile(np.eye(3), (8, 1, 1)), *_none(8))
+    still = from_matrices(matrices)
     black, missing = still_picture(5, plates, still, None)
     assert missing[:, :50].all() and not missing[:, 51:].any() and not black[:, :50].any()
     filled, missing = still_picture(5, plates, still, still)
@@ -182,10 +281,8 @@ def test_borders_are_filled_or_cut_away():
     cropped = still.cropped((200, 300))
     for t in range(8):
         assert cropped.picture(t, plates[t])[1].all()
-    with pytest.raises(OmniError, match="nothing in the middle is seen in all"):
-        Transforms(matrices * [[1, 1, 9], [1, 1, 1], [1, 1, 1]], still.views, *_none(8)).cropped(
-            (200, 300)
-        )
+    with pytest.raises(OmniError, match="hardly overlap"):
+        from_matrices(matrices * [[1, 1, 9], [1, 1, 1], [1, 1, 1]]).cropped((200, 300))
 
 
 @pytest.mark.slow
