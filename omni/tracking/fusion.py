@@ -66,6 +66,7 @@ def smoothed_path(
     frames: np.ndarray,
     query: np.ndarray,
     camera: Camera,
+    timestamps: np.ndarray | None = None,
 ) -> Trajectories:
     """One smooth trajectory per point through positions estimated frame by frame.
 
@@ -79,11 +80,12 @@ def smoothed_path(
         frames: (N,) query frames.
         query: (N, 2) query positions, which are exact.
         camera: global motion.
+        timestamps: (T,) recording times in any unit; None for evenly spaced frames.
     """
     queried, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SMALLEST_SIGMA, sigma)
     xy = xy.copy()
     xy[queried], weight[queried] = query, QUERY_WEIGHT
-    return fit_curves(xy, weight, camera)
+    return fit_curves(xy, weight, camera, timestamps)
 
 
 def bridge(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.ndarray:

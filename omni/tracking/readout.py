@@ -391,7 +391,14 @@ class Reader(FieldReader):
 
     def _smoothed(self, points: "_Points", selected: Selection) -> Trajectories:
         """One smooth trajectory for each point through what was selected."""
-        return smoothed_path(selected.xy, selected.sigma, points.frames, points.xy, self.camera)
+        return smoothed_path(
+            selected.xy,
+            selected.sigma,
+            points.frames,
+            points.xy,
+            self.camera,
+            self.timeline.by_time,
+        )
 
     def _select(self, points: "_Points", progress: Progress = unwatched) -> Selection:
         """The positions selected among all candidates of points."""

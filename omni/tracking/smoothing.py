@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 from scipy.linalg import solveh_banded
+from scipy.ndimage import spline_filter1d
 
 from omni.maths import Camera, bspline_weights, length
 
@@ -67,7 +68,9 @@ class Trajectories:
         return index.numpy(), weight.numpy()
 
 
-def fit_curves(xy: np.ndarray, weight: np.ndarray, camera: Camera) -> Trajectories:
+def fit_curves(
+    xy: np.ndarray, weight: np.ndarray, camera: Camera, timestamps: np.ndarray | None = None
+) -> Trajectories:
     """Robust in data and roughness: `min sum_t w_t rho(|B_t c - x_t|) + r sum_i rho(|D2_i c|)`.
 
     Huber's rho, in units of `1 / sqrt(weight)` and of `TURN`, by iteratively reweighted least
@@ -77,6 +80,7 @@ def fit_curves(xy: np.ndarray, weight: np.ndarray, camera: Camera) -> Trajectori
         xy: (N, T, 2) measured positions, processing pixels.
         weight: (N, T) inverse variances, positive.
         camera: global motion, in whose stabilised plane the curves are smooth.
+        timestamps: (T,) recording times in any unit; None for evenly spaced frames.
 
     Source: P-splines, Eilers and Marx 1996; Huber 1964; linear far out, the penalty of l1 trend
     filtering, Kim et al. 2009.
@@ -85,16 +89,33 @@ def fit_curves(xy: np.ndarray, weight: np.ndarray, camera: Camera) -> Trajectori
     frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
     xy, weight = np.where(finite, camera.stabilize(xy), 0), np.where(finite[..., 0], weight, 1)
     robust, straight = np.ones_like(weight), np.ones_like(weight)
+    second = _roughness_stencil(timestamps)
     for _ in range(ITERATIONS):
         w = (weight * robust).astype(np.float64)
         right, measured = np.zeros((len(xy), frames + 2, 2)), w[..., None] * xy
         for k, share in enumerate(BASIS):
             right[:, k : k + frames] += share * measured
-        control = _solve(_bands(w, BASIS) + ROUGHNESS * _bands(straight, SECOND), right)
+        control = _solve(_bands(w, BASIS) + ROUGHNESS * _bands(straight, second), right)
         residual = length(_applied(BASIS, control) - xy)
         robust = np.minimum(1, HUBER / np.maximum(residual * np.sqrt(weight), 1e-9))
-        straight = np.minimum(1, TURN / np.maximum(length(_applied(SECOND, control)), 1e-9))
+        straight = np.minimum(
+            1, TURN / np.maximum(length(_applied(second[..., None], control)), 1e-9)
+        )
     return Trajectories(np.where(finite, control, np.nan), camera)
+
+
+def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
+    """Return second-difference weights, (3,) or (3, T), that vanish at constant velocity.
+
+    With SECOND, the longer step across a dropped frame would be smoothed as if it were jitter.
+    """
+    intervals = np.diff([] if timestamps is None else timestamps)
+    if np.allclose(intervals, intervals[:1]) or not (intervals > 0).all():
+        return SECOND
+    # Differences of the control points of the spline that interpolates the timestamps.
+    steps = spline_filter1d(np.pad(intervals, 1, mode="edge"))
+    stencil = np.stack([steps[1:], -steps[1:] - steps[:-1], steps[:-1]])
+    return stencil * np.linalg.norm(SECOND) / np.linalg.norm(stencil, axis=0)
 
 
 def _applied(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:

@@ -153,3 +153,12 @@ def test_a_track_that_holds_no_number_leaves_the_others_as_they_are():
     found = fitted(xy, weight).at(TIMES)
     assert np.isnan(found[1::2]).all()
     np.testing.assert_allclose(found[::2], xy[::2], atol=1e-4)
+
+
+@pytest.mark.parametrize("dropped", [1, 3, 30])
+def test_constant_velocity_is_preserved_across_dropped_frames(dropped):
+    timestamps = TIMES + dropped * (TIMES >= 12)
+    xy = timestamps[None, :, None] * np.array([3.0, -1])
+    camera = Camera(np.tile(np.eye(2, 3), (FRAMES, 1, 1)), (100, 100))
+    curves = fit_curves(xy, np.ones((1, FRAMES)), camera, timestamps)
+    np.testing.assert_allclose(curves.at(TIMES), xy, atol=1e-4)
