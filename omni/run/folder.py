@@ -58,7 +58,7 @@ from omni.tracking import (
     node_grid,
     read_queries,
 )
-from omni.video import VideoSource, open_footage
+from omni.video import VideoSource, open_footage, white_of
 from omni.views import draw_tracks
 from omni.warping import (
     Inpainted,
@@ -483,17 +483,17 @@ class Run:
         check_frames(frames or (), self.store)
         count, size = len(self.video), self.video.size
         things = [masks[t] > 0 if t in masks else np.zeros(size, bool) for t in range(count)]
-        with self._plates() as plates:
+        with self._plates(self.video) as plates:
             inpainting = Inpainting(plates, things, self.warper())
             yield from map_in_order(inpainting.frame, range(count) if frames is None else frames)
 
     @contextmanager
-    def _plates(self) -> Iterator[np.ndarray]:
+    def _plates(self, video: VideoSource) -> Iterator[np.ndarray]:
         """All frames (T, H, W, 3) in the values of `video.stored`, in a temporary file."""
         with TemporaryFile() as file:
-            first = next(self.video.stored())
-            plates = np.memmap(file, first.dtype, "w+", shape=(len(self.video), *first.shape))
-            for t, plate in enumerate(self.video.stored()):
+            first = next(video.stored())
+            plates = np.memmap(file, first.dtype, "w+", shape=(len(video), *first.shape))
+            for t, plate in enumerate(video.stored()):
                 plates[t] = plate
             yield plates
 
@@ -526,13 +526,14 @@ class Run:
 
     @validate_arguments
     def stabilise(
-        self, transforms: Transforms, fill: bool = True
+        self, transforms: Transforms, fill: bool = True, alpha: bool = False
     ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
         """Render the stabilized video.
 
         Args:
             transforms: Result of `transforms`, optionally smoothed or cropped.
             fill: Whether to fill the borders from other frames of the same shot.
+            alpha: Whether to add the video's alpha, if it has any, as a fourth channel.
 
         Yields:
             Each frame (H, W, 3) in the values of `video.stored`, and an (H, W) bool mask of the
@@ -547,8 +548,17 @@ class Run:
                 f"{self.store.num_frames}: use the transforms of this run"
             )
         camera = self.transforms() if fill else None
-        with self._plates() as plates:
-            yield from render_stabilized(self.store, plates, transforms, camera)
+
+        def render(video: VideoSource) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+            with self._plates(video) as plates:
+                yield from render_stabilized(self.store, plates, transforms, camera)
+
+        if not (alpha and self.video.has_alpha):
+            yield from render(self.video)
+            return
+        colors, mattes = map(render, self.video.split_alpha())
+        for (image, missing), (matte, _) in zip(colors, mattes, strict=True):
+            yield np.dstack([image, matte[..., 0].clip(0, white_of(matte.dtype))]), missing
 
     @validate_arguments
     def propagation(self, masks: Mapping[int, np.ndarray]) -> Propagation:

@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Collection, Iterator
-from copy import copy
 from functools import reduce
 from importlib.util import find_spec
 from pathlib import Path
@@ -15,7 +14,7 @@ from omni.errors import OmniError, reject_options
 from omni.maths import Timeline, mapped
 from omni.run.checks import check_label
 from omni.run.edits import Edits
-from omni.run.folder import Run, inference_device, protect_inputs, settings_of
+from omni.run.folder import inference_device, protect_inputs, settings_of
 from omni.run.following import can_follow, carry_labels
 from omni.run.inputs import Queries
 from omni.run.opening import footage_of, is_preprocessed, open_run
@@ -43,7 +42,6 @@ from omni.video import (
     read_key_frame,
     read_layer,
     read_mask,
-    white_of,
     write_image,
     write_labels,
 )
@@ -337,27 +335,13 @@ def stabilise_video(
 
     def frames() -> Iterator[np.ndarray]:
         nonlocal unseen
-        for picture, missing in _stabilize_channels(opened, transforms, fill=not crop):
+        for picture, missing in opened.stabilise(transforms, fill=not crop, alpha=True):
             unseen += float(missing.mean()) / len(source)
             yield picture
 
     with progress_bar("stabilising", len(source), unit="frames") as bar:
         output.write(watched(frames(), bar.update))
     return unseen
-
-
-def _stabilize_channels(
-    run: Run, transforms: Transforms, fill: bool
-) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Stabilize as `Run.stabilise` does, with the source's alpha, if any, as a fourth channel."""
-    if not run.video.has_alpha:
-        yield from run.stabilise(transforms, fill)
-        return
-    colors, matte = copy(run), copy(run)
-    colors.video, matte.video = run.video.split_alpha()
-    pairs = zip(colors.stabilise(transforms, fill), matte.stabilise(transforms, fill), strict=True)
-    for (image, missing), (alpha, _) in pairs:
-        yield np.dstack([image, alpha[..., 0].clip(0, white_of(alpha.dtype))]), missing
 
 
 def _window(text: str, timeline: Timeline) -> float:

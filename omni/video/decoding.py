@@ -35,6 +35,7 @@ _COARSEST = 1e-3
 _PAUSE = 2.6
 """Usual intervals from which a longer one is a pause of any length, not frames that were lost."""
 
+_MAX_REORDERED_FRAMES = 16
 _FEWEST_LINES = 16
 """Of interlaced video and its columns: the filter refuses smaller pictures."""
 
@@ -109,6 +110,8 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
     with _open(path) as (container, stream):
         _tell_stream(path, container, stream)
         unit = float(stream.time_base or 0)
+        # AVI stores no presentation times, so reordered frames carry those of other frames.
+        is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
         for frame in _decode(container, stream, losses):
             shown = _display(stream, frame).size((frame.height, frame.width))
             if size is None:
@@ -120,8 +123,12 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
                     f"{size[1]}x{size[0]} to {shown[1]}x{shown[0]}: convert it to one size"
                 )
             stamps.seconds.append(None if frame.pts is None else frame.pts * unit)
-            if len(stamps.seconds) == stop:
+            if stop and len(stamps.seconds) == stop + _MAX_REORDERED_FRAMES * is_shuffled:
                 break
+        if is_shuffled and None not in stamps.seconds:
+            ordered = sorted(second or 0.0 for second in stamps.seconds)
+            stamps.seconds = [second - ordered[0] for second in ordered]
+        stamps.seconds = stamps.seconds[: stop or None]
         declared, listed = float(stream.average_rate or 0), stream.frames
         seconds = _declared_seconds(container, stream)
         has_free_clock = container.format.flags & av.format.Flags.ts_discont.value

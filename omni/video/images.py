@@ -31,6 +31,7 @@ __all__ = [
     "extract_mask",
     "image_rate",
     "image_size",
+    "is_premultiplied",
     "list_images",
     "one_sequence",
     "read_image",
@@ -262,9 +263,7 @@ def read_layer(path: Path) -> np.ndarray:
             if spec.alpha_channel < 0:
                 return _read_deep(image, _color_channels(spec))
             values = _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
-            straight = spec.get_int_attribute("oiio:UnassociatedAlpha")
-            kind = image.format_name()
-            premultiplied = kind == "openexr" or (kind == "tiff" and not straight)
+            premultiplied = _stores_premultiplied(image)
     colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_of(values.dtype))
     # Compositors write an alpha of zero for images that have none.
     if alpha.min() >= 1 or (premultiplied and colors.any() and not alpha.any()):
@@ -293,6 +292,22 @@ def read_image(path: Path) -> np.ndarray:
         if spec.alpha_channel < 0:
             return _read_deep(image, _color_channels(spec))
         return opaque(_read_deep(image, [*_color_channels(spec), spec.alpha_channel]))
+
+
+def is_premultiplied(path: Path) -> bool:
+    """Return whether the stored colors of an image are multiplied by its alpha.
+
+    Raises:
+        OmniError: not an image.
+    """
+    with _opened(path) as image:
+        return not isinstance(image, Image.Image) and _stores_premultiplied(image)
+
+
+def _stores_premultiplied(image: "oiio.ImageInput") -> bool:
+    kind, spec = image.format_name(), image.spec()
+    associated = spec.alpha_channel >= 0 and not spec.get_int_attribute("oiio:UnassociatedAlpha")
+    return kind == "openexr" or (kind == "tiff" and associated)
 
 
 def read_rgba(path: Path) -> np.ndarray | None:

@@ -15,7 +15,7 @@ from omni.video.audio import AudioTrack, Excerpt, plan_audio
 from omni.video.decoding import VideoFacts, decode_frames
 from omni.video.display import Display
 from omni.video.encoders import CONTAINERS, adapt_properties, candidate_codecs
-from omni.video.images import SUFFIXES
+from omni.video.images import SUFFIXES, is_premultiplied
 from omni.video.levels import in_type, white_of
 from omni.video.names import numbered_name
 from omni.video.pixels import BT709, PixelFormat
@@ -104,7 +104,9 @@ class EditOutput:
         self._path, self._source, self._content, self._suffix = path, source, content, suffix
         self._dtype = next(source.stored()).dtype
         first = source.files[0]
-        self._premultiplied = first is not None and first.suffix.lower() == ".exr"
+        self._premultiplied = first is not None and is_premultiplied(first)
+        is_same_format = first is not None and first.suffix.lower() == suffix
+        self._premultiply = suffix == ".exr" or (is_same_format and self._premultiplied)
         self._stream = _describe(source, self._dtype)
         pixels = replace(self._stream.pixels, alpha=needs_alpha or source.has_alpha)
         if pixels.layout == "gray" and (adds_color or pixels.alpha):
@@ -136,7 +138,9 @@ class EditOutput:
         make_folder(self._path.parent)
         for number, image, like in zip(source.timeline.numbers, images, source.files, strict=True):
             image = image[..., 0] if self._pixels.layout == "gray" else image
-            write_image(numbered_name(self._path, number), image, like)
+            write_image(
+                numbered_name(self._path, number), image, like, premultiplied=self._premultiply
+            )
 
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
@@ -224,8 +228,8 @@ class EditOutput:
         scale = white_of(image.dtype if image.dtype.kind == "u" else self._dtype)
         values = image.astype(np.float32) / scale
         colors, alpha = values[..., :3], values[..., 3:]
-        wants_premultiplied = self._suffix == ".exr" or not self._pixels.alpha
-        differs = self._premultiplied != wants_premultiplied or self._encode
+        wants_premultiplied = self._premultiply or not self._pixels.alpha
+        differs = self._premultiplied != wants_premultiplied or self._encode or self._decode
         reassociate = differs and alpha.any()
         if reassociate and self._premultiplied:
             colors = colors / np.where(alpha > 0, alpha, 1)

@@ -13,7 +13,6 @@ __all__ = ["describe_header", "write_image"]
 _KEPT = (
     "compression",
     "chromaticities",
-    "ICCProfile",
     "oiio:ColorSpace",
     "oiio:BitsPerSample",
     "dpx:Transfer",
@@ -49,16 +48,17 @@ def write_image(
     like: Path | None = None,
     names: tuple[str, ...] = (),
     half: bool = False,
+    premultiplied: bool = False,
 ) -> None:
     """Write one picture, in whatever format its extension names.
 
     Args:
         path: the file to make or replace.
-        image: (H, W) or (H, W, C); uint8, uint16 or float32. Colours with alpha are premultiplied
-            for EXR, and not for other formats.
+        image: (H, W) or (H, W, C); uint8, uint16 or float32.
         like: a file of the same format whose depth and colour space it takes over.
         names: of the channels; default grey, RGB or RGBA.
         half: whether floats are stored in 16 bits.
+        premultiplied: whether the colors are multiplied by alpha, as they must be for EXR.
 
     Raises:
         OmniError: it cannot be written.
@@ -73,7 +73,8 @@ def write_image(
         spec.channelnames = names
     elif channels == 4:
         spec.alpha_channel = 3
-        spec.attribute("oiio:UnassociatedAlpha", int(path.suffix.lower() != ".exr"))
+        straight = not premultiplied and path.suffix.lower() != ".exr"
+        spec.attribute("oiio:UnassociatedAlpha", int(straight))
     if like is not None and like.suffix.lower() == path.suffix.lower():
         _take_over(spec, like)
     try:
@@ -102,8 +103,11 @@ def _take_over(spec: Any, like: Path) -> None:
     found.close()
     if str(header.format) == "half":
         spec.set_format(header.format)
+    model = b"GRAY" if spec.nchannels == 1 else b"RGB "
     for attribute in header.extra_attribs:
-        if attribute.name in _KEPT:
+        # An ICC profile names its color model in bytes 16 to 19; it must match the new image.
+        fits = attribute.name == "ICCProfile" and bytes(attribute.value[16:20]) == model
+        if fits or attribute.name in _KEPT:
             spec.attribute(attribute.name, attribute.type, attribute.value)
 
 

@@ -98,8 +98,14 @@ class VideoWriter:
         return Fraction(self.fps).limit_denominator(max(1001, round(100_000 / self.fps)))
 
     @property
+    def _is_irregular(self) -> bool:
+        return self.seconds is not None and bool(np.ptp(np.diff(self.seconds)) > 1e-6)
+
+    @property
     def _time_base(self) -> Fraction:
-        """A tick that divides the nominal frame interval and also resolves irregular ones."""
+        """A tick that divides the frame interval or, at a variable rate, the common time bases."""
+        if self._is_irregular:
+            return Fraction(1, 360_000)
         return Fraction(1, self._rate.numerator * max(1, 90_000 // self._rate.numerator))
 
     def _add_stream(self, output: OutputContainer) -> VideoStream:
@@ -112,7 +118,7 @@ class VideoWriter:
         codec.time_base = stream.time_base = self._time_base
         codec.sample_aspect_ratio = target.aspect
         self._tag_colors(codec)
-        if self.seconds is not None and np.ptp(np.diff(self.seconds)) > 1e-4:
+        if self._is_irregular:
             codec.max_b_frames = 0  # reordering irregular frames gives MP4 a wrong duration
         if target.codec == "hevc" and self.muxer in ("mp4", "mov"):
             codec.codec_tag = "hvc1"  # required by Apple's players

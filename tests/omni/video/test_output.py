@@ -8,12 +8,15 @@ import av
 import imageio_ffmpeg
 import numpy as np
 import pytest
+import tifffile
+from PIL import Image, ImageCms
 
+from omni.cli import main
 from omni.errors import OmniError
 from omni.run import inpaint_video, paint_video, stabilise_video
 from omni.video import EditOutput, open_video
 from omni.video.properties import shift_timecode
-from tests.footage import ffmpeg, write_plate
+from tests.footage import ffmpeg, pan, write_plate
 
 BEEP = """-f lavfi -i "aevalsrc='sin(6000*t)*between(t,0.24,0.28)':s=48000:d=0.48" """
 TAGS = "-vf setparams=colorspace={}:color_primaries={}:color_trc={}"
@@ -114,6 +117,7 @@ def test_round_trip_preserves_colors_tags_timestamps_and_audio(suffix, options):
         ("in.mp4", "ac3 -ac 6 -ar 44100", "out.webm", "vp9", True),
         ("in.mov", "pcm_s24le", "out.mov", "prores", False),
         ("in.mov", "pcm_mulaw", "out.mp4", "h264", True),
+        ("in.avi", "pcm_s16le -c:v libx264", "out.mp4", "h264", False),
         ("in.mkv", "flac", "out.mov", "h264", True),
         ("in.mkv", "libopus", "out.mkv", "h264", False),
     ],
@@ -181,7 +185,7 @@ def test_hdr10_metadata_is_kept(codec):
 
 @pytest.mark.parametrize("codec", ["ffv1", "h264", "hevc"])
 def test_lossless_output_keeps_samples_outside_the_rgb_gamut(codec):
-    create("in.mkv", "-vf noise=alls=100,format=yuv420p10le -c:v ffv1")
+    create("in.mkv", "-vf noise=all_strength=100,format=yuv420p10le -c:v ffv1")
     rewrite("in.mkv", "out.mkv", codec=codec, crf=None if codec == "ffv1" else 0)
     assert np.array_equal(samples("in.mkv", "yuv420p10le"), samples("out.mkv", "yuv420p10le"))
 
@@ -262,3 +266,36 @@ def test_invalid_options_are_rejected_before_reading_the_source(command):
     ]:
         with pytest.raises(OmniError, match=message):
             command("missing", out, **options)
+
+
+@pytest.mark.slow
+def test_editing_commands_keep_alpha():
+    frames = np.repeat(pan(3).astype(np.uint8)[..., None], 4, axis=3)
+    for t, frame in enumerate(frames):
+        frame[..., 3] = np.clip(4 * (np.arange(128) + 2 * t) - 80, 0, 255)  # moves with the image
+        write_plate(f"in{t}.png", frame, "uint8", **{"oiio:UnassociatedAlpha": 1})
+    main(shlex.split("track in%01d.png -o run --config draft"))
+    main(shlex.split("stabilise run -o still.mkv --codec vp9 --crf 0 --model translation"))
+    still = np.stack(list(open_video("still.mkv").stored_rgba()))
+    assert inspect("still.mkv")[1]["codec"] == "vp9"
+    assert np.abs(still[2].astype(int) - frames[0])[8:, 8:, 3].max() <= 3
+
+    masks = np.zeros((3, 96, 128), bool)
+    masks[:, 10:40, 90:120] = True
+    np.save("masks.npy", masks)
+    main(shlex.split("inpaint run --masks masks.npy --holes --plate 1 -o clean.png"))
+    clean = samples("clean.png").reshape(96, 128, 4)
+    assert np.array_equal(clean[60:], frames[1, 60:]) and clean[25, 105, 3] == 0
+
+
+def test_premultiplied_tiff_keeps_its_convention_and_profile():
+    image = np.full((8, 8, 4), (10, 20, 30, 51), np.uint8)
+    profile = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
+    for t in range(2):
+        tifffile.imwrite(f"in{t}.tif", image, extrasamples=["assocalpha"], iccprofile=profile)
+    rewrite("in*.tif", "##.tif")
+    rewrite("in*.tif", "##.png")
+    assert np.array_equal(tifffile.imread("00.tif"), image)
+    with Image.open("00.tif") as tiff, Image.open("00.png") as png:
+        assert tiff.getpixel((0, 0)) == png.getpixel((0, 0)) == (50, 100, 150, 51)
+        assert tiff.info["icc_profile"] == profile
