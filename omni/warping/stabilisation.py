@@ -12,6 +12,7 @@ from typing import Literal, get_args
 import cv2
 import numpy as np
 from scipy.interpolate import RBFInterpolator
+from scipy.ndimage import gaussian_filter1d
 from scipy.spatial import cKDTree
 from scipy.spatial.distance import cdist
 
@@ -83,6 +84,9 @@ STEP = 8
 
 BORDER = np.ones((15, 15), np.uint8)
 """Around what another frame adds, where light is compared."""
+
+JITTER_SIGMA_FRAMES = 4.0
+"""Time scale below which the camera motion comes from fits between adjacent frames."""
 
 FILL_CANDIDATES = 32
 """Number of nearby frames, and of frames spread over the shot, searched for border pixels."""
@@ -319,6 +323,10 @@ def hold_still(
         poses, pivot = np.linalg.inv(matrices[found]), np.nanmean(xy[:, frame], 0)
         poses = interpolate_path(poses, np.flatnonzero(found), np.flatnonzero(~found), pivot)
         matrices[~found] = np.linalg.inv(poses)
+    if background is not None:
+        matrices = _remove_fit_jitter(matrices, xy, sigma, prior, model)
+        matrices = np.linalg.inv(matrices[frame]) @ matrices
+        matrices /= matrices[:, 2:, 2:]
     rigid = replace(Transforms.none(count), matrices=matrices)
     if model != "warp":
         return rigid
@@ -371,6 +379,29 @@ def still_picture(
     if (holes := reached & ~seen).any():  # where something moves on its own in every frame
         picture, seen = continued(picture, holes, ~reached), reached
     return in_type(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
+
+
+def _remove_fit_jitter(
+    matrices: np.ndarray, xy: np.ndarray, sigma: np.ndarray, prior: np.ndarray, model: Model
+) -> np.ndarray:
+    """Replace the high frequencies of (T, 3, 3) alignments with the motion between adjacent frames.
+
+    With parallax, the fit to a distant reference frame jumps whenever tracks appear or vanish. Fits
+    between adjacent frames do not jump, but they drift. This complementary filter combines both.
+    `xy` (N, T, 2) is NaN where a track is not visible.
+    """
+    jumps = np.zeros_like(matrices)
+    for t in range(1, len(matrices)):
+        both = np.isfinite(xy[:, t - 1 : t + 1]).all((1, 2))
+        previous, current = xy[both, t - 1], xy[both, t]
+        if _determined(previous, model) and _determined(current, model):
+            implied = np.linalg.solve(matrices[t - 1], matrices[t])
+            step_sigma = sigma[both, t - 1 : t + 1].max(1)
+            step = _fitted(current, previous, step_sigma, prior[both], model, implied)
+            jump = np.linalg.solve(implied, step)
+            jumps[t] = jump / jump[2, 2] - np.eye(3)
+    offsets = jumps.cumsum(0)  # Near the identity, composition is addition.
+    return matrices @ (np.eye(3) + offsets - gaussian_filter1d(offsets, JITTER_SIGMA_FRAMES, 0))
 
 
 def _find_fill_sources(t: int, transforms: Transforms, camera: Transforms) -> dict[int, np.ndarray]:

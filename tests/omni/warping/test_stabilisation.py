@@ -223,6 +223,15 @@ def test_a_passing_object_may_briefly_cover_most_of_the_frame():
     assert measure_background_drift(np.r_[static, truck], shown, shake, "similarity") < 0.25
 
 
+def test_flickering_tracks_with_parallax_add_no_jitter():
+    grid, t = lattice(40), np.arange(30)
+    speed = np.linspace(0, 0.4, len(grid))[:, None]
+    paths = grid[:, None] + (speed * t)[..., None]
+    shown = (speed < 0.25) | (t % 2 == 0)
+    transforms = hold_still(paths, shown, 0.25 * shown, 0, "translation", np.ones(len(grid)))
+    assert np.abs(np.diff(transforms.apply(paths), 2, axis=1)).max() < 0.05
+
+
 def test_the_background_lock_restarts_after_all_tracks_break():
     paths = lattice(40)[:, None] + np.random.default_rng(0).uniform(-3, 3, (COUNT, 2))
     shown = np.arange(len(paths))[:, None] % 2 == np.arange(COUNT) // 6
