@@ -17,7 +17,7 @@ from omni.video import in_type
 from omni.warping.motion import OWN, own_speed
 from omni.warping.warper import Warper
 
-__all__ = ["Inpainted", "Inpainting", "blurred_alike", "continued", "nearness", "sources"]
+__all__ = ["Inpainted", "Inpainting", "blurred_alike", "continued"]
 
 MARGIN = 4
 """Pixels around a mask, at a height of 480, that still show some of the thing."""

@@ -97,6 +97,9 @@ FILL_SAMPLES = 512
 FILL_HALF_WEIGHT_FRAMES = 60.0
 """Distance in time at which the coverage of a candidate frame counts half."""
 
+MAX_INPAINTED_FRACTION = 0.04
+"""Borders that no frame covers are inpainted up to this fraction of the short side."""
+
 FILL_ATTEMPTS = 8
 """Number of frames searched for the background behind a moving object before it is inpainted."""
 
@@ -374,9 +377,10 @@ def still_picture(
         picture[region] = other[region]
         seen |= shown
         reached |= inside(there, size)
-    if camera:  # Alignment errors leave slivers along the edges, which are inpainted as well.
-        reached = cv2.morphologyEx(reached.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((5, 5))) > 0
-    if (holes := reached & ~seen).any():  # where something moves on its own in every frame
+    if camera:
+        kernel = np.ones((2 * round(MAX_INPAINTED_FRACTION * min(size)) + 1,) * 2)
+        reached = cv2.morphologyEx(reached.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
+    if (holes := reached & ~seen).any():
         picture, seen = continued(picture, holes, ~reached), reached
     return in_type(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
 

@@ -250,6 +250,12 @@ def test_every_border_is_filled_from_a_distant_reference_frame(side, width):
     np.testing.assert_array_equal(frame, plates[3])
 
 
+def test_a_narrow_border_that_no_frame_covers_is_inpainted():
+    shifted = from_shifts([(-3, 3)] * 2)
+    frame, missing = still_picture(0, np.full((2, 96, 128, 3), 90, np.uint8), shifted, shifted)
+    assert (frame == 90).all() and not missing.any()
+
+
 def test_smoothing_cropping_filling_and_interpolation_stop_at_cuts():
     parts = {0: from_shifts([(0, 0)] * 3), 1: from_shifts([(8, 0)] * 3)}
     both = Transforms.join(parts, np.repeat([0, 1], 3))
