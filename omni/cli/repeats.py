@@ -56,7 +56,7 @@ def merge_repeated_options(command: Callable[..., None], args: Sequence[str]) ->
 
 def _list_options(command: Callable[..., None]) -> dict[str, _Option]:
     """Map every spelling to its option, omitting those that the parser accumulates itself."""
-    options = {}
+    options: dict[str, _Option] = {}
     for name, parameter in inspect.signature(command).parameters.items():
         hint = parameter.annotation
         hint, *metadata = get_args(hint) if get_origin(hint) is Annotated else (hint,)

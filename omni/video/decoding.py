@@ -131,7 +131,7 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
         stamps.seconds = stamps.seconds[: stop or None]
         declared, listed = float(stream.average_rate or 0), stream.frames
         seconds = _declared_seconds(container, stream)
-        has_free_clock = container.format.flags & av.format.Flags.ts_discont.value
+        has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
         origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
         has_audio = bool(container.streams.audio)
     if size is None:

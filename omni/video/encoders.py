@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass, replace
 from fractions import Fraction
-from numbers import Integral
 from pathlib import Path
 
 import av
@@ -68,7 +67,7 @@ def candidate_codecs(path: Path, codec: str | None, crf: int | None, alpha: bool
     if not limits:
         raise OmniError(f"--crf does not apply to {names[0]}: omit it, or use h264, hevc or vp9")
     first, limit = next(iter(limits.items()))
-    if isinstance(crf, bool) or not isinstance(crf, Integral) or not 0 <= int(crf) <= limit:
+    if isinstance(crf, bool) or crf not in range(limit + 1):
         raise OmniError(f"invalid --crf {crf!r} for {first}: give an integer from 0 to {limit}")
     return list(limits)
 

@@ -99,7 +99,7 @@ def _take_over(spec: Any, like: Path) -> None:
     found = oiio.ImageInput.open(str(like))
     if found is None:
         return
-    header = found.spec()
+    header: Any = found.spec()
     found.close()
     if str(header.format) == "half":
         spec.set_format(header.format)

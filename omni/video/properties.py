@@ -4,7 +4,7 @@ import re
 import struct
 from dataclasses import dataclass, field
 from fractions import Fraction
-from typing import Self
+from typing import Any, Self
 
 import av
 from av.container import InputContainer
@@ -65,7 +65,7 @@ class StreamProperties:
         """Read the properties of a stream, given its first frame."""
 
         def unpack(name: str, layout: str) -> tuple[int, ...]:
-            data = frame.side_data.get(name)
+            data: Any = frame.side_data.get(name)
             return () if data is None else struct.unpack_from(layout, bytes(data))
 
         tags = [stream.metadata, container.metadata, *(s.metadata for s in container.streams)]

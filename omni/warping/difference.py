@@ -56,7 +56,7 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
         return colors, edited.astype(np.float32)
     if np.percentile(np.abs(_sample(expected) - _sample(before)), 99) > 2 * LEVEL:
         inverse = _fit_shift(_sample(expected), _sample(before))
-        colors = _apply_shift(after, inverse) * white
+        colors = (_apply_shift(after, inverse) * white).astype(np.float32)
         if frame.dtype.kind == "u":
             colors = colors.clip(0, white_of(frame.dtype))
     return colors, _detect_changes(expected, after).astype(np.float32)
