@@ -24,7 +24,7 @@ def reject_options(reason: str, /, **options: object) -> None:
     Args:
         reason: Why the options do not apply.
         options: Values by option name. None, False, and empty strings, lists and tuples mean "not
-            given"; 0 is a value. For an option with another default, pass `value != default`.
+            given"; 0 is a value. An option that can be rejected must default to one of these.
 
     >>> reject_options("maps have no tracks", names=(), max_sigma=0)
     Traceback (most recent call last):

@@ -68,8 +68,10 @@ Model = Literal["translation", "similarity", "affine", "perspective", "warp"]
 Codec = Annotated[
     Literal["h264", "hevc", "prores", "ffv1", "vp9"] | None, given("h264|hevc|prores|ffv1|vp9")
 ]
-Tensor = Literal["green-lagrange", "small"]
-Color = Literal["track", "sigma", "speed", "visibility"]
+Tensor = Annotated[Literal["green-lagrange", "small"] | None, given("green-lagrange|small")]
+Color = Annotated[
+    Literal["track", "sigma", "speed", "visibility"] | None, given("track|sigma|speed|visibility")
+]
 _MAPS = "stmap|stmap_back|motion|smartvector|sigma|visibility"
 Map = Annotated[
     Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"] | None,

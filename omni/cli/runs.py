@@ -374,8 +374,8 @@ def visualize(
     /,
     out: Out = None,
     video: File = None,
-    color: Color = "track",
-    trail: int = 12,
+    color: Color = None,
+    trail: Number = None,
     stabilise: bool = False,
     numbers: bool = False,
     compare: File = None,
@@ -388,8 +388,8 @@ def visualize(
         run: run folder
         out: .mp4, .gif, .webp or NAME.####.png
         video: what the run was made from, where that has been moved
-        color: of each track its own, or by sigma, speed or visibility
-        trail: length in frames; 0: none
+        color: of each track its own, or by sigma, speed or visibility (default: track)
+        trail: length in frames; 0: none (default: 12)
         stabilise: remove the camera's motion
         numbers: write the tracks' numbers
         compare: tracks of another method, drawn beside ours
@@ -402,8 +402,8 @@ def visualize(
         reject_options(
             "without -o FILE, only the run's standard videos are written",
             video=video,
-            color=color != "track",
-            trail=trail != 12,
+            color=color,
+            trail=trail,
             stabilise=stabilise,
             numbers=numbers,
             compare=compare,
@@ -412,6 +412,7 @@ def visualize(
         runs.visualize(run, device=device)
         print(run / "overlay.mp4")
         return
+    color, trail = color or "track", 12 if trail is None else trail
     runs.draw(run, out, video, color, trail, stabilise, numbers, compare, tracks, device=device)
     print(out)
 
@@ -612,9 +613,9 @@ def measure(
     strain: bool = False,
     region: Region = "",
     reference: Number = None,
-    step: int = 8,
-    window: int = 40,
-    tensor: Tensor = "green-lagrange",
+    step: Number = None,
+    window: Number = None,
+    tensor: Tensor = None,
     video: File = None,
     device: Device = None,
 ) -> None:
@@ -638,9 +639,9 @@ def measure(
         strain: measure a surface instead of points
         region: X,Y,WIDTH,HEIGHT of the surface (default: the whole picture)
         reference: number of the frame without strain (default: the first)
-        step: between the points of the surface, pixels
-        window: over which strain is averaged, pixels
-        tensor: Green and Lagrange's, or for small deformations
+        step: between the points of the surface, pixels (default: 8)
+        window: over which strain is averaged, pixels (default: 40)
+        tensor: Green and Lagrange's, or for small deformations (default: green-lagrange)
         video: what the run was made from, where that has been moved
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
@@ -664,6 +665,8 @@ def measure(
             cutoff=cutoff,
         )
         part = parse_region(region) if region else None
+        step, window = 8 if step is None else step, 40 if window is None else window
+        tensor = tensor or "green-lagrange"
         runs.measure_strain(run, out, part, reference, step, window, tensor, video, device=device)
     else:
         asked = _asked(queries, points)
@@ -673,9 +676,9 @@ def measure(
             "surface options need --strain",
             region=region,
             reference=reference,
-            step=step != 8,
-            window=window != 40,
-            tensor=tensor != "green-lagrange",
+            step=step,
+            window=window,
+            tensor=tensor,
         )
         known = scale, plane, axis, still, fps, cutoff, video
         runs.measure_points(
@@ -776,7 +779,7 @@ def points(
     /,
     out: Out = None,
     like: File = None,
-    count: int = 20,
+    count: Number = None,
 ) -> None:
     """Named points: find them in another video, save them, or label frames for DeepLabCut.
 
@@ -785,7 +788,7 @@ def points(
         run: run folder; to find, also a video, which is preprocessed first where it has no run
         out: file of save (default: RUN/points.json); DeepLabCut's project of label
         like: run with named points, file of save, or DeepLabCut's project
-        count: frames that are labelled
+        count: frames that are labelled (default: 20)
     """
     from omni import run as runs
 
@@ -793,7 +796,7 @@ def points(
         f"not used by `omni points {action}`",
         out=action == "find" and out,
         like=action != "find" and like,
-        count=action != "label" and count != 20,
+        count=action != "label" and count,
     )
     if action == "find":
         if like is None:
@@ -808,7 +811,7 @@ def points(
     else:
         if out is None:
             raise OmniError("say which project gets the labels: -o PROJECT")
-        print(runs.label_frames(run, out, count))
+        print(runs.label_frames(run, out, 20 if count is None else count))
 
 
 def explain(

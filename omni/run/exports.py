@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -142,6 +143,8 @@ def export(
             tracks = cover(opened, stride, tracks)
         if names and chosen.supports("names"):
             options["names"] = _names(points, names, tracks)
+        # The path was checked above, and may be the tracks.npz that the run itself writes.
+        tracks = replace(tracks, output_guard=None)
         (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
 
 

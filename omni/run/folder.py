@@ -203,6 +203,8 @@ class Run:
             (kind, field, self._corrected),
             lambda: kind(self.store, field, output.chunk, self.matches),
         )
+        # The path is absolute because tracks can outlive the working directory.
+        reader.output_guard = ProtectedInputs(run=self.folder.absolute()).check_output
         if reader.corrections.edits != edits:
             check_edits(edits, self.store)
             reader.corrections = replace(reader.corrections, edits=edits)
@@ -652,7 +654,7 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
     """
     if not isinstance(run, Run):
         return load(run, device)
-    if device is not None and choose_device(device) != run.device:
+    if device is not None and choose_device(device, "--device cpu") != run.device:
         raise OmniError(f"the run is open on {run.device}: use omni.load(folder, {device!r})")
     return run
 
@@ -666,7 +668,7 @@ def inference_device(config: Config, requested: str | None = None) -> str:
         OmniError: The requested device is unknown or unavailable.
     """
     try:
-        return str(choose_device(requested or config.device))
+        return str(choose_device(requested or config.device, "--device cpu"))
     except OmniError:
         if requested:
             raise

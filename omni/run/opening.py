@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.run.folder import Run, inference_device, load, settings_of, video_of
 from omni.run.inputs import Inputs, check_output, default_folder, find_other_video
@@ -12,7 +13,7 @@ from omni.run.layout import RunPaths
 from omni.run.protection import ProtectedInputs
 from omni.run.stages import fit, preprocess_video
 from omni.run.state import RunStage, Status
-from omni.system import locked
+from omni.system import choose_device, locked
 from omni.video import VideoSource, expand, open_footage
 
 __all__ = ["footage_of", "is_preprocessed", "open_run"]
@@ -27,6 +28,8 @@ _RUNNERS: dict[RunStage, Callable[[Run], object]] = {
 
 def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
     """Return the run folder, which need not exist, and the video. Nothing is written.
+
+    Logs a warning if a video is given and its existing run covers only part of it.
 
     Args:
         path: A run folder, or a video file, folder of frames or pattern.
@@ -44,13 +47,35 @@ def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
     if others:
         raise OmniError(f"{path} names {1 + len(others)} videos: give one")
     folder = default_folder(first, None)
-    source = open_footage(first, settings_of(folder).data)
+    data = settings_of(folder).data
+    source = open_footage(first, data)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
             "with a new folder, then give that folder"
         )
+    _warn_if_partial(folder, source, data)
     return folder, source
+
+
+def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> None:
+    """Warn that a video inherits the frame selection or region of its run."""
+    limits = []
+    # Decoding ends at data.stop, so the full length is then unknown.
+    if len(source) < len(source.footage) or data.stop == len(source.footage):
+        first, last = source.timeline.numbers[[0, -1]]
+        limits.append(f"{len(source)} frames ({first:g} to {last:g})")
+    if source.part not in (None, (0, 0, *source.size[::-1])):
+        limits.append(f"the region {data.region}")
+    if limits:
+        log.warning(
+            "using only %s of %s, as selected for its run %s. For the whole video, run "
+            "`omni optimize %s -o NEW_RUN` and give NEW_RUN instead of the video",
+            " and ".join(limits),
+            source.path,
+            folder,
+            source.path,
+        )
 
 
 def is_preprocessed(folder: Path, source: VideoSource | None = None) -> bool:
@@ -81,6 +106,8 @@ def open_run(
     source = replace(source, curve=None)  # stages apply their own contrast enhancement
     is_run = RunPaths(Path(path)).is_run
     folder = Path(path) if is_run else default_folder(source.path, None)
+    if device:
+        choose_device(device, "--device cpu")  # the settings would suggest --set instead
     config = settings_of(folder, None, [f"device={device}"] if device else [])
     run = Run(folder, config, inference_device(config, device), source)
     target = RunStage.PREPROCESS if is_run and needs is RunStage.FIT else needs

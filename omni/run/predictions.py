@@ -198,7 +198,7 @@ class PredictionCache:
         """Save a prediction and its times."""
         path = self.locate(method, mode)
         make_folder(path.parent)
-        tracks.save(path)
+        replace(tracks, output_guard=None).save(path)  # the run writes its own file
         write_atomic(path.with_suffix(".json"), json.dumps(times).encode())
 
     def list_required(self) -> list[tuple[str, Mode]]:

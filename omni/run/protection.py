@@ -14,7 +14,7 @@ from pathlib import Path
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
 from omni.system import read_json, write_atomic
-from omni.video import SUFFIXES, compile_pattern, numbered_name
+from omni.video import SUFFIXES, compile_pattern, numbered_name, open_footage
 
 __all__ = ["RUN_ENTRIES", "ProtectedInputs", "record_inputs"]
 
@@ -140,12 +140,26 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
     for path in _select_paths([footage, *_read_mapping(run / "inputs.json").values()]):
         # The two differ if the run is reached through a symbolic link.
         places = [run / path, Path(os.path.abspath(run / path))]
-        if not any(map(_list_files, places)):  # moved: recognize it by its name
+        if not any(map(_list_files, places)):  # moved: recognize it by its name or content
             places = [folder / path.name for folder in _resolve(out).parents[:2]]
+            if path in _select_paths([footage]):
+                places += _find_renamed_footage(run, path.name, out)
         yield from filter(_list_files, places)
     with suppress(OmniError):
         config = load_config(str(run / "config.yaml"))
         yield from _select_paths([config.flow.weights, config.descriptors.weights])
+
+
+def _find_renamed_footage(run: Path, name: str, out: Path) -> Iterator[Path]:
+    """Yield the videos and sequences at `out` that have the fingerprint of a run's footage."""
+    fingerprint = _read_mapping(run / "manifest.json")["source"].get("fingerprint")
+    candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
+    candidates += [out, out / name, *([_resolve(out).parent] if _is_image(out) else [])]
+    for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
+        with suppress(OmniError, OSError):
+            data = load_config(str(run / "config.yaml")).data
+            if open_footage(path, data).fingerprint == fingerprint:
+                yield path
 
 
 def _is_run(folder: Path) -> bool:

@@ -12,11 +12,12 @@ if TYPE_CHECKING:
 __all__ = ["choose_device", "has_idle_gpu"]
 
 
-def choose_device(name: str) -> "torch.device":
-    """The torch device called `name`, a CUDA device with its number.
+def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
+    """Return the torch device called `name`; a CUDA device includes its index.
 
     Args:
         name: auto (CUDA where there is one, else the CPU), cpu, cuda or cuda:N.
+        cpu_option: The option that error messages suggest for selecting the CPU.
 
     Raises:
         OmniError: there is no such device, or `omni` does not use it.
@@ -32,16 +33,14 @@ def choose_device(name: str) -> "torch.device":
     if device is not None and device.type == "mps":
         raise OmniError(
             "Apple's GPU (mps) is not used, since it lacks the double precision in which positions "
-            "are read from the field: use --set device=cpu"
+            f"are read from the field: use {cpu_option}"
         )
     if device is None or device.type not in ("cpu", "cuda"):
         raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N")
     if device.type == "cpu":
         return torch.device("cpu")
     if not torch.cuda.is_available():
-        raise OmniError(
-            "no CUDA device is available: use --set device=cpu, or a CUDA build of torch"
-        )
+        raise OmniError(f"no CUDA device is available: use {cpu_option}, or a CUDA build of torch")
     index = torch.cuda.current_device() if device.index is None else device.index
     if index >= torch.cuda.device_count():
         last = torch.cuda.device_count() - 1

@@ -3,9 +3,10 @@
 Letters: N points, T times or frames, M times, K candidates.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from pathlib import Path
 
 import numpy as np
 import torch
@@ -106,6 +107,7 @@ class Reader(FieldReader):
         self.links = Links(store)
         self.imported = None if matches is None else ImportedTracks(matches, store)
         self.anchors, self.corrections, self._store = anchors, Corrections(), store
+        self.output_guard: Callable[[Path], None] | None = None  # passed on to all tracks
 
     @cached_property
     def camera(self) -> Camera:
@@ -196,7 +198,13 @@ class Reader(FieldReader):
 
         self._in_chunks(len(points), track)
         timeline = self.timeline.at(times)
-        return Tracks(**found, query_points=points, size=self.video_size, timeline=timeline)
+        return Tracks(
+            **found,
+            query_points=points,
+            size=self.video_size,
+            timeline=timeline,
+            output_guard=self.output_guard,
+        )
 
     def explain(self, query: Sequence[float]) -> Explanation:
         """Why the track of a query t, y, x is where it is; it is read out once more for that.

@@ -6,6 +6,7 @@ Letters: N points, T frames. Positions are raster pixels `(x, y)` of the origina
 
 import html
 import io
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -49,6 +50,8 @@ class Tracks:
         timeline: the T times, and how the footage counts them.
         aspect: (N, T) float32 standard deviation along x over that along y; 1 unless given.
         correlation: (N, T) float32 of the errors along x and y; 0 unless given.
+        output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
+            from a run use it to protect the run's inputs and internal files.
     """
 
     tracks: np.ndarray
@@ -61,6 +64,7 @@ class Tracks:
     timeline: Timeline
     aspect: np.ndarray = field(default_factory=lambda: np.ones((), np.float32))
     correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
+    output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         for name in ("aspect", "correlation"):
@@ -116,7 +120,8 @@ class Tracks:
                 `visible_only`, as `omni.tracking.formats.save_tracks` takes them.
 
         Raises:
-            OmniError: unknown format, a missing library, or the file cannot be written.
+            OmniError: The format is unknown or lacks its library, the file cannot be written, or
+                it is an input or internal file of the run that the tracks came from.
         """
         from omni.tracking.formats import save_tracks
 

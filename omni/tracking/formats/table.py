@@ -243,9 +243,11 @@ def save_tracks(
 
     Raises:
         OmniError: The format is unknown, lacks its library, or does not support an option or the
-            times; the number of names is wrong; or the file cannot be written.
+            times; the number of names is wrong; or the file is protected or cannot be written.
     """
     path = Path(path)
+    if tracks.output_guard is not None:
+        tracks.output_guard(path)
     chosen = chosen_format(path, format)
     chosen.check_options(
         fps,

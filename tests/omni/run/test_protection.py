@@ -2,6 +2,7 @@
 
 import inspect
 import os
+import pickle
 import shutil
 from pathlib import Path
 from typing import get_args
@@ -15,6 +16,7 @@ from omni import OmniError
 from omni.cli.main import COMMANDS, main
 from omni.run import ProtectedInputs
 from omni.run.labels import check_labels_unedited, write_labelled
+from omni.run.opening import footage_of
 from omni.run.protection import RUN_ENTRIES
 from omni.video import write_video
 
@@ -176,6 +178,51 @@ def test_new_run_keeps_unrelated_files(name):
     Path(name).write_text("seed: 1\n")
     with pytest.raises(OmniError, match="not part of a run"):
         omni.track("in.mp4", ".", "config.yaml" if name == "config.yaml" else "draft")
+
+
+def test_tracks_of_a_run_protect_it_after_pickling(monkeypatch):
+    tracks = pickle.loads(pickle.dumps(omni.load("run").tracks([[0, 10, 10]]).subset([0])))
+    monkeypatch.chdir("run")
+    for out in ("../first.csv", "chains.npz"):
+        with pytest.raises(OmniError, match=REFUSAL):
+            tracks.save(out)
+    tracks.save("mine.csv")
+
+
+def test_renamed_footage_is_recognized_by_content():
+    omni.run.preprocess_video("in.mp4", "movie", "draft")
+    Path("in.mp4").rename("new.mp4")
+    Path("frames").rename("new")
+    for run, out in (("movie", "new.mp4"), ("run", "new"), ("run", "new/####.png")):
+        protected = ProtectedInputs(run=Path(run))
+        with pytest.raises(OmniError, match="the input"):
+            protected.check_output(out)
+        for unrelated in ("other.npz", "points.csv", "key.png", "keys/####.png"):
+            protected.check_output(unrelated)
+
+
+@pytest.mark.parametrize(
+    ("setting", "limit"),
+    [
+        ("frames: 0-1", "2 frames"),
+        ("stop: 2", "2 frames"),
+        ("region: '0,0,32,32'", "the region"),
+        ("frames: 0-2", ""),
+    ],
+)
+def test_video_warns_about_an_inherited_selection(setting, limit, caplog):
+    Path("runs/in").mkdir(parents=True)
+    Path("runs/in/config.yaml").write_text(f"data:\n  {setting}\n")
+    footage_of("in.mp4", None)
+    assert (f"using only {limit}" in caplog.text) == bool(limit)
+
+
+@pytest.mark.parametrize("line", ["export run", "stabilise in.mp4"])
+def test_missing_gpu_suggests_an_option_of_the_command(line, monkeypatch, capsys):
+    monkeypatch.setattr("torch.cuda.is_available", lambda: False)
+    with pytest.raises(SystemExit, match="2"):
+        main(f"{line} -o a.csv --device cuda".split())
+    assert "use --device cpu" in capsys.readouterr().err
 
 
 def test_all_files_of_a_run_are_reserved():
