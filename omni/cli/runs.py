@@ -517,7 +517,7 @@ def inpaint(
         static_mask=static,
         device=device,
     )
-    print(f"{out}: {100 * unseen:.1f} % of what is masked is seen in no frame")
+    print(f"{out}: {_format_percent(unseen)} of the masked area is visible in no frame")
 
 
 def propagate(
@@ -591,7 +591,7 @@ def stabilise(
         crf=crf,
         device=device,
     )
-    print(f"{out}: {100 * unseen:.1f} % of the pictures is seen in no frame" if unseen else out)
+    print(f"{out}: {_format_percent(unseen)} of the pixels remain unfilled" if unseen else out)
 
 
 def measure(
@@ -890,3 +890,12 @@ def baseline(
 
     runs.track_baseline(run, out, method, _asked(queries, points))
     print(out)
+
+
+def _format_percent(fraction: float) -> str:
+    """Format a fraction without rounding a positive value to zero.
+
+    >>> [_format_percent(fraction) for fraction in (0, 0.0003, 0.25)]
+    ['0.0 %', 'less than 0.1 %', '25.0 %']
+    """
+    return "less than 0.1 %" if 0 < fraction < 0.001 else f"{100 * fraction:.1f} %"

@@ -7,7 +7,7 @@ from omni.video.images import SUFFIXES, image_size, list_images, read_image, rea
 from omni.video.key_frames import read_key_frame
 from omni.video.levels import in_type, white_of
 from omni.video.masks import frames_of, load_masks, write_labels
-from omni.video.names import compile_pattern, numbered_name, sequence_files
+from omni.video.names import compile_pattern, numbered_name, sequence_files, warn_about_leftovers
 from omni.video.output import EditOutput, check_output_format
 from omni.video.pictures import check_pictures, write_pictures
 from omni.video.plates import write_image
@@ -22,6 +22,7 @@ from omni.video.source import (
 from omni.video.writing import check_codecs, write_video
 
 __all__ = [
+    "warn_about_leftovers",
     "SUFFIXES",
     "EditOutput",
     "VideoSource",

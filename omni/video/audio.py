@@ -4,7 +4,7 @@ import io
 import math
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from itertools import islice
 from pathlib import Path
@@ -24,6 +24,12 @@ _FALLBACK_CODECS = {"mp4": "aac", "mov": "pcm_s24le", "matroska": "flac", "webm"
 _PREROLL_SECONDS = 0.1
 """Audio that a decoder needs before a cut; the edit list of MP4 and QuickTime hides it."""
 _BIT_RATE_PER_CHANNEL = 96_000
+_LANGUAGE_SYNONYMS = (
+    "sqi/alb hye/arm eus/baq mya/bur zho/chi ces/cze nld/dut fra/fre kat/geo deu/ger "
+    "ell/gre isl/ice mkd/mac mri/mao msa/may fas/per ron/rum slk/slo "
+    "bod/tib cym/wel"  # codespell:ignore
+)
+"""ISO 639-2/T and /B codes. QuickTime accepts only one of each pair, and not always /B."""
 
 
 @dataclass(frozen=True)
@@ -51,11 +57,13 @@ class AudioTrack:
         excerpt: the source.
         index: among the audio streams of the source.
         encoder: FFmpeg's name of the encoder; None copies the packets.
+        language: ISO 639-2 code; None copies that of the source.
     """
 
     excerpt: Excerpt
     index: int
     encoder: str | None
+    language: str | None = None
 
     def add_to(self, output: OutputContainer) -> Iterator[av.Packet]:
         """Add a stream to a container, and return its packets for the caller to multiplex."""
@@ -67,6 +75,8 @@ class AudioTrack:
             else:
                 stream = _add_encoder(output, self.encoder, source)
             stream.metadata.update(portable_tags(source.metadata))
+            if self.language:
+                stream.metadata["language"] = self.language
             stream.disposition = source.disposition
         if self.encoder is not None:
             return self._transcode(stream)
@@ -155,17 +165,24 @@ def plan_audio(excerpt: Excerpt, muxer: str) -> tuple[list[AudioTrack], list[str
             stream.codec_context.codec.canonical_name if stream.codec_context else "unknown"
             for stream in container.streams.audio
         ]
+        languages = [stream.language for stream in container.streams.audio]
     tracks, notes, fallback = [], [], _FALLBACK_CODECS[muxer]
     is_trimmed = excerpt.trim_start or excerpt.end < math.inf
     for index, codec in enumerate(codecs):
         # Re-encoding lossless audio changes nothing, and cuts at the exact sample.
         recode = is_trimmed and codec.startswith(("pcm_", "flac", "alac"))
         encoders = [codec, None, fallback] if recode else [None, fallback]
+        if muxer == "mp4" and codec.startswith("pcm_"):
+            encoders = [fallback]  # the muxer accepts PCM, but editors and FFmpeg 5 misread it
         options = [AudioTrack(excerpt, index, each) for each in encoders if codec != "unknown"]
-        track = next((option for option in options if _is_writable(option, muxer)), None)
+        track = next((option for option in options if _write_sample(option, muxer)), None)
         if track is None:
             notes.append(f"audio track {index + 1} ({codec}) omitted")
             continue
+        if (language := languages[index]) and language != "und":
+            track = replace(track, language=_find_language_code(track, muxer, language))
+            if track.language is None:
+                notes.append(f"language of audio track {index + 1} ({language}) not kept")
         tracks.append(track)
         if track.encoder not in (None, codec):
             name = fallback.removeprefix("lib")
@@ -173,13 +190,25 @@ def plan_audio(excerpt: Excerpt, muxer: str) -> tuple[list[AudioTrack], list[str
     return tracks, notes
 
 
-def _is_writable(track: AudioTrack, muxer: str) -> bool:
-    """Try a few packets in memory, because muxers reject some codecs that they list."""
+def _find_language_code(track: AudioTrack, muxer: str, language: str) -> str | None:
+    """Return a code for `language` that survives a round trip through the muxer, if any."""
+    pairs = (pair.split("/") for pair in _LANGUAGE_SYNONYMS.split())
+    for code in [language, *next((pair for pair in pairs if language in pair), [])]:
+        sample = io.BytesIO(_write_sample(replace(track, language=code), muxer))
+        with suppress(av.FFmpegError), av.open(sample, "r") as container:
+            if any(stream.language == code for stream in container.streams.audio):
+                return code
+    return None
+
+
+def _write_sample(track: AudioTrack, muxer: str) -> bytes:
+    """Mux a few packets in memory; empty on failure. Muxers reject some codecs that they list."""
+    buffer = io.BytesIO()
     try:
-        with av.open(io.BytesIO(), "w", format=muxer) as output:
+        with av.open(buffer, "w", format=muxer) as output:
             packets = track.add_to(output)
             output.start_encoding()
             output.mux(list(islice(packets, 2)))
     except (av.FFmpegError, ValueError, ZeroDivisionError):
-        return False
-    return True
+        return b""
+    return buffer.getvalue()

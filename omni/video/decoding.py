@@ -142,7 +142,9 @@ def probe(path: Path, stop: int = 0) -> VideoFacts:
         # Some containers count frames instead of telling their time.
         lost = max(0, listed - losses.packets) * (timeline.times >= losses.after)
         timeline = replace(timeline, numbers=timeline.numbers + lost)
-    breaks_off = whole and timeline.seconds[-1] + 1 / timeline.fps < 0.9 * seconds
+    # An edit list that starts between two frames declares a fraction of a frame too much.
+    missing_seconds = seconds - timeline.seconds[-1] - 1 / timeline.fps
+    breaks_off = whole and missing_seconds > max(0.1 * seconds, 0.999 / timeline.fps)
     _tell_losses(path, timeline.numbers.astype(int).tolist(), losses, breaks_off)
     return VideoFacts(
         size, timeline, properties, display, stamps.seconds[0] or 0, origin, has_audio

@@ -5,13 +5,15 @@ that is nothing but `1305031102.05` is one decimal number. Where a name holds se
 frame's is the one that tells the files apart.
 """
 
+import logging
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from itertools import pairwise
 from pathlib import Path
 
 __all__ = [
+    "warn_about_leftovers",
     "compile_pattern",
     "frame_numbers",
     "natural_key",
@@ -127,6 +129,19 @@ def sequence_files(pattern: Path) -> list[Path]:
     # Only regular files: opening a pipe would wait forever.
     files = [file for file in pattern.parent.iterdir() if fits.fullmatch(file.name)]
     return sorted((file for file in files if file.is_file()), key=natural_key)
+
+
+def warn_about_leftovers(pattern: Path, numbers: Iterable[float]) -> None:
+    """Warn if files other than the written frame `numbers` match an output pattern."""
+    written = {numbered_name(pattern, number) for number in numbers}
+    if leftovers := [file.name for file in sequence_files(pattern) if file not in written]:
+        logging.getLogger(__name__).warning(
+            "%s also matches %d older file(s), starting with %s: remove them, or they will be "
+            "read as part of the sequence",
+            pattern,
+            len(leftovers),
+            leftovers[0],
+        )
 
 
 def compile_pattern(name: str) -> re.Pattern[str]:

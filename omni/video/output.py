@@ -17,7 +17,7 @@ from omni.video.display import Display
 from omni.video.encoders import CONTAINERS, adapt_properties, candidate_codecs
 from omni.video.images import SUFFIXES, is_premultiplied
 from omni.video.levels import in_type, white_of
-from omni.video.names import numbered_name
+from omni.video.names import numbered_name, warn_about_leftovers
 from omni.video.pixels import BT709, PixelFormat
 from omni.video.plates import describe_header, write_image
 from omni.video.properties import StreamProperties, shift_timecode
@@ -141,6 +141,7 @@ class EditOutput:
             write_image(
                 numbered_name(self._path, number), image, like, premultiplied=self._premultiply
             )
+        warn_about_leftovers(self._path, source.timeline.numbers)
 
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)

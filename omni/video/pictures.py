@@ -8,7 +8,7 @@ from PIL import Image
 
 from omni.errors import OmniError
 from omni.system import make_folder, progress_bar, replacing, unwritable, watched
-from omni.video.names import numbered_name
+from omni.video.names import numbered_name, warn_about_leftovers
 from omni.video.writing import write_video
 
 __all__ = ["check_pictures", "write_pictures"]
@@ -62,7 +62,10 @@ def _write(
         except OSError as error:
             raise unwritable(path, error) from None
     else:
+        written = []
         for index, picture in enumerate(pictures):
             number = index if numbers is None else numbers[index]
             with replacing(numbered_name(path, number)) as temporary:
                 Image.fromarray(picture).save(temporary)
+            written.append(number)
+        warn_about_leftovers(path, written)

@@ -70,7 +70,13 @@ class StreamProperties:
 
         tags = [stream.metadata, container.metadata, *(s.metadata for s in container.streams)]
         timecodes = (v for each in tags for k, v in each.items() if k.lower() == "timecode")
+        # MP4 and QuickTime also store the timecode and the chapter titles as data tracks.
+        data_tracks = [each for each in container.streams.data if "timecode" not in each.metadata]
+        has_chapters = bool(container.chapters())
         extras = {
+            "chapters": has_chapters,
+            "data tracks": len(data_tracks) > int(has_chapters),
+            "attachments": container.streams.attachments,
             "interlacing": frame.interlaced_frame,
             "subtitles": container.streams.subtitles,
             "other video streams": container.streams.video[1:],

@@ -15,7 +15,7 @@ from omni.maths import Region, decode_flow, inside, pixel_centers, rescale
 from omni.store import Store
 from omni.system import map_in_order
 from omni.tracking import Tracks
-from omni.video import numbered_name, write_image
+from omni.video import numbered_name, warn_about_leftovers, write_image
 from omni.warping import Warper
 
 __all__ = [
@@ -173,4 +173,5 @@ def write_maps(
         written.append(numbered_name(pattern, number))
         pixels = np.stack(list(channels.values()), -1).astype(np.float32)
         write_image(written[-1], pixels, names=tuple(channels), half=half)
+    warn_about_leftovers(pattern, numbers)
     return written

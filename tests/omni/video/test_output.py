@@ -117,7 +117,8 @@ def test_round_trip_preserves_colors_tags_timestamps_and_audio(suffix, options):
         ("in.mp4", "ac3 -ac 6 -ar 44100", "out.webm", "vp9", True),
         ("in.mov", "pcm_s24le", "out.mov", "prores", False),
         ("in.mov", "pcm_mulaw", "out.mp4", "h264", True),
-        ("in.avi", "pcm_s16le -c:v libx264", "out.mp4", "h264", False),
+        ("in.avi", "pcm_s16le -c:v libx264", "out.mp4", "h264", True),
+        ("in.mov", "pcm_s24le", "out.mp4", "h264", True),
         ("in.mkv", "flac", "out.mov", "h264", True),
         ("in.mkv", "libopus", "out.mkv", "h264", False),
     ],
@@ -150,7 +151,8 @@ def test_languages_and_drop_frame_timecode_are_kept(out):
     create("in.mov", options, rate="30000/1001")
     rewrite("in.mov", out, "3-11")
     report = inspect(out)[2].partition("Stream mapping")[0]
-    assert re.findall(r"\((\w+)\): Audio: pcm_s24le", report) == ["eng", "jpn"]
+    codec = "aac" if out.endswith(".mp4") else "pcm_s24le"
+    assert re.findall(rf"\((\w+)\): Audio: {codec}", report) == ["eng", "jpn"]
     assert "10:21:00;03" in report and "29.97 fps" in report
     assert beep_and_end(out, 1)[0] == pytest.approx(0.14, abs=0.002)
 
@@ -299,3 +301,39 @@ def test_premultiplied_tiff_keeps_its_convention_and_profile():
     with Image.open("00.tif") as tiff, Image.open("00.png") as png:
         assert tiff.getpixel((0, 0)) == png.getpixel((0, 0)) == (50, 100, 150, 51)
         assert tiff.info["icc_profile"] == profile
+
+
+def test_an_edit_list_is_not_reported_as_truncation(caplog):
+    create("in.mp4")
+    ffmpeg("-ss", "0.3", "-i", "in.mp4", "-c", "copy", "cut.mp4")
+    assert len(open_video("cut.mp4")) == 4
+    assert "breaks off" not in caplog.text
+
+
+@pytest.mark.parametrize(("given", "stored"), [("deu", "ger"), ("fre", "fra"), ("haw", None)])
+def test_audio_language_is_kept_in_quicktime_or_reported(given, stored, caplog):
+    create("in.mp4", f"{BEEP} -metadata:s:a language={given}")
+    rewrite("in.mp4", "out.mov")
+    assert re.findall(r"\((\w+)\): Audio: aac", inspect("out.mov")[2]) == [stored] * bool(stored)
+    assert (f"({given}) not kept" in caplog.text) == (stored is None)
+
+
+def test_omitted_chapters_and_data_tracks_are_reported(tmp_path, caplog):
+    (tmp_path / "tags").write_text(
+        ";FFMETADATA1\n[CHAPTER]\nTIMEBASE=1/25\nSTART=0\nEND=9\ntitle=A\n"
+    )
+    create("in.mov", "-i tags -timecode 01:00:00:00")
+    rewrite("in.mov", "out.mov")
+    assert "chapters not kept" in caplog.text and "data tracks" not in caplog.text
+    create("hinted.mp4", "-movflags rtphint")
+    rewrite("hinted.mp4", "out.mov")
+    assert "data tracks not kept" in caplog.text
+
+
+def test_leftover_frames_are_reported_and_kept(tmp_path, caplog):
+    create("in.mp4")
+    rewrite("in.mp4", "####.png")
+    assert "older" not in caplog.text
+    rewrite("in.mp4", "####.png", "0-5")
+    assert "6 older file(s), starting with 0006.png" in caplog.text
+    assert len(list(tmp_path.glob("*.png"))) == 12
