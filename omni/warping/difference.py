@@ -26,6 +26,12 @@ MAX_FIT_ERROR = 6 * LEVEL
 JPEG_QUALITIES = (100, 95, 90, 85, 75, 60, 45, 30)
 FIT_SAMPLES = 10_000
 
+MAX_RETOUCH_CONTRAST = 40 * LEVEL
+"""Stronger paint, such as lettering, is found pixel by pixel and keeps its gaps."""
+
+MAX_GAP_PX = 8
+"""Widest gap that is filled in a retouched region, where old and new texture agree by chance."""
+
 SCALES = ((0.0, 5 * LEVEL), (1.0, 3 * LEVEL), (3.0, 2 * LEVEL))
 """Gaussian sigma in pixels, and the smallest difference that counts as an edit at that scale."""
 
@@ -156,7 +162,24 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
         limit = floor + 1.5 * local + 2 * estimate_sigma(_blur(difference, sigma))
         score = (np.abs(error) / np.maximum(limit, 2 * ringing / (1 + sigma) ** 1.5)).max(-1)
         edited |= _grow_seeds(score > 1, score > 0.6)
-    return cv2.morphologyEx(edited.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((3, 3))) > 0
+    # Compressing the copy on a shifted block grid predicts the ringing around painted strokes.
+    padded = np.pad(copy, ((3, 0), (3, 0), (0, 0)), "edge")
+    errors = artifacts[..., 0], _simulate_jpeg_error(padded, quality)[3:, 3:, 0]
+    variance = np.maximum(*(_blur(error**2, 2.5) for error in errors))
+    faint = _dilate(np.abs(_blur(difference, 1.0)).max(-1), 3) < MAX_RETOUCH_CONTRAST
+    return _close(edited | _find_regions(difference[..., 0], np.sqrt(variance), edited & faint), 1)
+
+
+def _find_regions(difference: np.ndarray, noise: np.ndarray, seeds: np.ndarray) -> np.ndarray:
+    """Extend `seeds` to the areas where most pixels differ by more than `noise`; all (H, W).
+
+    The difference between two textures alternates in sign, so blurring cancels it. A vote among
+    neighbors finds it, and a thin stroke cannot win that vote however strong it is.
+    """
+    votes = (np.abs(difference) > 1.2 * noise + LEVEL).astype(np.float32)
+    share = _blur(votes, 3.0)
+    regions = _grow_seeds(seeds & (share > 0.65), share > 0.35)
+    return _close(regions & (votes > 0), MAX_GAP_PX // 2)
 
 
 def _simulate_jpeg_error(image: np.ndarray, quality: int) -> np.ndarray:
@@ -200,6 +223,10 @@ def _blur(image: np.ndarray, sigma: float) -> np.ndarray:
 
 def _dilate(image: np.ndarray, radius: int) -> np.ndarray:
     return cv2.dilate(image.astype(np.float32), np.ones((2 * radius + 1,) * 2, np.uint8))
+
+
+def _close(mask: np.ndarray, radius: int) -> np.ndarray:
+    return _dilate(_dilate(mask, radius) == 0, radius) == 0
 
 
 def _local_range(image: np.ndarray) -> np.ndarray:

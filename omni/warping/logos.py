@@ -1,6 +1,6 @@
 """Recognize a mask over a logo, caption or watermark that is fixed to the screen.
 
-The edges of such an overlay survive in the temporal median of the image gradients, while those of
+The edges of such an overlay survive in the temporal average of the image gradients, while those of
 a moving scene cancel (Dekel et al., "On the Effectiveness of Visible Watermarks", CVPR 2017).
 """
 
@@ -15,8 +15,12 @@ MAX_SIDE_PX = 960
 MIN_GRADIENT = 5.0
 """Weakest edge, in 8-bit levels per pixel."""
 MIN_EDGE_PIXELS = 12
-MIN_FIXED_ENERGY = 0.15
-"""Fraction of the squared gradients under the mask that must belong to fixed edges."""
+MIN_AGREEMENT = 0.8
+"""Length of the temporal mean of the unit gradients at a fixed edge."""
+MIN_FIXED_FRACTION = 0.06
+"""Fraction of the edge pixels under the mask that must be fixed."""
+OPPONENT_COLORS = np.array([[0.3, 0.59, 0.11], [0.5, -0.5, 0], [0.25, 0.25, -0.5]])
+"""Luma, red-green and yellow-blue: a colored logo can be as bright as the scene."""
 
 
 def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
@@ -32,19 +36,53 @@ def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
         return cv2.resize(image.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
 
     inside = cv2.dilate(shrink(mask), np.ones((3, 3), np.uint8)) > 0
-    gradients = np.stack([np.dstack(np.gradient(shrink(frame).mean(-1))) for frame in frames])
-    median = np.median(gradients, axis=0)
-    strength, magnitudes = np.linalg.norm(median, axis=-1), np.linalg.norm(gradients, axis=-1)
-    deviation = np.linalg.norm(gradients - median, axis=-1).mean(0)
-    fixed = (strength > MIN_GRADIENT) & (deviation < 0.4 * strength)
-    logo = median[fixed & inside]
-    if len(logo) < MIN_EDGE_PIXELS:
-        return False
-    edges = (magnitudes > MIN_GRADIENT).mean(0)
-    scene_moves = fixed[~inside].sum() < 0.25 * edges[~inside].sum()
-    weaker, stronger = np.linalg.eigvalsh(logo.T @ logo)
-    has_corners = weaker > 0.1 * stronger  # lines along a pan also stay in place
-    energy = weaker + stronger
-    dominates = energy > MIN_FIXED_ENERGY * np.square(magnitudes[:, inside]).mean(0).sum()
-    always_present = (gradients[:, fixed & inside] * logo).sum((1, 2)).min() > 0.4 * energy
-    return bool(scene_moves and has_corners and dominates and always_present)
+    images = np.stack([cv2.transform(shrink(frame), OPPONENT_COLORS) for frame in frames])
+    # In few frames, many directions agree by chance.
+    min_fraction = max(MIN_FIXED_FRACTION, 8 / len(images) ** 2)
+    for channel in range(3):
+        gradients = np.stack(np.gradient(images[..., channel], axis=(1, 2)), -1)
+        magnitudes = np.linalg.norm(gradients, axis=-1)
+        edges = (magnitudes > MIN_GRADIENT).mean(0)
+        # The contrast of an overlay varies with the scene behind it, so only directions count.
+        mean = (gradients / (magnitudes[..., None] + 1e-3)).mean(0)
+        agreement = np.linalg.norm(mean, axis=-1)
+        fixed = (edges > 0.5) & (agreement > MIN_AGREEMENT)
+        if channel == 0 and fixed[~inside].sum() >= 0.5 * edges[~inside].sum():
+            return False  # the scene does not move
+        logo = fixed & inside
+        if logo.sum() < max(MIN_EDGE_PIXELS, min_fraction * edges[inside].sum()):
+            continue
+        directions = mean[logo] / agreement[logo, None]
+        weaker, stronger = np.linalg.eigvalsh(directions.T @ directions)
+        has_corners = weaker > 0.1 * stronger  # lines along a pan also stay in place
+        if has_corners and _stays_aligned(gradients, logo, directions):
+            return True
+    return False
+
+
+def _stays_aligned(gradients: np.ndarray, logo: np.ndarray, directions: np.ndarray) -> bool:
+    """Test whether each half of a pattern is at the very same pixels whenever it is visible.
+
+    An object that the camera follows drifts, turns or changes in size.
+
+    Args:
+        gradients: (T, H, W, 2).
+        logo: (H, W) bool, marking N edge pixels.
+        directions: (N, 2) unit gradients of those pixels.
+    """
+    y, x = np.nonzero(logo)
+    padded = np.pad(gradients, ((0, 0), (1, 1), (1, 1), (0, 0)))
+    shifted = np.stack([padded[:, y + dy, x + dx] for dy, dx in np.ndindex(3, 3)])
+    # Saturation keeps strong edges of the scene from outweighing a faint logo.
+    shifted /= np.linalg.norm(shifted, axis=-1, keepdims=True) + MIN_GRADIENT
+    matches, strengths = (shifted * directions).sum(-1), np.linalg.norm(shifted[4], axis=-1)
+    for half in np.array_split(np.argsort(x if np.ptp(x) > np.ptp(y) else y), 2):
+        scores = matches[..., half].mean(-1)
+        unshifted = scores[4]
+        # White on white leaves no edges at all, which is no evidence of motion.
+        contrast = strengths[:, half].mean(-1)
+        visible = contrast > 0.6 * np.median(contrast)
+        moved = (unshifted < scores.max(0)) | (unshifted < 0.4 * contrast)
+        if (moved & visible).any():
+            return False
+    return True

@@ -75,3 +75,14 @@ def test_recoloring_the_only_colorful_object_is_not_a_color_shift(quality):
     copy = frame.copy()
     copy[box] = FRAME[box][..., [1, 0, 2]]
     assert extract_edit(frame, save_and_load(copy, quality))[1][box].all()
+
+
+def test_a_faint_retouch_is_whole_and_a_stroke_stays_thin():
+    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(96, 128)), (0, 0), 1)
+    frame = np.uint8(FRAME / 4 + 90 + 20 * noise[..., None])
+    copy = frame.copy()
+    copy[10:40, 10:70] = FRAME[10:40, 10:70] / 4 + 90 + 20 * noise[50:80, 10:70, None]
+    copy[70, 10:70] = 0
+    _, alpha = extract_edit(frame, save_and_load(copy, 75))
+    assert alpha[10:40, 10:70].mean() > 0.9
+    assert alpha[70, 10:70].all() and alpha[46:].sum() < 2 * 60
