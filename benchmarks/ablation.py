@@ -23,12 +23,14 @@ from runner import Row, compare, fitted, prepared
 from torch import Tensor
 
 import omni.field.model.field
-from omni import run as runs
 from omni.config import Config, load_config
-from omni.evaluation import DISTANCES, Clip, delta, evaluate, queries
-from omni.field import RealNVP
-from omni.maths import inside, rescale
-from omni.tracking import Reader, Tracks
+from omni.core.tracks import Tracks
+from omni.evaluation.datasets import Clip
+from omni.evaluation.metrics import DISTANCES, delta, evaluate, queries
+from omni.field.model.bijection import RealNVP
+from omni.geometry.coords import inside, rescale
+from omni.pipeline.run import Run, preprocessed_run
+from omni.tracking.predictor import Reader
 
 SETTINGS = {
     "full": [],
@@ -73,7 +75,7 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
         if variant in HALF_RATE:
             found = half_rate(clip, variant, options, config)
         elif variant == CHAINS:
-            store = runs.preprocessed_run(prepared(clip, options.runs, config)).store
+            store = preprocessed_run(prepared(clip, options.runs, config)).store
             reader = Reader(store, None, config.output.chunk)
             found = scores(reader.tracks(points_of(clip)), clip)
         else:
@@ -112,7 +114,7 @@ def psnr(reader: Reader) -> float:
     return float(-10 * np.log10(np.mean(square)))
 
 
-def fit(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> runs.Run:
+def fit(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Run:
     """Fit a variant, or open its cached run."""
     free = variant == "free-form"
     with free_form() if free else contextlib.nullcontext():

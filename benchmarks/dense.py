@@ -17,9 +17,11 @@ import numpy as np
 from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import Clip, Truth, evaluate
-from omni.system import read_arrays
-from omni.tracking import Reader
+from omni.evaluation.datasets import Clip
+from omni.evaluation.metrics import evaluate
+from omni.evaluation.truth import Truth
+from omni.runtime.files import read_arrays
+from omni.tracking.predictor import Reader
 
 BORDER = 8.0
 """Pixels from another segment within which a point counts as near a motion border."""

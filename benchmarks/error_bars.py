@@ -17,8 +17,9 @@ from painting import SCENES
 from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import Clip
-from omni.measurement import Plane, Points, measure
+from omni.evaluation.datasets import Clip
+from omni.measurement.kinematics import Points, measure
+from omni.measurement.plane import Plane
 
 SEVERAL = 3.0
 """Standard errors as which every larger error counts in a correlation."""

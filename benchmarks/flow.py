@@ -2,7 +2,7 @@
 
     python benchmarks/flow.py --data ../shared/data --weights raft_small.pth -o flow.json
 
-Sets: `generated` and `blur` (random scenes of `omni.synthetic`, of seeds that nothing is trained
+Sets: `generated` and `blur` (random scenes of `omni.evaluation.synthetic`, of seeds that nothing is trained
 on, with the effects of a camera and a codec; `blur` with a wide open shutter), `dev` (the clips of
 DATA/synthetic/dev), `kitti` (DATA/flow/kitti_pair.npz). Far flows start from composed near ones,
 as in `preprocess`; sigma is that of its evidence.
@@ -20,17 +20,23 @@ from pathlib import Path
 import cv2
 import numpy as np
 import torch
-from omni.preprocess.evidence import NOISE, assess, calibrated
-from omni.preprocess.flow import FlowProvider, compute_flows, resolve_provider
 from record import write_record
 from tqdm import tqdm
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.maths import PairMaps, decode_flow, grid_queries, interpolated, pixel_centers
-from omni.synthetic import filmed_frames, make_clip
-from omni.system import Stage, read_arrays
-from omni.tracking import sample_flow
+from omni.evaluation.synthetic.camera_effects import filmed_frames
+from omni.evaluation.synthetic.clip import make_clip
+from omni.geometry.coords import grid_queries, pixel_centers
+from omni.preprocess.consistency.cycle import assess
+from omni.preprocess.consistency.sigma import NOISE, calibrated
+from omni.preprocess.flow.compute import compute_flows
+from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.registry import resolve_provider
+from omni.runtime.files import read_arrays
+from omni.storage.codec import PairMaps, decode_flow, interpolated
+from omni.storage.stage import Stage
+from omni.tracking.flow_graph import sample_flow
 
 SETS = ("generated", "blur", "dev", "kitti")
 SCENES = ("mixed", "walk", "desk")

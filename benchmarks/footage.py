@@ -18,8 +18,8 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.errors import OmniError
-from omni.evaluation import load_truth
-from omni.system import read_arrays
+from omni.evaluation.truth import load_truth
+from omni.runtime.files import read_arrays
 
 START = 12
 """First frame of what interrupts a clip."""

@@ -148,7 +148,7 @@ def in_child(part: str) -> Callable[[argparse.Namespace, float], Result]:
 
 def grid(options: argparse.Namespace) -> Result:
     """Differences and times of both grids, with the same parameters at the same points."""
-    from omni.field.model import grid_encoding
+    from omni.field.model.networks import grid_encoding
 
     try:
         import tinycudann
@@ -205,18 +205,18 @@ def devices(options: argparse.Namespace) -> Result:
     """Fit one clip from the same flows and seed on the CPU and on the device."""
     from runner import fork
 
-    from omni import run as runs
     from omni.config import load_config
+    from omni.pipeline.stages import fit, preprocess_video
 
     sizes, base = options.sizes, options.folder / "clip"
     render("demo", sizes.clip_frames, sizes.clip, options.folder / "clip_frames")
     common = [f"optim.steps={sizes.clip_steps}", f"optim.evaluate_every={sizes.clip_steps}"]
     common += ["flow.provider=dis", "data.resolution=0", "threads=1"]
-    runs.preprocess_video(options.folder / "clip_frames", base, "cpu", common)
+    preprocess_video(options.folder / "clip_frames", base, "cpu", common)
     result: dict[str, dict] = {}
     for number, device in enumerate(("cpu", options.device)):
         run = fork(base, options.folder / f"clip_{number}_{device}")
-        runs.fit(run, load_config("cpu", [*common, f"device={device}"]))
+        fit(run, load_config("cpu", [*common, f"device={device}"]))
         stage = json.loads((run / "report.json").read_text())["stages"]["fit"]
         error = {name: stage["held_out"][-1][name] for name in ("median", "mean", "within_1px")}
         result[f"{number} {device}"] = {"seconds": stage["seconds"], **error}
@@ -230,7 +230,7 @@ def render(name: str, frames: int, size: tuple[int, int], folder: Path) -> None:
     """Frames of a generated clip as PNGs."""
     import cv2
 
-    from omni.synthetic import make_clip
+    from omni.evaluation.synthetic.clip import make_clip
 
     folder.mkdir(parents=True)
     for t, frame in enumerate(make_clip(name, frames, size).video):
@@ -271,9 +271,9 @@ def stages(options: argparse.Namespace, end: float) -> Result:
 def steps(options: argparse.Namespace) -> Result:
     """Steps per second of the fit, by a CUDA graph and without, and its peak memory."""
     from omni.config import load_config
-    from omni.field import CapturedUpdate
-    from omni.run import make_trainer
-    from omni.store import Store
+    from omni.field.update import CapturedUpdate
+    from omni.pipeline.stages import make_trainer
+    from omni.storage.store import Store
 
     settings = [f"device={options.device}", *options.sizes.settings, "optim.steps=100000"]
     config = load_config("default", settings)

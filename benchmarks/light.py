@@ -15,12 +15,13 @@ import cv2
 import numpy as np
 from record import markdown
 
-from omni import run as runs
 from omni.config import load_config
-from omni.maths import length, pixel_centers
-from omni.system import make_folder
-from omni.tracking import Reader
-from omni.video import write_image
+from omni.geometry.coords import length, pixel_centers
+from omni.io.video.plates import write_image
+from omni.pipeline.run import load
+from omni.pipeline.stages import fit, preprocess_video
+from omni.runtime.files import make_folder
+from omni.tracking.predictor import Reader
 
 SIZE, FRAMES = (128, 160), 24
 QUERIED = FRAMES // 2
@@ -61,9 +62,9 @@ def main() -> None:
         for t, frame in enumerate(clip.frames):
             write_image(folder / f"{t:04d}.png", _picture(frame))
         made = folder.with_name(f"{folder.name}-run")
-        runs.preprocess_video(folder, made, config)
-        runs.fit(made, config)
-        run, points = runs.load(made, config.device), clip.tracks[:, QUERIED, ::-1]
+        preprocess_video(folder, made, config)
+        fit(made, config)
+        run, points = load(made, config.device), clip.tracks[:, QUERIED, ::-1]
         flow = Reader(run.store, None, config.output.chunk)
         seen, hidden = clip.depth < -SOFT, clip.depth > SOFT
         for way, reader in (("track", flow), ("optimize", run.reader)):

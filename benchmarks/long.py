@@ -18,12 +18,16 @@ import numpy as np
 from record import markdown, write_record
 from runner import fitted, prepared
 
-from omni import run as runs
+from omni.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.config import load_config
-from omni.evaluation import Clip, Truth, load_clips, load_truth, queries
-from omni.maths import grid_queries, length
-from omni.synthetic import make_clip
-from omni.system import make_folder, read_arrays, replacing, to_dict
+from omni.config.merging import to_dict
+from omni.evaluation.datasets import Clip, load_clips
+from omni.evaluation.metrics import queries
+from omni.evaluation.synthetic.clip import make_clip
+from omni.evaluation.truth import Truth, load_truth
+from omni.geometry.coords import grid_queries, length
+from omni.pipeline.run import preprocessed_run
+from omni.runtime.files import make_folder, read_arrays, replacing
 
 AWAY = (0, 10, 30, 100, 300, 1 << 20)
 """Frames from the query that part the columns."""
@@ -43,7 +47,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("video", type=Path, nargs="?", help="beside its truth (default: generated)")
     parser.add_argument("--frames", type=int, nargs=2, default=(0, 1 << 20), help="first, and end")
-    parser.add_argument("--methods", nargs="+", choices=runs.METHODS, default=("track", "mft"))
+    parser.add_argument("--methods", nargs="+", choices=METHODS, default=("track", "mft"))
     parser.add_argument("--config", default="cpu", help="preset or YAML file")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     parser.add_argument("--runs", type=Path, default=Path("runs/quality"), help="kept run folders")
@@ -57,11 +61,11 @@ def main() -> None:
     cut = {name: getattr(whole, name)[:, first:end] for name in ("tracks", "visible", "annotated")}
     asked = queries(replace(whole, **cut), "first")
     clip, rows = Clip(truth.stem, source, truth, source), []
-    preprocessed = runs.preprocessed_run(prepared(clip, options.runs, config))
+    preprocessed = preprocessed_run(prepared(clip, options.runs, config))
     for method in options.methods:
-        run = fitted(clip, options.runs, config) if method in runs.FITTED_METHODS else preprocessed
+        run = fitted(clip, options.runs, config) if method in FITTED_METHODS else preprocessed
         used, start = run.report["stages"], time.monotonic()
-        found = runs.predict_tracks(run, method, asked.query_points)
+        found = predict_tracks(run, method, asked.query_points)
         seconds = time.monotonic() - start + sum(stage["seconds"] for stage in used.values())
         off = length(found.tracks - asked.tracks)
         away = np.abs(np.arange(end - first) - asked.query_points[:, :1])

@@ -15,20 +15,14 @@ import cv2
 import numpy as np
 from record import markdown, write_record
 
-from omni import run as runs
 from omni.config import load_config
-from omni.synthetic import (
-    Camera,
-    Joint,
-    Motion,
-    Scene,
-    Sheet,
-    blobs,
-    rectangle,
-    render,
-    stones,
-)
-from omni.video import write_video
+from omni.evaluation.synthetic.clip import render
+from omni.evaluation.synthetic.scene import Scene, rectangle
+from omni.evaluation.synthetic.surfaces import Camera, Joint, Motion, Sheet
+from omni.evaluation.synthetic.textures import blobs, stones
+from omni.io.video.writing import write_video
+from omni.pipeline.stages import fit, preprocess_video, track
+from omni.tasks.measuring import measure_points, measure_strain
 
 SIZE, DEPTH = (192, 256), 5.0
 GREY = [(0.28, 0.33, 0.31), (0.56, 0.54, 0.47), (0.76, 0.72, 0.64)]
@@ -85,8 +79,8 @@ def moving(name: str, folder: Path) -> dict[str, float]:
     run = clip.with_suffix("")
     if not clip.is_file():
         write_video(clip, iter(render(scene, count).video), rate, crf=4)
-    runs.preprocess_video(clip, run, config)
-    runs.fit(run, config)
+    preprocess_video(clip, run, config)
+    fit(run, config)
     # The truth is what the camera of the first frame would see.
     still = Camera(SIZE, turn=Motion(PAN.start))
 
@@ -97,9 +91,7 @@ def moving(name: str, folder: Path) -> dict[str, float]:
     points = np.array([[0, *place(what, 0)[::-1]] for what in (end, pivot, ground)], np.float32)
     table = run / "measured.csv"
     names = ["end", "pivot", "ground"]
-    runs.measure_points(
-        run, table, points, names, [], ["end,pivot,ground"], ["end"], still="camera"
-    )
+    measure_points(run, table, points, names, [], ["end,pivot,ground"], ["end"], still="camera")
     found = np.genfromtxt(table, delimiter=",", names=True, skip_header=1)
     times, step = np.arange(count), 1e-2
     paths = np.array([[place(end, t + k * step) for k in (-1, 0, 1)] for t in times])
@@ -146,8 +138,8 @@ def strained(name: str, folder: Path) -> dict[str, float]:
     run = clip.with_suffix("")
     if not (run / "chains.npz").is_file():
         np.save(clip, np.stack(frames))
-        runs.track(clip, run, "cpu", QUICK)
-    runs.measure_strain(run, run / "strain.npz", (40, 30, 176, 132), tensor="small")
+        track(clip, run, "cpu", QUICK)
+    measure_strain(run, run / "strain.npz", (40, 30, 176, 132), tensor="small")
     with np.load(run / "strain.npz") as found:
         xx, xy = found["xx"][-1], found["xy"][-1]
     spread = {"deviation 1e-4": round(1e4 * float(np.nanstd(xx)), 2)}

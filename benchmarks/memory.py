@@ -21,13 +21,15 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from omni.preprocess.flow import schedule
 
 from omni.config import Config, load_config
-from omni.field import Field, save_checkpoint
-from omni.maths import processing_size
-from omni.store import Store
-from omni.system import to_dict, write_atomic
+from omni.config.merging import to_dict
+from omni.field.checkpoint import save_checkpoint
+from omni.field.model.field import Field
+from omni.geometry.coords import processing_size
+from omni.preprocess.flow.pairs import schedule
+from omni.runtime.files import write_atomic
+from omni.storage.store import Store
 
 
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:

@@ -15,9 +15,11 @@ import numpy as np
 from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import DISTANCES, Clip, Truth, scored_frames
-from omni.maths import rescale
-from omni.tracking.selection import NODE, SOURCES
+from omni.evaluation.datasets import Clip
+from omni.evaluation.metrics import DISTANCES, scored_frames
+from omni.evaluation.truth import Truth
+from omni.geometry.coords import rescale
+from omni.tracking.selection.candidates import NODE, SOURCES
 
 OLDEST = 10**6
 AGES = ((1, 8), (9, 24), (25, OLDEST), (1, OLDEST))

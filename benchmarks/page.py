@@ -21,9 +21,9 @@ import numpy as np
 from playwright.sync_api import Page, sync_playwright
 from record import markdown, write_record
 
-from omni import run as runs
-from omni.store import Store
-from omni.video import write_video
+from omni.io.video.writing import write_video
+from omni.pipeline.exports import export
+from omni.storage.store import Store
 
 CLICKS, SECONDS = 20, 5
 READY = "document.getElementById('status')?.textContent === ''"
@@ -45,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             size = store.video_size[::-1]
             plate = (cv2.resize(frame, size) for frame in store.frames)
             write_video(copy / "plate.mp4", plate, store.timeline.played)
-            runs.export(copy, None, grid=options.grid)
+            export(copy, None, grid=options.grid)
             rows.append(
                 {"run": run.name, "size": "x".join(map(str, size)), **measure(copy, options)}
             )

@@ -20,16 +20,20 @@ import cv2
 import numpy as np
 from runner import FRAMES, GeneratedClip, Row, compare, fitted, prepared
 
-from omni import run as runs
 from omni.config import Config
+from omni.editing.difference import extract_edit
+from omni.editing.inpainting import Inpainting
+from omni.editing.painting import Painting, over, paint
+from omni.editing.warper import Warp, Warper
 from omni.errors import OmniError
-from omni.evaluation import Clip
-from omni.maths import inside, pixel_centers, rescale
-from omni.synthetic import SyntheticClip
-from omni.system import make_folder
-from omni.tracking import Links, Reader
-from omni.video import load_masks
-from omni.warping import Inpainting, Painting, Warp, Warper, extract_edit, over, paint
+from omni.evaluation.datasets import Clip
+from omni.evaluation.synthetic.clip import SyntheticClip
+from omni.geometry.coords import inside, pixel_centers, rescale
+from omni.io.masks import load_masks
+from omni.pipeline.run import preprocessed_run
+from omni.runtime.files import make_folder
+from omni.tracking.flow_graph import Links
+from omni.tracking.predictor import Reader
 
 PAINTED = (0, FRAMES // 2, FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
@@ -130,7 +134,7 @@ def score_real(clip: Clip, cache: Path, config: Config) -> Iterator[Row]:
     """PSNR of what a mask hides that was mirrored, so that the frame itself is the truth, from the
     flows of a clip; the thing is removed with it.
     """
-    run = runs.preprocessed_run(prepared(clip, cache, config))
+    run = preprocessed_run(prepared(clip, cache, config))
     labels = load_masks(clip.source / "masks", run.video)
     things = [labels[t] > 0 for t in range(len(run.video))]
     masks = [thing | thing[:, ::-1] for thing in things]

@@ -23,10 +23,14 @@ import numpy as np
 from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import DISTANCES, Clip, Truth
-from omni.maths import rescale
-from omni.system import read_arrays
-from omni.tracking import Corrections, Edit, Reader, Tracks, doubt
+from omni.core.tracks import Tracks
+from omni.evaluation.datasets import Clip
+from omni.evaluation.metrics import DISTANCES
+from omni.evaluation.truth import Truth
+from omni.geometry.coords import rescale
+from omni.runtime.files import read_arrays
+from omni.tracking.corrections import Corrections, Edit, doubt
+from omni.tracking.predictor import Reader
 
 PINS = 5
 SMALL = (256, 256)

@@ -17,12 +17,15 @@ from pathlib import Path
 import numpy as np
 from runner import Row, compare
 
-from omni import run as runs
 from omni.config import Config, load_config
-from omni.evaluation import Clip
-from omni.store import Store
-from omni.system import read_arrays
-from omni.tracking import Edit
+from omni.evaluation.datasets import Clip
+from omni.pipeline.edit_log import Edits
+from omni.pipeline.run import load
+from omni.pipeline.stages import preprocess_video
+from omni.runtime.files import read_arrays
+from omni.storage.store import Store
+from omni.tasks.keypoints import find_points
+from omni.tracking.corrections import Edit
 
 PARTS = {
     "horsejump-high": ((0, 17), (33, 50)),
@@ -58,12 +61,12 @@ def transferred(clip: Clip, spans: Sequence[tuple[int, int]], folders: Sequence[
     rows = np.flatnonzero(truth.known[:, source][:, first])
     places = queries(truth.tracks[rows, source][:, first], first)
     named = (Edit("name", place, text=str(n)) for n, place in zip(rows, places, strict=True))
-    runs.Edits(folders[0]).add(*named)
+    Edits(folders[0]).add(*named)
     known, xy = truth.known[rows, target], truth.tracks[rows, target]
     within = WITHIN * np.sqrt(read_arrays(clip.source / "truth.npz", ())["mask_area"][target])
     annotated = np.flatnonzero(known.any(0))
-    found = np.array([e.query for e, _ in runs.find_points(folders[1], folders[0], annotated)])
-    run, frame = runs.load(folders[1]), int(found[0, 0])
+    found = np.array([e.query for e, _ in find_points(folders[1], folders[0], annotated)])
+    run, frame = load(folders[1]), int(found[0, 0])
 
     def share(points: np.ndarray, frames: np.ndarray) -> float:
         """Of the positions that are known, those near the truth."""
@@ -88,7 +91,7 @@ def part(clip: Clip, config: Config, options: argparse.Namespace, span: tuple[in
     folder = options.runs / f"{clip.name}-{span[0]}-{span[1]}"
     if not Store(folder).has("evidence"):
         settings = load_config(config, [f"data.start={span[0]}", f"data.stop={span[1]}"])
-        runs.preprocess_video(clip.frames, folder, settings)
+        preprocess_video(clip.frames, folder, settings)
     return folder
 
 

@@ -14,17 +14,17 @@ from collections.abc import Iterator
 import numpy as np
 from runner import Row, compare, prepared
 
-from omni import run as runs
 from omni.config import Config
-from omni.evaluation import Clip
-from omni.video import load_masks
+from omni.evaluation.datasets import Clip
+from omni.io.masks import load_masks
+from omni.pipeline.run import preprocessed_run
 
 
 def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
     """Mean and least IoU over the frames that are not annotated, and the seconds of one."""
     if not (clip.source / "masks").is_dir():
         return
-    run = runs.preprocessed_run(prepared(clip, options.runs, config))
+    run = preprocessed_run(prepared(clip, options.runs, config))
     truth = load_masks(clip.source / "masks", run.video)
     last = len(run.video) - 1
     for annotated in ([0], [0, last // 2, last]):

@@ -15,7 +15,8 @@ def write_record(path: Path, **content: object) -> None:
         path: file to write; its folder is made where missing.
         content: what was measured, by name; no infinite numbers.
     """
-    from omni.system import commit, describe_machine, write_atomic
+    from omni.runtime.files import write_atomic
+    from omni.storage.report import commit, describe_machine
 
     record = {"commit": commit(), "command": sys.argv[1:], "machine": describe_machine(), **content}
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -17,13 +17,16 @@ from typing import Any
 import numpy as np
 from record import markdown, write_record
 
-from omni import run as runs
 from omni.config import Config, load_config
+from omni.config.merging import digest, to_dict
 from omni.errors import OmniError
-from omni.evaluation import Clip, load_clips
-from omni.store import Store
-from omni.synthetic import SCENES, SyntheticClip, make_clip
-from omni.system import digest, make_folder, to_dict
+from omni.evaluation.datasets import Clip, load_clips
+from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
+from omni.evaluation.synthetic.scenes import SCENES
+from omni.pipeline.run import Run, load
+from omni.pipeline.stages import fit, preprocess_video
+from omni.runtime.files import make_folder
+from omni.storage.store import Store
 
 __all__ = ["GeneratedClip", "Row", "compare", "fitted", "fork", "prepared", "table"]
 
@@ -122,7 +125,7 @@ def _cell(column: str, rows: Sequence[Row]) -> str | None:
 
 
 def generated(scene: str, options: argparse.Namespace) -> Clip:
-    """The clip of a scene of `omni.synthetic`, made once."""
+    """The clip of a scene of `omni.evaluation.synthetic`, made once."""
     made = make_clip(scene, FRAMES, SIZE, options.seed)
     path = options.runs / f"{scene}-{options.seed}.npz"
     make_folder(options.runs)
@@ -142,17 +145,17 @@ def prepared(clip: Clip, cache: Path, config: Config) -> Path:
     used = [settings[name] for name in ("data", "flow", "descriptors", "device")]
     folder = cache / f"{clip.name}-{digest(str(clip.frames.resolve()), *used)}"
     if not Store(folder).has("evidence"):
-        runs.preprocess_video(clip.frames, folder, config)
+        preprocess_video(clip.frames, folder, config)
     return folder
 
 
-def fitted(clip: Clip, cache: Path, config: Config, name: str = "") -> runs.Run:
+def fitted(clip: Clip, cache: Path, config: Config, name: str = "") -> Run:
     """Fit a clip once with these settings. `name` marks another model."""
     base = prepared(clip, cache, config)
     key = digest(base.name, to_dict(config))
     folder = fork(base, cache / "-".join(filter(None, (clip.name, name, key))))
-    runs.fit(folder, config)
-    return runs.load(folder, config.device)
+    fit(folder, config)
+    return load(folder, config.device)
 
 
 def fork(folder: Path, other: Path) -> Path:

@@ -23,10 +23,10 @@ from record import markdown, write_record
 from stages import STAGES, measure
 
 from omni.config import load_config
+from omni.config.merging import digest, to_dict
 from omni.errors import OmniError
-from omni.evaluation import load_clips
-from omni.store import Store
-from omni.system import digest, to_dict
+from omni.evaluation.datasets import load_clips
+from omni.storage.store import Store
 
 TUMBLE, KITCHEN = "../shared/data/synthetic/dev/tumble.npz", "../shared/data/real/kitchen-A"
 CLIPS = {"stages": [TUMBLE, KITCHEN], "growth": [KITCHEN], "dense": [TUMBLE]}

@@ -16,11 +16,11 @@ from painting import SCENES
 from runner import Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import Clip
-from omni.maths import length
-from omni.run import object_queries
-from omni.system import read_arrays
-from omni.warping import Model, hold_still
+from omni.editing.stabilization import Model, hold_still
+from omni.evaluation.datasets import Clip
+from omni.geometry.coords import length
+from omni.pipeline.queries import object_queries
+from omni.runtime.files import read_arrays
 
 
 def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:

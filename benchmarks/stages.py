@@ -24,7 +24,7 @@ import psutil
 import uninstalled  # noqa: F401 - before omni
 
 from omni.errors import OmniError
-from omni.system import read_report, timed
+from omni.storage.report import read_report, timed
 
 __all__ = ["STAGES", "cpu_seconds", "measure"]
 
@@ -127,12 +127,11 @@ def main() -> None:
     """Run one stage and write what it took."""
     options = _parse()
     import omni.preprocess  # both now, so that their time is not counted
+    from omni.pipeline.run import load
 
-    from omni import run as runs
-
-    assert omni.preprocess.prepare
+    assert omni.preprocess.pipeline.prepare
     fitted = options.action in ("anchors", "export", "visualize", "dense")
-    run = runs.load(options.run, options.device) if fitted else None
+    run = load(options.run, options.device) if fitted else None
     before, details = cpu_seconds(), {}
     if options.action == "dense":
         details = _dense(run, options)
@@ -165,32 +164,34 @@ def _parse() -> argparse.Namespace:
 
 def _stage(run, options: argparse.Namespace) -> None:
     """Do one stage; `run` is open for those after the fit."""
-    from omni import run as runs
+    from omni.pipeline.exports import export
+    from omni.pipeline.previews import visualize
+    from omni.pipeline.stages import fit, preprocess_video, track
 
     if options.action == "preprocess":
-        runs.preprocess_video(options.video, options.run, options.config, options.set)
+        preprocess_video(options.video, options.run, options.config, options.set)
     elif options.action == "chains":
-        runs.track(options.video, options.run, options.config, options.set)
+        track(options.video, options.run, options.config, options.set)
     elif options.action == "fit":
-        runs.fit(options.run, options.config, options.set)
+        fit(options.run, options.config, options.set)
     elif options.action == "anchors":
         with timed(options.run, "anchors"):
             run.dense_reader(0)
     elif options.action == "export":
-        runs.export(run, None)
+        export(run, None)
     else:
-        runs.visualize(run)
+        visualize(run)
 
 
 def _dense(run, options: argparse.Namespace) -> dict[str, int]:
     """Export a grid of frame 0 to a file that is removed; its points and times."""
-    from omni import run as runs
-    from omni.maths import pixel_centers
+    from omni.geometry.coords import pixel_centers
+    from omni.pipeline.exports import export
 
     times = None if options.time is None else np.array([options.time], np.float32)
     with tempfile.TemporaryDirectory(dir=options.run) as folder:
         path = Path(folder) / "dense.npz"
-        runs.export(
+        export(
             run, path, frame=0, grid=options.stride, dense=True, exact=options.exact, times=times
         )
     grid = pixel_centers(run.store.video_size, options.stride)

@@ -27,8 +27,8 @@ from stages import cpu_seconds
 from uninstalled import REPO
 
 from omni.errors import OmniError
-from omni.evaluation import load_clips
-from omni.system import commit
+from omni.evaluation.datasets import load_clips
+from omni.storage.report import commit
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -33,7 +33,8 @@ import numpy as np
 from record import markdown, write_record
 from scipy.ndimage import gaussian_filter1d
 
-from omni import run as runs
+from omni.pipeline.stages import preprocess_video
+from omni.tasks.editing import stabilise_video
 
 SHORT_SIDE_PX = 360
 SHAKE_PX = 3.0
@@ -125,9 +126,9 @@ def compare_methods(video: Path, options: argparse.Namespace) -> list[dict]:
         for preset in options.configs:
             run, name = folder / preset, f"omni-{preset}-{window}"
             settings = ["descriptors.provider=none", "threads=1", "flow.workers=1"]
-            flow = partial(runs.preprocess_video, folder / "input", run, preset, settings)
+            flow = partial(preprocess_video, folder / "input", run, preset, settings)
             out = folder / name / "####.png"
-            render = partial(runs.stabilise_video, run, out, smooth=str(window), crop=True)
+            render = partial(stabilise_video, run, out, smooth=str(window), crop=True)
             seconds[name] = time_once(folder / f"{preset}.json", flow) + time_cpu(render)
     frames = {name: read_frames(folder / name) for name in seconds}
     zooms = {name: measure_zoom(frames["input"], frames[name]) for name in seconds}

@@ -17,8 +17,8 @@ from painting import SCENES
 from runner import FRAMES, SIZE, Row, compare, fitted
 
 from omni.config import Config
-from omni.evaluation import Clip
-from omni.maths import grid_queries, length
+from omni.evaluation.datasets import Clip
+from omni.geometry.coords import grid_queries, length
 
 TARGETS, SOURCE = (0, FRAMES // 4, 3 * FRAMES // 4, FRAMES - 1), FRAMES // 2
 STEP, SPECKLE = 5, 12

@@ -20,15 +20,15 @@ if not (Path(__file__).parent / "preprocess").is_dir():
 _HOMES = {
     "Config": "config",
     "OmniError": "errors",
-    "Run": "run",
-    "Tracks": "tracking",
-    "export": "run",
-    "fit": "run",
-    "load": "run",
+    "Run": "pipeline.run",
+    "Tracks": "core.tracks",
+    "export": "pipeline.exports",
+    "fit": "pipeline.stages",
+    "load": "pipeline.run",
     "load_config": "config",
-    "optimize": "run",
-    "track": "run",
-    "visualize": "run",
+    "optimize": "pipeline.stages",
+    "track": "pipeline.stages",
+    "visualize": "pipeline.previews",
 }
 
 __all__ = ["__version__", *_HOMES]

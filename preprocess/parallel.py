@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 from tqdm import tqdm
 
-from omni.system import Stage, single_threaded_opencv
+from omni.runtime.threads import single_threaded_opencv
+from omni.storage.stage import Stage
 
 __all__ = ["run_items", "worker_count"]
 

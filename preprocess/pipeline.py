@@ -17,53 +17,40 @@ from typing import Any
 
 import cv2
 import numpy as np
-from omni.preprocess.descriptors import Describer, descriptor_weights, load_describer
-from omni.preprocess.estimate import (
-    Arrays,
-    estimate_cost,
-    limit_workers,
-    require_space,
-)
-from omni.preprocess.evidence import (
-    MIN_FILTERED_GAP,
-    NOISE,
-    FlowChainer,
-    assess,
-    calibrated,
-    corrected,
-    feature_similarity,
-    find_cuts,
-    find_dissolves,
-    gap_statistics,
-    number_shots,
-)
-from omni.preprocess.flow import (
-    FlowProvider,
-    Resting,
-    SearchFlow,
-    accepts,
-    compute_flows,
-    levels_by_gap,
-    resolve_provider,
-    schedule,
-)
-from omni.preprocess.parallel import run_items, worker_count
-from omni.preprocess.weights import Weights
 from tqdm import tqdm
 
 from omni.config import Config
-from omni.maths import (
+from omni.config.merging import digest
+from omni.geometry.coords import pixel_centers, resize_frame
+from omni.io.masks import load_masks
+from omni.io.video.source import VideoSource, open_footage
+from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
+from omni.preprocess.consistency.chaining import FlowChainer
+from omni.preprocess.consistency.cycle import assess, gap_statistics
+from omni.preprocess.consistency.sigma import NOISE, calibrated, corrected
+from omni.preprocess.cost import Arrays, estimate_cost, limit_workers, require_space
+from omni.preprocess.descriptors import Describer, descriptor_weights, load_describer
+from omni.preprocess.flow.compute import compute_flows, levels_by_gap
+from omni.preprocess.flow.dis import SearchFlow
+from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.registry import accepts, resolve_provider
+from omni.preprocess.flow.static_background import Resting
+from omni.preprocess.parallel import run_items, worker_count
+from omni.preprocess.shots import find_cuts, find_dissolves, number_shots
+from omni.pretrained.weights import Weights
+from omni.runtime.device import choose_device
+from omni.runtime.files import is_intact
+from omni.runtime.progress import progress_bar
+from omni.storage.codec import (
     PairMaps,
     decode_flow,
     encode_descriptors,
     interpolated,
     pack_evidence,
-    pixel_centers,
-    resize_frame,
 )
-from omni.store import UNKNOWN, Store, timeline_facts
-from omni.system import Stage, choose_device, digest, is_intact, progress_bar
-from omni.video import VideoSource, load_masks, open_footage
+from omni.storage.stage import Stage
+from omni.storage.store import UNKNOWN, Store, timeline_facts
 
 __all__ = ["prepare"]
 
@@ -87,16 +74,16 @@ def prepare(
     progress: bool = True,
     on_start: Callable[[], None] = lambda: None,
 ) -> Store:
-    """Everything the fit needs from a video, in the run folder's store (see `omni.store`).
+    """Everything the fit needs from a video, in the run folder's store (see `omni.storage.store`).
 
     May be stopped at any moment and called again: it continues to the same bytes as a run
     without interruption.
 
     Args:
-        video: open, or as `omni.video.open_video` takes it.
+        video: open, or as `omni.io.video.source.open_video` takes it.
         run: run folder, made if missing.
         config: the settings in `data` and `flow` matter here, and `device`.
-        masks: labels of some or all frames, or where `omni.video.load_masks` finds them; None
+        masks: labels of some or all frames, or where `omni.io.masks.load_masks` finds them; None
             keeps those given before.
         progress: whether to show progress bars on a terminal.
         on_start: Called once inputs, weights and disk space are checked, before any stage changes.

@@ -12,15 +12,16 @@ import json
 from pathlib import Path
 
 import numpy as np
-from omni.preprocess.evidence import calibration_key, cycle_residuals, reload_sigma
 from scipy.optimize import minimize
 from training_clips import NAMED, SIZE, Recipe, prepare
 
 from omni.config import load_config
-from omni.maths import inside
-from omni.store import Store
-from omni.synthetic import SCENES, SyntheticClip
-from omni.tracking import Links
+from omni.evaluation.synthetic.clip import SyntheticClip
+from omni.evaluation.synthetic.scenes import SCENES
+from omni.geometry.coords import inside
+from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, reload_sigma
+from omni.storage.store import Store
+from omni.tracking.flow_graph import Links
 
 POINTS = 400
 """points per frame at which flows are compared with the truth"""

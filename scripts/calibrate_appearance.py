@@ -7,12 +7,13 @@ fractions of occluded and of random targets that it rejects.
 """
 
 import numpy as np
-from omni.preprocess.descriptors import load_describer
-from omni.preprocess.evidence import feature_similarity
-from omni.preprocess.weights import find_weights
 
-from omni.maths import encode_descriptors, inside
-from omni.synthetic import make_clip
+from omni.evaluation.synthetic.clip import make_clip
+from omni.geometry.coords import inside
+from omni.preprocess.consistency.appearance import feature_similarity
+from omni.preprocess.descriptors import load_describer
+from omni.pretrained.weights import find_weights
+from omni.storage.codec import encode_descriptors
 
 SCENES = "outdoors", "walk", "mixed", "blocks", "cloth", "tripod"
 SIZE = 256, 256

@@ -3,8 +3,10 @@
 import argparse
 from pathlib import Path
 
-from omni.evaluation import baseline, evaluate, load_truth
-from omni.run import load
+from omni.evaluation.baselines import baseline
+from omni.evaluation.metrics import evaluate
+from omni.evaluation.truth import load_truth
+from omni.pipeline.run import load
 
 
 def main() -> None:

@@ -21,9 +21,9 @@ from pathlib import Path
 import numpy as np
 from PIL import Image, ImageDraw
 
-from omni.synthetic import make_clip
-from omni.video import write_video
-from omni.warping import PointSet
+from omni.evaluation.synthetic.clip import make_clip
+from omni.io.video.writing import write_video
+from omni.tracking.keypoint_transfer import PointSet
 
 COMPLETE = ("config", "doctor", "weights")
 """Commands that need no argument; the others, named without any, are only mentioned."""

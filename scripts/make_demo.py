@@ -11,9 +11,10 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import grid_queries
-from omni.synthetic import SCENES, SyntheticClip, make_clip
-from omni.video import write_video
+from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
+from omni.evaluation.synthetic.scenes import SCENES
+from omni.geometry.coords import grid_queries
+from omni.io.video.writing import write_video
 
 FPS = 24.0
 STRIDE = 16

@@ -10,8 +10,9 @@ import cv2
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
-from omni.run import paint_video
-from omni.video import open_video, write_pictures
+from omni.io.video.previews import write_pictures
+from omni.io.video.source import open_video
+from omni.tasks.editing import paint_video
 
 SCALE = 1.5
 """Of the picture to the demo clip."""

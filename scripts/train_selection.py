@@ -41,11 +41,15 @@ from training_clips import (
     read_truth,
 )
 
-from omni import run as runs
-from omni.evaluation import DISTANCES
-from omni.maths import Rows, rescale
-from omni.system import write_atomic
-from omni.tracking import WEIGHTS, Anchors, Reader, SelectionNetwork, node_grid
+from omni.core.records import Rows
+from omni.evaluation.metrics import DISTANCES
+from omni.geometry.coords import rescale
+from omni.pipeline.run import load
+from omni.runtime.files import write_atomic
+from omni.tracking.anchors import Anchors
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.network import WEIGHTS, SelectionNetwork
+from omni.tracking.selection.nodes import node_grid
 
 WIDTH = 48
 ROWS = 16 * 36
@@ -151,7 +155,7 @@ def points_of(folder: Path) -> Path:
     if path.is_file():
         return path
     torch.set_num_threads(1)
-    run, truth = runs.load(folder / "run", "cpu"), read_truth(folder)
+    run, truth = load(folder / "run", "cpu"), read_truth(folder)
     reader, store, apart = run.reader, run.store, slice(0, POINTS)
     examples = dict[str, Example]()
     if reader.field is not None:
@@ -167,7 +171,7 @@ def pixels_of(folder: Path, weights: Path) -> Path:
     if path.is_file():
         return path
     torch.set_num_threads(1)
-    run = runs.load(folder / "run", "cpu")
+    run = load(folder / "run", "cpu")
     truth = read_truth(folder)
     reader, frame = run.reader, int(truth[0][-1, 0])
     queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)

@@ -24,9 +24,11 @@ from tqdm import tqdm
 from training_clips import CALIBRATION, POINTS, Recipe, add_arguments, prepare, read_truth
 
 from omni.config import load_config
-from omni.store import Store
-from omni.system import write_atomic
-from omni.tracking import WEIGHTS, ErrorModel, Reader, SelectionNetwork, error_features
+from omni.runtime.files import write_atomic
+from omni.storage.store import Store
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.network import WEIGHTS, SelectionNetwork
+from omni.tracking.uncertainty import ErrorModel, error_features
 
 POSITIONS = 8000
 """that are drawn from each clip, so that all have the same weight"""

@@ -24,12 +24,15 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
-from omni import run as runs
 from omni.config import Config, load_config
+from omni.config.merging import to_dict
 from omni.errors import OmniError
-from omni.synthetic import film_clip, make_clip
-from omni.system import commit, read_json, to_dict, write_atomic
-from omni.video import write_video
+from omni.evaluation.synthetic.clip import make_clip
+from omni.evaluation.synthetic.film import film_clip
+from omni.io.video.writing import write_video
+from omni.pipeline.stages import fit, preprocess_video
+from omni.runtime.files import read_json, write_atomic
+from omni.storage.report import commit
 
 __all__ = [
     "CALIBRATION",
@@ -207,7 +210,7 @@ def make(recipe: Recipe, work: Path, config: Config) -> None:
     """Render, preprocess and fit one clip, or go on with it."""
     torch.set_num_threads(1)
     folder = prepare(recipe, work, config)
-    runs.fit(folder / "run", config)
+    fit(folder / "run", config)
 
 
 def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
@@ -242,7 +245,7 @@ def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
         np.savez(partial, queries=queries, tracks=tracks, visible=visible)
         partial.rename(truth)
     config = replace(config, flow=replace(config.flow, provider=recipe.flow))
-    runs.preprocess_video(video, folder / "run", config)
+    preprocess_video(video, folder / "run", config)
     return folder
 
 

@@ -7,25 +7,19 @@ import numpy as np
 import pytest
 import torch
 from footage import SIZE, pan
-from omni.preprocess.evidence.consistency import assess, gap_statistics
-from omni.preprocess.flow.pairs import schedule
-from omni.preprocess.weights import cached_weights, published, read_weights
 from PIL import Image
 
 import omni
-from omni.config import (
-    Config,
-    LossConfig,
-    ModelConfig,
-    OptimConfig,
-    SamplingConfig,
-    Term,
-)
-from omni.field import Trainer
-from omni.maths.coords import pixel_centers
-from omni.maths.quantisation import PairMaps, decode_flow, encode_flow, pack_evidence
-from omni.run import make_trainer
-from omni.store import Store
+from omni.config import Config, LossConfig, ModelConfig, OptimConfig, SamplingConfig, Term
+from omni.field.trainer import Trainer
+from omni.geometry.coords import pixel_centers
+from omni.pipeline.stages import make_trainer
+from omni.preprocess.consistency.cycle import assess, gap_statistics
+from omni.preprocess.flow.pairs import schedule
+from omni.pretrained import weights as published
+from omni.pretrained.weights import cached_weights, read_weights
+from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_evidence
+from omni.storage.store import Store
 
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
@@ -144,7 +138,7 @@ class Scene:
 
 
 def write_store(run, frames, pairs, flows, evidence=None):
-    """A finished store with the stages and notes that `omni.preprocess.prepare` leaves.
+    """A finished store with the stages and notes that `omni.preprocess.pipeline.prepare` leaves.
 
     The original video is twice the processing size. Without `evidence` (a dict by pair), the
     flows are checked against each other, as in the pipeline.

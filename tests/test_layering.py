@@ -16,24 +16,24 @@ ORDER = [
     "omni.measurement",
     "omni.system",
     "omni.config",
-    "omni.video",
-    "omni.synthetic",
-    "omni.store",
+    "omni.io.video",
+    "omni.evaluation.synthetic",
+    "omni.storage.store",
     "omni.preprocess.parallel",
     "omni.preprocess.weights",
     "omni.preprocess.descriptors",
-    "omni.preprocess.segmentation",
+    "omni.pretrained.sam2",
     "omni.preprocess.flow",
-    "omni.preprocess.evidence",
-    "omni.preprocess.estimate",
+    "omni.preprocess.consistency",
+    "omni.preprocess.cost",
     "omni.preprocess.pipeline",
     "omni.field",
     "omni.tracking",
     "omni.evaluation",
-    "omni.warping",
-    "omni.views",
+    "omni.editing",
+    "omni.viz",
     "omni.run",
-    "omni.page",
+    "omni.viewer",
     "omni.cli",
 ]
 """A package or module may import from those before it in this list."""
@@ -197,10 +197,9 @@ def test_flow_is_evaluated_without_what_reads_videos():
 
 
 def test_every_public_name_exists_in_the_place_it_is_said_to_be():
-    import omni.preprocess
-
     import omni
+    import omni.preprocess
 
     for name in omni.__all__:
         assert getattr(omni, name) is not None
-    assert callable(omni.preprocess.prepare)
+    assert callable(omni.preprocess.pipeline.prepare)

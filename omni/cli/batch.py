@@ -51,8 +51,10 @@ def batch(
         overrides: change one setting; may be repeated
         json: print the status as JSON
     """
-    from omni import run
-    from omni.video import expand
+    from omni.batch.engines import check_engine, run_batch
+    from omni.batch.jobs import as_json, as_table, outcomes, plan, read_batch
+    from omni.batch.resources import Resources
+    from omni.io.video.source import expand
 
     if videos and str(videos[0]) == "status":
         if len(videos) != 2:
@@ -74,18 +76,18 @@ def batch(
             config=config,
             set=overrides,
         )
-        found = run.outcomes(run.read_batch(videos[1]))
-        print(run.as_json(found) if json else run.as_table(found))
+        found = outcomes(read_batch(videos[1]))
+        print(as_json(found) if json else as_table(found))
         return
     out, command, engine = out or Path("runs"), command or "optimize", engine or "local"
     jobs, keep, retries = jobs or 0, keep or "all", 1 if retries is None else retries
-    resources = run.Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition)
-    run.check_engine(jobs, engine, address, resources)
+    resources = Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition)
+    check_engine(jobs, engine, address, resources)
     settings = {"config": config, "overrides": overrides, "keep": keep, "retries": retries}
     named = [video for pattern in videos for video in expand(pattern)]
-    planned = run.plan(named, out, command=command, **settings)
-    run.run_batch(out, jobs, engine, address, resources)
-    found = run.outcomes(planned)
-    print(run.as_json(found) if json else run.as_table(found))
+    planned = plan(named, out, command=command, **settings)
+    run_batch(out, jobs, engine, address, resources)
+    found = outcomes(planned)
+    print(as_json(found) if json else as_table(found))
     if any(one.state != "done" for one in found):
         sys.exit(1)

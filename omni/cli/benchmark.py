@@ -61,13 +61,15 @@ def benchmark(
         partition: Slurm partition (default: the cluster's)
         json: print JSON instead of tables
     """
-    from omni import run
+    from omni.batch.benchmark import run_benchmark
+    from omni.batch.resources import Resources
+    from omni.evaluation.scores import format_results
 
     if out is None:
         parts = [dataset.resolve().stem for dataset in datasets[:3]]
         parts += [Path(config or "").stem, "x".join(map(str, resize or ()))]
         out = Path("runs", "benchmark", "-".join(filter(None, parts)))
-    record = run.run_benchmark(
+    record = run_benchmark(
         datasets,
         out,
         config,
@@ -82,9 +84,9 @@ def benchmark(
         jobs=jobs,
         engine=engine,
         address=address,
-        resources=run.Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition),
+        resources=Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition),
     )
-    print(dumps(record, indent=1) if json else run.format_results(record))
+    print(dumps(record, indent=1) if json else format_results(record))
     print(f"wrote {out / 'results.json'}", file=sys.stderr)
     if record["failed"]:
         sys.exit(1)

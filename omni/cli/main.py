@@ -12,7 +12,8 @@ from omni import __version__
 from omni.cli import batch, benchmark, runs, setup
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
-from omni.system import interruptible, out_of_memory
+from omni.runtime.memory import out_of_memory
+from omni.runtime.signals import interruptible
 
 __all__ = ["main"]
 

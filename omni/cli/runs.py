@@ -71,8 +71,8 @@ def _footage(overrides: list[str], frames: str, colorspace: str | None, region: 
 
 
 def _only(video: Path) -> Path:
-    """The one video that a pattern such as `*.mp4` names; see `omni.video.expand`."""
-    from omni.video import expand
+    """The one video that a pattern such as `*.mp4` names; see `omni.io.video.source.expand`."""
+    from omni.io.video.source import expand
 
     found = expand(video)
     if len(found) > 1:
@@ -82,7 +82,7 @@ def _only(video: Path) -> Path:
 
 def _asked(queries: Path | None, points: tuple[str, ...]) -> "np.ndarray | Path | None":
     """The points to track, as text or in a file."""
-    from omni.run import parse_points
+    from omni.pipeline.queries import parse_points
 
     if queries and points:
         raise OmniError("--queries and --points both say what to track: give one of them")
@@ -120,12 +120,13 @@ def optimize(
         points: single points t,y,x such as 0,240.5,200.5
         refit_with_edits: fit once more, with the pins made by hand
     """
-    from omni import run
-    from omni.tracking import Tracks
+    from omni.core.tracks import Tracks
+    from omni.pipeline import stages
+    from omni.pipeline.summary import quality
 
     video = _only(video)
     settings, asked = _footage(overrides, frames, colorspace, region), _asked(queries, points)
-    result = run.optimize(video, out, config, settings, masks, matches, asked, refit_with_edits)
+    result = stages.optimize(video, out, config, settings, masks, matches, asked, refit_with_edits)
     folder = result.folder
     print(f"tracks       {folder / 'tracks.npz'}")
     print(f"overlay      {folder / 'overlay.mp4'}")
@@ -133,7 +134,7 @@ def optimize(
         print(f"corrections  {made}: in all that is read from the run but tracks.npz")
     print(f"report       {folder / 'report.json'}")
     print(f"TensorBoard  omni board {folder}")
-    print(f"result       {run.quality(result, Tracks.load(folder / 'tracks.npz'))}")
+    print(f"result       {quality(result, Tracks.load(folder / 'tracks.npz'))}")
 
 
 def track(
@@ -163,10 +164,10 @@ def track(
         queries: file of points to track (default: a grid); see omni export
         points: single points t,y,x such as 0,240.5,200.5
     """
-    from omni import run
+    from omni.pipeline import stages
 
     settings, asked = _footage(overrides, frames, colorspace, region), _asked(queries, points)
-    print(run.track(_only(video), out, config, settings, masks, asked))
+    print(stages.track(_only(video), out, config, settings, masks, asked))
 
 
 def preprocess(
@@ -192,10 +193,10 @@ def preprocess(
         region: process only this part of them, at full size: X,Y,WIDTH,HEIGHT (default: all)
         colorspace: of more than 8 bits; linear light is made fit to look at
     """
-    from omni import run
+    from omni.pipeline.stages import preprocess_video
 
     video = _only(video)
-    run.preprocess_video(video, out, config, _footage(overrides, frames, colorspace, region), masks)
+    preprocess_video(video, out, config, _footage(overrides, frames, colorspace, region), masks)
 
 
 def fit(
@@ -211,9 +212,9 @@ def fit(
         config: preset or YAML file (default: the run's own)
         overrides: change one setting; may be repeated
     """
-    from omni import run as runs
+    from omni.pipeline import stages
 
-    runs.fit(run, config, overrides)
+    stages.fit(run, config, overrides)
 
 
 def export(
@@ -279,7 +280,8 @@ def export(
     """
     import numpy as np
 
-    from omni import run as runs
+    from omni.pipeline import exports
+    from omni.pipeline.exports import export_maps
 
     options = _written(format, names, first_frame, fps, images, max_sigma, visible_only)
     if map is not None:
@@ -297,11 +299,11 @@ def export(
             no_edits=not edits,
             **options,
         )
-        written = runs.export_maps(run, out, map, reference, grid, v_down, source, device=device)
+        written = export_maps(run, out, map, reference, grid, v_down, source, device=device)
         print(f"{written[0]} to {written[-1].name}")
         return
     reject_options("no --map is given", reference=reference, v_down=v_down)
-    runs.export(
+    exports.export(
         run,
         out,
         _asked(queries, points),
@@ -348,10 +350,10 @@ def convert(
         max_sigma: hide positions less certain than this
         visible_only: leave hidden positions out of tables
     """
-    from omni import run as runs
+    from omni.pipeline import exports
 
     chosen = _written(format, names, first_frame, fps, images, max_sigma, visible_only)
-    runs.convert(tracks, out, size, **chosen)
+    exports.convert(tracks, out, size, **chosen)
     print(out)
 
 
@@ -396,7 +398,8 @@ def visualize(
         tracks: what to draw (default: points all over the picture in every frame)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.pipeline import previews
+    from omni.pipeline.previews import draw
 
     if out is None:
         reject_options(
@@ -409,11 +412,11 @@ def visualize(
             compare=compare,
             tracks=tracks,
         )
-        runs.visualize(run, device=device)
+        previews.visualize(run, device=device)
         print(run / "overlay.mp4")
         return
     color, trail = color or "track", 12 if trail is None else trail
-    runs.draw(run, out, video, color, trail, stabilise, numbers, compare, tracks, device=device)
+    draw(run, out, video, color, trail, stabilise, numbers, compare, tracks, device=device)
     print(out)
 
 
@@ -425,7 +428,7 @@ def board(run: Positional[Path], /, port: int = 6006, host: str = "127.0.0.1") -
         port: of the web page
         host: 0.0.0.0 to reach it from other machines
     """
-    from omni.views import serve
+    from omni.viz.tensorboard_log import serve
 
     serve(run, port, host)
     _end_at_once()
@@ -459,9 +462,9 @@ def paint(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.tasks.editing import paint_video
 
-    runs.paint_video(
+    paint_video(
         run, out, picture, frame, keep_light, layer, video, codec=codec, crf=crf, device=device
     )
     print(out)
@@ -499,12 +502,12 @@ def inpaint(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.tasks.editing import inpaint_video
 
     if static_mask and track_mask:
         raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
     static = static_mask if static_mask or track_mask else None
-    unseen = runs.inpaint_video(
+    unseen = inpaint_video(
         run,
         out,
         masks,
@@ -542,9 +545,9 @@ def propagate(
         video: what the run was made from, where that has been moved
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.tasks.editing import propagate_masks
 
-    runs.propagate_masks(run, out, masks, unknown, matte, video, device=device)
+    propagate_masks(run, out, masks, unknown, matte, video, device=device)
     print(out)
 
 
@@ -583,9 +586,9 @@ def stabilise(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.tasks.editing import stabilise_video
 
-    unseen = runs.stabilise_video(
+    unseen = stabilise_video(
         *(run, out, masks, label, _asked(queries, points), frame, model, smooth, crop, video),
         codec=codec,
         crf=crf,
@@ -645,8 +648,8 @@ def measure(
         video: what the run was made from, where that has been moved
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
-    from omni.video import parse_region
+    from omni.io.video.source import parse_region
+    from omni.tasks.measuring import measure_points, measure_strain
 
     if strain:
         reject_options(
@@ -667,7 +670,7 @@ def measure(
         part = parse_region(region) if region else None
         step, window = 8 if step is None else step, 40 if window is None else window
         tensor = tensor or "green-lagrange"
-        runs.measure_strain(run, out, part, reference, step, window, tensor, video, device=device)
+        measure_strain(run, out, part, reference, step, window, tensor, video, device=device)
     else:
         asked = _asked(queries, points)
         if asked is None:
@@ -681,9 +684,7 @@ def measure(
             tensor=tensor,
         )
         known = scale, plane, axis, still, fps, cutoff, video
-        runs.measure_points(
-            run, out, asked, names, distance, angle, frequency, *known, device=device
-        )
+        measure_points(run, out, asked, names, distance, angle, frequency, *known, device=device)
     print(out)
 
 
@@ -698,7 +699,7 @@ def view(
         host: 0.0.0.0 to reach it from other machines: they may then change the runs, too
         browser: open it in a browser
     """
-    from omni.page import serve
+    from omni.viewer.server import serve
 
     serve(run, port, host, browser)
     _end_at_once()
@@ -732,8 +733,9 @@ def edit(
         redo: make it again
         history: list all changes
     """
-    from omni.run import Edits, parse_points
-    from omni.tracking import Edit
+    from omni.pipeline.edit_log import Edits
+    from omni.pipeline.queries import parse_points
+    from omni.tracking.corrections import Edit
 
     if undo or redo:
         reject_options(
@@ -790,7 +792,7 @@ def points(
         like: run with named points, file of save, or DeepLabCut's project
         count: frames that are labelled (default: 20)
     """
-    from omni import run as runs
+    from omni.tasks.keypoints import find_points, label_frames, save_points
 
     reject_options(
         f"not used by `omni points {action}`",
@@ -801,17 +803,17 @@ def points(
     if action == "find":
         if like is None:
             raise OmniError("say whose points to look for: --like RUN")
-        for edit, ambiguous in runs.find_points(run, like):
+        for edit, ambiguous in find_points(run, like):
             place = ",".join(f"{value:.1f}" for value in edit.query)
             print(f"{edit.text:<20}{place:<20}{'ambiguous' * ambiguous}".rstrip())
     elif action == "save":
         path = out or run / "points.json"
-        runs.save_points(run, path)
+        save_points(run, path)
         print(path)
     else:
         if out is None:
             raise OmniError("say which project gets the labels: -o PROJECT")
-        print(runs.label_frames(run, out, 20 if count is None else count))
+        print(label_frames(run, out, 20 if count is None else count))
 
 
 def explain(
@@ -829,11 +831,12 @@ def explain(
         out: picture of the frames that matter (default: RUN/explained.png)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni import run as runs
+    from omni.pipeline import previews
+    from omni.pipeline.queries import parse_points
 
-    (query,) = runs.parse_points([point]).tolist()
+    (query,) = parse_points([point]).tolist()
     picture = out or run / "explained.png"
-    print(runs.explain(run, query, picture, device=device))
+    print(previews.explain(run, query, picture, device=device))
     print(picture)
 
 
@@ -854,10 +857,11 @@ def evaluate(
     """
     import json
 
-    from omni.evaluation import evaluate as score
-    from omni.evaluation import format_scores, load_prediction, load_truth
-    from omni.run import ProtectedInputs
-    from omni.system import write_atomic
+    from omni.evaluation.metrics import evaluate as score
+    from omni.evaluation.metrics import format_scores
+    from omni.evaluation.truth import load_prediction, load_truth
+    from omni.pipeline.protection import ProtectedInputs
+    from omni.runtime.files import write_atomic
 
     if out is not None:
         pickle = truth.rpartition(":")[0] if ".pkl:" in truth else None
@@ -886,9 +890,9 @@ def baseline(
         queries: file of points to track (default: a grid); see omni export
         points: single points t,y,x such as 0,240.5,200.5
     """
-    from omni import run as runs
+    from omni.pipeline.stages import track_baseline
 
-    runs.track_baseline(run, out, method, _asked(queries, points))
+    track_baseline(run, out, method, _asked(queries, points))
     print(out)
 
 

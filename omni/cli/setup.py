@@ -9,7 +9,7 @@ from tyro.conf import Positional, arg
 
 from omni.cli.options import Overrides, given
 from omni.errors import OmniError
-from omni.system import Finding, examine_machine
+from omni.runtime.diagnostics import Finding, examine_machine
 
 __all__ = ["config", "doctor", "weights"]
 
@@ -25,7 +25,7 @@ def weights(
         action: list the weights and their locations, or get (download) them
         networks: networks to list or download, e.g. omni weights get dinov2 sam2
     """
-    from omni.preprocess.weights import PUBLISHED, cached_weights, find_weights
+    from omni.pretrained.weights import PUBLISHED, cached_weights, find_weights
 
     if action == "get":
         if not networks:
@@ -75,6 +75,6 @@ def doctor(run: Positional[Annotated[Path | None, given("RUN")]] = None, /) -> N
 
 def _findings(run: Path | None) -> Iterator[Finding]:
     if (yield from examine_machine(Path.cwd() if run is None else run)):
-        from omni.run import examine  # not without a torch that can be imported
+        from omni.tasks.doctor import examine
 
         yield from examine(run)

@@ -5,8 +5,8 @@ import inspect
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
 
+from omni.config.merging import to_dict
 from omni.config.schema import Config, Term
-from omni.system import to_dict
 
 __all__ = ["describe"]
 

@@ -13,16 +13,11 @@ import yaml
 
 from omni import configs
 from omni.config.limits import check_applicable, check_limits
+from omni.config.merging import apply_settings, parse_yaml, shorten, to_dict
 from omni.config.schema import Config
 from omni.errors import OmniError
-from omni.system import (
-    apply_settings,
-    choose_device,
-    parse_yaml,
-    shorten,
-    to_dict,
-    validate_arguments,
-)
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.device import choose_device
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 

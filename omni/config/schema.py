@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
-from omni.system import Shorthand
+from omni.config.merging import Shorthand
 
 __all__ = [
     "ColorSpace",

@@ -17,10 +17,10 @@ from typing import get_args
 
 import numpy as np
 
+from omni.core.tracks import Tracks, check_queries
 from omni.errors import OmniError
 from omni.evaluation.flow_tracks import DirectFlow, Method, trace
-from omni.store import Store
-from omni.tracking import Tracks, check_queries
+from omni.storage.store import Store
 
 __all__ = ["baseline"]
 

@@ -22,20 +22,13 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
+from omni.config.merging import digest
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.evaluation.truth import Truth, convert_tapvid, load_truth
-from omni.system import (
-    digest,
-    make_folder,
-    progress_bar,
-    read_arrays,
-    read_json,
-    remove,
-    replacing,
-    write_atomic,
-)
-from omni.video import open_video
+from omni.io.video.source import open_video
+from omni.runtime.files import make_folder, read_arrays, read_json, remove, replacing, write_atomic
+from omni.runtime.progress import progress_bar
 
 __all__ = ["Clip", "load_clips", "resize_clip"]
 

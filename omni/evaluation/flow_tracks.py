@@ -13,9 +13,9 @@ from typing import Literal
 
 import numpy as np
 
-from omni.maths import inside
-from omni.store import Store
-from omni.tracking import Links
+from omni.geometry.coords import inside
+from omni.storage.store import Store
+from omni.tracking.flow_graph import Links
 
 __all__ = ["DirectFlow", "Method", "trace"]
 

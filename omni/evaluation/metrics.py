@@ -17,10 +17,11 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
+from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation.truth import Truth
-from omni.maths import deviations, inside, rescale
-from omni.tracking import Tracks
+from omni.geometry.coords import inside, rescale
+from omni.geometry.covariance import deviations
 
 __all__ = [
     "DISTANCES",
@@ -332,7 +333,7 @@ def _check(prediction: Tracks, truth: Truth, mode: str) -> None:
         same = np.allclose(xy, expected[:, :0:-1], rtol=0, atol=_TOLERANCE)
         same = same and np.array_equal(np.rint(points[:, 0]), np.rint(expected[:, 0]))
     if not same:
-        source = f"omni.evaluation.queries(truth, {mode!r})"
+        source = f"omni.evaluation.metrics.queries(truth, {mode!r})"
         raise OmniError(
             f"the prediction's {len(points)} query_points are not the {len(expected)} queries "
             f"of mode {mode!r}: track those of {'the truth' if mode == 'given' else source}"

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from omni.errors import OmniError
-from omni.system import require_memory
+from omni.runtime.memory import require_memory
 
 __all__ = ["PickledClip", "read_tapvid"]
 

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import numpy as np
 
+from omni.core.tracks import ENTRY_BYTES, Tracks, frame_size
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
-from omni.system import read_arrays, require_memory
-from omni.tracking import ENTRY_BYTES, Tracks, frame_size
+from omni.runtime.files import read_arrays
+from omni.runtime.memory import require_memory
 
 __all__ = ["Truth", "convert_tapvid", "load_prediction", "load_truth"]
 

@@ -10,8 +10,9 @@ import torch
 
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
-from omni.field.model import Field
-from omni.system import check_archive, out_of_memory, write_atomic
+from omni.field.model.field import Field
+from omni.runtime.files import check_archive, write_atomic
+from omni.runtime.memory import out_of_memory
 
 __all__ = [
     "FORMAT_VERSION",

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 import torch
 
 from omni.config import Config
-from omni.field.model import Field
+from omni.field.model.field import Field
 from omni.field.objective import ACCELERATION_RAY_FRACTION
-from omni.system import torch_threads
+from omni.runtime.threads import torch_threads
 
 __all__ = ["FitCost", "estimate_fit_cost"]
 

@@ -2,9 +2,9 @@
 
 import torch
 
-from omni.field.model import Field
+from omni.field.model.field import Field
 from omni.field.sampling import Batch
-from omni.maths import denormalize, normalize
+from omni.geometry.coords import denormalize, normalize
 
 __all__ = ["LARGEST_IN_FRONT", "MEASURES", "evaluate_held_out", "has_failed"]
 

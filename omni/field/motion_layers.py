@@ -17,9 +17,11 @@ import cv2
 import numpy as np
 
 from omni.field.sampling import LongTracks
-from omni.maths import EVIDENCE_BY_CODE, REFERENCE_SIDE, decode_flow, normalize, pixel_centers
-from omni.store import Store
-from omni.system import map_in_order, progress_bar, slices
+from omni.geometry.coords import REFERENCE_SIDE, normalize, pixel_centers
+from omni.runtime.progress import progress_bar
+from omni.runtime.threads import map_in_order, slices
+from omni.storage.codec import EVIDENCE_BY_CODE, decode_flow
+from omni.storage.store import Store
 
 __all__ = ["find_layers"]
 

@@ -10,9 +10,10 @@ from torch import Tensor
 
 from omni.config import Config
 from omni.field import losses
-from omni.field.model import FAR, NEAR, Field, Rays, distortion
+from omni.field.model.field import Field, Rays
+from omni.field.model.rendering import FAR, NEAR, distortion
 from omni.field.sampling import Batch, CorrespondenceSampler
-from omni.maths import denormalize, normalize
+from omni.geometry.coords import denormalize, normalize
 
 __all__ = ["Objective"]
 

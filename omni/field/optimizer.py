@@ -3,7 +3,7 @@
 import torch
 
 from omni.config import OptimConfig
-from omni.field.model import Field
+from omni.field.model.field import Field
 
 __all__ = ["make_optimizer"]
 

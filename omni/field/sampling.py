@@ -15,9 +15,10 @@ import torch
 from torch import Tensor
 
 from omni.config import SamplingConfig
+from omni.core.records import Rows
 from omni.field.schedules import max_frame_gap
-from omni.maths import FLOW_SCALE, NO_FLOW, Rows, unpack_evidence
-from omni.store import Store
+from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_evidence
+from omni.storage.store import Store
 
 __all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
 

@@ -13,27 +13,24 @@ from torch import Tensor
 from tqdm import tqdm
 
 from omni.config import Config
+from omni.config.merging import digest, to_dict
 from omni.errors import DamagedError
 from omni.field.checkpoint import is_count, load_checkpoint, restore_optimizer, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT, MEASURES, evaluate_held_out, has_failed
-from omni.field.initialisation import global_motion
-from omni.field.model import FAR, NEAR, Field
+from omni.field.model.field import Field
+from omni.field.model.rendering import FAR, NEAR
 from omni.field.motion_layers import find_layers
 from omni.field.objective import Objective
 from omni.field.optimizer import make_optimizer
 from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks
 from omni.field.schedules import learning_rate
 from omni.field.update import CapturedUpdate, Update, term_weights
-from omni.store import Store
-from omni.system import (
-    Interrupted,
-    digest,
-    out_of_memory,
-    progress_bar,
-    require_lock,
-    stop_signals,
-    to_dict,
-)
+from omni.preprocess.global_motion import global_motion
+from omni.runtime.memory import out_of_memory
+from omni.runtime.progress import progress_bar
+from omni.runtime.signals import Interrupted, stop_signals
+from omni.storage.lock import require_lock
+from omni.storage.store import Store
 
 __all__ = ["Trainer", "fit_progress", "has_same_frames", "is_same_fit"]
 

@@ -13,11 +13,11 @@ from torch import Tensor
 
 from omni.config import LossConfig, Term
 from omni.field import losses
-from omni.field.model import Field
+from omni.field.model.field import Field
 from omni.field.objective import Objective
 from omni.field.sampling import Batch
 from omni.field.schedules import ramp
-from omni.system import out_of_memory
+from omni.runtime.memory import out_of_memory
 
 __all__ = ["CapturedUpdate", "Update", "term_weights"]
 

@@ -10,7 +10,7 @@ affine parts and zero-mean normalised differences (Pan et al., Experimental Mech
 import numpy as np
 from scipy.ndimage import map_coordinates, spline_filter
 
-from omni.maths import pixel_centers
+from omni.geometry.coords import pixel_centers
 
 __all__ = ["Correlation"]
 

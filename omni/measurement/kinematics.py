@@ -14,7 +14,8 @@ from scipy.ndimage import convolve1d, distance_transform_edt
 from scipy.optimize import minimize_scalar
 
 from omni.errors import OmniError
-from omni.maths import covariance, deviations, ellipses_of, length, mapped_covariance
+from omni.geometry.coords import length
+from omni.geometry.covariance import covariance, deviations, ellipses_of, mapped_covariance
 from omni.measurement.filtering import (
     MIN_SEGMENT_FRAMES,
     check_cutoff,

@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 
 from omni.errors import OmniError
-from omni.maths import length, mapped
+from omni.geometry.coords import length, mapped
 
 __all__ = ["Plane"]
 

@@ -10,9 +10,12 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Camera
-from omni.tracking.links import Links
-from omni.tracking.selection import ANCHOR, Selection, Tracked, node_grid, nodes_of
+from omni.geometry.affine_motion import Camera
+from omni.geometry.coords import REFERENCE_SIDE
+from omni.tracking.flow_graph import Links
+from omni.tracking.selection.candidates import ANCHOR, Tracked
+from omni.tracking.selection.network import Selection
+from omni.tracking.selection.nodes import node_grid, nodes_of
 
 __all__ = ["Anchors", "interpolated"]
 

@@ -7,7 +7,7 @@ pixels of the processing resolution.
 import cv2
 import numpy as np
 
-from omni.maths import inside, turned
+from omni.geometry.coords import inside, turned
 from omni.tracking.gaps import NEVER, known_around
 
 __all__ = [

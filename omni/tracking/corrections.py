@@ -14,9 +14,9 @@ from typing import Literal, get_args
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.maths import Region, length
+from omni.core.tracks import Tracks
+from omni.geometry.coords import Region, length
 from omni.tracking.pins import HELPED, Pinned, lead
-from omni.tracking.tracks import Tracks
 
 __all__ = ["KINDS", "Corrections", "Edit", "doubt", "is_same"]
 

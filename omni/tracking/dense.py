@@ -11,13 +11,17 @@ from tempfile import TemporaryFile
 
 import numpy as np
 
+from omni.core.tracks import ARRAYS, check_times
 from omni.errors import OmniError
-from omni.maths import pixel_centers
-from omni.system import Progress, Stage, locked, progress_bar, replacing, unwatched, unwritable
+from omni.geometry.coords import pixel_centers
+from omni.runtime.files import replacing, unwritable
+from omni.runtime.progress import Progress, progress_bar, unwatched
+from omni.storage.lock import locked
+from omni.storage.stage import Stage
 from omni.tracking.anchors import Anchors
-from omni.tracking.readout import Reader
-from omni.tracking.selection import Selection, node_grid
-from omni.tracking.tracks import ARRAYS, check_times
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.network import Selection
+from omni.tracking.selection.nodes import node_grid
 
 __all__ = ["anchor_stage", "answer_anchors", "write_dense"]
 

@@ -9,9 +9,9 @@ from itertools import groupby
 
 import numpy as np
 
-from omni.maths import length
-from omni.tracking.selection import SOURCES
-from omni.tracking.tracks import Tracks
+from omni.core.tracks import Tracks
+from omni.geometry.coords import length
+from omni.tracking.selection.candidates import SOURCES
 
 __all__ = ["FOLLOWED", "LED", "Explanation"]
 

@@ -5,9 +5,9 @@ Shapes: N queries, T frames, M requested times.
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE
-from omni.system import Progress
-from omni.tracking.readout import Reader
+from omni.geometry.coords import REFERENCE_SIDE
+from omni.runtime.progress import Progress
+from omni.tracking.predictor import Reader
 from omni.tracking.uncertainty import LEAST_SIGMA
 
 __all__ = ["FieldTracker"]

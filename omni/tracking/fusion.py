@@ -12,9 +12,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from omni.maths import Camera, Rows
+from omni.core.records import Rows
+from omni.geometry.affine_motion import Camera
+from omni.tracking.chaining import UNVERIFIED, Chains
 from omni.tracking.gaps import NEVER, known_around
-from omni.tracking.integration import UNVERIFIED, Chains
 from omni.tracking.smoothing import Trajectories, fit_curves
 
 __all__ = ["FieldEstimate", "bridge", "bridged_path", "smoothed_path"]

@@ -8,9 +8,9 @@ Letters: n points, m imported tracks, k neighbours. Raster pixels of the process
 import numpy as np
 from scipy.spatial import cKDTree
 
-from omni.maths import REFERENCE_SIDE
-from omni.store import Store
-from omni.tracking.tracks import Tracks
+from omni.core.tracks import Tracks
+from omni.geometry.coords import REFERENCE_SIDE
+from omni.storage.store import Store
 
 __all__ = ["ImportedTracks", "transfer"]
 

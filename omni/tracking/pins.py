@@ -18,11 +18,12 @@ from typing import Self
 import numpy as np
 from scipy.ndimage import maximum_filter1d
 
-from omni.maths import REFERENCE_SIDE, Region, length, piecewise_linear
+from omni.core.tracks import Tracks
+from omni.geometry.coords import REFERENCE_SIDE, Region, length
+from omni.geometry.splines import piecewise_linear
 from omni.tracking.appearance import color_contrast
-from omni.tracking.selection import CAMERA, SOURCES
-from omni.tracking.structure import Structure
-from omni.tracking.tracks import Tracks
+from omni.tracking.reconstruction import Structure
+from omni.tracking.selection.candidates import CAMERA, SOURCES
 
 __all__ = ["HELPED", "ControlPoints", "Pinned", "at_rest", "joined", "lead", "supported"]
 

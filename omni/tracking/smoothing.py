@@ -14,7 +14,9 @@ import torch
 from scipy.linalg import solveh_banded
 from scipy.ndimage import spline_filter1d
 
-from omni.maths import Camera, bspline_weights, length
+from omni.geometry.affine_motion import Camera
+from omni.geometry.coords import length
+from omni.geometry.splines import bspline_weights
 
 __all__ = ["Trajectories", "fit_curves"]
 

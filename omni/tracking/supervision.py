@@ -3,14 +3,14 @@
 import numpy as np
 import torch
 
-from omni.field import LongTracks
-from omni.maths import pixel_centers
-from omni.store import Store
-from omni.system import in_shares, progress_bar
+from omni.core.tracks import Tracks
+from omni.field.sampling import LongTracks
+from omni.geometry.coords import pixel_centers
+from omni.runtime.progress import in_shares, progress_bar
+from omni.storage.store import Store
+from omni.tracking.chaining import STRICT, integrate
+from omni.tracking.flow_graph import Links
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.integration import STRICT, integrate
-from omni.tracking.links import Links
-from omni.tracking.tracks import Tracks
 
 __all__ = ["chain_tracks", "imported_tracks", "long_tracks"]
 
@@ -50,7 +50,7 @@ def long_tracks(
 def chain_tracks(store: Store, frames: np.ndarray | None = None) -> LongTracks:
     """Chain flows from a grid of points on the given frames, by default every 8th.
 
-    A track is used as far as its chain is STRICT (see `omni.tracking.integration`).
+    A track is used as far as its chain is STRICT (see `omni.tracking.chaining`).
     """
     frames = np.arange(0, store.num_frames, TRACK_FRAMES) if frames is None else frames
     area = store.size[0] * store.size[1]

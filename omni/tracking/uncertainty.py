@@ -16,7 +16,7 @@ import torch
 from scipy.ndimage import uniform_filter1d
 from torch import Tensor, nn
 
-from omni.maths import REFERENCE_SIDE, as_complex
+from omni.geometry.coords import REFERENCE_SIDE, as_complex
 from omni.tracking.appearance import alignment
 
 __all__ = ["LEAST_SIGMA", "ErrorModel", "error_features"]
@@ -84,7 +84,7 @@ class ErrorModel(nn.Sequential):
 
     def forward(self, input: Tensor) -> Tensor:
         """Sigma, aspect and correlation `(..., 3)` of features `(..., SCALARS + 2 AXES)`; see
-        `omni.maths.ellipses`. Sigma is in pixels at a short side of 256.
+        `omni.geometry.covariance`. Sigma is in pixels at a short side of 256.
         """
         scalars, real, imaginary = input.flatten(0, -2).split([SCALARS, AXES, AXES], 1)
         found = super().forward(torch.cat([scalars, torch.hypot(real, imaginary)], 1))

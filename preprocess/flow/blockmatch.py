@@ -7,6 +7,7 @@ pixel of a smaller image, and variational refinement may start from there.
 
 import cv2
 import numpy as np
+
 from omni.preprocess.flow.frame import features
 from omni.preprocess.flow.photoconsistency import mismatch
 

@@ -4,9 +4,8 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from omni.preprocess.weights import expecting, read_weights
-
 from omni.errors import OmniError
+from omni.pretrained.weights import expecting, read_weights
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor

@@ -5,17 +5,17 @@ from functools import reduce
 from itertools import pairwise
 
 import numpy as np
+from tqdm import tqdm
+
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.pairs import way
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
-from omni.preprocess.flow.resting import Resting
+from omni.preprocess.flow.static_background import Resting
 from omni.preprocess.flow.warp import compose, resize_flow
 from omni.preprocess.parallel import run_items
-from tqdm import tqdm
-
-from omni.maths import PairMaps, decode_flow, encode_flow, interpolated
-from omni.system import Stage
+from omni.storage.codec import PairMaps, decode_flow, encode_flow, interpolated
+from omni.storage.stage import Stage
 
 __all__ = ["compute_flows", "levels_by_gap"]
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 import cv2
 import numpy as np
+
 from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency

@@ -8,9 +8,9 @@ that a rough flow pairs. Letters: N pairs of colours.
 
 import cv2
 import numpy as np
-from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
-from omni.maths import geman_mcclure
+from omni.geometry.robust import geman_mcclure
+from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
 __all__ = ["relit"]
 

@@ -8,6 +8,7 @@ with the lower cost wins. Measurements: docs/experiments/flow.md.
 from threading import Lock
 
 import numpy as np
+
 from omni.preprocess.flow.dis import DisFlow, sharpen_flow
 from omni.preprocess.flow.exposure import relit
 from omni.preprocess.flow.frame import Frame

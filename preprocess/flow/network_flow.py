@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 
 import numpy as np
 import torch
-from omni.preprocess.flow.provider import ImagePair
 from torch import Tensor
 
-from omni.system import out_of_memory
+from omni.preprocess.flow.provider import ImagePair
+from omni.runtime.memory import out_of_memory
 
 __all__ = ["NetworkFlow", "frame_digest"]
 

@@ -12,6 +12,7 @@ from copy import copy
 
 import cv2
 import numpy as np
+
 from omni.preprocess.flow.frame import Frame, features
 from omni.preprocess.flow.warp import median, sample
 

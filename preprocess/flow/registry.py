@@ -5,15 +5,14 @@ import re
 from importlib.metadata import entry_points
 from pathlib import Path
 
+from omni.config import FlowConfig
+from omni.errors import OmniError
 from omni.preprocess.flow.checkpoints import detect_network
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
-from omni.preprocess.weights import Weights, find_weights, optional_weights, weights_digest
-
-from omni.config import FlowConfig
-from omni.errors import OmniError
+from omni.pretrained.weights import Weights, find_weights, optional_weights, weights_digest
 
 __all__ = ["ENTRY_POINTS", "accepts", "resolve_provider"]
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 import cv2
 import numpy as np
+
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.warp import pixel_grid, sample
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omni.synthetic.clip import make_clip
+from omni.evaluation.synthetic.clip import make_clip
 
 FOLDER = Path(__file__).resolve().parents[2] / "benchmarks"
 SETTINGS = "optim.steps=3 optim.evaluate_every=3 model.hidden=8 sampling.pairs=4 threads=1"

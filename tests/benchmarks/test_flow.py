@@ -13,7 +13,7 @@ import torch
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
-from omni.synthetic.clip import make_clip
+from omni.evaluation.synthetic.clip import make_clip
 
 SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "flow.py"
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from omni.evaluation import load_truth
-from omni.synthetic.clip import make_clip
-from omni.system import read_arrays
+from omni.evaluation.synthetic.clip import make_clip
+from omni.evaluation.truth import load_truth
+from omni.runtime.files import read_arrays
 
 SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "footage.py"
 pytestmark = pytest.mark.slow

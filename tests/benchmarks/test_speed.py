@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from omni.errors import OmniError
-from omni.synthetic import make_clip
+from omni.evaluation.synthetic.clip import make_clip
 
 FOLDER = Path(__file__).resolve().parents[2] / "benchmarks"
 TINY = [
@@ -108,7 +108,7 @@ def test_what_reads_and_writes_videos_may_be_missing():
     code = (
         "import sys, uninstalled\n"
         "sys.meta_path.insert(0, uninstalled.Replacements())\n"
-        "from omni.video import open_video, write_video\n"
+        "from omni.io.video.source import open_video; from omni.io.video.writing import write_video\n"
         "try:\n    open_video(uninstalled.__file__)\n"
         "except ImportError as error:\n    print(error)"
     )

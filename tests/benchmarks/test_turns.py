@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omni.synthetic import make_clip
+from omni.evaluation.synthetic.clip import make_clip
 
 SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "turns.py"
 TINY = "data.resolution=0 model.hidden=8 output.render_frames=2 optim.steps=3".split()

@@ -53,14 +53,14 @@ class TracksReader(Reader):
         return [npz(**some_tracks())]
 
     def read(self):
-        from omni.tracking.tracks import Tracks
+        from omni.core.tracks import Tracks
 
         Tracks.load(self.path)
 
 
 class QueriesReader(TracksReader):
     def read(self):
-        from omni.tracking import read_queries
+        from omni.io.tracks.queries import read_queries
 
         read_queries(self.path)
 
@@ -121,7 +121,7 @@ class ConfigReader(Reader):
 
     def make(self):
         from omni.config import Config, to_yaml
-        from omni.system.schema import to_dict
+        from omni.config.merging import to_dict
 
         aliases = "\n".join(
             ["a0: &a0 [x, x]", *(f"a{i}: &a{i} [*a{i - 1}, *a{i - 1}]" for i in range(1, 60))]
@@ -169,7 +169,7 @@ class ImageReader(Reader):
         return seeds
 
     def read(self):
-        from omni.video.images import image_size, read_image
+        from omni.io.video.images import image_size, read_image
 
         size = image_size(self.path)
         assert read_image(self.path).shape == (*size, 3)
@@ -177,7 +177,7 @@ class ImageReader(Reader):
 
 class MaskReader(ImageReader):
     def read(self):
-        from omni.video.images import read_mask
+        from omni.io.video.images import read_mask
 
         mask, _ = read_mask(self.path)
         assert mask.ndim == 2 and mask.dtype in (np.uint8, np.uint16)
@@ -209,7 +209,7 @@ class PlateReader(Reader):
         self.read()
 
     def read(self):
-        from omni.video.images import image_size, read_image
+        from omni.io.video.images import image_size, read_image
 
         size = image_size(self.path)
         assert read_image(self.path).shape == (*size, 3)
@@ -231,7 +231,7 @@ class StackReader(PlateReader):
         return [*seeds, (".npz", npz(video=frames)), (".npz", npz(video=frames, other=frames))]
 
     def read(self):
-        from omni.video.source import open_video
+        from omni.io.video.source import open_video
 
         for image in open_video(self.path):
             assert image.dtype == np.uint8
@@ -244,7 +244,7 @@ class TableReader(Reader):
         return [b"name,t,y,x\nnose,0,3.5,4.5\ntail,2,1,2\n", b"# points\nt,y,x\n0,1,2\n"]
 
     def read(self):
-        from omni.tracking.formats import read_queries
+        from omni.io.tracks.queries import read_queries
 
         points, names = read_queries(self.path)
         assert np.isfinite(points).all() and names is None or len(names) == len(points)
@@ -256,7 +256,7 @@ class VideoReader(Reader):
     def make(self):
         import av
 
-        from omni.video.writing import write_video
+        from omni.io.video.writing import write_video
 
         av.logging.set_level(None)
         frames = np.random.default_rng(0).integers(0, 255, (4, 16, 16, 3), np.uint8)
@@ -268,7 +268,7 @@ class VideoReader(Reader):
         ]
 
     def read(self):
-        from omni.video.source import open_video
+        from omni.io.video.source import open_video
 
         for image in open_video(self.path):
             assert image.dtype == np.uint8
@@ -281,8 +281,8 @@ class NameReader(Reader):
         return [b"clip.mp4", b"..mp4", b"....mp4", b"frame_0001.png", b"a/../../b.mp4", b"~/x.mp4"]
 
     def __call__(self, plan):
-        from omni.run.inputs import default_folder
-        from omni.video.images import list_images
+        from omni.io.video.images import list_images
+        from omni.pipeline.inputs import default_folder
 
         name = os.fsdecode(crafted(self.seeds, plan)[:200].replace(b"\x00", b""))
         inside = self.folder / "runs"

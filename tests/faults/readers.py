@@ -38,9 +38,9 @@ class CheckpointReader(Reader):
     def make(self):
         import torch
 
+        from omni.config.merging import to_dict
         from omni.field.checkpoint import save_checkpoint
         from omni.field.model.field import Field
-        from omni.system.schema import to_dict
 
         torch.set_num_threads(1)
         config = small_field()
@@ -76,8 +76,8 @@ class ResumeReader(Reader):
 
         from omni.config import OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
-        from omni.run import make_trainer
-        from omni.store import Store
+        from omni.pipeline.stages import make_trainer
+        from omni.storage.store import Store
 
         torch.set_num_threads(1)
         config = replace(
@@ -120,7 +120,7 @@ class ResumeReader(Reader):
 
 def write_run(run):
     """A preprocessed run of four frames of 8 x 12 pixels."""
-    from omni.store import Store
+    from omni.storage.store import Store
 
     store, pairs = Store(run), [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2]]
     each = (6, 8, 12)
@@ -158,8 +158,8 @@ class ManifestReader(Reader):
 
     def read(self):
         """As a fit and a read-out do, then as preprocessing does."""
-        from omni.store import Store
-        from omni.tracking.links import Links
+        from omni.storage.store import Store
+        from omni.tracking.flow_graph import Links
 
         try:
             store = Store.open(self.folder / "run")
@@ -173,11 +173,10 @@ class ManifestReader(Reader):
             self.prepare()
 
     def prepare(self):
+        from omni.config import FlowConfig
         from omni.preprocess.flow.pairs import schedule
         from omni.preprocess.flow.registry import accepts
-
-        from omni.config import FlowConfig
-        from omni.store import Store
+        from omni.storage.store import Store
 
         store = Store.create(self.folder / "run")
         if store.has("frames"):
@@ -218,7 +217,7 @@ class StageReader(Reader):
         return [(self.run / "store" / name).read_bytes() for name in self.names]
 
     def reopen(self):
-        from omni.store import Store
+        from omni.storage.store import Store
 
         class Stop(Exception):
             pass
@@ -249,8 +248,8 @@ class ReportReader(Reader):
         return [json.dumps({"stages": {"fit": fit, "export": fit}}).encode()]
 
     def read(self):
-        from omni.system.report import read_report, timed
-        from omni.views.summaries import summary_table
+        from omni.storage.report import read_report, timed
+        from omni.viz.summaries import summary_table
 
         summary_table(read_report(self.folder))
         with timed(self.folder, "fit"):
@@ -259,8 +258,8 @@ class ReportReader(Reader):
 
 class EditsReader(Reader):
     def make(self):
-        from omni.run import Edits
-        from omni.tracking import Edit
+        from omni.pipeline.edit_log import Edits
+        from omni.tracking.corrections import Edit
 
         query = (0.0, 3.0, 4.0)
         Edits(self.folder).keep([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
@@ -268,14 +267,14 @@ class EditsReader(Reader):
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.run import Edits
+        from omni.pipeline.edit_log import Edits
 
         print(*Edits(self.folder).history)
 
 
 class PointsReader(Reader):
     def make(self):
-        from omni.warping import PointSet
+        from omni.tracking.keypoint_transfer import PointSet
 
         self.path = self.folder / "points.json"
         looks = np.eye(4, 8, dtype=np.float32)
@@ -283,21 +282,21 @@ class PointsReader(Reader):
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.warping import PointSet
+        from omni.tracking.keypoint_transfer import PointSet
 
         PointSet.load(self.path).find(np.ones((8, 6, 6), np.float32), (0, 0, 60, 60))
 
 
 class LockReader(Reader):
     def make(self):
-        from omni.system import lock
+        from omni.storage import lock
 
         lock.PATIENCE, lock.TAKEOVER_DELAY = 0.001, 0.0
         self.path = self.folder / "lock"
         return [json.dumps({**lock._ours(), "pid": pid}).encode() for pid in (1, 1 << 22)]
 
     def read(self):
-        from omni.system.lock import locked
+        from omni.storage.lock import locked
 
         try:
             with locked(self.folder):

@@ -8,8 +8,8 @@ import sys
 import damage
 import kills
 
-from omni.run import examine
-from omni.system import examine_machine
+from omni.runtime.diagnostics import examine_machine
+from omni.tasks.doctor import examine
 
 
 def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):

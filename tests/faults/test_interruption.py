@@ -12,10 +12,10 @@ import damage
 import kills
 import pytest
 
+from omni.core.tracks import Tracks
 from omni.errors import OmniError
-from omni.system.signals import Interrupted, interruptible
-from omni.tracking.tracks import Tracks
-from omni.video.source import open_video
+from omni.io.video.source import open_video
+from omni.runtime.signals import Interrupted, interruptible
 
 REPO = Path(__file__).resolve().parents[2]
 
@@ -215,7 +215,7 @@ def test_a_stage_takes_its_space_when_it_starts(tmp_path):
     """A memory map that meets a full disk later would kill the process."""
     result = in_a_mount(
         "mount -t tmpfs -o size=1m tmpfs $1; cd $2; $3 -c '"
-        "import sys, numpy as np; from omni.store import Store; from omni.errors import OmniError\n"
+        "import sys, numpy as np; from omni.storage.store import Store; from omni.errors import OmniError\n"
         "try:\n"
         '    with Store(sys.argv[1]).stage("a", "k", {"a": ((2000, 1000), np.uint8)}, 2): pass\n'
         "except OmniError as error: print(error)' $1",

@@ -15,18 +15,20 @@ import torch
 
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
-from omni.run import make_trainer
-from omni.store import Store
-from omni.system import lock, read_arrays
-from omni.system.files import replacing, write_atomic
-from omni.system.lock import locked, require_lock
+from omni.pipeline.stages import make_trainer
+from omni.runtime.files import read_arrays, replacing, write_atomic
+from omni.storage import lock
+from omni.storage.lock import locked, require_lock
+from omni.storage.store import Store
 from omni.tracking.dense import write_dense
-from omni.tracking.readout import Reader
+from omni.tracking.predictor import Reader
 
 
 def test_a_second_process_is_refused_and_the_first_one_left_alone(tmp_path):
-    script = "import sys, time, omni.system.lock, pathlib\n"
-    script += "with omni.system.lock.locked(pathlib.Path(sys.argv[1])): print('held', flush=True); "
+    script = "import sys, time, omni.storage.lock, pathlib\n"
+    script += (
+        "with omni.storage.lock.locked(pathlib.Path(sys.argv[1])): print('held', flush=True); "
+    )
     script += "sys.stdin.read()"
     command = [sys.executable, "-c", script, str(tmp_path / "run")]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -113,7 +115,7 @@ def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_cl
     """A real owner, started where process numbers mean something else to us."""
     monkeypatch.setattr(lock, "PATIENCE", 5.0)
     script = (
-        "import sys, omni.system.lock as l, pathlib, time\n"
+        "import sys, omni.storage.lock as l, pathlib, time\n"
         "l.BEAT = 0.1\nl._kernel = lambda: 'another'\n"
         "with l.locked(pathlib.Path(sys.argv[1])): print('held', flush=True); sys.stdin.read()"
     )
@@ -128,7 +130,7 @@ def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_cl
 
 def test_an_owner_whose_lock_was_taken_over_stops(tmp_path):
     script = (
-        "import sys, omni.system.lock as l, pathlib, time\nl.BEAT = 0.1\n"
+        "import sys, omni.storage.lock as l, pathlib, time\nl.BEAT = 0.1\n"
         "with l.locked(pathlib.Path(sys.argv[1])):\n    print('held', flush=True)\n"
         "    for _ in range(600): time.sleep(0.05)"
     )

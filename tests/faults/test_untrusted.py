@@ -20,20 +20,22 @@ import torch
 from PIL import Image
 
 from omni.config import load_config
+from omni.core.tracks import Tracks
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_prediction, load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
-from omni.run import make_trainer
-from omni.run.inputs import default_folder
-from omni.store import Store
-from omni.system import lock, memory, read_arrays
-from omni.tracking.readout import Reader
-from omni.tracking.tracks import Tracks
-from omni.video import decoding
-from omni.video.images import list_images, read_image
-from omni.video.masks import load_masks
-from omni.video.source import open_video
-from omni.video.writing import write_video
+from omni.io.masks import load_masks
+from omni.io.video import decoding
+from omni.io.video.images import list_images, read_image
+from omni.io.video.source import open_video
+from omni.io.video.writing import write_video
+from omni.pipeline.inputs import default_folder
+from omni.pipeline.stages import make_trainer
+from omni.runtime import memory
+from omni.runtime.files import read_arrays
+from omni.storage import lock
+from omni.storage.store import Store
+from omni.tracking.predictor import Reader
 
 CPU = torch.device("cpu")
 
@@ -255,10 +257,10 @@ import resource, sys, logging, torch, numpy as np
 from dataclasses import replace
 from pathlib import Path
 from omni.config import Config, load_config
-from omni.maths import grid_queries
-from omni.run import make_trainer
-from omni.store import Store
-from omni.tracking import Reader
+from omni.geometry.coords import grid_queries
+from omni.pipeline.stages import make_trainer
+from omni.storage.store import Store
+from omni.tracking.predictor import Reader
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])

@@ -1,9 +1,9 @@
 import numpy as np
 import pytest
-from omni.preprocess.parallel import run_items
 from tqdm import tqdm
 
-from omni.store import Store
+from omni.preprocess.parallel import run_items
+from omni.storage.store import Store
 
 
 def test_groups_are_fixed_and_one_that_was_cut_short_is_done_again_whole(tmp_path):

@@ -10,21 +10,22 @@ import cv2
 import numpy as np
 import pytest
 import torch
-from omni.preprocess import prepare
-from omni.preprocess.descriptors import descriptor_weights, load_describer
-from omni.preprocess.descriptors.network import VisionTransformer
-from omni.preprocess.flow import DisFlow
-from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.weights import find_weights, published
 from PIL import Image
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
 from omni.errors import OmniError
-from omni.maths.quantisation import decode_descriptors, decode_flow, unpack_evidence
-from omni.store import Store
-from omni.tracking import Reader
+from omni.preprocess.descriptors import descriptor_weights, load_describer
+from omni.preprocess.flow.dis import DisFlow
+from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.pipeline import prepare
+from omni.pretrained import weights as published
+from omni.pretrained.dinov2_network import VisionTransformer
+from omni.pretrained.weights import find_weights
+from omni.storage.codec import decode_descriptors, decode_flow, unpack_evidence
+from omni.storage.store import Store
+from omni.tracking.predictor import Reader
 
 NUM_FRAMES, SIZE = 10, (60, 80)
 
@@ -117,8 +118,8 @@ def test_running_again_writes_nothing(clip, finished):
 def test_a_killed_run_continues_to_the_bytes_of_an_uninterrupted_one(clip, finished, tmp_path):
     run = tmp_path / "run"
     code = (
-        "from omni.preprocess import prepare; import sys, tests.preprocess.test_pipeline as t\n"
-        "import time; from omni.preprocess.flow import DisFlow\n"
+        "from omni.preprocess.pipeline import prepare; import sys, tests.preprocess.test_pipeline as t\n"
+        "import time; from omni.preprocess.flow.dis import DisFlow\n"
         "original = DisFlow.estimate\n"
         "def slow(*a, **k):\n    time.sleep(0.03); return original(*a, **k)\n"
         "DisFlow.estimate = slow\n"

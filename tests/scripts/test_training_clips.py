@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from omni.video import open_video
+from omni.io.video.source import open_video
 
 SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 

@@ -11,11 +11,6 @@ import numpy as np
 import pytest
 import torch
 from footage import pan
-from omni.preprocess.descriptors import load_describer
-from omni.preprocess.descriptors.network import VisionTransformer
-from omni.preprocess.flow import resolve_provider
-from omni.preprocess.flow.gmflow import GMFlow, GmFlow
-from omni.preprocess.weights import Weights
 from safetensors.torch import save_file
 from simulated.devices import MEMORY, WAITS, simulated
 from torch.func import functional_call
@@ -26,13 +21,19 @@ from werkzeug.test import Client
 import omni
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
-from omni.field import CapturedUpdate
-from omni.field.model import GridEncoding, grid_encoding
-from omni.field.model.networks import TcnnGridEncoding
-from omni.page.app import Application
-from omni.run import make_trainer, preprocess_video, settings_of
-from omni.store import Store
-from omni.system import choose_device
+from omni.field.model.networks import GridEncoding, TcnnGridEncoding, grid_encoding
+from omni.field.update import CapturedUpdate
+from omni.pipeline.run import settings_of
+from omni.pipeline.stages import make_trainer, preprocess_video
+from omni.preprocess.descriptors import load_describer
+from omni.preprocess.flow.gmflow import GmFlow
+from omni.preprocess.flow.registry import resolve_provider
+from omni.pretrained.dinov2_network import VisionTransformer
+from omni.pretrained.gmflow import GMFlow
+from omni.pretrained.weights import Weights
+from omni.runtime.device import choose_device
+from omni.storage.store import Store
+from omni.viewer.app import Application
 
 pytestmark = pytest.mark.simulated
 
@@ -210,7 +211,7 @@ def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
     path = tmp_path / "random.pth"
     torch.save(raft_large(weights=None).state_dict(), path)
     published = {"raft-large": Weights(path, "raft-large", "cache")}
-    monkeypatch.setattr("omni.preprocess.weights.published.cached_weights", published.get)
+    monkeypatch.setattr("omni.pretrained.weights.cached_weights", published.get)
     assert resolve_provider(FlowConfig(), "cpu").name == "dis-wide"
     frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
     mixed = resolve_provider(FlowConfig(updates=2), "cuda:1")

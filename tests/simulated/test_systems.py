@@ -115,7 +115,7 @@ def test_the_simulation_keeps_files_that_are_mapped(tmp_path):
 def test_a_file_that_windows_keeps_is_tried_again_and_then_named(tmp_path):
     code = (
         "import pathlib, sys, threading; from omni.errors import OmniError\n"
-        "from omni.system import write_atomic\n"
+        "from omni.runtime.files import write_atomic\n"
         "path = pathlib.Path(sys.argv[1], 'tracks.csv')\n"
         "path.write_bytes(b'old')\n"
         "reader = open(path, 'rb')\n"
@@ -182,7 +182,7 @@ def test_a_run_that_a_page_shows_can_be_preprocessed_again(system, clip, killed,
 
 def test_every_format_is_written_and_replaces_the_file_of_before(system, killed, tmp_path):
     code = (
-        "import sys; from omni.cli import main; from omni.tracking import FORMATS\n"
+        "import sys; from omni.cli import main; from omni.io.tracks.registry import FORMATS\n"
         "run, folder = sys.argv[1:]\n"
         "for one in 2 * FORMATS:\n"
         "    path = f'{folder}/{one.name}{(one.suffixes or [\".txt\"])[0]}'\n"

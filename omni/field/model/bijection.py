@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from torch.nn.functional import leaky_relu
 
 from omni.field.model.networks import encoded_width, positional_encoding
-from omni.maths import bspline_weights, catmull_rom_weights, num_control_points, table_at
+from omni.geometry.splines import bspline_weights, catmull_rom_weights, num_control_points, table_at
 
 __all__ = ["Coupling", "GlobalMotion", "PlaneMotion", "RealNVP", "SplineCode"]
 

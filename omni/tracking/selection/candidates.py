@@ -14,12 +14,15 @@ from typing import Self
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Camera, Rows, as_complex, frame_weights, frames_since, turned
+from omni.core.records import Rows
+from omni.geometry.affine_motion import Camera
+from omni.geometry.coords import REFERENCE_SIDE, as_complex, turned
+from omni.geometry.frame_weights import frame_weights, frames_since
+from omni.tracking.chaining import LOOSE, STRICT, UNVERIFIED, Chains
 from omni.tracking.fusion import FieldEstimate, bridged_path
 from omni.tracking.gaps import frames_away
-from omni.tracking.integration import LOOSE, STRICT, UNVERIFIED, Chains
+from omni.tracking.reconstruction import Structures
 from omni.tracking.selection.nodes import Neighbours
-from omni.tracking.structure import Structures
 
 __all__ = [
     "ANCHOR",

@@ -12,7 +12,8 @@ Letters: N points, T frames, K candidates, F features.
 import numpy as np
 import torch
 
-from omni.maths import frames_since, length
+from omni.geometry.coords import length
+from omni.geometry.frame_weights import frames_since
 from omni.tracking.appearance import differences, distinctness
 from omni.tracking.selection.candidates import FAR, FIELD, OWN, SOURCES, Candidates
 

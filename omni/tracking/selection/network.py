@@ -29,7 +29,9 @@ from safetensors.torch import load_file
 from scipy.ndimage import median_filter
 from torch import Tensor, nn
 
-from omni.maths import Rows, gaussian, length
+from omni.core.records import Rows
+from omni.geometry.coords import length
+from omni.geometry.robust import gaussian
 from omni.tracking.selection.candidates import OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 

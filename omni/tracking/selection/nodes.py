@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from omni.maths import REFERENCE_SIDE, Rows, length
+from omni.core.records import Rows
+from omni.geometry.coords import REFERENCE_SIDE, length
 from omni.tracking.appearance import color_contrast
-from omni.tracking.links import Links
+from omni.tracking.flow_graph import Links
 
 __all__ = ["NEIGHBOURS", "Neighbours", "neighbours", "node_grid", "nodes_of"]
 

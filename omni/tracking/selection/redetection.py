@@ -23,10 +23,12 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.maths import decode_flow, gaussian, length, normalize, pixel_centers, rescale
-from omni.store import UNKNOWN, Store
-from omni.system import run_in_slices
-from omni.tracking.links import Links
+from omni.geometry.coords import length, normalize, pixel_centers, rescale
+from omni.geometry.robust import gaussian
+from omni.runtime.threads import run_in_slices
+from omni.storage.codec import decode_flow
+from omni.storage.store import UNKNOWN, Store
+from omni.tracking.flow_graph import Links
 from omni.tracking.selection.candidates import SOURCES
 from omni.tracking.selection.network import TRUST_THRESHOLD, Selection
 

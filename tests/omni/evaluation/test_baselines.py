@@ -6,10 +6,10 @@ import torch
 
 from omni.errors import OmniError
 from omni.evaluation.baselines import baseline
-from omni.maths.coords import pixel_centers, sample_image
-from omni.maths.quantisation import encode_flow
-from omni.store import Store
-from omni.tracking.links import sample_flow
+from omni.geometry.coords import pixel_centers, sample_image
+from omni.storage.codec import encode_flow
+from omni.storage.store import Store
+from omni.tracking.flow_graph import sample_flow
 
 SIZE = (40, 60)
 FRAMES = 12

@@ -8,8 +8,9 @@ import pytest
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.evaluation import datasets, load_clips
-from omni.video import open_video
+from omni.evaluation import datasets
+from omni.evaluation.datasets import load_clips
+from omni.io.video.source import open_video
 
 
 def make_entry(seed=0):

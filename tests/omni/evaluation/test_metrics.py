@@ -6,12 +6,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation import metrics
 from omni.evaluation.metrics import evaluate, queries, scored_frames, tap_vid
 from omni.evaluation.truth import Truth
-from omni.maths import Timeline
-from omni.tracking.tracks import Tracks
 
 DATA = Path(__file__).resolve().parents[3].parent / "shared" / "data"
 NAMES = {

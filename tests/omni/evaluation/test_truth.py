@@ -7,10 +7,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation.truth import load_prediction, load_truth
-from omni.maths import Timeline
-from omni.tracking.tracks import Tracks
 
 DATA = Path(__file__).resolve().parents[3].parent / "shared" / "data"
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import torch
 
-from omni.run import make_trainer
+from omni.pipeline.stages import make_trainer
 
 CPU = torch.device("cpu")
 

@@ -7,10 +7,10 @@ import pytest
 import torch
 
 from omni.config import Config, ModelConfig
+from omni.config.merging import to_dict
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, load_field, save_checkpoint
 from omni.field.model.field import Field
-from omni.system.schema import to_dict
 
 STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "history": [{"mean": 0.5}]}
 

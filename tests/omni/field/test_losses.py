@@ -5,7 +5,7 @@ from omni.config import LossConfig, ModelConfig, RenderConfig, Term
 from omni.field import losses
 from omni.field.model.field import Field
 from omni.field.update import term_weights
-from omni.maths.coords import denormalize
+from omni.geometry.coords import denormalize
 
 
 def test_pseudo_huber_is_quadratic_near_zero_and_linear_far_out():

@@ -4,9 +4,9 @@ import torch
 
 from omni.field.motion_layers import find_layers
 from omni.field.sampling import LongTracks
-from omni.maths.coords import normalize, pixel_centers
-from omni.maths.quantisation import Evidence
-from omni.system import torch_threads
+from omni.geometry.coords import normalize, pixel_centers
+from omni.runtime.threads import torch_threads
+from omni.storage.codec import Evidence
 
 SIZE, FRAMES, LAYERS, CELLS = (48, 64), 8, 3, 16
 PATCH = slice(10, 26), slice(8, 24)

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 import torch
 from fits import at_step, differences, trainer
-from omni.preprocess.descriptors.network import VisionTransformer
 from PIL import Image
 from safetensors.torch import save_file
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
@@ -18,10 +17,12 @@ from torchvision.models.optical_flow import raft_small
 import omni
 from omni.cli import main
 from omni.config import ModelConfig, RenderConfig, load_config
-from omni.field import Field, load_checkpoint
+from omni.field.checkpoint import load_checkpoint
+from omni.field.model.field import Field
 from omni.field.update import term_weights
-from omni.run import Run
-from omni.tracking import FieldTracker
+from omni.pipeline.run import Run
+from omni.pretrained.dinov2_network import VisionTransformer
+from omni.tracking.field_tracker import FieldTracker
 
 LOSSES = (
     "flow",
@@ -40,7 +41,7 @@ QUERIES = np.array([[0, 20.5, 44.5], [2, 30.5, 12.5], [1.5, 9.0, 30.0]], np.floa
 def small_evaluations():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.HELD_OUT", 64)
-        patch.setattr("omni.views.summaries.SIDE", 16)
+        patch.setattr("omni.viz.summaries.SIDE", 16)
         yield
 
 

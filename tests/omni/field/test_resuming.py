@@ -11,7 +11,7 @@ from fits import at_step, trainer
 
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.system.signals import Interrupted
+from omni.runtime.signals import Interrupted
 
 
 def mutated(state, *path, to):

@@ -6,7 +6,7 @@ import torch
 
 from omni.config import SamplingConfig
 from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks
-from omni.maths.coords import sample_image
+from omni.geometry.coords import sample_image
 
 PLAIN = SamplingConfig(pairs=64, points=16, mining=0.0, held_out=0.0)
 
@@ -182,7 +182,7 @@ def test_state_dict_continues_mining_and_draws(small_store):
 
 
 def test_a_store_without_one_reliable_pixel_still_gives_batches(write_store, scene, tmp_path):
-    from omni.maths.quantisation import Evidence
+    from omni.storage.codec import Evidence
 
     pairs = [(0, 1), (1, 0)]
     no = np.zeros(scene.size, bool)

@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 import torch
 from fits import at_step, differences, trainer
-from omni.preprocess.flow.pairs import schedule
 
 from omni.config import Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT
 from omni.field.trainer import MAX_ROLLBACKS, fit_progress
-from omni.maths.coords import grid_queries, inside, pixel_centers
-from omni.system.signals import Interrupted
-from omni.tracking.readout import Reader
+from omni.geometry.coords import grid_queries, inside, pixel_centers
+from omni.preprocess.flow.pairs import schedule
+from omni.runtime.signals import Interrupted
+from omni.tracking.predictor import Reader
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +101,7 @@ def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
 ):
     """Moving surfaces are initialised near; here they are not, and every rate is zero."""
     # The square is so small that most of it would lie near a border between the pixels kept.
-    monkeypatch.setattr("omni.maths.quantisation.SPACING", 1)
+    monkeypatch.setattr("omni.storage.codec.SPACING", 1)
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
     pairs = [tuple(pair) for pair in schedule(scene.num_frames, "log", 4).tolist()]
     flows = {pair: scene.flow(*pair) for pair in pairs}

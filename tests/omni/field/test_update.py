@@ -8,7 +8,7 @@ from torch.profiler import ProfilerActivity, profile
 
 from omni.config import load_config
 from omni.field.update import CapturedUpdate, term_weights
-from omni.run import make_trainer
+from omni.pipeline.stages import make_trainer
 
 
 @pytest.mark.parametrize("settings", [[], ["render.samples=4", "model.planes=0"]])

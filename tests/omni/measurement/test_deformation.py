@@ -5,7 +5,8 @@ import numpy as np
 import pytest
 from scipy.ndimage import map_coordinates, spline_filter
 
-from omni.measurement import Correlation, strain
+from omni.measurement.correlation import Correlation
+from omni.measurement.deformation import strain
 
 SIZE, MIDDLE, STEP = (280, 300), np.array([150.0, 140.0]), 8
 

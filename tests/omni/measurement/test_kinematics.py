@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from omni.errors import OmniError
-from omni.measurement import Plane, Points, measure
-from omni.measurement.kinematics import LASTING
+from omni.measurement.kinematics import LASTING, Points, measure
+from omni.measurement.plane import Plane
 
 SIZE = (480, 640)
 SIGMA = 0.1

@@ -1,11 +1,12 @@
 import numpy as np
 import pytest
 
-from omni.maths import Camera, normalize, pixel_centers
-from omni.store import UNKNOWN
-from omni.tracking import node_grid
+from omni.geometry.affine_motion import Camera
+from omni.geometry.coords import normalize, pixel_centers
+from omni.storage.store import UNKNOWN
 from omni.tracking.anchors import Anchors, interpolated
-from omni.tracking.selection import Selection
+from omni.tracking.selection.network import Selection
+from omni.tracking.selection.nodes import node_grid
 
 SIZE, FRAMES, FRAME = (256, 384), 5, 1
 PITCH = 4

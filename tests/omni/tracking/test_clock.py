@@ -12,9 +12,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from omni.maths import Timeline
-from omni.tracking import Tracks
-from omni.video import open_video
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
+from omni.io.video.source import open_video
 
 SIZE = (48, 64)
 CODECS = {"mp4": "libx264", "mov": "mpeg4", "mkv": "libx264", "webm": "libvpx", "avi": "mjpeg"}

@@ -3,9 +3,11 @@ import gc
 import numpy as np
 import pytest
 
-from omni.maths import grid_queries
-from omni.system import torch_threads
-from omni.tracking import Reader, anchor_stage, answer_anchors, node_grid
+from omni.geometry.coords import grid_queries
+from omni.runtime.threads import torch_threads
+from omni.tracking.dense import anchor_stage, answer_anchors
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.nodes import node_grid
 
 TIMES = np.arange(6)
 FRAME = 2
@@ -118,9 +120,9 @@ def test_one_time_is_answered_as_among_all(dense, pixels, time):
 
 
 def test_chunks_and_threads_do_not_change_results(dense, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.readout.SCORED", 600)
+    monkeypatch.setattr("omni.tracking.predictor.SCORED", 600)
     monkeypatch.setattr(dense, "chunk", 700)
-    monkeypatch.setattr("omni.system.threads.SMALLEST_PART", 1)
+    monkeypatch.setattr("omni.runtime.threads.SMALLEST_PART", 1)
     with torch_threads(3):
         parts = dense.tracks(pixels.query_points)
     np.testing.assert_allclose(parts.tracks, pixels.tracks, atol=1e-3)

@@ -7,8 +7,8 @@ import pytest
 from PIL import Image
 
 import omni
-from omni import run as runs
-from omni.tracking import Edit
+from omni.pipeline.previews import explain
+from omni.tracking.corrections import Edit
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def test_each_frame_says_what_is_followed_and_why_it_is_hidden(copied):
 def test_pins_and_what_was_hidden_by_hand_are_told(copied, tmp_path):
     x, y = copied.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
     copied.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y), Edit("hide", ON_SQUARE, 2, 3))
-    found = runs.explain(copied, ON_SQUARE, tmp_path / "why.png")
+    found = explain(copied, ON_SQUARE, tmp_path / "why.png")
     assert np.flatnonzero(found.pins).tolist() == [5]
     assert found.hidden.tolist() == ["", "", "by hand", "by hand", "", "", "", ""]
     assert found.jumps.any() and {0, 5} <= set(found.moments(9))

@@ -1,9 +1,9 @@
 import numpy as np
 import pytest
 
-from omni.maths.camera import Camera
+from omni.geometry.affine_motion import Camera
+from omni.tracking.chaining import LOST, STRICT, UNVERIFIED, Chains
 from omni.tracking.fusion import FieldEstimate, bridge, bridged_path, smoothed_path
-from omni.tracking.integration import LOST, STRICT, UNVERIFIED, Chains
 
 FRAMES = 20
 TIMES = np.arange(FRAMES)

@@ -1,12 +1,13 @@
 import numpy as np
 import pytest
-from omni.preprocess.flow.pairs import schedule
 
-from omni.maths import Timeline, pixel_centers
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
+from omni.geometry.coords import pixel_centers
+from omni.preprocess.flow.pairs import schedule
+from omni.tracking.chaining import LOOSE, LOST, STRICT, integrate
+from omni.tracking.flow_graph import Links
 from omni.tracking.imported import BESIDE, FEWEST, REACH, ImportedTracks, transfer
-from omni.tracking.integration import LOOSE, LOST, STRICT, integrate
-from omni.tracking.links import Links
-from omni.tracking.tracks import Tracks
 
 TURN = np.array([[0.9, -0.3], [0.3, 0.9]])
 

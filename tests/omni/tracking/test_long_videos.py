@@ -2,13 +2,13 @@
 
 import numpy as np
 import pytest
-from omni.preprocess import prepare
 
 from omni.config import load_config
-from omni.maths import grid_queries, length
-from omni.synthetic import make_clip
-from omni.tracking import Reader
-from omni.video import write_image
+from omni.evaluation.synthetic.clip import make_clip
+from omni.geometry.coords import grid_queries, length
+from omni.io.video.plates import write_image
+from omni.preprocess.pipeline import prepare
+from omni.tracking.predictor import Reader
 
 pytestmark = pytest.mark.slow
 

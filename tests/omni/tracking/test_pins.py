@@ -3,8 +3,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from omni.maths import Region, Timeline
-from omni.tracking import Corrections, Edit, Tracks, doubt
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
+from omni.geometry.coords import Region
+from omni.tracking.corrections import Corrections, Edit, doubt
 from omni.tracking.pins import joined, supported
 
 T = 21

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from omni.maths import Camera
+from omni.geometry.affine_motion import Camera
 from omni.tracking.smoothing import BASIS, HUBER, ROUGHNESS, TURN, _solve, fit_curves
 
 FRAMES = 24

@@ -1,9 +1,9 @@
 import numpy as np
 import torch
 
-from omni.maths import Timeline
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
 from omni.tracking.supervision import chain_tracks, imported_tracks, long_tracks
-from omni.tracking.tracks import Tracks
 
 
 def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene):

@@ -8,17 +8,20 @@ import numpy as np
 import pytest
 import torch
 
-from omni import run as runs
 from omni.config import load_config
-from omni.evaluation import evaluate, load_truth
-from omni.maths import covariance, pixel_centers
-from omni.store import Store
-from omni.synthetic import make_clip
-from omni.tracking import Reader, Tracks, error_features
+from omni.core.tracks import Tracks
+from omni.evaluation.metrics import evaluate
+from omni.evaluation.synthetic.clip import make_clip
+from omni.evaluation.truth import load_truth
+from omni.geometry.coords import pixel_centers
+from omni.geometry.covariance import covariance
+from omni.io.video.writing import write_video
+from omni.pipeline.stages import preprocess_video
+from omni.storage.store import Store
 from omni.tracking.appearance import alignment
-from omni.tracking.selection import trained_network
-from omni.tracking.uncertainty import AXES, SCALARS
-from omni.video import write_video
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.network import trained_network
+from omni.tracking.uncertainty import AXES, SCALARS, error_features
 
 SCRIPTS = Path(__file__).resolve().parents[3] / "scripts"
 SIDE, FRAMES = 256, 9
@@ -105,7 +108,7 @@ def test_errors_of_a_new_clip_lie_within_their_ellipses(tmp_path):
     clip.save_clip(tmp_path / "truth.npz")
     write_video(tmp_path / "clip.mp4", clip.video, 24.0)
     config = load_config("cpu", ["flow.workers=1", "descriptors.provider=none"])
-    runs.preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config)
+    preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config)
     truth = load_truth(tmp_path / "truth.npz")
     tracks = Reader(Store.open(tmp_path / "run"), None, 1024).tracks(truth.query_points)
     crossed = replace(tracks, aspect=1 / tracks.aspect)

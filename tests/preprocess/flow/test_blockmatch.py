@@ -1,11 +1,12 @@
 import cv2
 import numpy as np
 import pytest
+from pictures import texture
+
 from omni.preprocess.flow.blockmatch import _DISPLACEMENTS, block_match
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.frame import features
 from omni.preprocess.flow.photoconsistency import mismatch
-from pictures import texture
 
 SIZE = (256, 320)
 SQUARE = np.s_[100:124, 60:84]

@@ -1,9 +1,9 @@
 import pytest
 import torch
-from omni.preprocess.flow import resolve_provider
 from torchvision.models import optical_flow
 
 from omni.config import FlowConfig
+from omni.preprocess.flow.registry import resolve_provider
 
 
 def list_original_layers(raft, large):

@@ -4,11 +4,11 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
-from omni.preprocess.flow.dis import DisFlow, SearchFlow, _coarse_to_fine
-from omni.preprocess.flow.frame import Frame
 from pictures import pale_cells, shifted, texture
 
-from omni.system.threads import single_threaded_opencv
+from omni.preprocess.flow.dis import DisFlow, SearchFlow, _coarse_to_fine
+from omni.preprocess.flow.frame import Frame
+from omni.runtime.threads import single_threaded_opencv
 
 CLIP = Path(__file__).parents[3].parent / "shared/data/synthetic/dev/stack.npz"
 

@@ -1,7 +1,8 @@
 import cv2
 import numpy as np
 import pytest
-from omni.preprocess.flow import DisFlow
+
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import relit
 
 LIGHTS = {

@@ -1,9 +1,10 @@
 import cv2
 import numpy as np
 import pytest
+from pictures import pale_cells, shifted, texture
+
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.mixed import MixedFlow
-from pictures import pale_cells, shifted, texture
 
 
 class Learned:

@@ -2,6 +2,7 @@ from itertools import pairwise
 
 import numpy as np
 import pytest
+
 from omni.preprocess.flow.pairs import schedule, way
 
 

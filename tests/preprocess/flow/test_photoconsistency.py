@@ -1,10 +1,11 @@
 import cv2
 import numpy as np
 import pytest
+from pictures import texture
+
 from omni.preprocess.flow.frame import Frame, features
 from omni.preprocess.flow.photoconsistency import QUARTER, PhotoConsistency, _neighbours, mismatch
 from omni.preprocess.flow.warp import pixel_grid, sample
-from pictures import texture
 
 SIZE = (96, 128)
 SQUARE = np.s_[30:66, 40:90]

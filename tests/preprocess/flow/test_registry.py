@@ -5,10 +5,10 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
-from omni.preprocess.flow.registry import accepts, resolve_provider
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
+from omni.preprocess.flow.registry import accepts, resolve_provider
 
 REPO = Path(__file__).resolve().parents[3]
 

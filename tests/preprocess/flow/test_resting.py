@@ -1,13 +1,13 @@
 import cv2
 import numpy as np
 import pytest
-from omni.preprocess import prepare
-from omni.preprocess.flow import Resting
 from pictures import texture
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
-from omni.maths.quantisation import decode_flow
-from omni.video import write_image
+from omni.io.video.plates import write_image
+from omni.preprocess.flow.static_background import Resting
+from omni.preprocess.pipeline import prepare
+from omni.storage.codec import decode_flow
 
 SIZE, FRAMES = (120, 160), 30
 

@@ -1,13 +1,14 @@
 import cv2
 import numpy as np
 import pytest
+from pictures import texture
+from scipy import sparse
+from scipy.sparse.linalg import spsolve
+
 from omni.preprocess.flow import variational
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.variational import _System, refine
 from omni.preprocess.flow.warp import pixel_grid
-from pictures import texture
-from scipy import sparse
-from scipy.sparse.linalg import spsolve
 
 SIZE = (75, 98)
 

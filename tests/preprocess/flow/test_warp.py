@@ -1,4 +1,5 @@
 import numpy as np
+
 from omni.preprocess.flow.warp import compose, sample
 
 

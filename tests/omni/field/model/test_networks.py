@@ -3,13 +3,7 @@ import math
 import pytest
 import torch
 
-from omni.field.model.networks import (
-    BASE,
-    GROWTH,
-    GridEncoding,
-    encoded_width,
-    positional_encoding,
-)
+from omni.field.model.networks import BASE, GROWTH, GridEncoding, encoded_width, positional_encoding
 
 
 def test_positional_encoding_keeps_the_coordinate_then_sines_then_cosines():

@@ -1,12 +1,21 @@
 import numpy as np
 import pytest
 
-from omni.maths import Camera, turned
-from omni.tracking import Reader
+from omni.geometry.affine_motion import Camera
+from omni.geometry.coords import turned
+from omni.tracking.chaining import LOST, STRICT, Chains
 from omni.tracking.gaps import frames_away
-from omni.tracking.integration import LOST, STRICT, Chains
-from omni.tracking.selection import NEIGHBOURS, Tracked
-from omni.tracking.selection.candidates import EVIDENCE, FIELD, NODE, OWN, STILL, common_turn
+from omni.tracking.predictor import Reader
+from omni.tracking.selection.candidates import (
+    EVIDENCE,
+    FIELD,
+    NODE,
+    OWN,
+    STILL,
+    Tracked,
+    common_turn,
+)
+from omni.tracking.selection.nodes import NEIGHBOURS
 
 COUNT = 60
 

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from omni.tracking.links import Links
+from omni.tracking.flow_graph import Links
 from omni.tracking.selection.nodes import NEIGHBOURS, neighbours, node_grid
 
 

@@ -5,9 +5,11 @@ import pytest
 import torch
 from simulated.devices import WAITS, simulated
 
-from omni.store import Store
-from omni.tracking.links import Links
-from omni.tracking.selection import SOURCES, Selection, redetection
+from omni.storage.store import Store
+from omni.tracking.flow_graph import Links
+from omni.tracking.selection import redetection
+from omni.tracking.selection.candidates import SOURCES
+from omni.tracking.selection.network import Selection
 from omni.tracking.selection.redetection import Redetection
 
 FRAMES, ROWS, COLUMNS, PATCH = 16, 6, 20, 8

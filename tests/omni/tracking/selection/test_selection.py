@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from omni.tracking import Reader
+from omni.tracking.predictor import Reader
 from omni.tracking.selection.candidates import Candidates
 from omni.tracking.selection.network import (
     AVERAGING_RADIUS,

@@ -1,0 +1,1 @@
+"""Processing of many videos, locally or on a cluster."""

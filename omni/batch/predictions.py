@@ -1,0 +1,315 @@
+"""Compute and cache the predictions of a benchmark on one clip.
+
+    RUN/predictions/METHOD-MODE-KEY.npz    tracks; KEY hashes inputs, settings, weights and code
+    RUN/predictions/METHOD-MODE-KEY.json   time per stage
+    RUN/provenance.json                    hashes of the code and inputs behind the store and fit
+
+A run folder normally keeps finished work across code changes, and keeps masks and `auto` choices
+from earlier commands. A measurement must not depend on that history, so this module discards
+whatever a run in an empty folder would not reproduce.
+"""
+
+import json
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any, cast, get_args
+
+import numpy as np
+import torch
+
+import omni
+from omni.config import Config, parse_config
+from omni.config.merging import digest, digest_files, to_dict
+from omni.core.tracks import Tracks
+from omni.errors import OmniError
+from omni.evaluation.baselines import baseline
+from omni.evaluation.flow_tracks import Method
+from omni.evaluation.metrics import Mode, queries
+from omni.evaluation.truth import load_truth
+from omni.field.trainer import fit_progress
+from omni.geometry.coords import rescale
+from omni.io.video.source import open_footage
+from omni.pipeline.inputs import open_inputs
+from omni.pipeline.run import Run
+from omni.pipeline.stages import fit, preprocess_video
+from omni.runtime.device import choose_device
+from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.threads import torch_threads
+from omni.storage.report import reset_timing
+from omni.storage.store import Store
+from omni.tracking.predictor import Reader
+
+__all__ = [
+    "FITTED_METHODS",
+    "METHODS",
+    "Experiment",
+    "PredictionCache",
+    "define_experiment",
+    "predict_clip",
+    "predict_tracks",
+]
+
+FITTED_METHODS = ("optimize", "field")
+METHODS = (*FITTED_METHODS, "track", *get_args(Method))
+
+_STAGE_SOURCES = {
+    "preprocess": ("preprocess/**/*.py", "video/**/*.py", "maths/**/*.py", "store.py"),
+    "fit": ("field/**/*.py", "tracking/*.py", "maths/**/*.py", "run/stages.py"),
+    "predict": tuple(
+        f"{package}/**/*.{suffix}"
+        for package in ("preprocess", "maths", "system", "field", "tracking", "evaluation", "run")
+        for suffix in ("py", "json", "safetensors")
+    )
+    + ("store.py",),
+}
+"""Files of the package that can change the result of each stage."""
+
+_FIT_SETTINGS = ("seed", "model", "render", "sampling", "loss", "optim")
+"""Settings that affect neither preprocessing nor the methods without a fit."""
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """The JSON-serializable description of a benchmark that all its workers share.
+
+    Attributes:
+        settings: resolved configuration.
+        methods: names from METHODS.
+        modes: query modes.
+        resolved: the `device` type, and the `flow` and `descriptors` providers with their weights.
+        code: hash of the source code of each stage.
+        reuse: stages to keep even if other code computed them.
+    """
+
+    settings: dict[str, Any]
+    methods: list[str]
+    modes: list[Mode]
+    resolved: dict[str, str]
+    code: dict[str, str]
+    reuse: list[str]
+
+    @cached_property
+    def config(self) -> Config:
+        """Parsed settings."""
+        return parse_config(self.settings, "the benchmark")
+
+
+def define_experiment(
+    config: Config, methods: Sequence[str], modes: Sequence[Mode], reuse: Sequence[str]
+) -> Experiment:
+    """Resolve the `auto` settings and hash the source code; see `Experiment` for the arguments.
+
+    Raises:
+        OmniError: no method or mode, an unknown one, or the device or weights are unavailable.
+    """
+    from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.flow.registry import resolve_provider
+
+    for option, given, known in (("methods", methods, METHODS), ("modes", modes, get_args(Mode))):
+        if not given or not set(given) <= set(known):
+            raise OmniError(f"invalid --{option} {list(given)}: choose from {', '.join(known)}")
+    device, weights = choose_device(config.device), descriptor_weights(config.descriptors)
+    if weights is None:
+        config = replace(config, descriptors=replace(config.descriptors, provider="none"))
+    resolved = {
+        "device": device.type,
+        "flow": resolve_provider(config.flow, str(device)).name,
+        "descriptors": weights.name if weights else "none",
+    }
+    code = {stage: _hash_sources(patterns) for stage, patterns in _STAGE_SOURCES.items()}
+    return Experiment(
+        to_dict(config),
+        [*dict.fromkeys(methods)],
+        [*dict.fromkeys(modes)],
+        resolved,
+        code,
+        [*reuse],
+    )
+
+
+def _hash_sources(patterns: Sequence[str]) -> str:
+    roots = map(Path, omni.__path__)
+    files = [file for root in roots for pattern in patterns for file in root.glob(pattern)]
+    return digest(sorted(digest_files(*files)))
+
+
+class PredictionCache:
+    """The predictions of an experiment on one clip.
+
+    Args:
+        experiment: settings, methods and modes.
+        video: path of the video.
+        truth: path of the ground truth, from which the queries are drawn.
+        masks: folder of input masks; empty for none.
+        folder: run folder, which need not exist.
+
+    Attributes:
+        code: hash of the code behind each stage, which is older than the experiment's if reused.
+        input_key: hash of the inputs and settings of preprocessing.
+        flow_key: hash of the inputs and settings of optical flow alone.
+
+    Raises:
+        OmniError: the video or ground truth is unreadable, or their lengths differ.
+    """
+
+    def __init__(self, experiment: Experiment, video: str, truth: str, masks: str, folder: Path):
+        self.experiment, self.folder, self.truth = experiment, folder, load_truth(truth)
+        source, length = open_footage(video, experiment.config.data), self.truth.tracks.shape[1]
+        if len(source) != length:
+            raise OmniError(
+                f"{len(source)} frames are read from {video}, but its ground truth has {length}: "
+                "use the whole clip, without data.start, data.stop, data.stride or data.frames"
+            )
+        provenance = _read_provenance(folder)
+        reused = {stage: provenance[stage] for stage in experiment.reuse if stage in provenance}
+        self.code = experiment.code | reused
+        settings = {k: v for k, v in experiment.settings.items() if k not in ("threads", "device")}
+        self._fit_settings = [settings.pop(name) for name in _FIT_SETTINGS]
+        flow = settings.pop("flow") | {"workers": 0, "provider": experiment.resolved["flow"]}
+        self.flow_key = digest(source.fingerprint, settings["data"], flow)
+        files = sorted(Path(masks).iterdir()) if masks else []
+        labels = [file.name for file in files], digest_files(*files)
+        self.input_key = digest(self.flow_key, settings, experiment.resolved, labels)
+
+    def locate(self, method: str, mode: Mode) -> Path:
+        """Return the path of a prediction, which may not exist yet."""
+        points = queries(self.truth, mode).query_points.tolist()
+        fitted = (self.code["fit"], self._fit_settings) if method in FITTED_METHODS else ()
+        code = self.code["preprocess"], self.code["predict"]
+        key = digest(self.input_key, code, fitted, points, self.truth.size)
+        return self.folder / "predictions" / f"{method}-{mode}-{key}.npz"
+
+    def load(self, method: str, mode: Mode) -> tuple[Tracks, dict[str, Any]] | None:
+        """Load a prediction and its times; return None if either is missing or damaged."""
+        path = self.locate(method, mode)
+        times = read_json(path.with_suffix(".json"))
+        try:
+            return (Tracks.load(path), times) if isinstance(times, dict) else None
+        except OmniError:
+            return None
+
+    def save(self, method: str, mode: Mode, tracks: Tracks, times: dict[str, Any]) -> None:
+        """Save a prediction and its times."""
+        path = self.locate(method, mode)
+        make_folder(path.parent)
+        replace(tracks, output_guard=None).save(path)  # the run writes its own file
+        write_atomic(path.with_suffix(".json"), json.dumps(times).encode())
+
+    def list_required(self) -> list[tuple[str, Mode]]:
+        """List the experiment's (method, mode) pairs, without modes that yield no queries."""
+        modes = [mode for mode in self.experiment.modes if len(queries(self.truth, mode).tracks)]
+        return [(method, mode) for mode in modes for method in self.experiment.methods]
+
+    def list_missing(self) -> list[tuple[str, Mode]]:
+        """List the (method, mode) pairs that remain to be computed."""
+        return [pair for pair in self.list_required() if self.load(*pair) is None]
+
+
+def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
+    """Track queries (N, 3) t, y, x with one of METHODS; FITTED_METHODS need a fitted run.
+
+    Raises:
+        OmniError: unknown method, or queries outside the video.
+    """
+    if method == "optimize":
+        return run.tracks(query_points)
+    if method == "field":
+        return run.tracks(query_points, source="field")
+    if method == "track":
+        return Reader(run.store, None, run.config.output.chunk).tracks(query_points)
+    return baseline(run.store, query_points, cast(Method, method))
+
+
+def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, folder: Path) -> None:
+    """Compute the missing predictions of a clip, running only the stages that they need.
+
+    The caller holds the lock of the run folder. See `PredictionCache` for the arguments.
+
+    Raises:
+        OmniError: invalid input, or the run folder holds another video or imported matches.
+    """
+    cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
+    if (folder / "matches.npz").exists():
+        raise OmniError(f"{folder} holds another tracker's matches: choose another folder with -o")
+    threads = config.threads or torch.get_num_threads()
+    config = replace(config, flow=replace(config.flow, workers=config.flow.workers or threads))
+    run, missing = Run(folder, config).uncorrected(), cache.list_missing()
+    with torch_threads(threads):
+        _update_store(run, cache, video, masks)
+        for method, mode in missing:
+            if method not in FITTED_METHODS:
+                _predict(run, cache, method, mode)
+        if remaining := [pair for pair in missing if pair[0] in FITTED_METHODS]:
+            _update_fit(run, cache)
+            for method, mode in remaining:
+                _predict(run, cache, method, mode)
+
+
+def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> None:
+    """Discard outdated preprocessing, and compute the missing part."""
+    folder, code, before = run.folder, cache.code, _read_provenance(run.folder)
+    # First, because it refuses the run of another video before anything is discarded.
+    inputs = open_inputs(video, folder, run.config, masks or None)
+    if before.get("preprocess", code["preprocess"]) != code["preprocess"]:
+        for name in ("checkpoint.pt", "manifest.json", "store", "report.json"):
+            remove(folder / name)
+    store = Store.create(folder)
+    if before.get("predict") != code["predict"]:
+        for path in store.folder.glob("*.npz"):  # intermediate results of tracking
+            remove(path)
+    stages = store.manifest["stages"]
+    outdated = {"masks"} & stages.keys() if not masks else set()
+    if "flow" in stages and store.meta("flow")["provider"] != cache.experiment.resolved["flow"]:
+        outdated.add("flow")
+    for name in outdated:
+        del stages[name]
+        store.note()
+    if "flow" in outdated or before.get("flow", cache.flow_key) != cache.flow_key:
+        reset_timing(folder, "preprocess")
+    _update_provenance(
+        folder, preprocess=code["preprocess"], predict=code["predict"], flow=cache.flow_key
+    )
+    preprocess_video(inputs, run)
+
+
+def _update_fit(run: Run, cache: PredictionCache) -> None:
+    """Discard an outdated fit, and start or resume the current one."""
+    code = cache.code["fit"]
+    if _read_provenance(run.folder).get("fit", code) != code:
+        remove(run.checkpoint)
+    if fit_progress(run.checkpoint, run.store, run.config)[0] == 0:
+        reset_timing(run.folder, "fit")
+    _update_provenance(run.folder, fit=code)
+    fit(run)
+
+
+def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
+    """Compute, time and save one prediction."""
+    points, size = queries(cache.truth, mode).query_points.copy(), run.store.video_size
+    if size != cache.truth.size:
+        points[:, :0:-1] = rescale(points[:, :0:-1], cache.truth.size, size)
+    # Manual annotations can lie slightly outside the frame.
+    clamped = np.clip(points, 0, np.array([run.store.num_frames - 1, *size], np.float32))
+    start, cpu_start = time.monotonic(), time.process_time()
+    tracks = replace(predict_tracks(run, method, clamped), query_points=points)
+    elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
+    report = run.report.get("stages", {})
+    stages = ("preprocess", "fit") if method in FITTED_METHODS else ("preprocess",)
+    times = {
+        clock: {stage: report.get(stage, {}).get(clock) for stage in stages}
+        | {"predict": round(seconds, 2)}
+        for clock, seconds in elapsed.items()
+    }
+    cache.save(method, mode, tracks, times)
+
+
+def _read_provenance(folder: Path) -> dict[str, str]:
+    provenance = read_json(folder / "provenance.json")
+    return provenance if isinstance(provenance, dict) else {}
+
+
+def _update_provenance(folder: Path, **hashes: str) -> None:
+    write_atomic(folder / "provenance.json", json.dumps(_read_provenance(folder) | hashes).encode())

@@ -1,0 +1,1 @@
+"""Data types shared by all packages: tracks, timelines and records of arrays."""

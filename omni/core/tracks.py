@@ -1,0 +1,360 @@
+"""`Tracks`: dense or sparse trajectories as users get them, and their `.npz` file.
+
+Letters: N points, T frames. Positions are raster pixels `(x, y)` of the original video, queries
+`(t, y, x)`.
+"""
+
+import html
+import io
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from omni.core.subsampling import evenly
+from omni.core.timeline import Timeline
+from omni.errors import OmniError
+from omni.geometry.coords import Region, inside, rescale
+from omni.geometry.covariance import covariance
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import read_arrays, require_arrays
+from omni.runtime.memory import require_memory
+
+__all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "check_times", "frame_size"]
+
+FORMAT_VERSION = 1
+
+ARRAYS = {"tracks": "<f4", "visible": "|b1", "visibility": "<f4", "trust": "<f4", "sigma": "<f4"}
+ARRAYS |= {"aspect": "<f4", "correlation": "<f4"}
+"""What `Tracks` hold for every point at every time, and its type in files."""
+
+ENTRY_BYTES = 28
+"""Memory that one point in one frame takes when a file is read, whatever types it is stored in."""
+
+
+_SHOWN = 500
+"""Most tracks that a notebook draws."""
+
+
+@dataclass(frozen=True, repr=False)
+class Tracks:
+    """Positions of points at every time, their visibility and their uncertainty.
+
+    Attributes:
+        tracks: (N, T, 2) float32 x, y.
+        visible: (N, T) bool, decided from the two for the best Average Jaccard.
+        visibility: (N, T) float32 probability that the point is visible.
+        trust: (N, T) float32 probability that it is visible and its position within 6 px of the
+            truth, at a short side of 256.
+        sigma: (N, T) float32 standard deviation of the position, pixels: the root mean square of
+            those along x and y.
+        query_points: (N, 3) float32 t, y, x.
+        size: (H, W) of the original video.
+        timeline: the T times, and how the footage counts them.
+        aspect: (N, T) float32 standard deviation along x over that along y; 1 unless given.
+        correlation: (N, T) float32 of the errors along x and y; 0 unless given.
+        output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
+            from a run use it to protect the run's inputs and internal files.
+    """
+
+    tracks: np.ndarray
+    visible: np.ndarray
+    visibility: np.ndarray
+    trust: np.ndarray
+    sigma: np.ndarray
+    query_points: np.ndarray
+    size: tuple[int, int]
+    timeline: Timeline
+    aspect: np.ndarray = field(default_factory=lambda: np.ones((), np.float32))
+    correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
+    output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
+
+    def __post_init__(self) -> None:
+        for name in ("aspect", "correlation"):
+            object.__setattr__(self, name, np.broadcast_to(getattr(self, name), self.sigma.shape))
+
+    @property
+    def covariance(self) -> np.ndarray:
+        """(N, T, 2, 2) of the errors in x and y, squared pixels."""
+        return covariance(self.sigma, self.aspect, self.correlation)
+
+    @property
+    def fps(self) -> float:
+        """Frames per second of the video; NaN where it is unknown."""
+        return self.timeline.fps
+
+    @property
+    def arrays(self) -> dict[str, np.ndarray]:
+        """The ARRAYS `(N, T, ...)` by name."""
+        return {name: getattr(self, name) for name in ARRAYS}
+
+    def stored(self) -> dict[str, Any]:
+        """All arrays of the `.npz` by name (docs/data_format.md)."""
+        return {
+            **{name: np.asarray(values, ARRAYS[name]) for name, values in self.arrays.items()},
+            "query_points": self.query_points.astype(np.float32),
+            "size": np.asarray(self.size, np.int64),
+            **_timeline_arrays(self.timeline),
+            "format_version": np.array(FORMAT_VERSION, np.int64),
+        }
+
+    def labelled(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
+        """Arrays by name, each after the names of its dimensions, as xarray and Zarr take them."""
+        return {
+            **{name: (("track", "time", "xy")[: v.ndim], v) for name, v in self.arrays.items()},
+            "query_points": (("track", "tyx"), self.query_points),
+            "time": (("time",), self.timeline.times),
+            "frame": (("time",), self.timeline.numbers),
+            "seconds": (("time",), self.timeline.seconds),
+        }
+
+    def to_bytes(self) -> bytes:
+        """The uncompressed `.npz`. Same tracks give the same bytes."""
+        buffer = io.BytesIO()
+        np.savez(buffer, **self.stored())
+        return buffer.getvalue()
+
+    def save(self, path: Path | str, **options: Any) -> None:
+        """Write a file for `omni` or for another program, by its extension; never half of one.
+
+        Args:
+            path: `.npz`, `.csv`, `.nk`, ...: see docs/formats.md.
+            options: `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
+                `visible_only`, as `omni.io.tracks.registry.save_tracks` takes them.
+
+        Raises:
+            OmniError: The format is unknown or lacks its library, the file cannot be written, or
+                it is an input or internal file of the run that the tracks came from.
+        """
+        from omni.io.tracks.registry import save_tracks
+
+        save_tracks(self, path, **options)
+
+    def to_pandas(self) -> Any:
+        """One row for each track and frame, with the columns of a `.csv`, as a pandas DataFrame."""
+        import pandas as pd
+
+        from omni.io.tracks.metadata import rows
+        from omni.io.tracks.registry import track_names
+
+        parts = [pd.DataFrame(columns) for columns in rows(self, track_names(self))]
+        return pd.concat(parts, ignore_index=True) if parts else pd.DataFrame()
+
+    def to_xarray(self) -> Any:
+        """Arrays with named dimensions `track`, `time` and `xy`, as an xarray Dataset."""
+        import xarray as xr
+
+        facts = {"size": list(self.size), "fps": self.fps}
+        found = xr.Dataset(self.labelled(), {"xy": ["x", "y"]}, facts)
+        return found.set_coords(["frame", "seconds"]).rename(query_points="query")
+
+    def __repr__(self) -> str:
+        """One line, as a notebook or the interpreter shows it."""
+        count, times = self.visible.shape
+        height, width = self.size
+        share = 100 * self.visible.mean() if self.visible.size else 0
+        sigma = np.nanmedian(self.sigma) if np.isfinite(self.sigma).any() else np.nan
+        return (
+            f"<{count} tracks at {times} times of a video of {width} x {height} pixels, "
+            f"{share:.0f} % visible, median sigma {sigma:.2f} px>"
+        )
+
+    def _repr_html_(self) -> str:
+        """How tracks show themselves in a notebook: their paths, broken where they are hidden."""
+        height, width = self.size
+        lines = []
+        for index in evenly(len(self.tracks), _SHOWN):
+            path, shown = self.tracks[index], self.visible[index]
+            steps = [
+                f"{'ML'[int(t > 0 and shown[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
+                for t in np.flatnonzero(shown)
+            ]
+            hue = 360 * self.query_points[index, 1] / height
+            lines.append(f'<path d="{"".join(steps)}" stroke="hsl({hue:.0f} 80% 45%)"/>')
+        return (
+            f"{html.escape(repr(self)[1:-1])}<br>"
+            f'<svg viewBox="0 0 {width} {height}" width="480" fill="none" stroke-linecap="round" '
+            f'stroke-width="{height / 200:.2f}" style="border: 1px solid">{"".join(lines)}</svg>'
+        )
+
+    def select_times(self, index: np.ndarray) -> "Tracks":
+        """The same tracks at some of their times, given by index."""
+        index = _check_index(index, self.tracks.shape[1], "times")
+        values: dict[str, Any] = {name: each[:, index] for name, each in self.arrays.items()}
+        return replace(self, timeline=self.timeline.part(index), **values)
+
+    def subset(self, index: slice | np.ndarray) -> "Tracks":
+        """The tracks of some points."""
+        index = _check_index(index, len(self.tracks), "tracks")
+        arrays = (*ARRAYS, "query_points")
+        return replace(self, **{name: getattr(self, name)[index] for name in arrays})
+
+    @validate_arguments
+    def resized(self, size: tuple[int, int]) -> "Tracks":
+        """Rescale positions and their covariances to frames of another `size` (H, W).
+
+        Raises:
+            OmniError: `size` is not two positive integers.
+        """
+        if min(size) < 1:
+            raise OmniError(f"size must be a positive height and width, not {size}")
+        scale_y, scale_x = size[0] / self.size[0], size[1] / self.size[1]
+        # Scaling the axes leaves the correlation unchanged. This form also tolerates NaN sigmas.
+        aspect = self.aspect * np.float32(scale_x / scale_y)
+        gain = np.float32(scale_y) * np.sqrt((1 + aspect**2) / (1 + self.aspect**2))
+        points = self.query_points.copy()
+        points[:, :0:-1] = rescale(points[:, :0:-1], self.size, size)
+        return replace(
+            self,
+            tracks=rescale(self.tracks, self.size, size),
+            sigma=self.sigma * gain,
+            aspect=aspect,
+            query_points=points,
+            size=size,
+        )
+
+    @classmethod
+    @validate_arguments
+    def load(cls, path: Path | str) -> "Tracks":
+        """Read a `tracks.npz`.
+
+        Raises:
+            OmniError: no such file, no `.npz`, a newer format, arrays missing or of other shapes.
+        """
+        return cls.of_arrays(path, read_arrays(path, (), text=("names",)))
+
+    @classmethod
+    def of_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> "Tracks":
+        """Tracks from the arrays of a file; a name, where it is wrong, tells of which.
+
+        Raises:
+            OmniError: a newer format, arrays missing or of other shapes.
+        """
+        require_arrays(path, data, ("tracks", "visible", "query_points", "size"))
+        version = data.get("format_version", np.int64(FORMAT_VERSION))
+        if version.shape == () and version > FORMAT_VERSION:
+            raise OmniError(
+                f"{path} was written in format {version}, this omni reads {FORMAT_VERSION}: use "
+                "the omni that wrote it"
+            )
+        tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
+        require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
+        arrays = {"sigma": np.full(visible.shape, np.nan, np.float32), "visibility": visible}
+        arrays |= {"trust": data.get("visibility", visible)}
+        arrays |= {name: data[name] for name in ARRAYS if name in data}
+        shapes = {(*each.shape, 2) for name, each in arrays.items() if name != "tracks"}
+        if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
+            rest = ", ".join(list(ARRAYS)[1:])
+            raise OmniError(f"{path}: tracks must be (N, T, 2), {rest} (N, T), query_points (N, 3)")
+        return cls(
+            **{name: values.astype(ARRAYS[name]) for name, values in arrays.items()},
+            query_points=points.astype(np.float32),
+            size=frame_size(path, data["size"]),
+            timeline=_read_timeline(path, data, tracks.shape[1]),
+        )
+
+
+def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
+    """The arrays of an `.npz` that say which moments its tracks cover."""
+    return {
+        "times": timeline.times,
+        "frame_numbers": timeline.numbers,
+        "positions": timeline.positions,
+        "seconds": timeline.seconds,
+        "names": timeline.names,
+        "fps": np.array(timeline.fps),
+        "first_number": np.array(timeline.first, np.float64),
+    }
+
+
+def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
+    """The timeline of `count` times in untrusted arrays, as far as they tell.
+
+    Raises:
+        OmniError: arrays of other shapes, or a rate that is none.
+    """
+    fps = np.ravel(data.get("fps", np.nan))
+    if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
+        raise OmniError(f"{path}: fps must be a positive number")
+    missing = _timeline_arrays(Timeline.counting(count, float(fps[0])))
+    counts = ("times", "frame_numbers", "positions", "seconds", "names")
+    found = [data.get(name, missing[name]) for name in counts]
+    if any(array.shape != (count,) for array in found):
+        raise OmniError(f"{path}: {', '.join(counts)} must have one entry for each time")
+    times, numbers, positions, seconds = (array.astype(np.float64) for array in found[:4])
+    first = np.ravel(data.get("first_number", numbers))  # earlier versions did not write it
+    names, start = found[4].astype(str), float(first[0]) if len(first) else 0.0
+    return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start)
+
+
+def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> np.ndarray:
+    """Queries `(N, 3)` t, y, x as float32, after their shape and range are checked.
+
+    Args:
+        query_points: real numbers.
+        num_frames: of the video.
+        region: its part that is processed.
+
+    Raises:
+        OmniError: not of that shape, not finite, or outside of the video or of the region.
+    """
+    points = np.asarray(query_points, dtype=np.float32)
+    if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
+        raise OmniError(f"queries must be finite numbers (N, 3) t y x, got {points.shape}")
+    out_of_time = (points[:, 0] < 0) | (points[:, 0] > num_frames - 1)
+    out_of_frame = ~inside(points[:, :0:-1], region.video)
+    out_of_region = ~region.contains(points[:, :0:-1])
+    (x, y), (height, width) = region.corner, region.extent
+    frames = f"the video has frames 0 to {num_frames - 1} of {region.video[1]}x{region.video[0]}"
+    part = f"only {x},{y},{width},{height} (x, y, width, height) is processed"
+    for invalid, what, why in (
+        (out_of_time, "time", frames),
+        (out_of_frame, "frame", frames),
+        (out_of_region, "region", part),
+    ):
+        if invalid.any():
+            which = int(np.flatnonzero(invalid)[0])
+            query = f"query {which} {points[which].tolist()} (t, y, x)"
+            raise OmniError(f"{query} lies outside the {what}: {why}")
+    return points
+
+
+def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
+    """Validate times in frames and return them as a (T,) float64 array.
+
+    Raises:
+        OmniError: The times have another shape, are not finite, or are outside the video.
+    """
+    times = np.asarray(times, np.float64)
+    if times.ndim != 1:
+        raise OmniError(f"times must have shape (T,), not {times.shape}")
+    if len(times) and not (times.min() >= 0 and times.max() <= num_frames - 1):
+        raise OmniError(
+            f"times {times.min():g} to {times.max():g} reach beyond the video, which has "
+            f"frames 0 to {num_frames - 1}"
+        )
+    return times
+
+
+def _check_index(index: Any, count: int, what: str) -> Any:
+    """Validate an index into `count` items; a single integer keeps its axis."""
+    if isinstance(index, slice):
+        return index
+    try:
+        return np.arange(count)[index].reshape(-1)
+    except (IndexError, ValueError) as error:
+        raise OmniError(f"invalid index into {count} {what}: {error}") from None
+
+
+def frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:
+    """(H, W) of an untrusted array.
+
+    Raises:
+        OmniError: not two numbers that can be the size of a frame.
+    """
+    sides = np.ravel(values)
+    if len(sides) != 2 or not (np.isfinite(sides) & (sides >= 1) & (sides < 1 << 16)).all():
+        raise OmniError(f"{path}: size must be the height and width of the frames in pixels")
+    return int(sides[0]), int(sides[1])

@@ -1,0 +1,1 @@
+"""Coordinates, transforms, splines, covariances and robust kernels."""

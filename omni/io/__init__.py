@@ -1,0 +1,1 @@
+"""Readers and writers of videos, images, masks, tables and tracks."""

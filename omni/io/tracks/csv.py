@@ -1,0 +1,33 @@
+"""A long table as text: a line of JSON that says what it is, a header, a row for each position.
+
+pandas.read_csv("tracks.csv", skiprows=1)
+"""
+
+import csv
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+
+from omni.core.tracks import Tracks
+from omni.io.tracks.metadata import COLUMNS, MEASURED, facts_line, rows
+
+__all__ = ["write"]
+
+
+_DIGITS = dict.fromkeys(MEASURED, 4) | {"seconds": 6}
+
+
+def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+    """Positions to a thousandth of a pixel."""
+    with open(path, "w", newline="", encoding="utf-8") as file:
+        file.write(f"# {facts_line(tracks)}\n")
+        writer = csv.writer(file)
+        writer.writerow(COLUMNS)
+        for columns in rows(tracks, names):
+            columns["visible"] = columns["visible"].astype(np.uint8)
+            for name, digits in _DIGITS.items():
+                values = columns[name].astype(np.float64).round(digits)
+                columns[name] = values.astype(object)
+                columns[name][np.isnan(values)] = None  # an empty cell
+            writer.writerows(zip(*(columns[name].tolist() for name in COLUMNS), strict=True))

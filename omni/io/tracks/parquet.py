@@ -1,0 +1,25 @@
+"""The same long table for columns of data: Apache Parquet, with its facts as metadata."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from omni.core.tracks import Tracks
+from omni.io.tracks.metadata import COLUMNS, MEASURED, facts_line, rows
+
+__all__ = ["write"]
+
+_KINDS = {"track": pa.int64(), "visible": pa.bool_(), "name": pa.string(), "file": pa.string()}
+_KINDS |= {name: pa.float32() for name in MEASURED}
+
+
+def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+    """One row group for each block of tracks."""
+    schema = pa.schema([(name, _KINDS.get(name, pa.float64())) for name in COLUMNS])
+    schema = schema.with_metadata({"omni": facts_line(tracks)})
+    with pq.ParquetWriter(path, schema) as writer:
+        for columns in rows(tracks, names):
+            arrays = [pa.array(columns[field.name], field.type) for field in schema]
+            writer.write_table(pa.Table.from_arrays(arrays, schema=schema))

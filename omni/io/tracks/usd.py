@@ -1,0 +1,45 @@
+"""A USD stage with all tracks as one point cloud, sampled in every frame.
+
+One unit is a pixel, y points up from the bottom of the frame, z is 0: depth has an order only.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+from pxr import Sdf, Usd, UsdGeom, Vt
+
+from omni.core.tracks import Tracks
+from omni.io.tracks.metadata import facts
+
+__all__ = ["write"]
+
+
+def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+    """Hidden points have width 0, and `visible` as a primvar."""
+    stage = Usd.Stage.CreateNew(str(path))
+    numbers = tracks.timeline.numbers.tolist()  # time codes may be fractional
+    if np.isfinite(rate := tracks.timeline.rate):
+        stage.SetFramesPerSecond(rate)
+        stage.SetTimeCodesPerSecond(rate)
+    if numbers:
+        stage.SetStartTimeCode(min(numbers))
+        stage.SetEndTimeCode(max(numbers))
+    UsdGeom.SetStageUpAxis(stage, UsdGeom.Tokens.y)
+    cloud = UsdGeom.Points.Define(stage, "/omni/tracks")
+    stage.SetDefaultPrim(stage.GetPrimAtPath("/omni"))
+    cloud.GetPrim().SetCustomData({name: str(value) for name, value in facts(tracks).items()})
+    cloud.CreateIdsAttr(Vt.Int64Array(range(len(names))))
+    primvars = UsdGeom.PrimvarsAPI(cloud)
+    labels = primvars.CreatePrimvar("name", Sdf.ValueTypeNames.StringArray, UsdGeom.Tokens.vertex)
+    labels.Set(Vt.StringArray(list(names)))
+    seen = primvars.CreatePrimvar("visible", Sdf.ValueTypeNames.BoolArray, UsdGeom.Tokens.vertex)
+    for t, number in enumerate(numbers):
+        place = np.zeros((len(names), 3), np.float32)
+        place[:, 0] = tracks.tracks[:, t, 0]
+        place[:, 1] = tracks.size[0] - tracks.tracks[:, t, 1]
+        cloud.GetPointsAttr().Set(Vt.Vec3fArray.FromNumpy(place), number)
+        shown = tracks.visible[:, t]
+        cloud.GetWidthsAttr().Set(Vt.FloatArray.FromNumpy(shown.astype(np.float32) * 3), number)
+        seen.Set(Vt.BoolArray(shown.tolist()), number)
+    stage.Save()

@@ -1,0 +1,1 @@
+"""Video and image files: reading frames and masks, writing videos and images."""

@@ -1,0 +1,295 @@
+"""The output of an edit, as a video or as images, preserving whatever the edit did not change."""
+
+import logging
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+
+from omni.errors import OmniError
+from omni.io.video.audio import AudioTrack, Excerpt, plan_audio
+from omni.io.video.decoding import VideoFacts, decode_frames
+from omni.io.video.display import Display
+from omni.io.video.encoders import CONTAINERS, adapt_properties, candidate_codecs
+from omni.io.video.images import SUFFIXES, is_premultiplied
+from omni.io.video.levels import in_type, white_of
+from omni.io.video.numbering import numbered_name, warn_about_leftovers
+from omni.io.video.pixels import BT709, PixelFormat
+from omni.io.video.plates import describe_header, write_image
+from omni.io.video.properties import StreamProperties, shift_timecode
+from omni.io.video.source import VideoSource
+from omni.io.video.transfer import HDR_TRANSFERS, compress_highlights, from_linear, to_linear
+from omni.io.video.writing import VideoWriter
+from omni.runtime.files import make_folder
+
+__all__ = ["EditOutput", "check_output_format"]
+
+_ALPHA_IMAGES = (".png", ".exr", ".tif", ".tiff", ".tga", ".webp", ".dpx")
+_LINEAR_IMAGES = (".exr", ".hdr")
+_FLOAT_IMAGES = (*_LINEAR_IMAGES, ".tif", ".tiff")
+_DEEP_IMAGES = (*_FLOAT_IMAGES, ".png", ".dpx", ".jp2", ".ppm", ".pgm")
+_VISIBLE_WHITE = 0.1, 2.0
+"""Brightest value, relative to nominal white, of footage that is viewable without rescaling."""
+
+_log = logging.getLogger(__name__)
+
+
+def check_output_format(
+    path: Path,
+    alpha: bool = False,
+    still: bool = False,
+    codec: str | None = None,
+    crf: int | None = None,
+) -> None:
+    """Validate the name and the options of an output, without reading the source.
+
+    Raises:
+        OmniError: `path` names no video or image sequence (no image, if `still`), cannot hold
+            `alpha`, or contradicts `codec` or `crf`.
+    """
+    suffix = path.suffix.lower()
+    if still and suffix not in SUFFIXES:
+        raise OmniError(f"{path}: one frame is written as .png, .exr, ...")
+    if suffix in CONTAINERS:
+        candidate_codecs(path, codec, crf, alpha)
+    elif not (still or (suffix in SUFFIXES and numbered_name(path, 0) != path)):
+        videos = ", ".join(CONTAINERS)
+        raise OmniError(f"{path}: frames are written as {videos} or NAME.####.png, .exr, ...")
+    elif alpha and suffix not in _ALPHA_IMAGES:
+        raise OmniError(f"{path} cannot hold transparency: write .mov, NAME.####.png or .exr")
+    elif codec is not None or crf is not None:
+        raise OmniError(f"--codec and --crf apply only to video files: omit them for {path}")
+
+
+class EditOutput:
+    """The destination of edited frames. Create it before the edit, so that errors come early.
+
+    Everything that the format cannot hold is converted and reported in one warning.
+
+    Args:
+        path: `.mp4`, `.mov`, `.mkv`, `.webm`, or `NAME.####.EXT` for one image per frame, numbered
+            as in the source.
+        source: the footage being edited.
+        content: what `write` receives, with colors in the values of `source.stored`.
+            `edited`: (H, W, 3), aligned with the source, whose alpha is restored.
+            `holes`: the same, with a fourth channel that is 0 where the output is transparent.
+            `warped`: (H, W, 3), or (H, W, 4) with the warped alpha if the source has alpha.
+            `layer`: (H, W, 4) float32, premultiplied by an alpha in [0, 1].
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
+        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
+        adds_color: whether the edit adds color, so that a grayscale source cannot stay grayscale.
+        still: index of the only frame, which is written to the image `path`.
+
+    Raises:
+        OmniError: as `check_output_format`, or the encoder rejects the frame size.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        source: VideoSource,
+        content: Literal["edited", "holes", "warped", "layer"] = "edited",
+        codec: str | None = None,
+        crf: int | None = None,
+        adds_color: bool = False,
+        still: int | None = None,
+    ) -> None:
+        needs_alpha, suffix = content in ("holes", "layer"), path.suffix.lower()
+        check_output_format(path, needs_alpha, still is not None, codec, crf)
+        if still is not None:
+            source = replace(source, frames=source.frames[still : still + 1])
+        self._path, self._source, self._content, self._suffix = path, source, content, suffix
+        self._dtype = next(source.stored()).dtype
+        first = source.files[0]
+        self._premultiplied = first is not None and is_premultiplied(first)
+        is_same_format = first is not None and first.suffix.lower() == suffix
+        self._premultiply = suffix == ".exr" or (is_same_format and self._premultiplied)
+        self._stream = _describe(source, self._dtype)
+        pixels = replace(self._stream.pixels, alpha=needs_alpha or source.has_alpha)
+        if pixels.layout == "gray" and (adds_color or pixels.alpha):
+            pixels = replace(pixels, layout="rgb")
+        self._writer: VideoWriter | None = None
+        self._notes = [f"{name} not kept" for name in self._stream.extras]
+        if suffix in CONTAINERS:
+            codecs = candidate_codecs(path, codec, crf, needs_alpha)
+            self._writer = self._plan_video(pixels, codecs, crf)
+            self._pixels = self._writer.target.pixels
+        else:
+            self._pixels = self._plan_images(pixels)
+        if pixels.alpha and not self._pixels.alpha:
+            self._notes.append("alpha composited over black")
+        self._plan_colors()
+        if self._notes:
+            _log.warning("%s: %s", path, "; ".join(self._notes))
+
+    def write(self, frames: Iterable[np.ndarray]) -> None:
+        """Write one frame for each selected frame of the source.
+
+        Raises:
+            OmniError: the source cannot be read or the output cannot be written.
+        """
+        images, source = map(self._convert, self._attach_alpha(frames)), self._source
+        if self._writer is not None:
+            self._writer.write(self._to_planes(images, self._writer.target))
+            return
+        make_folder(self._path.parent)
+        for number, image, like in zip(source.timeline.numbers, images, source.files, strict=True):
+            image = image[..., 0] if self._pixels.layout == "gray" else image
+            write_image(
+                numbered_name(self._path, number), image, like, premultiplied=self._premultiply
+            )
+        warn_about_leftovers(self._path, source.timeline.numbers)
+
+    def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
+        target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
+        muxer = "matroska" if self._suffix == ".mkv" else self._suffix[1:]
+        source, facts = self._source, self._source.footage.facts
+        timeline = facts.timeline.read(source.frames) if facts else source.timeline
+        seconds, step = timeline.seconds, source.frames.step
+        if not (np.diff(seconds) > 0).all():
+            seconds = np.arange(len(source)) / timeline.played
+        seconds = np.append(seconds, seconds[-1] + 1 / timeline.played)
+        audio: list[AudioTrack] = []
+        if facts is None:
+            seconds -= seconds[0]
+        else:
+            rate = timeline.played * step
+            timecode = shift_timecode(target.timecode, round(seconds[0] * rate), rate, step)
+            target = replace(target, timecode=timecode)
+            seconds, excerpt = _cut(source, facts, seconds)
+            audio, conversions = plan_audio(excerpt, muxer)
+            notes += conversions
+        writer = VideoWriter(self._path, muxer, target, timeline.played, crf, seconds, audio)
+        writer.check()
+        self._notes += notes
+        return writer
+
+    def _plan_images(self, pixels: PixelFormat) -> PixelFormat:
+        bits = 16 if pixels.bits > 8 and self._suffix in _DEEP_IMAGES else 8
+        if bits < pixels.bits:
+            self._notes.append(f"reduced to {bits} bits")
+        if self._stream.aspect != 1:
+            self._notes.append("resampled to square pixels")
+        if (facts := self._source.footage.facts) and facts.has_audio:
+            self._notes.append("images hold no audio")
+        is_gray = pixels.layout == "gray" and self._suffix not in (".webp", ".hdr")
+        alpha = pixels.alpha and self._suffix in _ALPHA_IMAGES
+        return PixelFormat("gray" if is_gray else "rgb", bits, alpha)
+
+    def _plan_colors(self) -> None:
+        """Decide the sample type, the values of black and white, and the transfer functions."""
+        levels, is_float = self._source.levels, self._dtype.kind == "f"
+        is_linear, wants_linear = bool(levels and levels.linear), self._suffix in _LINEAR_IMAGES
+        holds_float = wants_linear or (is_float and self._suffix in _FLOAT_IMAGES)
+        self._output_dtype = np.dtype(np.float32) if holds_float else self._pixels.dtype
+        self._range = 0.0, float(white_of(self._dtype))
+        loses_depth = not holds_float and (is_float or self._pixels.bits < self._stream.pixels.bits)
+        dimmest, brightest = (bound * self._range[1] for bound in _VISIBLE_WHITE)
+        if levels and loses_depth and not is_linear and not dimmest < levels.white < brightest:
+            self._range = levels.black, levels.white
+            self._notes.append(str(levels))
+        is_hdr = self._stream.transfer in HDR_TRANSFERS
+        self._tone_map = is_hdr and self._writer is None and not wants_linear
+        self._decode = self._tone_map or (wants_linear and not is_linear and not is_float)
+        self._encode = self._tone_map or (is_linear and loses_depth)
+        if self._tone_map:
+            self._notes.append("HDR tone-mapped to sRGB")
+        elif self._decode:
+            self._notes.append("colors converted to linear light")
+        elif self._encode:
+            self._notes.append("linear light converted to sRGB and clipped at 1")
+
+    def _attach_alpha(self, frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+        """Yield frames whose alpha, if any, has the scale and the convention of the source."""
+        restores = self._content in ("edited", "holes") and self._source.has_alpha
+        originals = self._source.stored_rgba() if restores else None
+        white = white_of(self._dtype)
+        for frame in frames:
+            image = frame
+            if self._content == "layer":
+                colors, alpha = frame[..., :3], frame[..., 3:]
+                colors = colors if self._premultiplied else colors / np.maximum(alpha, 1e-6)
+                image = np.dstack([colors, alpha * white])
+            elif originals is not None:
+                image = np.array(next(originals))
+                visible = image[..., 3:] > 0
+                np.copyto(image[..., :3], frame[..., :3], "unsafe", visible | ~visible.any())
+            elif self._content == "holes":
+                image = np.dstack([frame[..., :3], np.full(frame.shape[:2], white, self._dtype)])
+            if self._content == "holes":
+                image[frame[..., 3] == 0] = 0
+            yield image
+
+    def _convert(self, image: np.ndarray) -> np.ndarray:
+        """Convert a frame to the sample type, colors and alpha convention of the output."""
+        # In a sequence of mixed depths, integer frames have their own scale.
+        scale = white_of(image.dtype if image.dtype.kind == "u" else self._dtype)
+        values = image.astype(np.float32) / scale
+        colors, alpha = values[..., :3], values[..., 3:]
+        wants_premultiplied = self._premultiply or not self._pixels.alpha
+        differs = self._premultiplied != wants_premultiplied or self._encode or self._decode
+        reassociate = differs and alpha.any()
+        if reassociate and self._premultiplied:
+            colors = colors / np.where(alpha > 0, alpha, 1)
+        black, white = (bound / white_of(self._dtype) for bound in self._range)
+        colors = (colors - black) / (white - black)
+        if self._decode:
+            colors = to_linear(colors.clip(0, 1), self._stream.transfer, self._stream.primaries)
+        if self._encode:
+            colors = from_linear(compress_highlights(colors) if self._tone_map else colors)
+        if reassociate and wants_premultiplied:
+            colors = colors * alpha
+        values = np.dstack([colors, alpha]) if self._pixels.alpha else colors
+        if self._dtype.kind == "f" and self._output_dtype.kind == "u":
+            values = np.nan_to_num(values.clip(0, 1))
+        return in_type(values * white_of(self._output_dtype), self._output_dtype)
+
+    def _to_planes(
+        self, images: Iterable[np.ndarray], target: StreamProperties
+    ) -> Iterator[list[np.ndarray]]:
+        """Convert displayed images to stored planes, reusing the samples that are unchanged.
+
+        Those samples skip the trip through RGB, which rounds and clips them.
+        """
+        source, pixels, facts = self._source, target.pixels, self._source.footage.facts
+        display = facts.display if facts else Display()
+        is_alike = (pixels, target.size) == (self._stream.pixels, self._stream.size)
+        reuses = facts is not None and is_alike and self._content == "edited"
+        originals = decode_frames(source.path, source.frames) if reuses else None
+        for image in images:
+            planes = pixels.to_planes(display.store(image, target.size))
+            if originals is not None:
+                original = pixels.read_planes(next(originals)[0])
+                shown = display.show(pixels.to_image(original))
+                unedited = pixels.to_planes(display.store(shown, target.size))
+                for plane, before, samples in zip(planes, unedited, original, strict=True):
+                    np.copyto(plane, samples, where=plane == before)
+            yield planes
+
+
+def _describe(source: VideoSource, dtype: np.dtype) -> StreamProperties:
+    """Return the properties of a video file, or their equivalent for images."""
+    if source.footage.facts is not None:
+        return source.footage.facts.properties
+    if files := [file for file in source.files if file is not None]:
+        is_gray = all(describe_header(file)[0] for file in files)
+        extras = describe_header(files[0])[1]
+    else:
+        is_gray, extras = all((frame == frame[..., :1]).all() for frame in source.stored()), ()
+    pixels = PixelFormat("gray" if is_gray else "rgb", 8 if dtype == np.uint8 else 16)
+    return StreamProperties(source.size, "", "", pixels, BT709, color_range=2, extras=extras)
+
+
+def _cut(source: VideoSource, facts: VideoFacts, seconds: np.ndarray) -> tuple[np.ndarray, Excerpt]:
+    """Map frame boundaries (T + 1,) from the source's timeline to output time; select the audio."""
+    frames, known = source.frames, facts.timeline.seconds
+    following = frames[-1] + frames.step
+    end = known[following] if following < len(known) else seconds[-1]
+    seconds = facts.first_seconds + np.append(seconds[:-1], end if end > 0 else seconds[-1])
+    origin = float(seconds[0] if frames.start else min(facts.origin_seconds, seconds[0]))
+    stops_early = following < len(known) or source.footage.is_cut
+    end = float(seconds[-1] - origin) if stops_early else math.inf
+    return seconds - origin, Excerpt(source.path, origin, frames.start > 0, end)

@@ -1,0 +1,197 @@
+"""Encoding and multiplexing of video files with PyAV."""
+
+import heapq
+import io
+import itertools
+import os
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+from pathlib import Path
+from typing import cast
+
+import av
+import numpy as np
+from av.container import OutputContainer
+from av.video.stream import VideoStream
+
+from omni.errors import OmniError
+from omni.io.video.audio import AudioTrack
+from omni.io.video.encoders import encoder_settings
+from omni.io.video.properties import StreamProperties
+from omni.io.video.source import check_size, open_video
+from omni.runtime.files import make_folder, replacing
+
+__all__ = ["VideoWriter", "check_codecs", "write_video"]
+
+
+@dataclass(frozen=True)
+class VideoWriter:
+    """The settings of one video file.
+
+    Attributes:
+        path: the file to create or replace.
+        muxer: FFmpeg's name of the container.
+        target: how the video stream is stored.
+        fps: nominal frames per second.
+        crf: constant rate factor; None selects the default.
+        seconds: (T + 1,) start of each frame and end of the last; None for a constant rate.
+        audio: the audio tracks.
+    """
+
+    path: Path
+    muxer: str
+    target: StreamProperties
+    fps: float
+    crf: int | None = None
+    seconds: np.ndarray | None = None
+    audio: Sequence[AudioTrack] = ()
+
+    def check(self) -> None:
+        """Open the encoder without writing a file.
+
+        Raises:
+            OmniError: it rejects the settings, such as the frame size.
+        """
+        try:
+            with av.open(io.BytesIO(), "w", format=self.muxer) as output:
+                self._add_stream(output).codec_context.open()
+        except (av.FFmpegError, ValueError):
+            height, width = self.target.size
+            raise OmniError(
+                f"cannot write {self.path}: {self.target.codec} cannot encode {width}x{height} "
+                f"{self.target.pixels.name}; choose another --codec"
+            ) from None
+
+    def write(self, frames: Iterable[list[np.ndarray]]) -> None:
+        """Write the file atomically, from the planes of each frame in `target.pixels`.
+
+        Raises:
+            OmniError: the file cannot be written.
+        """
+        path = self.path
+        make_folder(path.parent)
+        if path.is_dir() or not os.access(path.parent, os.W_OK):
+            raise OmniError(f"cannot write {path}: give a file name in a writable folder")
+        # By default, Matroska delays the video to make room for the audio's priming samples.
+        options = {"avoid_negative_ts": "disabled"}
+        if self.muxer in ("mp4", "mov"):
+            options = {"movflags": "+faststart", "movie_timescale": "48000"}
+        try:
+            with (
+                replacing(path) as file,
+                av.open(str(file.absolute()), "w", self.muxer, container_options=options) as output,
+            ):
+                output.metadata.update(self.target.metadata)
+                video = self._encode(self._add_stream(output), frames)
+                audio = [track.add_to(output) for track in self.audio]
+                output.start_encoding()
+                for packet in heapq.merge(video, *audio, key=lambda p: (p.dts or 0) * p.time_base):
+                    output.mux(packet)
+        except (av.FFmpegError, OSError) as error:
+            reason = error.strerror or error
+            raise OmniError(f"cannot write {path} ({reason}): check the free disk space") from None
+
+    @property
+    def _rate(self) -> Fraction:
+        return Fraction(self.fps).limit_denominator(max(1001, round(100_000 / self.fps)))
+
+    @property
+    def _is_irregular(self) -> bool:
+        return self.seconds is not None and bool(np.ptp(np.diff(self.seconds)) > 1e-6)
+
+    @property
+    def _time_base(self) -> Fraction:
+        """A tick that divides the frame interval or, at a variable rate, the common time bases."""
+        if self._is_irregular:
+            return Fraction(1, 360_000)
+        return Fraction(1, self._rate.numerator * max(1, 90_000 // self._rate.numerator))
+
+    def _add_stream(self, output: OutputContainer) -> VideoStream:
+        target = self.target
+        encoder, pixel_format, options = encoder_settings(target, self.crf)
+        stream = cast(VideoStream, output.add_stream(encoder, self._rate, options))
+        codec = stream.codec_context
+        codec.height, codec.width = target.size
+        codec.pix_fmt, codec.thread_type = pixel_format, "AUTO"
+        codec.time_base = stream.time_base = self._time_base
+        codec.sample_aspect_ratio = target.aspect
+        self._tag_colors(codec)
+        if self._is_irregular:
+            codec.max_b_frames = 0  # reordering irregular frames gives MP4 a wrong duration
+        if target.codec == "hevc" and self.muxer in ("mp4", "mov"):
+            codec.codec_tag = "hvc1"  # required by Apple's players
+        if target.display_matrix:
+            stream.set_display_matrix(target.display_matrix)
+        if target.timecode:
+            stream.metadata["timecode"] = target.timecode
+        return stream
+
+    def _tag_colors(self, item: "av.VideoFrame | av.VideoCodecContext") -> None:
+        item.colorspace, item.color_range = self.target.colorspace, self.target.color_range
+        item.color_primaries, item.color_trc = self.target.primaries, self.target.transfer
+
+    def _encode(
+        self, stream: VideoStream, frames: Iterable[list[np.ndarray]]
+    ) -> Iterator[av.Packet]:
+        unit = self._time_base
+        durations: dict[int | None, int] = {}
+
+        def ticks(t: int) -> int:
+            return round(float(t / self._rate if self.seconds is None else self.seconds[t]) / unit)
+
+        def encode(frame: av.VideoFrame | None) -> Iterator[av.Packet]:
+            for packet in stream.encode(frame):
+                packet.duration = durations.pop(packet.pts, 0)
+                yield packet
+
+        for t, planes in enumerate(frames):
+            frame = self.target.pixels.make_frame(planes)
+            frame.pts, frame.time_base = ticks(t), unit
+            durations[frame.pts] = ticks(t + 1) - ticks(t)
+            self._tag_colors(frame)
+            yield from encode(frame)
+        yield from encode(None)
+
+
+def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf: int = 18) -> None:
+    """Write a browser-playable MP4 (H.264, yuv420p, BT.709) atomically.
+
+    Args:
+        path: the file to create or replace.
+        frames: (H, W, 3) uint8 RGB each; odd sizes are padded by repeating the last row or column.
+        fps: frames per second.
+        crf: x264 quality, from 0 (lossless) to 51.
+
+    Raises:
+        OmniError: no frames, frames of different sizes, or the file cannot be written.
+    """
+    frames = iter(frames)
+    first = next(frames, None)
+    if first is None:
+        raise OmniError(f"cannot write {path}: there are no frames")
+    height, width = first.shape[:2]
+    padding = ((0, height % 2), (0, width % 2), (0, 0))
+    target = StreamProperties((height + height % 2, width + width % 2))
+
+    def convert(frame: np.ndarray) -> list[np.ndarray]:
+        check_size(f"{path}: a frame to write", frame.shape[:2], (height, width))
+        return target.pixels.to_planes(np.pad(frame, padding, mode="edge"))
+
+    writer = VideoWriter(Path(path), "mp4", target, float(fps), crf)
+    writer.write(map(convert, itertools.chain([first], frames)))
+
+
+def check_codecs() -> None:
+    """Write a small H.264 video and read it back.
+
+    Raises:
+        OmniError: one of the two fails.
+    """
+    frames = np.zeros((3, 32, 32, 3), np.uint8)
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "clip.mp4"
+        write_video(path, iter(frames), 10.0)
+        for _ in open_video(path):
+            pass

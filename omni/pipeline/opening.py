@@ -1,0 +1,126 @@
+"""Open the run of a command that accepts a run folder or a video, and complete its stages."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from omni.config import DataConfig
+from omni.errors import OmniError
+from omni.io.video.source import VideoSource, expand, open_footage
+from omni.pipeline.inputs import Inputs, check_output, default_folder, find_other_video
+from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.run import Run, inference_device, load, settings_of, video_of
+from omni.pipeline.stages import fit, preprocess_video
+from omni.pipeline.state import RunStage, Status
+from omni.runtime.device import choose_device
+from omni.storage.layout import RunPaths
+from omni.storage.lock import locked
+
+__all__ = ["footage_of", "is_preprocessed", "open_run"]
+
+log = logging.getLogger(__name__)
+
+_RUNNERS: dict[RunStage, Callable[[Run], object]] = {
+    RunStage.PREPROCESS: lambda run: preprocess_video(Inputs(run.video, None), run),
+    RunStage.FIT: fit,
+}
+
+
+def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
+    """Return the run folder, which need not exist, and the video. Nothing is written.
+
+    Logs a warning if a video is given and its existing run covers only part of it.
+
+    Args:
+        path: A run folder, or a video file, folder of frames or pattern.
+        video: New location of a run folder's video.
+
+    Raises:
+        OmniError: The video is unreadable, or the run belongs to another video.
+    """
+    path = Path(path)
+    if RunPaths(path).is_run:
+        return path, video_of(path, video)
+    if video is not None:
+        raise OmniError(f"--video applies to a run folder, but {path} is not one: omit --video")
+    first, *others = expand(path)
+    if others:
+        raise OmniError(f"{path} names {1 + len(others)} videos: give one")
+    folder = default_folder(first, None)
+    data = settings_of(folder).data
+    source = open_footage(first, data)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
+            "with a new folder, then give that folder"
+        )
+    _warn_if_partial(folder, source, data)
+    return folder, source
+
+
+def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> None:
+    """Warn that a video inherits the frame selection or region of its run."""
+    limits = []
+    # Decoding ends at data.stop, so the full length is then unknown.
+    if len(source) < len(source.footage) or data.stop == len(source.footage):
+        first, last = source.timeline.numbers[[0, -1]]
+        limits.append(f"{len(source)} frames ({first:g} to {last:g})")
+    if source.part not in (None, (0, 0, *source.size[::-1])):
+        limits.append(f"the region {data.region}")
+    if limits:
+        log.warning(
+            "using only %s of %s, as selected for its run %s. For the whole video, run "
+            "`omni optimize %s -o NEW_RUN` and give NEW_RUN instead of the video",
+            " and ".join(limits),
+            source.path,
+            folder,
+            source.path,
+        )
+
+
+def is_preprocessed(folder: Path, source: VideoSource | None = None) -> bool:
+    """Return whether a folder holds complete preprocessing, of `source` if that is given."""
+    return Run(folder, settings_of(folder), video=source).state.is_complete(RunStage.PREPROCESS)
+
+
+def open_run(
+    path: Path | str,
+    source: VideoSource,
+    needs: RunStage = RunStage.FIT,
+    device: str | None = None,
+) -> Run:
+    """Start, resume or update the stages that a command needs, and open the run.
+
+    A run that is named by its folder is never fitted: its fit is used as it is, with a warning if
+    it is not complete. The folder is only locked if a stage has to run.
+
+    Args:
+        path: The run folder or video that was passed to `footage_of`.
+        source: The video that `footage_of` returned.
+        needs: Stage to complete, with its prerequisites.
+        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+
+    Raises:
+        OmniError: The device is unavailable, a stage fails, or another process holds the run.
+    """
+    source = replace(source, curve=None)  # stages apply their own contrast enhancement
+    is_run = RunPaths(Path(path)).is_run
+    folder = Path(path) if is_run else default_folder(source.path, None)
+    if device:
+        choose_device(device, "--device cpu")  # the settings would suggest --set instead
+    config = settings_of(folder, None, [f"device={device}"] if device else [])
+    run = Run(folder, config, inference_device(config, device), source)
+    target = RunStage.PREPROCESS if is_run and needs is RunStage.FIT else needs
+    if pending := run.state.list_pending(target):
+        ProtectedInputs(source.path).check_run_folders(folder)
+        check_output(config, len(source))
+        with locked(folder):
+            for stage in pending:
+                if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
+                    log.info("the %s stage of %s is %s: running it", stage, folder, status)
+                _RUNNERS[stage](run)
+    if needs is RunStage.FIT:
+        return load(folder, str(run.device), source)
+    run.use_threads()
+    return run

@@ -1,0 +1,258 @@
+"""Refuse outputs that would damage an input, before any work starts.
+
+Two paths are the same if they share an inode, or if they resolve to names that differ only in case
+or Unicode normalization. This holds on every file system, so commands behave alike on all of them.
+"""
+
+import json
+import os
+import unicodedata
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from omni.config import load_config, to_yaml
+from omni.errors import OmniError
+from omni.io.video.images import SUFFIXES
+from omni.io.video.numbering import compile_pattern, numbered_name
+from omni.io.video.source import open_footage
+from omni.runtime.files import read_json, write_atomic
+
+__all__ = ["RUN_ENTRIES", "ProtectedInputs", "record_inputs"]
+
+RUN_ENTRIES = (
+    *("manifest.json", "config.yaml", "inputs.json", "report.json", "lock", "store", "anchors"),
+    *("checkpoint.pt", "refit", "tensorboard", "edits.json", "edits"),
+    *("tracks.npz", "chains.npz", "matches.npz", "followed.npz"),
+    *("plate.mp4", "overlay.mp4", "color.mp4", "depth.mp4"),
+    *("outcome.json", "log.txt", "provenance.json", "predictions"),
+)
+"""Files and folders of a run that omni may replace or delete."""
+
+_SIGNATURE_KEYS = {
+    "manifest.json": {"format_version", "stages"},
+    "report.json": {"stages"},
+    "outcome.json": {"key", "token", "state"},
+}
+"""JSON files that identify a run folder, and the keys that they hold."""
+
+_Identity = str | tuple[int, int]
+
+
+class ProtectedInputs:
+    """The inputs of a command, against which it checks its outputs.
+
+    Args:
+        inputs: Files, image folders and patterns. Other values (None, arrays) are skipped.
+        run: Run folder, which need not exist. Its internal files and the files that it was made
+            from are protected too.
+    """
+
+    def __init__(self, *inputs: object, run: Path | None = None):
+        self._paths = _select_paths(inputs)
+        self._run = run
+
+    def check_output(self, out: Path | str) -> None:
+        """Check a file, or a pattern of files, that is about to be written.
+
+        Raises:
+            OmniError: It would replace an input or an internal file of any run, or add images to an
+                input sequence.
+        """
+        out = Path(out)
+        runs = [path.parent for path in self._paths if _is_run_entry(path)]
+        runs += [self._run] if self._run else []
+        inputs = [*self._paths, *(path for run in runs for path in _find_run_inputs(run, out))]
+        files = _index(file for path in inputs for file in (path, *_list_files(path)))
+        internal = _index(run / name for run in runs for name in RUN_ENTRIES)
+        targets = [out, *_match_files(out)]
+        for target in targets:
+            if found := _look_up(target, files):
+                raise _conflict(out, f"would overwrite the input {found}")
+        for place in _include_parents(targets):
+            if _look_up(place, internal) or _is_run_entry(place):
+                raise _conflict(out, f"would modify {place}, which is internal to a run")
+            if place.is_file() and (found := _look_up(place, files)):
+                raise _conflict(out, f"would overwrite the input {found}")
+        for path in inputs:
+            if _joins_sequence(out, path):
+                raise _conflict(out, f"would add images to the input {path}")
+
+    def check_folders(self, folders: Sequence[Path], entries: Collection[str]) -> None:
+        """Check output folders in which the named files and subfolders are replaced.
+
+        Raises:
+            OmniError: A folder is an input or is internal to a run, or an entry holds an input.
+        """
+        files = [file for path in self._paths for file in (path, *_list_files(path))]
+        inputs, occupied = _index(files), _index(_include_parents(files))
+        for folder in folders:
+            if found := _look_up(folder, inputs):
+                raise _conflict(folder, f"would modify the input {found}")
+            for place in filter(_is_run_entry, _include_parents([folder])):
+                raise _conflict(folder, f"would modify {place}, which is internal to a run")
+            for name in entries:
+                if _look_up(folder / name, occupied):
+                    raise OmniError(
+                        f"{folder / name} holds an input, but omni writes its own {name} there: "
+                        "move the input, or choose another folder with -o"
+                    )
+
+    def check_run_folders(self, *folders: Path) -> None:
+        """Check folders in which runs are about to be created or resumed.
+
+        Raises:
+            OmniError: As `check_folders`, or a new run would replace unrelated files.
+        """
+        self.check_folders(folders, RUN_ENTRIES)
+        for folder in folders:
+            if _is_run(folder):
+                continue
+            for path in _list_folder(folder):
+                # The lock and the log are written before anything that identifies a run.
+                reserved = _fold(path.name) in RUN_ENTRIES and path.name not in ("lock", "log.txt")
+                if reserved and (path.is_file() or _list_folder(path)):
+                    raise _conflict(folder, f"would overwrite {path}, which is not part of a run")
+
+
+def record_inputs(run: Path, inputs: Mapping[str, object]) -> None:
+    """Save input paths by role in `RUN/inputs.json`, so that later commands protect them too.
+
+    Raises:
+        OmniError: The file cannot be written.
+    """
+    before, paths, folder = _read_mapping(run / "inputs.json"), {}, _resolve(run)
+    for role, value in inputs.items():
+        for path in map(_resolve, _select_paths([value])):
+            if path != folder / "masks":  # the page must be able to save its masks again
+                same_drive = path.drive == folder.drive
+                paths[role] = os.path.relpath(path, folder) if same_drive else str(path)
+    if before | paths != before:
+        write_atomic(run / "inputs.json", json.dumps(before | paths, indent=1).encode())
+
+
+def _conflict(out: Path, problem: str) -> OmniError:
+    return OmniError(f"writing to {out} {problem}: choose another output with -o")
+
+
+def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
+    """Yield the existing footage, masks, queries, matches and weights of a run."""
+    source = _read_mapping(run / "manifest.json").get("source")
+    footage = source.get("path") if isinstance(source, dict) else None
+    for path in _select_paths([footage, *_read_mapping(run / "inputs.json").values()]):
+        # The two differ if the run is reached through a symbolic link.
+        places = [run / path, Path(os.path.abspath(run / path))]
+        if not any(map(_list_files, places)):  # moved: recognize it by its name or content
+            places = [folder / path.name for folder in _resolve(out).parents[:2]]
+            if path in _select_paths([footage]):
+                places += _find_renamed_footage(run, path.name, out)
+        yield from filter(_list_files, places)
+    with suppress(OmniError):
+        config = load_config(str(run / "config.yaml"))
+        yield from _select_paths([config.flow.weights, config.descriptors.weights])
+
+
+def _find_renamed_footage(run: Path, name: str, out: Path) -> Iterator[Path]:
+    """Yield the videos and sequences at `out` that have the fingerprint of a run's footage."""
+    fingerprint = _read_mapping(run / "manifest.json")["source"].get("fingerprint")
+    candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
+    candidates += [out, out / name, *([_resolve(out).parent] if _is_image(out) else [])]
+    for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
+        with suppress(OmniError, OSError):
+            data = load_config(str(run / "config.yaml")).data
+            if open_footage(path, data).fingerprint == fingerprint:
+                yield path
+
+
+def _is_run(folder: Path) -> bool:
+    """Return whether a folder holds a run, even a damaged or barely started one."""
+    if any(keys <= _read_mapping(folder / name).keys() for name, keys in _SIGNATURE_KEYS.items()):
+        return True
+    with suppress(OmniError, OSError):
+        settings = folder / "config.yaml"
+        if to_yaml(load_config(str(settings))) == settings.read_text(encoding="utf-8"):
+            return True
+    return any(os.path.isfile(folder / "store" / name) for name in ("evidence.npy", "frames.done"))
+
+
+def _is_run_entry(path: Path) -> bool:
+    return _fold(path.name) in RUN_ENTRIES and _is_run(path.parent)
+
+
+def _joins_sequence(out: Path, sequence: Path) -> bool:
+    """Return whether an output would be read as part of an input folder or pattern."""
+    folder = _identify(out.parent)
+    if sequence.is_dir():
+        is_frames = not _is_run(sequence) and bool(_list_files(sequence))
+        return is_frames and _is_image(out) and bool(folder & _identify(sequence))
+    if not out.name or sequence.exists() or not folder & _identify(sequence.parent):
+        return False
+    pattern = compile_pattern(_fold(sequence.name))
+    return any(pattern.fullmatch(_fold(numbered_name(out, n).name)) for n in (0, 10**9))
+
+
+def _list_files(path: Path) -> list[Path]:
+    """List the existing files of an input file, image folder or pattern."""
+    if path.is_dir():
+        return list(filter(_is_image, _list_folder(path)))
+    return [path] if path.exists() else _match_files(path)
+
+
+def _match_files(path: Path) -> list[Path]:
+    pattern = compile_pattern(_fold(path.name))
+    siblings = _list_folder(_resolve(path.parent))
+    return [file for file in siblings if pattern.fullmatch(_fold(file.name))]
+
+
+def _list_folder(folder: Path) -> list[Path]:
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []
+
+
+def _is_image(path: Path) -> bool:
+    return path.suffix.lower() in SUFFIXES and not path.name.startswith(".")
+
+
+def _include_parents(paths: Iterable[Path]) -> list[Path]:
+    """List paths and all folders above them, both with and without following links."""
+    forms = (form for path in paths for form in (Path(os.path.abspath(path)), _resolve(path)))
+    return list(dict.fromkeys(place for form in forms for place in (form, *form.parents)))
+
+
+def _identify(path: Path) -> set[_Identity]:
+    """Return keys of which two paths to the same file share at least one."""
+    resolved = _resolve(path)
+    keys: set[_Identity] = {_fold(str(resolved))}
+    with suppress(OSError):
+        status = resolved.stat()
+        if status.st_ino:  # some network drives report 0 for every file
+            keys.add((status.st_dev, status.st_ino))
+    return keys
+
+
+def _index(paths: Iterable[Path]) -> dict[_Identity, Path]:
+    return {key: path for path in dict.fromkeys(paths) for key in _identify(path)}
+
+
+def _look_up(path: Path, index: Mapping[_Identity, Path]) -> Path | None:
+    return next((index[key] for key in _identify(path) if key in index), None)
+
+
+def _resolve(path: Path) -> Path:
+    return Path(os.path.realpath(path))  # Path.resolve raises on a loop of links
+
+
+def _fold(name: str) -> str:
+    return unicodedata.normalize("NFC", name).casefold()
+
+
+def _select_paths(values: Iterable[object]) -> list[Path]:
+    names = (os.fspath(value) for value in values if isinstance(value, str | os.PathLike))
+    return [Path(name) for name in names if name and "\0" not in name]
+
+
+def _read_mapping(path: Path) -> dict:
+    content = read_json(path)
+    return content if isinstance(content, dict) else {}

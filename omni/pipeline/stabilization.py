@@ -1,0 +1,144 @@
+"""Stabilize a run: select the tracks to lock onto and render the stabilized frames."""
+
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import cache
+
+import numpy as np
+
+from omni.core.tracks import Tracks
+from omni.editing.dominant_motion import weigh_dominant_motion
+from omni.editing.motion_cues import still_pixels
+from omni.editing.stabilization import Model, Transforms, hold_still, still_picture
+from omni.errors import OmniError
+from omni.preprocess.static_overlay import find_overlay
+from omni.runtime.threads import map_in_order
+from omni.storage.store import Store
+from omni.tracking.flow_graph import Links
+from omni.tracking.supervision import chain_tracks
+
+__all__ = ["SceneTracks", "estimate_transforms", "render_stabilized", "track_scene"]
+
+log = logging.getLogger(__name__)
+
+MAX_CHAINS = 4000
+"""Maximum number of flow chains used to estimate the camera motion of a shot."""
+
+SEED_STRIDE_FRAMES = 8
+"""Distance between the frames of a shot in which chains start."""
+
+CHAIN_NOISE_PX = 0.25
+"""Typical error of a chain, in processing pixels."""
+
+MIN_REFERENCE_FRACTION = 0.1
+"""A reference frame needs this fraction of the chains that the best frame of its shot has."""
+
+LOST_SIGMA_FRACTION = 0.04
+"""A target counts as lost where the median sigma of its points exceeds this fraction of the short
+side of the frame (docs/experiments/measurement.md)."""
+
+
+@dataclass(frozen=True)
+class SceneTracks:
+    """N tracks that cover the T frames of one shot, in pixels of the video.
+
+    Attributes:
+        xy: (N, T, 2) positions.
+        visible: (N, T) bool.
+        sigma: (N, T) standard deviations.
+        weights: (N,) agreement with the dominant motion.
+    """
+
+    xy: np.ndarray
+    visible: np.ndarray
+    sigma: np.ndarray
+    weights: np.ndarray
+
+
+def track_scene(store: Store) -> dict[int, SceneTracks]:
+    """Chain flows over every shot and identify the tracks on its background."""
+    region, shots, rng = store.region, store.shots, np.random.default_rng(0)
+    parts = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
+    chains = chain_tracks(store, np.concatenate([part[::SEED_STRIDE_FRAMES] for part in parts]))
+    xy, visible, sigma = chains.xy.numpy(), chains.seen.numpy() > 0, chains.sigma.numpy()
+    if (overlay := find_overlay(store.frames)) is not None:  # Black bars ignore the camera.
+        x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
+        visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
+    scene = {}
+    for shot in np.unique(shots).tolist():
+        rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)
+        at = np.ix_(rng.permutation(rows)[:MAX_CHAINS], shots == shot)
+        scene[shot] = SceneTracks(
+            region.original(xy[at]),
+            visible[at],
+            np.where(visible[at], sigma[at] / region.scale, np.inf),
+            weigh_dominant_motion(xy[at], visible[at], CHAIN_NOISE_PX),
+        )
+    return scene
+
+
+def estimate_transforms(
+    store: Store,
+    scene: Callable[[], dict[int, SceneTracks]],
+    target: Tracks | None,
+    frame: int,
+    model: Model,
+) -> Transforms:
+    """Align each shot to its own reference frame; see `Run.transforms`.
+
+    `scene` returns the result of `track_scene`. It is only called for shots without a target.
+    """
+    shots, numbers, parts = store.shots, store.timeline.numbers, {}
+    queried = np.rint([] if target is None else target.query_points[:, 0]).astype(int)
+    lost = np.zeros(len(shots), bool)
+    for shot in np.unique(shots).tolist():
+        frames, rows = np.flatnonzero(shots == shot), np.flatnonzero(shots[queried] == shot)
+        default = queried[rows[0]] if len(rows) else frames[0]
+        reference = int(np.searchsorted(frames, frame if shots[frame] == shot else default))
+        if target is not None and (len(rows) or shots[frame] == shot):
+            at = np.ix_(rows, frames)
+            sigma = target.sigma[at]
+            parts[shot] = hold_still(target.tracks[at], target.visible[at], sigma, reference, model)
+            lost[frames] = ~(np.median(sigma, 0) < LOST_SIGMA_FRACTION * min(store.region.extent))
+            continue
+        if target is not None:
+            log.warning(
+                "the shot at frame %g has no target points or mask: stabilizing its background",
+                numbers[frames[0]],
+            )
+        parts[shot] = _lock_background(scene()[shot], reference, model, numbers[frames[0]])
+    if lost.any():
+        log.warning(
+            "the stabilization target is lost in %d of %d frames, first in frame %g, and may drift "
+            "there: select a few points with --points and correct them with `omni edit --pin`",
+            lost.sum(),
+            len(lost),
+            numbers[lost.argmax()],
+        )
+    return Transforms.join(parts, shots)
+
+
+def _lock_background(tracks: SceneTracks, reference: int, model: Model, start: float) -> Transforms:
+    """Align the background of the shot that begins at frame number `start`."""
+    counts = tracks.visible.sum(0)
+    # The requested frame may be blank, as at the start of a fade.
+    usable = np.flatnonzero(counts >= MIN_REFERENCE_FRACTION * counts.max())
+    reference = int(usable[np.abs(usable - reference).argmin()])
+    try:
+        return hold_still(tracks.xy, tracks.visible, tracks.sigma, reference, model, tracks.weights)
+    except OmniError:
+        if len(counts) > 1:
+            log.warning("the shot at frame %g has too few tracks and is not stabilized", start)
+        return Transforms.none(len(counts))
+
+
+def render_stabilized(
+    store: Store, plates: np.ndarray, transforms: Transforms, camera: Transforms | None
+) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Warp all frames, keeping moving objects out of the filled borders; see `still_picture`."""
+    links, region = Links(store), store.region
+    background = cache(lambda t: still_pixels(t, links, region, (camera or transforms).matrices))
+    return map_in_order(
+        lambda t: still_picture(t, plates, transforms, camera, background), range(len(plates))
+    )

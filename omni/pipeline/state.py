@@ -1,0 +1,172 @@
+"""Determine whether each stage of a run is missing, partial, complete or stale.
+
+The status is derived from a stage's own files, so it stays correct after a crash. This module only
+reads; `omni.pipeline.opening` runs the stages. A new stage needs a member of `RunStage`, an entry in
+`_STAGES`, and a runner in `omni.pipeline.opening`.
+"""
+
+import hashlib
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+
+from omni.config import Config
+from omni.config.merging import digest
+from omni.core.tracks import Tracks
+from omni.errors import DamagedError
+from omni.field.checkpoint import load_checkpoint, load_field
+from omni.field.model.field import Field
+from omni.field.trainer import has_same_frames, is_same_fit
+from omni.io.video.source import VideoSource
+from omni.pipeline.edit_log import Edits
+from omni.storage.layout import RunPaths
+from omni.storage.store import Store
+from omni.tracking.corrections import Edit
+
+__all__ = ["RunStage", "RunState", "Status", "hash_supervision", "source_of"]
+
+log = logging.getLogger(__name__)
+
+
+class RunStage(StrEnum):
+    """A resumable stage that commands can depend on."""
+
+    PREPROCESS = auto()
+    FIT = auto()
+
+
+class Status(StrEnum):
+    """Status of a stage. A stale stage is damaged or was computed from other inputs."""
+
+    MISSING = auto()
+    PARTIAL = auto()
+    COMPLETE = auto()
+    STALE = auto()
+
+
+@dataclass(frozen=True)
+class RunState:
+    """The state of a run on disk. Nothing is cached.
+
+    Attributes:
+        paths: Files of the run.
+        config: Settings to compare the fit with.
+        video: Video to compare the stored frames with. None skips that comparison.
+    """
+
+    paths: RunPaths
+    config: Config
+    video: VideoSource | None = None
+
+    def status(self, stage: RunStage) -> Status:
+        """Return the status of a stage. Its results are stale if a prerequisite is not complete.
+
+        Raises:
+            OmniError: The run was written in an unsupported format.
+        """
+        spec = _STAGES[stage]
+        if not spec.output(self.paths).exists():
+            return Status.MISSING
+        if not all(map(self.is_complete, spec.requires)):
+            return Status.STALE
+        try:
+            return spec.inspect(self)
+        except DamagedError:
+            return Status.STALE
+
+    def is_complete(self, stage: RunStage) -> bool:
+        """Return whether a stage is finished and up to date."""
+        return self.status(stage) is Status.COMPLETE
+
+    def list_pending(self, *stages: RunStage) -> list[RunStage]:
+        """List the stages that must run to complete the given ones, prerequisites first."""
+        pending: list[RunStage] = []
+        for stage in stages:
+            if not self.is_complete(stage):
+                pending += [*self.list_pending(*_STAGES[stage].requires), stage]
+        return list(dict.fromkeys(pending))
+
+    def load_matches(self) -> Tracks | None:
+        """Load the tracks imported from another tracker, if there are any."""
+        return Tracks.load(self.paths.matches) if self.paths.matches.is_file() else None
+
+    def load_fit(self, path: Path, store: Store, device: torch.device) -> tuple[Field, int] | None:
+        """Load the checkpoint of the fit or the refit, with a warning unless it is complete.
+
+        Returns:
+            The field and its step, or None if there is no fit of the stored frames.
+
+        Raises:
+            OmniError: The checkpoint is damaged or has an unsupported format.
+        """
+        if not path.is_file():
+            return None
+        checkpoint, folder = load_checkpoint(path), self.paths.folder
+        fitted, problem = None, "belongs to other frames and is not used"
+        if has_same_frames(checkpoint, store):
+            field, config, step = load_field(path, store.num_frames, device, checkpoint)
+            fitted = field, step
+            pins = [] if path == self.paths.checkpoint else Edits(path.parent).active
+            if self._inspect_checkpoint(checkpoint, store, pins) is Status.COMPLETE:
+                return fitted
+            problem = "is out of date because its inputs or settings changed"
+            if checkpoint.get("finished") is not True:
+                problem = f"is unfinished (step {step} of {config.optim.steps})"
+        log.warning("the fit of %s %s: run `omni fit %s`", folder, problem, folder)
+        return fitted
+
+    def _inspect_store(self) -> Status:
+        store = Store(self.paths.folder)
+        if self.video is not None:
+            current = self.video.fingerprint
+            if source_of(store.manifest).get("fingerprint", current) != current:
+                return Status.STALE
+        if store.pending:
+            return Status.PARTIAL
+        store.check()
+        return Status.COMPLETE
+
+    def _inspect_fit(self) -> Status:
+        checkpoint = load_checkpoint(self.paths.checkpoint)
+        return self._inspect_checkpoint(checkpoint, Store(self.paths.folder))
+
+    def _inspect_checkpoint(
+        self, checkpoint: dict[str, Any], store: Store, pins: Sequence[Edit] = ()
+    ) -> Status:
+        supervision = hash_supervision(self.load_matches(), pins)
+        if not is_same_fit(checkpoint, store, self.config, supervision):
+            return Status.STALE
+        return Status.COMPLETE if checkpoint.get("finished") is True else Status.PARTIAL
+
+
+class _StageSpec(NamedTuple):
+    """A stage's prerequisites, the file that shows it has started, and the check of its results."""
+
+    requires: tuple[RunStage, ...]
+    output: Callable[[RunPaths], Path]
+    inspect: Callable[[RunState], Status]
+
+
+_STAGES = {
+    RunStage.PREPROCESS: _StageSpec((), lambda paths: paths.manifest, RunState._inspect_store),
+    RunStage.FIT: _StageSpec(
+        (RunStage.PREPROCESS,), lambda paths: paths.checkpoint, RunState._inspect_fit
+    ),
+}
+
+
+def hash_supervision(matches: Tracks | None, pins: Sequence[Edit] = ()) -> str:
+    """Hash the imported tracks and pins that supervise a fit; return "" if there are none."""
+    imported = "" if matches is None else hashlib.sha256(matches.to_bytes()).hexdigest()
+    return digest(imported, [asdict(pin) for pin in pins]) if pins else imported
+
+
+def source_of(manifest: object) -> dict:
+    """Return an untrusted manifest's record of the video (name, place, path, fingerprint) or {}."""
+    source = manifest.get("source") if isinstance(manifest, dict) else None
+    return source if isinstance(source, dict) else {}

@@ -1,0 +1,1 @@
+"""Devices, memory, threads, signals, progress and crash-safe file access."""

@@ -1,0 +1,1 @@
+"""Visualisation: track overlays, pictures of flow and depth, TensorBoard."""

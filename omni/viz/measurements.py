@@ -1,0 +1,176 @@
+"""What was measured, drawn: numbers beside the points of a video, curves, and coloured maps."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from omni.core.tracks import Tracks
+from omni.errors import OmniError
+from omni.geometry.coords import rescale
+from omni.runtime.files import make_folder, replacing, unwritable
+from omni.viz.tracks import draw_tracks
+
+__all__ = ["draw_measures", "draw_values", "plot"]
+
+_COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
+"""Splits the name of a drawn column into label, quantity and unit."""
+
+OPACITY = 0.65
+"""Of colours over a frame."""
+
+_LEVELS = np.arange(256, dtype=np.uint8)[:, None]
+_TURBO = cv2.applyColorMap(_LEVELS, cv2.COLORMAP_TURBO)[:, 0, ::-1]
+"""(256, 3) RGB, from blue to red."""
+
+_WHITE, _DARK = (255, 255, 255), (20, 20, 20)
+
+_Measures = Mapping[str, np.ndarray]
+"""Columns (T,) of `omni.measurement.kinematics.measure`."""
+
+
+def draw_measures(
+    frames: Iterable[np.ndarray],
+    tracks: Tracks,
+    names: Sequence[str],
+    columns: _Measures,
+    distances: Sequence[Sequence[str]] = (),
+    angles: Sequence[Sequence[str]] = (),
+) -> Iterator[np.ndarray]:
+    """Frames with tracks, and what was measured of them: distances and angles, else speeds.
+
+    Args:
+        frames: T pictures (h, w, 3) uint8 RGB.
+        tracks: N tracks over the same frames.
+        names: of the tracks.
+        columns: of `omni.measurement.kinematics.measure`.
+        distances: names of two points each.
+        angles: names of three.
+    """
+    index = {name: k for k, name in enumerate(names)}
+    labels = [
+        ([index[name] for name in group], "", *_found(columns, "_".join([*group, what])))
+        for what, groups in (("distance", distances), ("angle", angles))
+        for group in groups
+    ]
+    if not labels:
+        labels = [([k], f"{name} ", *_found(columns, f"{name}_speed")) for name, k in index.items()]
+    for t, picture in enumerate(draw_tracks(frames, tracks, trail=0)):
+        size = picture.shape[:2]
+        places = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
+        scale = max(0.5, min(size) / 900)
+        for group, name, values, unit in labels:
+            if not (tracks.visible[group, t].all() and np.isfinite(values[t])):
+                continue
+            corners = places[group].astype(np.int32)
+            cv2.polylines(picture, [corners], False, _WHITE, 1, cv2.LINE_AA)
+            # Beside the point, the vertex of an angle, or the middle of a distance.
+            place = corners[1] if len(group) == 3 else corners.mean(0)
+            x, y = (place + 8 * scale).astype(int).tolist()
+            _write(picture, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
+        yield picture
+
+
+def _found(columns: _Measures, start: str) -> tuple[np.ndarray, str]:
+    """Return the column whose name starts with a label and quantity, and its unit."""
+    return next(
+        (columns[f"{start}_{unit}"], unit.replace("_per_", "/"))
+        for label, quantity, unit in _list_quantities(columns)
+        if f"{label}_{quantity}" == start
+    )
+
+
+def _list_quantities(columns: _Measures) -> Iterator[tuple[str, ...]]:
+    """Yield the label, quantity and unit of each speed, distance and angle."""
+    for match in map(_COLUMN.fullmatch, columns):
+        if match and match.expand(r"\1_\2_se_\3") in columns:
+            yield match.groups()
+
+
+def plot(path: Path, columns: _Measures, times: np.ndarray, moment: str) -> None:
+    """Write curves over time: speeds, distances and angles, with one standard error around them.
+
+    Args:
+        path: `.png`, `.svg` or `.pdf`.
+        columns: of `omni.measurement.kinematics.measure`.
+        times: (T,).
+        moment: their unit.
+
+    Raises:
+        OmniError: matplotlib is missing, or it cannot be written.
+    """
+    try:
+        from matplotlib.figure import Figure
+    except ImportError:
+        raise OmniError('plots need matplotlib: pip install "omni-motion[science]"') from None
+    panels: dict[tuple[str, str], list[str]] = {}
+    for label, quantity, unit in _list_quantities(columns):
+        panels.setdefault((quantity, unit), []).append(label)
+    figure = Figure((9, 2.6 * len(panels)), layout="constrained")
+    axes = np.ravel(figure.subplots(len(panels), sharex=True))
+    for axis, ((quantity, unit), labels) in zip(axes, panels.items(), strict=True):
+        for label in labels:
+            values, error = (columns[f"{label}_{quantity}{se}_{unit}"] for se in ("", "_se"))
+            axis.plot(times, values, label=label.replace("_", " "))
+            axis.fill_between(times, values - error, values + error, alpha=0.25)
+        axis.set_ylabel(f"{quantity} ({unit.replace('_per_', '/')})")
+        axis.legend(loc="upper right", fontsize="small")
+        axis.grid(alpha=0.3)
+    axes[-1].set_xlabel(f"time ({moment})")
+    make_folder(path.parent)
+    try:
+        with replacing(path) as temporary:
+            figure.savefig(temporary, dpi=150)
+    except OSError as error:
+        raise unwritable(path, error) from None
+
+
+def draw_values(
+    frame: np.ndarray,
+    places: np.ndarray,
+    values: np.ndarray,
+    side: float,
+    limits: tuple[float, float],
+    title: str,
+) -> np.ndarray:
+    """A frame (H, W, 3) uint8 RGB with coloured values over it, and their scale below.
+
+    Args:
+        frame: of the video.
+        places: (R, C, 2) pixels, where the values are in this frame.
+        values: (R, C), NaN where they are unknown.
+        side: of the square that each colours, pixels.
+        limits: values of the first and the last colour.
+        title: what they are.
+    """
+    low, high = limits
+    known = np.isfinite(values) & np.isfinite(places).all(-1)
+    share = ((values[known] - low) / max(high - low, 1e-12)).clip(0, 1)
+    colors = _TURBO[np.rint(255 * share).astype(int)]
+    layer = frame.copy()
+    corners = np.rint(places[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5).astype(int)
+    for (start, end), color in zip(corners.tolist(), colors.tolist(), strict=True):
+        cv2.rectangle(layer, start, end, color, cv2.FILLED)
+    picture = cv2.addWeighted(frame, 1 - OPACITY, layer, OPACITY, 0)
+    return np.concatenate([picture, _scale(frame.shape[1], low, high, title)])
+
+
+def _scale(width: int, low: float, high: float, title: str) -> np.ndarray:
+    """A strip (48, W, 3) with the colours, and what their ends and their middle mean."""
+    strip = np.zeros((48, width, 3), np.uint8)
+    strip[6:20, 10 : width - 10] = _TURBO[np.linspace(0, 255, width - 20).astype(int)]
+    middle = f"{title}: {(low + high) / 2:.3g}"
+    for text, share in ((f"{low:.3g}", 0.0), (middle, 0.5), (f"{high:.3g}", 1.0)):
+        (length, _), _ = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, 0.45, 1)
+        _write(strip, text, (round(10 + share * (width - 20 - length)), 38), 0.45)
+    return strip
+
+
+def _write(picture: np.ndarray, text: str, place: tuple[int, int], scale: float) -> None:
+    """Light letters with a dark rim, readable on anything."""
+    for color, width in ((_DARK, 3), (_WHITE, 1)):
+        cv2.putText(
+            picture, text, place, cv2.FONT_HERSHEY_SIMPLEX, scale, color, width, cv2.LINE_AA
+        )

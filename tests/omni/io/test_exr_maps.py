@@ -1,0 +1,40 @@
+"""Maps as arrays and files; tests/omni/run/test_exports.py uses them as compositing programs do."""
+
+import os
+import resource
+
+import numpy as np
+import pytest
+
+from omni.core.timeline import Timeline
+from omni.core.tracks import Tracks
+from omni.errors import OmniError
+from omni.geometry.coords import Region, grid_queries, pixel_centers
+from omni.io.exr_maps import dense_maps, write_maps
+
+
+@pytest.mark.parametrize("size, stride", [((100, 150), 16), ((101, 157), 7), ((96, 128), 16)])
+def test_maps_lie_on_the_grid_also_where_its_stride_does_not_divide_the_frame(size, stride):
+    queries = grid_queries(size, 0, stride)
+    zoomed = 0.9 * queries[:, None, :0:-1]
+    ones = np.ones(zoomed.shape[:2], np.float32)
+    tracks = Tracks(zoomed, ones > 0, ones, ones, ones, queries, size, Timeline.counting(1, 24.0))
+    (maps,) = dense_maps(tracks, stride, "stmap", Region(size, (0, 0), size, size))
+    found = np.stack([maps["R"] * size[1], (1 - maps["G"]) * size[0]], -1)
+    pixels, points = pixel_centers(size), pixel_centers(size, stride)
+    between = ((pixels >= points[0, 0]) & (pixels <= points[-1, -1])).all(-1)
+    np.testing.assert_allclose(found[between], 0.9 * pixels[between], atol=1e-3)
+
+
+def test_an_exr_that_a_full_disk_cut_short_does_not_replace_the_old_one(tmp_path):
+    pixels = np.random.default_rng(0).random((40, 50), np.float32)
+    (path,) = write_maps(tmp_path / "a.#.exr", np.zeros(1), iter([{"Y": pixels}]))
+    before, limits = path.read_bytes(), resource.getrlimit(resource.RLIMIT_FSIZE)
+    for missing in (1, 200, 5000):
+        resource.setrlimit(resource.RLIMIT_FSIZE, (len(before) - missing, limits[1]))
+        try:
+            with pytest.raises(OmniError, match="cannot write .*a.0.exr .*free disk space"):
+                write_maps(tmp_path / "a.#.exr", np.zeros(1), iter([{"Y": pixels}]))
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        assert os.listdir(tmp_path) == ["a.0.exr"] and path.read_bytes() == before

@@ -1,0 +1,28 @@
+"""Edited videos: each shot has tracks of its own."""
+
+import numpy as np
+
+from omni.core.tracks import Tracks
+from omni.evaluation.synthetic.clip import make_clip
+from omni.io.video.writing import write_video
+from omni.pipeline.run import LASTING
+from omni.pipeline.stages import track
+
+SETTINGS = "data.resolution=0 threads=1 flow.workers=1 flow.max_gap=1 output.grid=8"
+
+
+def test_points_are_followed_in_each_shot_that_lasts(tmp_path):
+    size, counts = (48, 64), (LASTING, LASTING + 2)
+    scenes = zip(("demo", "cloth"), counts, strict=True)
+    shots = [make_clip(scene, count, size, 1).video for scene, count in scenes]
+    write_video(tmp_path / "clip.mp4", np.concatenate(shots), 24.0, 10)
+    settings = [*SETTINGS.split(), "descriptors.provider=none"]
+    path = track(tmp_path / "clip.mp4", tmp_path / "run", "cpu", settings)
+    tracks = Tracks.load(path)
+    first, other = np.unique(tracks.query_points[:, 0]).astype(int)
+    assert first == 0 and other == counts[0] + counts[1] // 2
+    assert 0.7 < len(tracks.tracks) / (48 * 64 / 8**2) < 1.5
+    begun = tracks.query_points[:, 0] == first
+    assert tracks.visible[begun, 1].mean() > 0.5 and not tracks.visible[~begun, 1].any()
+    assert tracks.visible[~begun, other - 1].mean() > 0.5
+    assert not tracks.visible[begun, other].any()

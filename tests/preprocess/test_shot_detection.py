@@ -1,0 +1,145 @@
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from omni.preprocess.shots import find_cuts, find_dissolves, number_shots
+from omni.storage.codec import encode_descriptors
+
+CLIPS = Path(__file__).parents[3].parent / "shared/data/synthetic/dev"
+
+
+def scene(seed, size=(200, 300)):
+    draw = np.random.default_rng(seed)
+    image = np.full((*size, 3), draw.integers(40, 200, 3), np.uint8)
+    for _ in range(60):
+        center = (int(draw.integers(size[1])), int(draw.integers(size[0])))
+        color = draw.integers(0, 255, 3).tolist()
+        cv2.circle(image, center, int(draw.integers(5, 40)), color, -1, cv2.LINE_AA)
+    return image
+
+
+def pan(seed, count, speed):
+    image = scene(seed)
+    return [image[40:130, 10 + speed * t : 130 + speed * t] for t in range(count)]
+
+
+def faded(frames, levels):
+    return [(frame * level).astype(np.uint8) for frame, level in zip(frames, levels, strict=True)]
+
+
+def test_a_cut_between_two_shots_is_found():
+    assert find_cuts(np.stack(pan(0, 9, 2) + pan(1, 7, -1))) == [9]
+
+
+def test_several_cuts_are_found_also_close_together():
+    frames = pan(0, 6, 2) + pan(1, 2, 0) + pan(2, 4, 3)
+    assert find_cuts(np.stack(frames)) == [6, 8]
+
+
+@pytest.mark.parametrize(
+    ("shots", "numbers"),
+    [((0, 1, 0), [0, 1, 0]), ((0, 1, 2), [0, 1, 2]), ((0, 1, 2, 1, 0, 3), [0, 1, 2, 1, 0, 3])],
+)
+def test_a_shot_that_returns_keeps_its_number(shots, numbers):
+    parts = {shot: pan(shot, 6 * len(shots), 1) for shot in shots}
+    frames = [parts[shot][6 * k + t] for k, shot in enumerate(shots) for t in range(6)]
+    cuts = [6 * k for k in range(1, len(shots))]
+    assert find_cuts(np.stack(frames)) == cuts
+    assert number_shots(np.stack(frames), cuts) == numbers
+
+
+@pytest.mark.parametrize(
+    ("lengths", "numbers"), [((9, 3, 9), [0, 1, 0]), ((3, 9), [0, 1]), ((9, 3, 3, 9), [0, 1, 2, 0])]
+)
+def test_after_a_brief_interruption_the_shot_before_goes_on(lengths, numbers):
+    frames = np.concatenate([pan(seed, length, 1) for seed, length in enumerate(lengths)])
+    assert number_shots(frames, np.cumsum(lengths)[:-1].tolist()) == numbers
+
+
+def test_black_frames_interrupt_a_shot():
+    frames = pan(0, 16, 2)
+    frames[6:10] = [np.zeros_like(frames[0])] * 4
+    cuts = find_cuts(np.stack(frames))
+    assert (cuts, number_shots(np.stack(frames), cuts)) == ([6, 10], [0, 1, 0])
+
+
+@pytest.mark.parametrize("speed", [0, 3, 14])
+def test_a_pan_or_still_has_no_cut(speed):
+    assert find_cuts(np.stack(pan(0, 12, speed))) == []
+
+
+def test_motion_starting_at_once_is_no_cut():
+    image = scene(0)
+    steps = [0] * 8 + [12 * t for t in range(8)]
+    assert find_cuts(np.stack([image[40:130, 10 + s : 130 + s] for s in steps])) == []
+
+
+def test_fades_and_dissolves_have_no_cut():
+    frames = pan(0, 24, 2)
+    levels = np.concatenate([np.linspace(1, 0, 12), np.linspace(0, 1, 12)])
+    assert find_cuts(np.stack(faded(frames, levels))) == []
+    mixed = [
+        cv2.addWeighted(a, 1 - w, b, w, 0)
+        for a, b, w in zip(frames, pan(1, 24, 1), np.linspace(0, 1, 24), strict=True)
+    ]
+    assert find_cuts(np.stack(mixed)) == []
+
+
+def test_flicker_flash_and_alternating_frames_have_no_cut():
+    frames = pan(0, 12, 2)
+    assert find_cuts(np.stack(faded(frames, [1, 0.5] * 6))) == []
+    flash = [f if t != 6 else np.full_like(f, 250) for t, f in enumerate(frames)]
+    assert find_cuts(np.stack(flash)) == []
+    alternating = [a if t % 2 else b for t, (a, b) in enumerate(zip(frames, pan(1, 12, 2)))]  # noqa: B905
+    assert find_cuts(np.stack(alternating)) == []
+
+
+def described(seed, count):
+    """Descriptors `(T, C, r, c)` of a scene that the camera pans over, half a patch a frame."""
+    wide = np.random.default_rng(seed).normal(size=(64, 9, 12 + count)).astype(np.float32)
+    return np.stack([wide[..., t // 2 : t // 2 + 12] for t in range(count)])
+
+
+def dissolves(descriptors, light=1.0, cuts=()):
+    """Of frames that show noise, darker or lighter."""
+    noise = np.random.default_rng(0).integers(0, 255, (len(descriptors), 8, 8, 3))
+    light = np.broadcast_to(light, len(descriptors))[:, None, None, None]
+    frames = (noise * light).astype(np.uint8)
+    return find_dissolves(frames, np.stack([*map(encode_descriptors, descriptors)]), list(cuts))
+
+
+@pytest.mark.parametrize("length", [6, 24])
+def test_a_new_shot_begins_in_the_middle_of_a_dissolve(length):
+    weight = ((np.arange(60) - 30 + length / 2) / length).clip(0, 1)[:, None, None, None]
+    descriptors = (1 - weight) * described(0, 60) + weight * described(1, 60)
+    (found,) = dissolves(descriptors)
+    assert abs(found - 30) <= 3
+    assert dissolves(descriptors, cuts=[found]) == []
+
+
+def test_a_pan_a_fade_and_a_flash_are_no_dissolve():
+    pan, other = described(0, 48), described(1, 48)
+    assert dissolves(pan) == dissolves(pan[:9]) == []
+    assert dissolves(np.concatenate([pan[:23], other[23:25], pan[25:]])) == []
+    dark = np.abs(np.linspace(-1, 1, 48))
+    assert dissolves(np.where(dark[:, None, None, None] < 0.3, other[:1], pan), dark) == []
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_videos_too_short_for_two_shots_have_no_cut(count):
+    assert find_cuts(np.stack([scene(t) for t in range(count)])) == []
+
+
+def test_constant_and_one_pixel_frames_are_handled():
+    assert find_cuts(np.zeros((6, 1, 1, 3), np.uint8)) == []
+    assert find_cuts(np.full((6, 40, 3, 3), 128, np.uint8)) == []
+
+
+@pytest.mark.skipif(not CLIPS.exists(), reason="needs ../shared/data/synthetic")
+def test_rendered_clips_have_no_cut_and_their_seam_is_found():
+    shake, occlusion = (np.load(CLIPS / f"{name}.npz")["video"] for name in ("dash", "fence"))
+    assert find_cuts(shake) == []
+    assert find_cuts(occlusion) == []
+    assert find_cuts(np.concatenate([shake[:10], occlusion[:10]])) == [10]
