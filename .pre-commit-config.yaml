@@ -1,4 +1,4 @@
-# pip install pre-commit && pre-commit install: the checks of `make lint`, in the versions of constraints.txt.
+# The fast checks of `make lint`. Enable with: pip install pre-commit && pre-commit install
 repos:
   - repo: local
     hooks:
@@ -12,12 +12,6 @@ repos:
         entry: .venv/bin/ruff format
         language: system
         types_or: [python, pyi]
-      - id: mypy
-        name: mypy
-        entry: .venv/bin/mypy
-        language: system
-        types: [python]
-        pass_filenames: false
       - id: codespell
         name: codespell
         entry: .venv/bin/codespell

@@ -1,68 +1,89 @@
-# Two commands do everything on a fresh machine: `make demo` and `make test`.
+# Every target installs what it needs into .venv.
+ifeq ($(OS),Windows_NT)
+PYTHON ?= python
+SCRIPTS := Scripts
+else
 PYTHON ?= python3
-BIN := .venv/bin
+SCRIPTS := bin
+endif
+BIN := .venv/$(SCRIPTS)
+PIP := -m pip --quiet --disable-pip-version-check
+INSTALL := $(BIN)/python $(PIP) install -c constraints.txt
 DEMO := runs/demo
 
-.PHONY: weights demo test test-fast simulated fresh newest faults lint clean
-demo: .venv/installed
+# One thread per worker: torch's thread pools would compete for the cores.
+PYTEST := OMP_NUM_THREADS=1 $(BIN)/python -m pytest -q
+PARALLEL := -n 2 --dist loadfile
+
+.PHONY: demo test test-all docs lint fresh newest faults weights clean
+
+# Render a clip with known motion, track it, and print the accuracy.
+demo: .venv/runtime.stamp
 	$(BIN)/python scripts/make_demo.py $(DEMO)
 	$(BIN)/omni optimize $(DEMO)/demo.mp4 -o $(DEMO)/run --config cpu
 	$(BIN)/python scripts/demo_report.py $(DEMO)
 
-# Tests never download; those that need pretrained weights use the cache.
-weights: .venv/installed
-	$(BIN)/omni weights get dinov2 sam2 || echo "tests that need these weights will be skipped"
-
-# Two processes of one thread each: torch's own threads would wait for each other.
-PYTEST := OMP_NUM_THREADS=1 $(BIN)/python -m pytest -q -n 2 --dist loadfile
-
+# Doctests, the quick tests of every package, and one end-to-end run.
 test: weights
-	$(PYTEST) -m "not simulated"
+	$(PYTEST) --doctest-modules omni preprocess
+	$(PYTEST) $(PARALLEL) -m "not slow and not simulated"
 
-# Windows, macOS and a CUDA device, simulated on this machine (tests/simulated).
-simulated: weights
-	$(PYTEST) -m simulated
+# Adds the exhaustive fault, format and simulation suites. The simulated device needs fresh processes.
+test-all: test
+	$(PYTEST) $(PARALLEL) -m "slow and not simulated"
+	$(PYTEST) $(PARALLEL) -m simulated
 
-test-fast: weights
-	$(PYTEST) -m "not slow and not simulated"
+# Build the documentation site in build/site.
+docs: .venv/docs.stamp
+	$(BIN)/mkdocs build --strict
 
-# The wheel as a new user gets it, away from the checkout, with the newest versions that are recorded:
-# runs every command of the documents.
-FRESH := /tmp/omni-fresh
-fresh: .venv/installed
-	rm -rf build/wheel $(FRESH)
-	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir build/wheel .
-	$(PYTHON) -m venv $(FRESH)
-	$(FRESH)/bin/python -m pip install --quiet -c constraints-newest.txt build/wheel/*.whl
-	cp README.md docs/own_video.md scripts/documented_commands.py $(FRESH)
-	cd $(FRESH) && bin/python documented_commands.py README.md own_video.md --folder new_user
-
-# Records the newest versions, if every command works with them.
-newest:
-	echo > constraints-newest.txt
-	$(MAKE) fresh
-	$(FRESH)/bin/python -m pip freeze --exclude omni-motion > constraints-newest.txt
-
-# Hours: 30 kills, 20,000 crafted files for each reader (docs/reliability.md).
-faults: .venv/installed
-	$(BIN)/python tests/faults/kills.py --kills 30
-	$(BIN)/python tests/faults/fuzz.py --inputs 20000
-
-# Style, spelling, and the types of the package as the wheel lays it out.
-lint: .venv/installed
+# Imports and types are checked on the wheel's layout, in which omni.preprocess is a real folder.
+lint: .venv/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
 	rm -rf build/installed
-	$(BIN)/python -m pip install --quiet --no-deps --target build/installed .
+	$(INSTALL) --no-deps --target build/installed .
+	cd build/installed && ../../$(BIN)/lint-imports --config ../../pyproject.toml --no-cache
 	cd build/installed && for system in linux win32 darwin; do \
 		../../$(BIN)/mypy --config-file ../../pyproject.toml --platform $$system \
 		--cache-dir ../../.mypy_cache/$$system || exit 1; done
 
-.venv/installed: pyproject.toml constraints.txt
-	test -x $(BIN)/python || $(PYTHON) -m venv .venv
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e ".[dev]"
+# Install the wheel without extras in a new environment, and run every documented command.
+FRESH := build/fresh
+FRESH_PYTHON := $(FRESH)/$(SCRIPTS)/python
+fresh:
+	rm -rf $(FRESH)
+	$(PYTHON) -m venv $(FRESH)
+	$(FRESH_PYTHON) $(PIP) install --no-compile -c constraints-newest.txt .
+	$(FRESH_PYTHON) scripts/documented_commands.py README.md docs/tutorial.md docs/how-to/*.md \
+		--folder $(FRESH)/work
+
+# Record the newest dependency versions, provided that `make fresh` passes with them.
+newest:
+	echo > constraints-newest.txt
+	$(MAKE) fresh
+	$(FRESH_PYTHON) -m pip freeze --exclude omni-motion > constraints-newest.txt
+
+# Kill 30 runs and fuzz each file reader with 20,000 inputs. Takes hours.
+faults: .venv/dev.stamp
+	$(BIN)/python tests/faults/kills.py --kills 30
+	$(BIN)/python tests/faults/fuzz.py --inputs 20000
+
+# Tests never download; those that need pretrained weights use the cache.
+weights: .venv/dev.stamp
+	$(BIN)/omni weights get dinov2 sam2 || echo "tests that need these weights will be skipped"
+
+.venv/pyvenv.cfg:
+	$(PYTHON) -m venv .venv
+
+.venv/runtime.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+	$(INSTALL) -e .
+	touch $@
+
+.venv/docs.stamp .venv/dev.stamp: .venv/%.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+	$(INSTALL) -e ".[$*]"
 	touch $@
 
 clean:
-	rm -rf .venv runs build *.egg-info
+	rm -rf .venv build $(DEMO)

@@ -24,13 +24,14 @@ from torch import Tensor
 
 import omni.field.model.field
 from omni.config import Config, load_config
-from omni.core.tracks import Tracks
 from omni.evaluation.datasets import Clip
-from omni.evaluation.metrics import DISTANCES, delta, evaluate, queries
+from omni.evaluation.metrics import THRESHOLDS_PX, delta, evaluate, sample_queries
 from omni.field.model.bijection import RealNVP
 from omni.geometry.coords import inside, rescale
-from omni.pipeline.run import Run, preprocessed_run
-from omni.tracking.predictor import Reader
+from omni.io.tracks.api import Tracks
+from omni.pipeline.loading import open_preprocessed
+from omni.pipeline.run import Run
+from omni.tracking.predictor import TrackPredictor
 
 SETTINGS = {
     "full": [],
@@ -75,13 +76,13 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
         if variant in HALF_RATE:
             found = half_rate(clip, variant, options, config)
         elif variant == CHAINS:
-            store = preprocessed_run(prepared(clip, options.runs, config)).store
-            reader = Reader(store, None, config.output.chunk)
-            found = scores(reader.tracks(points_of(clip)), clip)
+            store = open_preprocessed(prepared(clip, options.runs, config)).store
+            predictor = TrackPredictor(store, None, config.output.chunk, settings=config.tracking)
+            found = scores(predictor.tracks(points_of(clip)), clip)
         else:
             run = fit(clip, variant, options, load_config(config, SETTINGS[variant]))
-            reader = run.reader
-            found = scores(reader.tracks(points_of(clip)), clip) | {"psnr": psnr(reader)}
+            predictor = run.predictor
+            found = scores(predictor.tracks(points_of(clip)), clip) | {"psnr": psnr(predictor)}
             alone = scores(run.tracks(points_of(clip), source="field"), clip)
             found |= {f"field {name}": value for name, value in alone.items()}
         yield {"method": variant, **found}
@@ -89,14 +90,14 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
 
 def points_of(clip: Clip) -> np.ndarray:
     """The queries `(N, 3)` of a clip, t y x."""
-    return queries(clip.truth, "given").query_points.astype(np.float32)
+    return sample_queries(clip.truth, "given").query_points.astype(np.float32)
 
 
 def scores(tracks: Tracks, clip: Clip) -> Row:
     """Metrics of TAP-Vid, TC, and median distances: `median` where a point is seen, `hidden` where
     it is not; None where that never is.
     """
-    truth = queries(clip.truth, "given")
+    truth = sample_queries(clip.truth, "given")
     places = (rescale(one.tracks, one.size, SMALL) for one in (tracks, truth))
     distance = np.linalg.norm(np.subtract(*places), axis=-1)
     known = truth.annotated & inside(np.nan_to_num(truth.tracks, nan=-1), truth.size)
@@ -105,12 +106,13 @@ def scores(tracks: Tracks, clip: Clip) -> Row:
     return {**evaluate(tracks, clip.truth, "given"), **medians}
 
 
-def psnr(reader: Reader) -> float:
+def psnr(predictor: TrackPredictor) -> float:
     """Peak signal-to-noise ratio (dB) of every eighth frame as the field renders it."""
+    assert predictor.field_predictor is not None
     square = []
-    for t in range(0, reader.num_frames, 8):
-        color, _ = reader.render(t)
-        square.append(np.square(color - reader.frames[t] / np.float32(255)).mean())
+    for t in range(0, predictor.num_frames, 8):
+        color, _ = predictor.field_predictor.render(t)
+        square.append(np.square(color - predictor.frames[t] / np.float32(255)).mean())
     return float(-10 * np.log10(np.mean(square)))
 
 
@@ -134,18 +136,18 @@ def free_form() -> Iterator[None]:
 def half_rate(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Row:
     """delta_avg of a fit to every second frame, at those frames or between them."""
     data = dataclasses.replace(config.data, stride=2)
-    reader = fit(clip, variant, options, dataclasses.replace(config, data=data)).reader
+    predictor = fit(clip, variant, options, dataclasses.replace(config, data=data)).predictor
     truth = clip.truth
     points = points_of(clip)
     rows = points[:, 0] % 2 == 0
-    frames = np.arange(variant == "omitted frames", 2 * reader.num_frames - 1, 2)
+    frames = np.arange(variant == "omitted frames", 2 * predictor.num_frames - 1, 2)
     halved = points[rows] / np.array([2, 1, 1], np.float32)
-    found = reader.tracks(halved, frames / 2).tracks
-    found = rescale(found, reader.video_size, SMALL)
+    found = predictor.tracks(halved, frames / 2).tracks
+    found = rescale(found, predictor.video_size, SMALL)
     true = rescale(truth.tracks[rows][:, frames], truth.size, SMALL)
     visible = truth.visible[rows][:, frames]
     scored = truth.annotated[rows][:, frames] & (frames != points[rows, :1])
-    shares = [delta(found, true, visible, scored, distance) for distance in DISTANCES]
+    shares = [delta(found, true, visible, scored, distance) for distance in THRESHOLDS_PX]
     return {"delta_avg": float(np.mean(shares))}
 
 

@@ -18,7 +18,7 @@ from runner import Row, compare, fitted
 
 from omni.config import Config
 from omni.evaluation.datasets import Clip
-from omni.measurement.kinematics import Points, measure
+from omni.measurement.kinematics import NamedTracks, measure_kinematics
 from omni.measurement.plane import Plane
 
 SEVERAL = 3.0
@@ -44,9 +44,11 @@ def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[R
 
     def measured(xy: np.ndarray) -> dict[str, np.ndarray]:
         shape = given.aspect, given.correlation
-        points = Points(names, np.nan_to_num(xy), visible, given.sigma, times, "frame", *shape)
+        points = NamedTracks(names, np.nan_to_num(xy), visible, given.sigma, times, "frame", *shape)
         pairs = [group[:2] for group in groups]
-        return measure(points, Plane.of_picture(run.store.video_size), 0, pairs, groups)[0]
+        return measure_kinematics(
+            points, Plane.from_image_size(run.store.video_size), 0, pairs, groups
+        )[0]
 
     found, true = measured(given.tracks), measured(truth.tracks[seen])
     for quantity, kinds in QUANTITIES.items():

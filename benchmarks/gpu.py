@@ -148,7 +148,7 @@ def in_child(part: str) -> Callable[[argparse.Namespace, float], Result]:
 
 def grid(options: argparse.Namespace) -> Result:
     """Differences and times of both grids, with the same parameters at the same points."""
-    from omni.field.model.networks import grid_encoding
+    from omni.field.model.networks import make_grid_encoding
 
     try:
         import tinycudann
@@ -156,8 +156,8 @@ def grid(options: argparse.Namespace) -> Result:
         return {"tinycudann": f"cannot be imported ({error})"}
     shape, device = (8, 16, 1.7, 19), torch.device("cuda")
     grids = {
-        "torch": grid_encoding(*shape).to(device),
-        "tinycudann": grid_encoding(*shape, device).to(device),
+        "torch": make_grid_encoding(*shape).to(device),
+        "tinycudann": make_grid_encoding(*shape, device).to(device),
     }
     with torch.no_grad():
         grids["torch"].params.uniform_(-1, 1)

@@ -22,12 +22,12 @@ from omni.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.config import load_config
 from omni.config.merging import to_dict
 from omni.evaluation.datasets import Clip, load_clips
-from omni.evaluation.metrics import queries
+from omni.evaluation.metrics import sample_queries
 from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import grid_queries, length
-from omni.pipeline.run import preprocessed_run
-from omni.runtime.files import make_folder, read_arrays, replacing
+from omni.pipeline.loading import open_preprocessed
+from omni.runtime.files import atomic_path, make_folder, read_arrays
 
 AWAY = (0, 10, 30, 100, 300, 1 << 20)
 """Frames from the query that part the columns."""
@@ -59,9 +59,9 @@ def main() -> None:
     end, near = min(end, whole.tracks.shape[1]), distances(truth, whole)
     config = load_config(options.config, [*options.set, f"data.start={first}", f"data.stop={end}"])
     cut = {name: getattr(whole, name)[:, first:end] for name in ("tracks", "visible", "annotated")}
-    asked = queries(replace(whole, **cut), "first")
+    asked = sample_queries(replace(whole, **cut), "first")
     clip, rows = Clip(truth.stem, source, truth, source), []
-    preprocessed = preprocessed_run(prepared(clip, options.runs, config))
+    preprocessed = open_preprocessed(prepared(clip, options.runs, config))
     for method in options.methods:
         run = fitted(clip, options.runs, config) if method in FITTED_METHODS else preprocessed
         used, start = run.report["stages"], time.monotonic()
@@ -91,7 +91,7 @@ def generated(cache: Path) -> Path:
         clip, points = make_clip(SCENE, FRAMES, SIZE, SEED), grid_queries(SIZE, 0, STEP)
         tracks, visible = clip.track(points)
         truth = {"tracks": tracks, "visible": visible, "query_points": points}
-        with replacing(path) as temporary:
+        with atomic_path(path) as temporary:
             np.savez_compressed(temporary, video=clip.video, **truth)  # type: ignore[arg-type]
     return path
 

@@ -22,7 +22,8 @@ from omni.evaluation.synthetic.surfaces import Camera, Joint, Motion, Sheet
 from omni.evaluation.synthetic.textures import blobs, stones
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import fit, preprocess_video, track
-from omni.tasks.measuring import measure_points, measure_strain
+from omni.tasks.measure import measure_points
+from omni.tasks.strain import measure_strain
 
 SIZE, DEPTH = (192, 256), 5.0
 GREY = [(0.28, 0.33, 0.31), (0.56, 0.54, 0.47), (0.76, 0.72, 0.64)]

@@ -27,7 +27,7 @@ from omni.config.merging import to_dict
 from omni.field.checkpoint import save_checkpoint
 from omni.field.model.field import Field
 from omni.geometry.coords import processing_size
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.files import write_atomic
 from omni.storage.store import Store
 
@@ -35,7 +35,7 @@ from omni.storage.store import Store
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:
     """A preprocessed and fitted run in which nothing moves."""
     small = processing_size(size, settings.data.resolution)
-    pairs = schedule(frames, settings.flow.pairs, settings.flow.max_gap)
+    pairs = schedule_pairs(frames, settings.flow.pairs, settings.flow.max_gap)
     store, count = Store(folder), len(pairs)
     sigma = {str(abs(j - i)): [0.25, 0.6] for i, j in pairs.tolist()}
     checks = {"threshold": 1.5, "sigma": sigma, "gaps": []}
@@ -47,7 +47,7 @@ def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config)
     for name, (shape, dtype, meta) in layout.items():
         with store.stage(name, "k", {name: (shape, dtype)}, shape[0]) as stage:
             stage.meta.update(meta)
-    store.note(video={"size": list(size), "fps": 24.0, "num_frames": frames})
+    store.update_manifest(video={"size": list(size), "fps": 24.0, "num_frames": frames})
     field = Field(frames, settings.model, settings.render)
     state = {"key": "k", "config": to_dict(settings), "num_frames": frames, "step": 0}
     save_checkpoint(folder / "checkpoint.pt", {**state, "field": field.state_dict()})

@@ -22,18 +22,18 @@ from runner import FRAMES, GeneratedClip, Row, compare, fitted, prepared
 
 from omni.config import Config
 from omni.editing.difference import extract_edit
-from omni.editing.inpainting import Inpainting
-from omni.editing.painting import Painting, over, paint
+from omni.editing.inpainting import Inpainter
+from omni.editing.painting import PaintLayer, composite_over, propagate_paint
 from omni.editing.warper import Warp, Warper
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.synthetic.clip import SyntheticClip
 from omni.geometry.coords import inside, pixel_centers, rescale
 from omni.io.masks import load_masks
-from omni.pipeline.run import preprocessed_run
+from omni.pipeline.loading import open_preprocessed
 from omni.runtime.files import make_folder
-from omni.tracking.flow_graph import Links
-from omni.tracking.predictor import Reader
+from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.predictor import TrackPredictor
 
 PAINTED = (0, FRAMES // 2, FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
@@ -62,16 +62,18 @@ def score_paint(
     clip: SyntheticClip, warper: Warper, folder: Path, other: Path | None
 ) -> Iterator[Row]:
     """PSNR and IoU of every method, for each surface and painted frame."""
-    links = warper.reader.links
+    links = warper.predictor.flow_graph
     for source in PAINTED:
         for surface, label in (("object", largest(clip, source)), ("behind", 0)):
             plate = clip.video[source]
             layer = pattern(inner(clip.segmentation[source] == label))
-            painting = Painting(source, layer, plate)
+            painting = PaintLayer(source, layer, plate)
             name = f"{surface}-{source}"
-            cv2.imwrite(str(folder / f"{name}.png"), over(layer, plate)[..., ::-1])
+            cv2.imwrite(str(folder / f"{name}.png"), composite_over(layer, plate)[..., ::-1])
             methods: dict[str, Callable[[int], np.ndarray]] = {
-                "omni": lambda t, painting=painting: paint(t, clip.video[t], warper, [painting]),
+                "omni": lambda t, painting=painting: propagate_paint(
+                    t, clip.video[t], warper, [painting]
+                ),
                 "homography": lambda t, painting=painting: by_homography(t, links, painting),
                 "adjacent flow": lambda t, painting=painting: by_chain(t, links, painting),
             }
@@ -94,33 +96,31 @@ def score_removal(clip: SyntheticClip, warper: Warper) -> Iterator[Row]:
     """
     label = largest(clip, FRAMES // 2)
     masks, truth = clip.segmentation == label, clip.without(label).video
-    best = Inpainting(clip.video, masks, TrueMotion(clip, warper.reader))
+    best = Inpainter(clip.video, masks, TrueMotion(clip, warper.predictor))
     frames = [t for t in range(0, FRAMES - 1, STEP) if masks[t].sum() >= 20]
-    seen = {t: masks[t] & ~best.frame(t).unseen for t in frames}
-    for method, found in (("omni", Inpainting(clip.video, masks, warper)), ("true motion", best)):
+    seen = {t: masks[t] & ~best.inpaint(t).unseen for t in frames}
+    for method, found in (("omni", Inpainter(clip.video, masks, warper)), ("true motion", best)):
         for row in removed(found, truth, seen):
             yield {"surface": "removed", "method": method, **row}
 
 
-def removed(
-    inpainting: Inpainting, truth: np.ndarray, seen: dict[int, np.ndarray]
-) -> Iterator[Row]:
+def removed(inpainting: Inpainter, truth: np.ndarray, seen: dict[int, np.ndarray]) -> Iterator[Row]:
     """PSNR of some frames, and of the change of what is wrong from each to the next: a fault that
     stays is seen less than one that flickers.
     """
     for t, where in seen.items():
-        error = [inpainting.frame(s).picture.astype(np.float64) - truth[s] for s in (t, t + 1)]
+        error = [inpainting.inpaint(s).image.astype(np.float64) - truth[s] for s in (t, t + 1)]
         steady = psnr(error[1] - error[0], 0, where)
         yield {"t": t, "psnr": psnr(error[0], 0, where), "steady": steady}
 
 
 class TrueMotion(Warper):
-    """What `Inpainting` asks of a warper, answered by the scene itself."""
+    """What `Inpainter` asks of a warper, answered by the scene itself."""
 
-    def __init__(self, clip: SyntheticClip, reader: Reader):
-        self.clip, self.reader = clip, reader
+    def __init__(self, clip: SyntheticClip, predictor: TrackPredictor):
+        self.clip, self.predictor = clip, predictor
 
-    def pairs(  # noqa: D102
+    def sample_correspondences(  # noqa: D102
         self, target: int, source: int, where: np.ndarray, count: int
     ) -> tuple[np.ndarray, np.ndarray]:
         xy, visible = self.clip.warp(target, source)
@@ -134,16 +134,16 @@ def score_real(clip: Clip, cache: Path, config: Config) -> Iterator[Row]:
     """PSNR of what a mask hides that was mirrored, so that the frame itself is the truth, from the
     flows of a clip; the thing is removed with it.
     """
-    run = preprocessed_run(prepared(clip, cache, config))
+    run = open_preprocessed(prepared(clip, cache, config))
     labels = load_masks(clip.source / "masks", run.video)
     things = [labels[t] > 0 for t in range(len(run.video))]
     masks = [thing | thing[:, ::-1] for thing in things]
     truth = np.stack(list(run.video))
-    inpainting = Inpainting(truth, masks, run.warper())
+    inpainting = Inpainter(truth, masks, run.warper())
     box, seen = np.ones((25, 25), np.uint8), {}
     for t in range(0, len(things) - 1, 2 * STEP):
         beside = cv2.dilate(things[t].astype(np.uint8), box) == 0
-        seen[t] = masks[t] & beside & ~inpainting.frame(t).unseen
+        seen[t] = masks[t] & beside & ~inpainting.inpaint(t).unseen
     for row in removed(inpainting, truth, seen):
         yield {"surface": "mirrored", "method": "omni", **row}
 
@@ -170,10 +170,10 @@ def pattern(mask: np.ndarray) -> np.ndarray:
 def carried(layer: np.ndarray, xy: np.ndarray, visible: np.ndarray) -> np.ndarray:
     """A layer (H, W, 4) at positions (H, W, 2) in it, where they are visible."""
     found = Warp(np.nan_to_num(xy, nan=-1e4).astype(np.float32), visible.astype(np.float32))
-    return found.take(layer) * found.coverage[..., None]
+    return found.sample(layer) * found.coverage[..., None]
 
 
-def by_homography(t: int, links: Links, painting: Painting) -> np.ndarray:
+def by_homography(t: int, links: FlowGraph, painting: PaintLayer) -> np.ndarray:
     """The layer by the homography that adjacent flow of its points has between both frames."""
     size = painting.plate.shape[:2]
     y, x = np.nonzero(painting.layer[..., 3])
@@ -188,7 +188,7 @@ def by_homography(t: int, links: Links, painting: Painting) -> np.ndarray:
     return cv2.warpPerspective(painting.layer, centred, size[::-1], flags=cv2.INTER_LINEAR)
 
 
-def by_chain(t: int, links: Links, painting: Painting) -> np.ndarray:
+def by_chain(t: int, links: FlowGraph, painting: PaintLayer) -> np.ndarray:
     """The layer by adjacent flow, from every pixel of frame t back to the painted one."""
     size = painting.plate.shape[:2]
     points = rescale(pixel_centers(size).reshape(-1, 2), size, links.size)
@@ -214,7 +214,10 @@ def agreement(layer: np.ndarray, truth: np.ndarray, plate: np.ndarray) -> dict[s
     """PSNR (dB) of a frame with a layer where the true one paints, and IoU of what is painted."""
     ours, true = layer[..., 3] > 0.5, truth[..., 3] > 0.5
     iou = float((ours & true).sum() / (ours | true).sum())
-    return {"psnr": psnr(over(layer, plate), over(truth, plate), true), "iou": iou}
+    return {
+        "psnr": psnr(composite_over(layer, plate), composite_over(truth, plate), true),
+        "iou": iou,
+    }
 
 
 def psnr(picture: np.ndarray, truth: np.ndarray | float, where: np.ndarray) -> float:

@@ -16,9 +16,14 @@ def write_record(path: Path, **content: object) -> None:
         content: what was measured, by name; no infinite numbers.
     """
     from omni.runtime.files import write_atomic
-    from omni.storage.report import commit, describe_machine
+    from omni.runtime.provenance import code_revision, describe_machine
 
-    record = {"commit": commit(), "command": sys.argv[1:], "machine": describe_machine(), **content}
+    record = {
+        "commit": code_revision(),
+        "command": sys.argv[1:],
+        "machine": describe_machine(),
+        **content,
+    }
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomic(path, json.dumps(record, indent=1, allow_nan=False).encode())
 

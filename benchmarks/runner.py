@@ -18,14 +18,16 @@ import numpy as np
 from record import markdown, write_record
 
 from omni.config import Config, load_config
-from omni.config.merging import digest, to_dict
+from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
 from omni.evaluation.synthetic.scenes import SCENES
-from omni.pipeline.run import Run, load
+from omni.pipeline.loading import load
+from omni.pipeline.run import Run
 from omni.pipeline.stages import fit, preprocess_video
 from omni.runtime.files import make_folder
+from omni.runtime.hashing import digest
 from omni.storage.store import Store
 
 __all__ = ["GeneratedClip", "Row", "compare", "fitted", "fork", "prepared", "table"]

@@ -34,7 +34,7 @@ from record import markdown, write_record
 from scipy.ndimage import gaussian_filter1d
 
 from omni.pipeline.stages import preprocess_video
-from omni.tasks.editing import stabilise_video
+from omni.tasks.stabilize import stabilize_video
 
 SHORT_SIDE_PX = 360
 SHAKE_PX = 3.0
@@ -128,7 +128,7 @@ def compare_methods(video: Path, options: argparse.Namespace) -> list[dict]:
             settings = ["descriptors.provider=none", "threads=1", "flow.workers=1"]
             flow = partial(preprocess_video, folder / "input", run, preset, settings)
             out = folder / name / "####.png"
-            render = partial(stabilise_video, run, out, smooth=str(window), crop=True)
+            render = partial(stabilize_video, run, out, smooth=str(window), crop=True)
             seconds[name] = time_once(folder / f"{preset}.json", flow) + time_cpu(render)
     frames = {name: read_frames(folder / name) for name in seconds}
     zooms = {name: measure_zoom(frames["input"], frames[name]) for name in seconds}

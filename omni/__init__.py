@@ -1,40 +1,38 @@
-"""omni: the motion of every pixel, through the whole video.
+"""Dense long-range motion for every pixel of a video.
 
-    run = omni.optimize("video.mp4")                  # or omni.load("runs/video")
-    tracks = run.tracks([[0, 120.5, 80.5]])           # (t, y, x), raster pixels of the video
-    everything = run.dense(frame=0, stride=4)
-    between = run.at(3.5)
+    run = omni.optimize("video.mp4")           # or omni.load("runs/video")
+    tracks = run.tracks([[0, 120.5, 80.5]])    # queries (t, y, x) in pixels of the video
+    dense = run.dense(frame=0, stride=4)
 
-Names are imported on first use, so that `import omni` and `omni --help` need no torch.
+Public names are imported on first use, so that `import omni` and `omni --help` do not load torch.
 """
 
 import importlib
-from pathlib import Path
+
+from omni._checkout import register_sibling_packages
 
 __version__ = "0.1.0"
 
-if not (Path(__file__).parent / "preprocess").is_dir():
-    # In a checkout `omni.preprocess` and `omni.configs` lie beside this folder, in a wheel inside.
-    __path__.append(str(Path(__file__).parents[1]))
+register_sibling_packages()
 
-_HOMES = {
+_DEFINING_MODULES = {
     "Config": "config",
     "OmniError": "errors",
     "Run": "pipeline.run",
-    "Tracks": "core.tracks",
+    "Tracks": "io.tracks.api",
     "export": "pipeline.exports",
     "fit": "pipeline.stages",
-    "load": "pipeline.run",
+    "load": "pipeline.loading",
     "load_config": "config",
     "optimize": "pipeline.stages",
     "track": "pipeline.stages",
     "visualize": "pipeline.previews",
 }
 
-__all__ = ["__version__", *_HOMES]
+__all__ = ["__version__", *_DEFINING_MODULES]
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _DEFINING_MODULES:
         raise AttributeError(f"module 'omni' has no attribute {name!r}")
-    return getattr(importlib.import_module(f"omni.{_HOMES[name]}"), name)
+    return getattr(importlib.import_module(f"omni.{_DEFINING_MODULES[name]}"), name)

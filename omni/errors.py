@@ -1,6 +1,9 @@
 """The one error type a user ever sees."""
 
-__all__ = ["BusyError", "DamagedError", "OmniError", "reject_options"]
+import reprlib
+from typing import Any
+
+__all__ = ["BusyError", "DamagedError", "OmniError", "reject_options", "short_repr"]
 
 
 class OmniError(ValueError):
@@ -37,3 +40,12 @@ def reject_options(reason: str, /, **options: object) -> None:
     ]
     if given:
         raise OmniError(f"{reason}: leave out {', '.join(given)}")
+
+
+def short_repr(value: Any) -> str:
+    """Text of bounded length: YAML's aliases write a list of a billion entries in ten lines.
+
+    >>> len(shorten(list(range(1000)))) < 40
+    True
+    """
+    return reprlib.repr(value)

@@ -11,18 +11,18 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.preprocess.descriptors import Describer
+from omni.preprocess.descriptors import FeatureExtractor
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
 from omni.runtime.memory import available_memory
 from omni.runtime.threads import single_threaded_opencv
 
 __all__ = [
-    "Arrays",
-    "Estimate",
+    "ArraySpecs",
+    "CostEstimate",
     "estimate_cost",
     "file_bytes",
-    "fitting_workers",
+    "max_workers_for_memory",
     "limit_workers",
     "require_space",
 ]
@@ -33,12 +33,12 @@ _BASE_BYTES = 600 << 20  # interpreter with torch, OpenCV and a decoder
 _PIXEL_BYTES = 460  # working set of one refined DIS flow per pixel, measured at 480x854
 _VIDEO_PIXEL_BYTES = 12  # decoded frames on the way
 
-Arrays = dict[str, tuple]
+ArraySpecs = dict[str, tuple]
 """Name to (shape, dtype), as `Store.stage` takes it."""
 
 
 @dataclass(frozen=True)
-class Estimate:
+class CostEstimate:
     """Cost of preprocessing: bytes on disk (exact), bytes of memory and seconds (roughly)."""
 
     disk: int
@@ -63,10 +63,10 @@ def estimate_cost(
     images: tuple[np.ndarray, np.ndarray],
     video_size: tuple[int, int],
     pairs: np.ndarray,
-    arrays: Arrays,
+    arrays: ArraySpecs,
     provider: FlowProvider,
-    describer: Describer | None = None,
-) -> Estimate:
+    describer: FeatureExtractor | None = None,
+) -> CostEstimate:
     """Cost of the flows `pairs` `(K, 2)`, from timing one near and one far flow here and now.
 
     Args:
@@ -97,17 +97,17 @@ def estimate_cost(
     threads = min(provider.workers, worker_count(0) / max(1.0, busy))
     seconds = ((len(pairs) - far) * near_seconds + far * far_seconds) / threads
     if describer:
-        describer.describe(images[0])
+        describer.extract(images[0])
         began = time.perf_counter()
-        describer.describe(images[0])
+        describer.extract(images[0])
         seconds += arrays["descriptors"][0][0] * (time.perf_counter() - began)
     pixels = math.prod(images[0].shape[:2])
     working = _PIXEL_BYTES * pixels * provider.workers
     memory = _BASE_BYTES + working + _VIDEO_PIXEL_BYTES * math.prod(video_size)
-    return Estimate(file_bytes(arrays), memory, seconds)
+    return CostEstimate(file_bytes(arrays), memory, seconds)
 
 
-def fitting_workers(
+def max_workers_for_memory(
     workers: int, size: tuple[int, int], video_size: tuple[int, int], available: int
 ) -> int:
     """At most `workers` threads of flow at `size` (h, w), as many as `available` bytes hold."""
@@ -120,13 +120,13 @@ def limit_workers(
 ) -> None:
     """Let as many threads compute flow at `size` (h, w) as memory holds."""
     wanted = provider.workers
-    fitting = fitting_workers(wanted, size, video_size, available_memory())
+    fitting = max_workers_for_memory(wanted, size, video_size, available_memory())
     if fitting < wanted:
         logger.warning("memory holds %d of %d threads of flow", fitting, wanted)
         provider.workers = fitting
 
 
-def file_bytes(arrays: Arrays) -> int:
+def file_bytes(arrays: ArraySpecs) -> int:
     """Exact size on disk of `arrays` as .npy files, headers included."""
     total = 0
     for shape, dtype in arrays.values():
@@ -137,7 +137,7 @@ def file_bytes(arrays: Arrays) -> int:
     return total
 
 
-def require_space(folder: Path, arrays: Arrays) -> None:
+def require_space(folder: Path, arrays: ArraySpecs) -> None:
     """Check that `arrays` still fit on the disk of the store `folder` (which need not exist).
 
     Writing to a memory map on a full disk kills the process without a message, hence this check.

@@ -14,10 +14,10 @@ from omni.pretrained.weights import (
     published_name,
 )
 
-__all__ = ["Describer", "descriptor_weights", "load_describer"]
+__all__ = ["FeatureExtractor", "descriptor_weights", "load_feature_extractor"]
 
 
-class Describer(Protocol):
+class FeatureExtractor(Protocol):
     """Describes the patches of frames, so that the same part of an object is alike in all of them.
 
     Attributes:
@@ -29,7 +29,7 @@ class Describer(Protocol):
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
         """(C, r, c) of the descriptors of frames of `size` (H, W): r x c patches."""
 
-    def describe(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
+    def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
         """Descriptors `(C, r, c)` float16 of unit length, of a picture `(H, W, 3)` uint8 RGB;
         by default in as many patches as `shape` says.
         """
@@ -67,7 +67,7 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
     return optional_weights(network) if finished is None else cached_weights(network)
 
 
-def load_describer(weights: Weights, device: str) -> Describer:
+def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:
     """DINOv2 with these weights.
 
     Raises:

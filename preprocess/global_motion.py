@@ -5,11 +5,11 @@ Everything is fitted to adjacent flows. Letters: T frames, h x w processing size
 
 import numpy as np
 
-from omni.geometry.coords import REFERENCE_SIDE, normalize, pixel_centers
-from omni.storage.codec import decode_flow, unpack_evidence
+from omni.geometry.coords import REFERENCE_SIDE_PX, normalize, pixel_centers
+from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = ["global_motion"]
+__all__ = ["estimate_global_motion"]
 
 VERSION = 1
 """Raised when another global motion is found than before, for that which runs keep."""
@@ -19,7 +19,7 @@ LARGEST_ZOOM = 16.0
 zooms without end, and after a minute a frame would be smaller than the rounding of its place."""
 
 
-def global_motion(store: Store, threshold: float) -> np.ndarray:
+def estimate_global_motion(store: Store, threshold: float) -> np.ndarray:
     """Affine maps `(T, 2, 3)`, normalised coordinates, from each frame to the middle frame.
 
     Adjacent flows are fitted by iteratively reweighted least squares, so that the dominant
@@ -32,7 +32,9 @@ def global_motion(store: Store, threshold: float) -> np.ndarray:
     """
     shapes = {"maps": (store.num_frames, 2, 3)}
     settings = VERSION, threshold
-    return store.derived("motion", settings, shapes, lambda: [_composed(store, threshold)])[0]
+    return store.load_or_compute("motion", settings, shapes, lambda: [_composed(store, threshold)])[
+        0
+    ]
 
 
 def _composed(store: Store, threshold: float) -> np.ndarray:
@@ -53,7 +55,7 @@ def _affine(store: Store, k: int, threshold: float) -> np.ndarray:
     """Robust `(3, 3)` affine map explaining most of flow `k`; identity where none is found."""
     size = store.size
     stride = max(1, int(np.sqrt(size[0] * size[1] / 2000)))
-    evidence = unpack_evidence(store.evidence[k][::stride, ::stride])
+    evidence = unpack_consistency(store.consistency[k][::stride, ::stride])
     good = evidence.valid & (evidence.error <= threshold)
     if good.sum() < 20:
         return np.eye(3)
@@ -62,7 +64,7 @@ def _affine(store: Store, k: int, threshold: float) -> np.ndarray:
     source, target = (normalize(each, size)[good].T for each in (points, points + flow))
     values = np.ascontiguousarray([*source, np.ones(good.sum()), *target])
     design, products = values[:3], values[:3, None] * values
-    pixels = np.array([size[1], size[0]]) / 2 * (REFERENCE_SIDE / min(size))
+    pixels = np.array([size[1], size[0]]) / 2 * (REFERENCE_SIDE_PX / min(size))
     weight = np.ones(good.sum())
     for _ in range(10):
         # Not by BLAS, whose long sums depend on the number of its threads.

@@ -56,7 +56,7 @@ def run_items(
                 for group, _ in zip(pending, pool.map(work, pending), strict=True):
                     for item in group:
                         bar.update(not stage.done[item])
-                        stage.mark(item)
+                        stage.mark_done(item)
                     if time.monotonic() - flushed > _FLUSH_SECONDS:
                         stage.flush()
                         flushed = time.monotonic()

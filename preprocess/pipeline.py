@@ -20,37 +20,41 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.config import Config
-from omni.config.merging import digest
 from omni.geometry.coords import pixel_centers, resize_frame
 from omni.io.masks import load_masks
-from omni.io.video.source import VideoSource, open_footage
+from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
 from omni.preprocess.consistency.chaining import FlowChainer
-from omni.preprocess.consistency.cycle import assess, gap_statistics
-from omni.preprocess.consistency.sigma import NOISE, calibrated, corrected
-from omni.preprocess.cost import Arrays, estimate_cost, limit_workers, require_space
-from omni.preprocess.descriptors import Describer, descriptor_weights, load_describer
+from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.sigma import (
+    SENSOR_NOISE_PX,
+    estimate_sigma_coefficients,
+    load_calibration,
+)
+from omni.preprocess.cost import ArraySpecs, estimate_cost, limit_workers, require_space
+from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
 from omni.preprocess.flow.dis import SearchFlow
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.registry import accepts, resolve_provider
-from omni.preprocess.flow.static_background import Resting
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.parallel import run_items, worker_count
-from omni.preprocess.shots import find_cuts, find_dissolves, number_shots
+from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
 from omni.pretrained.weights import Weights
 from omni.runtime.device import choose_device
 from omni.runtime.files import is_intact
+from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import (
     PairMaps,
     decode_flow,
     encode_descriptors,
-    interpolated,
-    pack_evidence,
+    pack_consistency,
+    upsample_map,
 )
 from omni.storage.stage import Stage
-from omni.storage.store import UNKNOWN, Store, timeline_facts
+from omni.storage.store import UNKNOWN_LABEL, Store, serialize_timeline
 
 __all__ = ["prepare"]
 
@@ -92,7 +96,7 @@ def prepare(
         OmniError: unreadable video or masks, fewer than 2 frames, RAFT without weights, or too
             little disk space.
     """
-    source = video if isinstance(video, VideoSource) else open_footage(video, config.data)
+    source = video if isinstance(video, VideoSource) else open_configured_video(video, config.data)
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     store = Store.create(run)
     job = _Job(source, store, config, labels, progress)
@@ -136,9 +140,9 @@ class _Job:
             filtered = self.keys["evidence"], self.keys["descriptors"], threshold
             self.keys["evidence"] = digest(*filtered)
         self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
-        self.describer: Describer | None = None
+        self.extractor: FeatureExtractor | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
-            self.describer = load_describer(weights, self._device)
+            self.extractor = load_feature_extractor(weights, self._device)
 
     @cached_property
     def _device(self) -> str:
@@ -147,11 +151,11 @@ class _Job:
 
     @cached_property
     def _legible(self) -> VideoSource:
-        return self.source.legible()
+        return self.source.contrast_enhanced()
 
     def _provider(self) -> FlowProvider | None:
         """Resolved early, so that missing weights show before any work; None if not needed."""
-        if self.store.has("flow") and accepts(self.config.flow, self._finished_provider()):
+        if self.store.has("flow") and can_reuse_flow(self.config.flow, self._finished_provider()):
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
         return resolve_provider(self.config.flow, self._device)
@@ -165,7 +169,7 @@ class _Job:
 
     def _part(self) -> Sequence[tuple[int, int, int, int]]:
         """What keys say of a part of the frames; nothing of the whole."""
-        return [self.source.part] if self.source.part else []
+        return [self.source.crop] if self.source.crop else []
 
     def _flow_key(self, provider: str) -> str:
         flow = self.config.flow
@@ -205,23 +209,23 @@ class _Job:
             logger.warning("the masks given before are not stored in the run: give them again")
         name = self.provider.name if self.provider else self._finished_provider()
         flow = self._flow_key(name)
-        sigma = NOISE, calibrated(name, [1, 2, 4, 8, 16, 32])
+        sigma = SENSOR_NOISE_PX, load_calibration(name, [1, 2, 4, 8, 16, 32])
         evidence = digest("evidence", flow, masks, self.config.flow.cycle_threshold, sigma)
         return {"frames": frames, "masks": masks, "flow": flow, "evidence": evidence}
 
-    def _arrays(self, shots: np.ndarray | None = None) -> Arrays:
+    def _arrays(self, shots: np.ndarray | None = None) -> ArraySpecs:
         """Shape and dtype of every array that the store will hold, by the name of its stage."""
         num_pixels = self._starts(shots)[-1]
         shape = (self.source.num_frames, *self.size)
-        arrays: Arrays = {
+        arrays: ArraySpecs = {
             "frames": ((*shape, 3), np.uint8),
             "flow": ((num_pixels, 2), np.int16),
             "evidence": ((num_pixels,), np.uint8),
         }
         if self.config.flow.chain:
             arrays["chained"] = arrays["flow"]
-        if self.describer:
-            described = self.source.num_frames, *self.describer.shape(self.region.extent)
+        if self.extractor:
+            described = self.source.num_frames, *self.extractor.shape(self.region.extent)
             arrays["descriptors"] = described, np.int8
         return arrays | ({"masks": (shape, np.uint8)} if self.labels else {})
 
@@ -234,7 +238,7 @@ class _Job:
     def _pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
         """Scheduled pairs `(K, 2)`, each within a shot."""
         flow = self.config.flow
-        return schedule(self.source.num_frames, flow.pairs, flow.max_gap, shots)
+        return schedule_pairs(self.source.num_frames, flow.pairs, flow.max_gap, shots)
 
     def drop_outdated_stages(self) -> None:
         """Drop stages made from other inputs, so that an interrupted run never mixes the two."""
@@ -248,7 +252,7 @@ class _Job:
         for name in outdated:
             del stages[name]
         if outdated:
-            self.store.note()
+            self.store.update_manifest()
 
     def record_plan(self) -> None:
         """Record the video and the planned stages, so that any command can resume the work."""
@@ -257,7 +261,7 @@ class _Job:
             planned=sorted(name for name, key in self.keys.items() if key),
             source={
                 "name": source.path.name,
-                "place": source.place,
+                "place": source.path_hash,
                 "path": _relative(source.path, self.store.folder.parent),
                 "fingerprint": source.fingerprint,
                 "levels": None if source.levels is None else str(source.levels),
@@ -266,7 +270,7 @@ class _Job:
 
     def _update_manifest(self, **entries: Any) -> None:
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
-            self.store.note(**entries)
+            self.store.update_manifest(**entries)
 
     def check_resources(self) -> None:
         """Log what the work will cost; refuse if the disk cannot hold it. Cuts only lower it."""
@@ -283,7 +287,7 @@ class _Job:
             )
             images, video = (first, second), self.source.size
             cost = estimate_cost(
-                images, video, self._pairs(), missing, self.provider, self.describer
+                images, video, self._pairs(), missing, self.provider, self.extractor
             )
             count = self.source.num_frames
             logger.info("preprocessing %d frames at %dx%d: %s", count, *self.size, cost)
@@ -314,19 +318,19 @@ class _Job:
             for t, image in enumerate(self._legible):
                 if not stage.done[t]:
                     frames[t] = self._resized(image, self.size)
-                    stage.mark(t)
+                    stage.mark_done(t)
                     bar.update()
             stage.meta["cuts"] = cuts = find_cuts(frames)
-            stage.meta["shots"] = number_shots(frames, cuts)
+            stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
         source = self.source
         self._write("frames", source.num_frames, fill)
         self._update_manifest(
             video={
                 "size": list(source.size),
-                **({"region": list(source.part)} if source.part else {}),
+                **({"region": list(source.crop)} if source.crop else {}),
                 "num_frames": source.num_frames,
-                **timeline_facts(source.timeline),
+                **serialize_timeline(source.timeline),
             }
         )
 
@@ -338,11 +342,11 @@ class _Job:
 
         def fill(stage: Stage, bar: tqdm) -> None:
             for t in range(self.source.num_frames):
-                mask = labels.get(t, np.full(self.source.size, UNKNOWN, np.uint8))
-                part, size = self.region.cut(mask), self.size[::-1]
+                mask = labels.get(t, np.full(self.source.size, UNKNOWN_LABEL, np.uint8))
+                part, size = self.region.crop(mask), self.size[::-1]
                 shrunk = cv2.resize(part, size, interpolation=cv2.INTER_NEAREST_EXACT)
                 stage.arrays["masks"][t] = shrunk
-                stage.mark(t)
+                stage.mark_done(t)
                 bar.update()
 
         self._write("masks", self.source.num_frames, fill)
@@ -356,7 +360,7 @@ class _Job:
 
         def fill(stage: Stage, bar: tqdm) -> None:
             assert self.provider is not None  # only finished flow needs none
-            resting = Resting(self.store.frames, shots)
+            resting = StaticBackground(self.store.frames, shots)
             with self._flow_frames() as frames:
                 known = resting, shots, self._draft()
                 compute_flows(frames, self.size, pairs, self.provider, stage, bar, *known)
@@ -365,12 +369,12 @@ class _Job:
 
         self._write("flow", self._starts(shots), fill)
         if self.store.manifest.pop("draft", None):
-            self.store.note()
+            self.store.update_manifest()
 
     def _draft(self) -> dict[tuple[int, int], np.ndarray]:
         """Adjacent flows of a draft of the same video and region, if any, by their frames."""
         record = self.store.manifest.get("draft", {})
-        if record.get("of") != [self.source.fingerprint, *(self.source.part or ())]:
+        if record.get("of") != [self.source.fingerprint, *(self.source.crop or ())]:
             return {}
         ((name, file),) = record["files"].items()
         path = self.store.folder / name
@@ -410,18 +414,18 @@ class _Job:
                 for k in group:
                     i, j = map(int, pairs[k])
                     both = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
-                    there, back = (interpolated(each, size) for each in both)
+                    there, back = (upsample_map(each, size) for each in both)
                     labels = None if masks is None else (masks[i], masks[j])
-                    checks = assess(there, back, threshold, labels)
+                    checks = check_consistency(there, back, threshold, labels)
                     if self.config.flow.appearance_threshold and abs(i - j) >= MIN_FILTERED_GAP:
                         spacing = flow.spacing[k]
                         checks.valid[::spacing, ::spacing] &= self._match_appearance(k, i, j)
-                    evidence[k] = pack_evidence(checks)
+                    evidence[k] = pack_consistency(checks)
                 self.store.release()
 
             workers = worker_count(self.config.flow.workers)
             run_items(stage, [range(len(pairs))], work, workers, bar, batch=16)
-            sigma = corrected(self.store, evidence, threshold)
+            sigma = estimate_sigma_coefficients(self.store, evidence, threshold)
             stage.meta.update(
                 threshold=threshold,
                 sigma={str(g): line for g, line in sigma.items()},
@@ -461,16 +465,16 @@ class _Job:
 
     def write_descriptors(self) -> None:
         """Describe the patches of the frames, by which lost points are found again."""
-        describer = self.describer
+        describer = self.extractor
         if describer is None:
             return
 
         def fill(stage: Stage, bar: tqdm) -> None:
             for t, image in enumerate(self._legible):
                 if not stage.done[t]:
-                    part = np.ascontiguousarray(self.region.cut(image))
-                    stage.arrays["descriptors"][t] = encode_descriptors(describer.describe(part))
-                    stage.mark(t)
+                    part = np.ascontiguousarray(self.region.crop(image))
+                    stage.arrays["descriptors"][t] = encode_descriptors(describer.extract(part))
+                    stage.mark_done(t)
                     bar.update()
             stage.meta["network"] = describer.name
 
@@ -483,12 +487,12 @@ class _Job:
             return
         found = find_dissolves(frames, self.store.descriptors, notes["cuts"])
         cuts = sorted([*notes["cuts"], *found])
-        notes |= {"dissolves": found, "cuts": cuts, "shots": number_shots(frames, cuts)}
-        self.store.note()
+        notes |= {"dissolves": found, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
+        self.store.update_manifest()
 
     def _resized(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
         """The part of a frame that is processed, at a size."""
-        return resize_frame(self.region.cut(image), size)
+        return resize_frame(self.region.crop(image), size)
 
 
 def _checksums(labels: Labels) -> list[list[int]]:

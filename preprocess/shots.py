@@ -19,7 +19,7 @@ from omni.preprocess.flow.warp import sample
 from omni.runtime.threads import single_threaded_opencv
 from omni.storage.codec import decode_descriptors
 
-__all__ = ["find_cuts", "find_dissolves", "number_shots"]
+__all__ = ["find_cuts", "find_dissolves", "assign_shot_ids"]
 
 _DIFFERENT = 0.35  # dissimilarity that a cut exceeds
 _SPIKE = 4.0  # times by which it exceeds the median of its surroundings
@@ -90,7 +90,7 @@ def _alike(first: np.ndarray, second: np.ndarray) -> float:
 
 
 @single_threaded_opencv()
-def number_shots(frames: np.ndarray, cuts: list[int]) -> list[int]:
+def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
     """Number of the shot between each two cuts; one that returns after others keeps its own.
 
     A cutaway, a few black frames or somebody close before the camera interrupt a shot, which then

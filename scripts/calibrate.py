@@ -21,7 +21,7 @@ from omni.evaluation.synthetic.scenes import SCENES
 from omni.geometry.coords import inside
 from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, reload_sigma
 from omni.storage.store import Store
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 
 POINTS = 400
 """points per frame at which flows are compared with the truth"""
@@ -63,7 +63,7 @@ def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str)
         lines[gap] = [*line(chosen[:, 1], chosen[:, 2:]), 0.0]
     for gap in lines:
         residuals = [
-            cycle_residuals(store, store.evidence, RELIABLE, gap, lines) for store in stores
+            cycle_residuals(store, store.consistency, RELIABLE, gap, lines) for store in stores
         ]
         every = np.concatenate(residuals)
         lines[gap][2] = round(float(np.median(every)), 4) if len(every) else 0.0
@@ -78,7 +78,7 @@ def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str)
 
 def flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
     """Rows (gap, cycle error, |x error|, |y error|) of reliable flows to visible points."""
-    links, count = Links(store), store.num_frames
+    links, count = FlowGraph(store), store.num_frames
     blank = np.zeros((count, *SIZE, 3), np.uint8)
     clip = SyntheticClip(scene, seed, SCENES[scene](SIZE, np.random.default_rng(seed)), blank)
     rng, rows = np.random.default_rng((seed, 7)), []
@@ -88,8 +88,8 @@ def flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
         tracks, visible = clip.track(queries)
         for gap in links.gaps:
             for other in (t - gap, t + gap):
-                if links.stored(t, other):
-                    arrived, error = links.follow(t, other, xy)
+                if links.has_pair(t, other):
+                    arrived, error = links.advect(t, other, xy)
                     good = visible[:, other] & inside(arrived, SIZE) & (error < RELIABLE)
                     off = np.abs(arrived - tracks[:, other])[good]
                     gaps = np.full((len(off), 1), gap)

@@ -11,7 +11,7 @@ import numpy as np
 from omni.evaluation.synthetic.clip import make_clip
 from omni.geometry.coords import inside
 from omni.preprocess.consistency.appearance import feature_similarity
-from omni.preprocess.descriptors import load_describer
+from omni.preprocess.descriptors import load_feature_extractor
 from omni.pretrained.weights import find_weights
 from omni.storage.codec import encode_descriptors
 
@@ -22,15 +22,15 @@ TARGET_FRAMES = 3, 7, 15
 
 def main() -> None:
     """Print the table of thresholds."""
-    extractor, rng = load_describer(find_weights("dinov2"), "cpu"), np.random.default_rng(0)
+    extractor, rng = load_feature_extractor(find_weights("dinov2"), "cpu"), np.random.default_rng(0)
     correct, occluded, random = [], [], []
     for seed, scene in enumerate(SCENES, 300):
         clip = make_clip(scene, seed=seed, size=SIZE, frames=max(TARGET_FRAMES) + 1)
         start = rng.uniform(0, SIZE[::-1], (2000, 2))
         tracks, visible = clip.track(np.column_stack([np.zeros(len(start)), start[:, ::-1]]))
-        source = encode_descriptors(extractor.describe(clip.video[0]))
+        source = encode_descriptors(extractor.extract(clip.video[0]))
         for t in TARGET_FRAMES:
-            target = encode_descriptors(extractor.describe(clip.video[t]))
+            target = encode_descriptors(extractor.extract(clip.video[t]))
             end = np.nan_to_num(tracks[:, t], nan=-1)
             similarity = feature_similarity(source, target, start, end, SIZE)
             correct.extend(similarity[visible[:, t]])

@@ -3,10 +3,10 @@
 import argparse
 from pathlib import Path
 
-from omni.evaluation.baselines import baseline
+from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
-from omni.pipeline.run import load
+from omni.pipeline.loading import load
 
 
 def main() -> None:
@@ -18,7 +18,9 @@ def main() -> None:
     truth = load_truth(folder / "demo_truth.npz")
     scores = {"omni": evaluate(run.tracks(truth.query_points), truth, "given")}
     for method in ("chain", "mft"):
-        scores[method] = evaluate(baseline(run.store, truth.query_points, method), truth, "given")
+        scores[method] = evaluate(
+            predict_baseline(run.store, truth.query_points, method), truth, "given"
+        )
     print(f"\nagainst the known motion ({len(truth.query_points)} points):")
     print(f"{'':22}{'AJ':>7}{'delta':>7}{'OA':>7}{'TC px':>7}")
     names = {"omni": "omni", "chain": "flow chain alone", "mft": "best flow over gaps"}

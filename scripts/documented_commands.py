@@ -23,7 +23,7 @@ from PIL import Image, ImageDraw
 
 from omni.evaluation.synthetic.clip import make_clip
 from omni.io.video.writing import write_video
-from omni.tracking.keypoint_transfer import PointSet
+from omni.tracking.keypoint_transfer import KeypointSet
 
 COMPLETE = ("config", "doctor", "weights")
 """Commands that need no argument; the others, named without any, are only mentioned."""
@@ -133,7 +133,7 @@ def prepare(folder: Path) -> None:
     edit.save(folder / "edit.png")
     looks = np.random.default_rng(0).normal(size=(4, 384)).astype(np.float32)
     corners = np.array([[20, 20], [90, 20], [90, 70], [20, 70]], np.float64)
-    PointSet(("head", "tail", "paw", "knee"), corners, looks).save(folder / "points.json")
+    KeypointSet(("head", "tail", "paw", "knee"), corners, looks).save(folder / "points.json")
     (folder / "list.csv").write_text("video,frames\nclip.mp4,0-5\n", encoding="utf-8")
 
 

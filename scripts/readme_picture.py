@@ -10,9 +10,9 @@ import cv2
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
-from omni.io.video.previews import write_pictures
+from omni.io.video.previews import write_preview
 from omni.io.video.source import open_video
-from omni.tasks.editing import paint_video
+from omni.tasks.paint import paint_video
 
 SCALE = 1.5
 """Of the picture to the demo clip."""
@@ -41,7 +41,7 @@ def main() -> None:
         np.hstack([cv2.resize(each, size, interpolation=cv2.INTER_CUBIC) for each in (left, frame)])
         for frame in source
     )
-    write_pictures(options.out, joined, source.timeline.played)
+    write_preview(options.out, joined, source.timeline.playback_fps)
 
 
 if __name__ == "__main__":

@@ -41,15 +41,15 @@ from training_clips import (
     read_truth,
 )
 
-from omni.core.records import Rows
-from omni.evaluation.metrics import DISTANCES
+from omni.core.records import ArrayRecord
+from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import rescale
-from omni.pipeline.run import load
+from omni.pipeline.loading import load
 from omni.runtime.files import write_atomic
 from omni.tracking.anchors import Anchors
-from omni.tracking.predictor import Reader
-from omni.tracking.selection.network import WEIGHTS, SelectionNetwork
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
+from omni.tracking.selection.nodes import make_node_grid
 
 WIDTH = 48
 ROWS = 16 * 36
@@ -67,7 +67,7 @@ QUANTILES = ((0.72, 1, 0.5), (0.94, 2, 1.0))
 quantile: errors have heavier tails than a Gaussian, whose shares would be 0.68 and 0.95"""
 SMALLEST_ERROR, LARGEST_ERROR = 0.02, 200.0
 """pixels at which errors are clamped for sigma"""
-DISTANCES_TRAINED = (*DISTANCES, 32)
+DISTANCES_TRAINED = (*THRESHOLDS_PX, 32)
 """pixels; TAP-Vid's, and one more, for it matters how far off a lost point is"""
 HIDDEN = 0.2
 """weight of positions where the point is hidden"""
@@ -76,7 +76,7 @@ SAVED = 1000
 
 
 @dataclass
-class Example(Rows):
+class Example(ArrayRecord):
     """N points of one clip, or of several, whose shapes are equal.
 
     Attributes:
@@ -102,7 +102,9 @@ def main() -> None:
     add_arguments(parser)
     parser.add_argument("--start", type=Path, help="weights to go on from; default: new ones")
     parser.add_argument("--steps", type=int, default=12000, help="new weights get a third more")
-    parser.add_argument("-o", "--out", type=Path, default=WEIGHTS, help="default: the shipped file")
+    parser.add_argument(
+        "-o", "--out", type=Path, default=SELECTOR_WEIGHTS_PATH, help="default: the shipped file"
+    )
     options = parser.parse_args()
     classical, held_out = CLASSICAL[::4] if options.start else CLASSICAL, len(HELD_OUT)
     folders = make_clips([*HELD_OUT, *classical, *LEARNED], options)
@@ -156,11 +158,11 @@ def points_of(folder: Path) -> Path:
         return path
     torch.set_num_threads(1)
     run, truth = load(folder / "run", "cpu"), read_truth(folder)
-    reader, store, apart = run.reader, run.store, slice(0, POINTS)
+    predictor, store, apart = run.predictor, run.store, slice(0, POINTS)
     examples = dict[str, Example]()
-    if reader.field is not None:
-        examples["fitted"] = gathered(reader, *(values[apart] for values in truth))
-    by_flow = Reader(store, None, reader.chunk)
+    if predictor.field is not None:
+        examples["fitted"] = gathered(predictor, *(values[apart] for values in truth))
+    by_flow = TrackPredictor(store, None, predictor.chunk)
     examples["flow"] = gathered(by_flow, *(values[apart] for values in truth))
     return keep(path, examples)
 
@@ -173,29 +175,31 @@ def pixels_of(folder: Path, weights: Path) -> Path:
     torch.set_num_threads(1)
     run = load(folder / "run", "cpu")
     truth = read_truth(folder)
-    reader, frame = run.reader, int(truth[0][-1, 0])
+    predictor, frame = run.predictor, int(truth[0][-1, 0])
     queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)
-    reader.network = SelectionNetwork.load(weights)
-    grid = node_grid(reader.size)[0].reshape(-1, 2)
-    places = reader.region.queries_at(frame, grid)
-    dense = Reader(run.store, None, reader.chunk, None, Anchors(frame, reader.select(places)))
+    predictor.network = SelectionNetwork.load(weights)
+    grid = make_node_grid(predictor.size)[0].reshape(-1, 2)
+    places = predictor.region.make_queries(frame, grid)
+    dense = TrackPredictor(
+        run.store, None, predictor.chunk, None, Anchors(frame, predictor.select(places))
+    )
     return keep(path, {"pixels": gathered(dense, queries, tracks, visible)})
 
 
 def gathered(
-    reader: Reader, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
+    predictor: TrackPredictor, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
 ) -> Example:
     """Candidates of queries (N, 3) t y x of a clip and their errors; truth (N, T, 2)."""
     parts, done = [], 0
-    truth = rescale(truth, reader.video_size, reader.size)
-    for candidates, values in reader.candidates(queries):
+    truth = rescale(truth, predictor.video_size, predictor.size)
+    for candidates, values in predictor.candidates(queries):
         part = slice(done, done := done + len(values))
         # Behind the camera a point has no position; it is occluded, so any value will do.
         target = np.where(np.isfinite(truth[part]), truth[part], candidates.xy[:, :, 0])
         error = ((candidates.xy - target[:, :, None]) / candidates.scale).astype(np.float32)
         arrays = candidates.valid, error, visible[part], candidates.frames, candidates.weights
         parts.append(Example(values.half(), *map(torch.from_numpy, arrays)))
-    return Example.joined(parts)
+    return Example.concatenate(parts)
 
 
 def train(
@@ -273,7 +277,7 @@ def batch_of(clips: list[Example], random: np.random.Generator, mean: Tensor) ->
         one.valid = one.valid & (torch.rand(shape[1]) >= ABSENT * random.integers(2))
         one.valid[:, 0] = True
         points.append(one)
-    return Example.joined(points)
+    return Example.concatenate(points)
 
 
 def losses_of(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:
@@ -301,7 +305,7 @@ def losses_of(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:
     weight = HIDDEN + (1 - HIDDEN) * seen
     return {
         "regret": 3 * (regret * weight).sum() / weight.sum(),
-        "trust": F.binary_cross_entropy_with_logits(predicted[:, 0], near),
+        "confidence": F.binary_cross_entropy_with_logits(predicted[:, 0], near),
         "visible": 0.3 * F.binary_cross_entropy_with_logits(predicted[:, 1], seen),
         "sigma": 0.1 * (quantile * seen).sum() / seen.sum(),
     }
@@ -328,9 +332,9 @@ def score(network: SelectionNetwork, clips: Sequence[Example]) -> dict[str, floa
             utility = utility_of(part.error.norm(dim=-1)) * part.valid[:, None]
             chosen = utility.take_along_dim(scores.argmax(-1, keepdim=True), -1)[..., 0]
             rows.append([chosen[part.visible].mean(), utility.amax(-1)[part.visible].mean()])
-            rows[-1] += [losses[name] for name in ("trust", "visible", "sigma")]
+            rows[-1] += [losses[name] for name in ("confidence", "visible", "sigma")]
         means.append(np.mean(rows, axis=0))
-    names = ("selected", "best", "trust", "visible", "sigma")
+    names = ("selected", "best", "confidence", "visible", "sigma")
     return dict(zip(names, np.mean(means, axis=0, dtype=float).round(4).tolist(), strict=True))
 
 

@@ -26,8 +26,8 @@ from training_clips import CALIBRATION, POINTS, Recipe, add_arguments, prepare, 
 from omni.config import load_config
 from omni.runtime.files import write_atomic
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
-from omni.tracking.selection.network import WEIGHTS, SelectionNetwork
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
 from omni.tracking.uncertainty import ErrorModel, error_features
 
 POSITIONS = 8000
@@ -50,9 +50,11 @@ def main() -> None:
     """Make the clips, track, train, write."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    parser.add_argument("-o", "--out", type=Path, default=WEIGHTS, help="default: the shipped file")
+    parser.add_argument(
+        "-o", "--out", type=Path, default=SELECTOR_WEIGHTS_PATH, help="default: the shipped file"
+    )
     options = parser.parse_args()
-    network = SelectionNetwork.load(WEIGHTS)
+    network = SelectionNetwork.load(SELECTOR_WEIGHTS_PATH)
     calibrate(network, options)
     write_atomic(options.out, save(network.state_dict()))
 
@@ -82,13 +84,13 @@ def examples(
     config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
     folder = prepare(recipe, options.work, config)
     queries, truth, visible = (each[:POINTS] for each in read_truth(folder))
-    reader = Reader(Store.open(folder / "run"), None, config.output.chunk)
-    reader.network = network
-    path, selected = reader.answer(queries)
-    times, frames = np.arange(reader.num_frames), np.rint(queries[:, 0]).astype(int)
+    predictor = TrackPredictor(Store.open(folder / "run"), None, config.output.chunk)
+    predictor.network = network
+    path, selected = predictor.answer(queries)
+    times, frames = np.arange(predictor.num_frames), np.rint(queries[:, 0]).astype(int)
     xy, scored = path.at(times), visible & (times != frames[:, None])
-    values = error_features(xy, selected.xy, selected.confidence, frames, reader.frames).numpy()
-    errors = (xy - reader.region.processed(truth)).astype(np.float32)
+    values = error_features(xy, selected.xy, selected.quality, frames, predictor.frames).numpy()
+    errors = (xy - predictor.region.to_processing(truth)).astype(np.float32)
     drawn = np.random.default_rng(0).choice(scored.sum(), POSITIONS)
     return values[scored][drawn], errors[scored][drawn]
 

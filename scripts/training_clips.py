@@ -28,11 +28,11 @@ from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
-from omni.evaluation.synthetic.film import film_clip
+from omni.evaluation.synthetic.degradation import degrade_clip
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import fit, preprocess_video
 from omni.runtime.files import read_json, write_atomic
-from omni.storage.report import commit
+from omni.runtime.provenance import code_revision
 
 __all__ = [
     "CALIBRATION",
@@ -199,7 +199,7 @@ def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[P
         jobs = {pool.submit(make, recipe, options.work, config): recipe for recipe in missing}
         for job in tqdm(as_completed(jobs), desc="clips", total=len(jobs)):
             job.result()
-            manifest["clips"][jobs[job].name] = {**vars(jobs[job]), "commit": commit()}
+            manifest["clips"][jobs[job].name] = {**vars(jobs[job]), "commit": code_revision()}
             write_atomic(path, json.dumps(manifest, indent=1).encode())
     finally:
         pool.shutdown(cancel_futures=True)
@@ -226,7 +226,7 @@ def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
         folder.mkdir(parents=True, exist_ok=True)
         every = recipe.every
         clip = make_clip(recipe.scene, recipe.frames * every, SIZE, recipe.seed, recipe.shutter)
-        shown = film_clip(clip, recipe.seed) if recipe.filmed else clip
+        shown = degrade_clip(clip, recipe.seed) if recipe.filmed else clip
         queries = shown.queries(PIXELS * len(clip.video))
         queries = np.random.default_rng((recipe.seed, 5)).permutation(queries)  # objects come first
         together = queries[queries[:, 0] == every * (recipe.frames // 2)][:PIXELS]

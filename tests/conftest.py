@@ -14,11 +14,11 @@ from omni.config import Config, LossConfig, ModelConfig, OptimConfig, SamplingCo
 from omni.field.trainer import Trainer
 from omni.geometry.coords import pixel_centers
 from omni.pipeline.stages import make_trainer
-from omni.preprocess.consistency.cycle import assess, gap_statistics
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.pretrained import weights as published
 from omni.pretrained.weights import cached_weights, read_weights
-from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_evidence
+from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_consistency
 from omni.storage.store import Store
 
 THRESHOLD = 1.5
@@ -150,7 +150,7 @@ def write_store(run, frames, pairs, flows, evidence=None):
         stage.arrays["frames"][:] = frames
         stage.meta["cuts"] = []
     video = {"size": [2 * height, 2 * width], "fps": 25.0, "num_frames": len(frames)}
-    store.note(source={"name": "scene", "fingerprint": "f"}, video=video)
+    store.update_manifest(source={"name": "scene", "fingerprint": "f"}, video=video)
     with store.stage("flow", "k2", {"flow": ((starts[-1], 2), np.int16)}, starts) as stage:
         maps = PairMaps(stage.arrays["flow"], *layout)
         for k, pair in enumerate(pairs):
@@ -161,9 +161,9 @@ def write_store(run, frames, pairs, flows, evidence=None):
         for k, (i, j) in enumerate(pairs):
             if evidence is None:
                 there, back = (decode_flow(encode_flow(flows[p])) for p in ((i, j), (j, i)))
-                codes[k] = pack_evidence(assess(there, back, THRESHOLD))
+                codes[k] = pack_consistency(check_consistency(there, back, THRESHOLD))
             else:
-                codes[k] = pack_evidence(evidence[i, j])
+                codes[k] = pack_consistency(evidence[i, j])
         gaps = gap_statistics(codes, np.asarray(pairs), THRESHOLD)
         sigma = {str(entry["gap"]): list(SIGMA) for entry in gaps}
         stage.meta.update(threshold=THRESHOLD, sigma=sigma, gaps=gaps)
@@ -183,7 +183,7 @@ def scene():
 @pytest.fixture(scope="session")
 def small_store(scene, tmp_path_factory):
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
-    pairs = [tuple(map(int, pair)) for pair in schedule(scene.num_frames, "log", 4)]
+    pairs = [tuple(map(int, pair)) for pair in schedule_pairs(scene.num_frames, "log", 4)]
     flows = {pair: scene.flow(*pair) for pair in pairs}
     return write_store(tmp_path_factory.mktemp("small_store"), frames, pairs, flows)
 
@@ -221,7 +221,7 @@ def fitted(small_store, small_config, tmp_path_factory):
     trainer = make_trainer(small_store, small_config, path, device)
     trainer.on_scalars = lambda step, values: scalars.append((step, values))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.trainer.LOG_EVERY", 10)
+        patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 10)
         trainer.run()
     return Fitted(trainer, scalars)
 

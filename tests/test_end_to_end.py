@@ -100,7 +100,7 @@ def test_a_finished_run_is_left_alone_and_a_moved_one_can_still_be_read(finished
 def test_fitted_float32_field_inverts_far_below_a_ten_thousandth_of_a_pixel(finished):
     import torch
 
-    field = omni.load(finished).reader.field
+    field = omni.load(finished).predictor.field_predictor.field
     points = torch.rand(8, 500, 3, generator=torch.Generator().manual_seed(0)) * 2 - 1
     points[..., 2] += 1
     times = torch.arange(8.0)

@@ -23,7 +23,7 @@ from omni.evaluation.metrics import Mode, evaluate
 from omni.evaluation.scores import Row, average_rows
 from omni.pipeline.protection import ProtectedInputs
 from omni.runtime.files import make_folder, remove, write_atomic
-from omni.storage.report import commit, describe_machine
+from omni.runtime.provenance import code_revision, describe_machine
 
 __all__ = ["run_benchmark"]
 
@@ -81,7 +81,7 @@ def run_benchmark(
     check_engine(jobs, engine, address, resources or Resources())
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
-    settings, version = load_config(config or preset_for(overrides), overrides), commit()
+    settings, version = load_config(config or preset_for(overrides), overrides), code_revision()
     config_file = config if isinstance(config, str) and Path(config).is_file() else None
     inputs = [*datasets, config_file, settings.flow.weights, settings.descriptors.weights]
     ProtectedInputs(*inputs).check_folders([out], ["_clips", "results.json"])

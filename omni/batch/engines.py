@@ -21,9 +21,10 @@ from omni.batch.jobs import Batch, outcomes, read_batch, work
 from omni.batch.resources import Resources
 from omni.config import load_config
 from omni.errors import OmniError, reject_options
-from omni.pipeline.run import settings_of
+from omni.pipeline.settings import resolve_settings
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import interruptible
+from omni.storage.layout import RunPaths
 
 __all__ = ["Engine", "check_engine", "run_batch"]
 
@@ -126,11 +127,11 @@ def _prefetch_weights(batch: Batch) -> None:
     from omni.pretrained.weights import optional_weights
 
     waiting = (Path(one.clip.run) for one in outcomes(batch) if one.state == "waiting")
-    folder = next((run for run in waiting if not (run / "manifest.json").is_file()), None)
+    folder = next((run for run in waiting if not RunPaths(run).manifest.is_file()), None)
     if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
         return
     try:
-        config = settings_of(folder, batch.config, batch.overrides)
+        config = resolve_settings(folder, batch.config, batch.overrides)
     except OmniError:  # the settings may name a device that only the workers have
         return
     descriptor_weights(config.descriptors)

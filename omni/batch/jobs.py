@@ -25,15 +25,16 @@ from typing import Any, Literal, get_args
 
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
-from omni.config.merging import digest
 from omni.errors import BusyError, OmniError
 from omni.pipeline.inputs import default_folder
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.stages import optimize, track
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.hashing import digest
 from omni.runtime.memory import available_memory
 from omni.runtime.threads import torch_threads
-from omni.storage.lock import is_locked, locked
+from omni.storage.layout import RunPaths
+from omni.storage.lock import is_locked, lock_run
 
 __all__ = [
     "Batch",
@@ -271,7 +272,7 @@ def _record(batch: Batch, clip: Task) -> dict[str, Any]:
 
     Failures that an earlier command left do not count.
     """
-    found = read_json(Path(clip.run) / "outcome.json")
+    found = read_json(RunPaths(Path(clip.run)).outcome)
     if not isinstance(found, dict) or found.get("key") != batch.key_of(clip):
         return {}
     return found if found["state"] == "done" or found["token"] == batch.token else {}
@@ -314,7 +315,7 @@ def _attempt(batch: Batch, clip: Task, threads: int, patient: bool) -> bool:
     folder = Path(clip.run)
     _wait_for_memory()
     try:
-        with locked(folder, patient), _logging_to(folder / "log.txt"):
+        with lock_run(folder, patient), _logging_to(RunPaths(folder).log):
             if _is_settled(batch, clip):
                 return True
             tries = _record(batch, clip).get("tries", 0) + 1
@@ -360,7 +361,7 @@ def _note(
 ) -> None:
     record = {"key": batch.key_of(clip), "token": batch.token, "state": state, "tries": tries}
     record |= {"message": message, "seconds": round(seconds, 1)}
-    write_atomic(Path(clip.run) / "outcome.json", json.dumps(record, indent=1).encode())
+    write_atomic(RunPaths(Path(clip.run)).outcome, json.dumps(record, indent=1).encode())
 
 
 def _keep_tracks(folder: Path) -> None:

@@ -22,25 +22,27 @@ import torch
 
 import omni
 from omni.config import Config, parse_config
-from omni.config.merging import digest, digest_files, to_dict
-from omni.core.tracks import Tracks
+from omni.config.merging import to_dict
 from omni.errors import OmniError
-from omni.evaluation.baselines import baseline
+from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
-from omni.evaluation.metrics import Mode, queries
+from omni.evaluation.metrics import Mode, sample_queries
 from omni.evaluation.truth import load_truth
-from omni.field.trainer import fit_progress
+from omni.field.trainer import read_fit_progress
 from omni.geometry.coords import rescale
-from omni.io.video.source import open_footage
+from omni.io.tracks.api import Tracks
+from omni.io.video.source import open_configured_video
 from omni.pipeline.inputs import open_inputs
 from omni.pipeline.run import Run
 from omni.pipeline.stages import fit, preprocess_video
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.hashing import digest, digest_files
 from omni.runtime.threads import torch_threads
+from omni.storage.layout import RunPaths
 from omni.storage.report import reset_timing
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 __all__ = [
     "FITTED_METHODS",
@@ -157,7 +159,10 @@ class PredictionCache:
 
     def __init__(self, experiment: Experiment, video: str, truth: str, masks: str, folder: Path):
         self.experiment, self.folder, self.truth = experiment, folder, load_truth(truth)
-        source, length = open_footage(video, experiment.config.data), self.truth.tracks.shape[1]
+        source, length = (
+            open_configured_video(video, experiment.config.data),
+            self.truth.tracks.shape[1],
+        )
         if len(source) != length:
             raise OmniError(
                 f"{len(source)} frames are read from {video}, but its ground truth has {length}: "
@@ -176,11 +181,11 @@ class PredictionCache:
 
     def locate(self, method: str, mode: Mode) -> Path:
         """Return the path of a prediction, which may not exist yet."""
-        points = queries(self.truth, mode).query_points.tolist()
+        points = sample_queries(self.truth, mode).query_points.tolist()
         fitted = (self.code["fit"], self._fit_settings) if method in FITTED_METHODS else ()
         code = self.code["preprocess"], self.code["predict"]
         key = digest(self.input_key, code, fitted, points, self.truth.size)
-        return self.folder / "predictions" / f"{method}-{mode}-{key}.npz"
+        return RunPaths(self.folder).predictions / f"{method}-{mode}-{key}.npz"
 
     def load(self, method: str, mode: Mode) -> tuple[Tracks, dict[str, Any]] | None:
         """Load a prediction and its times; return None if either is missing or damaged."""
@@ -200,7 +205,9 @@ class PredictionCache:
 
     def list_required(self) -> list[tuple[str, Mode]]:
         """List the experiment's (method, mode) pairs, without modes that yield no queries."""
-        modes = [mode for mode in self.experiment.modes if len(queries(self.truth, mode).tracks)]
+        modes = [
+            mode for mode in self.experiment.modes if len(sample_queries(self.truth, mode).tracks)
+        ]
         return [(method, mode) for mode in modes for method in self.experiment.methods]
 
     def list_missing(self) -> list[tuple[str, Mode]]:
@@ -219,8 +226,11 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     if method == "field":
         return run.tracks(query_points, source="field")
     if method == "track":
-        return Reader(run.store, None, run.config.output.chunk).tracks(query_points)
-    return baseline(run.store, query_points, cast(Method, method))
+        predictor = TrackPredictor(
+            run.store, None, run.config.output.chunk, settings=run.config.tracking
+        )
+        return predictor.tracks(query_points)
+    return predict_baseline(run.store, query_points, cast(Method, method))
 
 
 def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, folder: Path) -> None:
@@ -232,7 +242,7 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
         OmniError: invalid input, or the run folder holds another video or imported matches.
     """
     cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
-    if (folder / "matches.npz").exists():
+    if RunPaths(folder).matches.exists():
         raise OmniError(f"{folder} holds another tracker's matches: choose another folder with -o")
     threads = config.threads or torch.get_num_threads()
     config = replace(config, flow=replace(config.flow, workers=config.flow.workers or threads))
@@ -266,7 +276,7 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
         outdated.add("flow")
     for name in outdated:
         del stages[name]
-        store.note()
+        store.update_manifest()
     if "flow" in outdated or before.get("flow", cache.flow_key) != cache.flow_key:
         reset_timing(folder, "preprocess")
     _update_provenance(
@@ -280,7 +290,7 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
     code = cache.code["fit"]
     if _read_provenance(run.folder).get("fit", code) != code:
         remove(run.checkpoint)
-    if fit_progress(run.checkpoint, run.store, run.config)[0] == 0:
+    if read_fit_progress(run.checkpoint, run.store, run.config)[0] == 0:
         reset_timing(run.folder, "fit")
     _update_provenance(run.folder, fit=code)
     fit(run)
@@ -288,7 +298,7 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
 
 def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     """Compute, time and save one prediction."""
-    points, size = queries(cache.truth, mode).query_points.copy(), run.store.video_size
+    points, size = sample_queries(cache.truth, mode).query_points.copy(), run.store.video_size
     if size != cache.truth.size:
         points[:, :0:-1] = rescale(points[:, :0:-1], cache.truth.size, size)
     # Manual annotations can lie slightly outside the frame.
@@ -307,9 +317,11 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
 
 
 def _read_provenance(folder: Path) -> dict[str, str]:
-    provenance = read_json(folder / "provenance.json")
+    provenance = read_json(RunPaths(folder).provenance)
     return provenance if isinstance(provenance, dict) else {}
 
 
 def _update_provenance(folder: Path, **hashes: str) -> None:
-    write_atomic(folder / "provenance.json", json.dumps(_read_provenance(folder) | hashes).encode())
+    write_atomic(
+        RunPaths(folder).provenance, json.dumps(_read_provenance(folder) | hashes).encode()
+    )

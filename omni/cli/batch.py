@@ -54,7 +54,7 @@ def batch(
     from omni.batch.engines import check_engine, run_batch
     from omni.batch.jobs import as_json, as_table, outcomes, plan, read_batch
     from omni.batch.resources import Resources
-    from omni.io.video.source import expand
+    from omni.io.video.source import expand_video_glob
 
     if videos and str(videos[0]) == "status":
         if len(videos) != 2:
@@ -84,7 +84,7 @@ def batch(
     resources = Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition)
     check_engine(jobs, engine, address, resources)
     settings = {"config": config, "overrides": overrides, "keep": keep, "retries": retries}
-    named = [video for pattern in videos for video in expand(pattern)]
+    named = [video for pattern in videos for video in expand_video_glob(pattern)]
     planned = plan(named, out, command=command, **settings)
     run_batch(out, jobs, engine, address, resources)
     found = outcomes(planned)

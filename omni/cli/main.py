@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 import sys
+from collections.abc import Callable
 
 import tyro
 
@@ -12,22 +13,28 @@ from omni import __version__
 from omni.cli import batch, benchmark, runs, setup
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
-from omni.runtime.memory import out_of_memory
+from omni.runtime.memory import is_out_of_memory
 from omni.runtime.signals import interruptible
 
-__all__ = ["main"]
+__all__ = ["COMMANDS", "COMMAND_GROUPS", "main"]
 
-COMMANDS = {
-    function.__name__: function
-    for function in (
-        *(runs.optimize, runs.track, runs.preprocess, runs.fit, runs.export, runs.convert),
-        *(runs.view, runs.edit, runs.points, runs.visualize, runs.board),
-        *(runs.paint, runs.inpaint, runs.propagate),
-        *(runs.stabilise, runs.measure),
-        *(runs.explain, runs.evaluate, runs.baseline, benchmark.benchmark),
-        *(batch.batch, setup.config, setup.weights, setup.doctor),
-    )
+COMMAND_GROUPS: dict[str, tuple[Callable[..., None], ...]] = {
+    "Track": (runs.optimize, runs.track, runs.preprocess, runs.fit, batch.batch),
+    "View and correct": (runs.view, runs.visualize, runs.board, runs.explain, runs.edit),
+    "Export": (runs.export, runs.convert),
+    "Edit video": (runs.paint, runs.inpaint, runs.propagate, runs.stabilize),
+    "Measure": (runs.measure, runs.points),
+    "Evaluate": (runs.evaluate, runs.baseline, benchmark.benchmark),
+    "Set up": (setup.config, setup.weights, setup.doctor),
 }
+"""Commands by purpose, in the order of `omni --help`.
+
+The docstring of a command has a summary, an optional description, `Args:`, and finally `Examples:`
+with one shell command per line.
+"""
+
+COMMANDS = {command.__name__: command for group in COMMAND_GROUPS.values() for command in group}
+"""Commands by name."""
 
 
 def main(args: list[str] | None = None) -> None:
@@ -69,7 +76,7 @@ def main(args: list[str] | None = None) -> None:
         name = signal.Signals(number).name
         _leave(f"stopped by {name}; run the same command again to continue", 128 + number)
     except Exception as error:
-        if not out_of_memory(error):
+        if not is_out_of_memory(error):
             raise
         _leave(
             "out of memory; lower data.resolution, model.hidden or output.chunk, or use a "

@@ -35,6 +35,7 @@ from omni.cli.options import (
     Times,
 )
 from omni.errors import OmniError, reject_options
+from omni.storage.layout import RunPaths
 
 if TYPE_CHECKING:
     import numpy as np
@@ -55,7 +56,7 @@ __all__ = [
     "points",
     "preprocess",
     "propagate",
-    "stabilise",
+    "stabilize",
     "track",
     "view",
     "visualize",
@@ -71,10 +72,10 @@ def _footage(overrides: list[str], frames: str, colorspace: str | None, region: 
 
 
 def _only(video: Path) -> Path:
-    """The one video that a pattern such as `*.mp4` names; see `omni.io.video.source.expand`."""
-    from omni.io.video.source import expand
+    """The one video that a pattern such as `*.mp4` names; see `omni.io.video.source.expand_video_glob`."""
+    from omni.io.video.source import expand_video_glob
 
-    found = expand(video)
+    found = expand_video_glob(video)
     if len(found) > 1:
         raise OmniError(f"{video} names {len(found)} videos: give one, or use omni batch")
     return found[0]
@@ -120,7 +121,7 @@ def optimize(
         points: single points t,y,x such as 0,240.5,200.5
         refit_with_edits: fit once more, with the pins made by hand
     """
-    from omni.core.tracks import Tracks
+    from omni.io.tracks.api import Tracks
     from omni.pipeline import stages
     from omni.pipeline.summary import quality
 
@@ -230,7 +231,7 @@ def export(
     dense: bool = False,
     exact: bool = False,
     times: Times = (),
-    stabilise: bool = False,
+    stabilize: bool = False,
     map: Map = None,
     reference: Number = None,
     v_down: bool = False,
@@ -262,7 +263,7 @@ def export(
         dense: every pixel (or every --grid-th)
         exact: with --dense, select each pixel's track among all its candidates; slower
         times: moments t, may be fractional (default: every frame)
-        stabilise: positions as if the camera had not moved since the first frame
+        stabilize: positions as if the camera had not moved since the first frame
         map: write dense maps instead, one EXR for each frame
         reference: number of the frame that maps refer to (default: the first)
         v_down: v of a smartvector points down (default: up, as in the other maps)
@@ -295,7 +296,7 @@ def export(
             dense=dense,
             exact=exact,
             times=times,
-            stabilise=stabilise,
+            stabilize=stabilize,
             no_edits=not edits,
             **options,
         )
@@ -314,7 +315,7 @@ def export(
         np.asarray(times, np.float32) if times else None,
         label,
         cover,
-        stabilise,
+        stabilize,
         edits,
         source,
         **options,
@@ -378,7 +379,7 @@ def visualize(
     video: File = None,
     color: Color = None,
     trail: Number = None,
-    stabilise: bool = False,
+    stabilize: bool = False,
     numbers: bool = False,
     compare: File = None,
     tracks: File = None,
@@ -392,7 +393,7 @@ def visualize(
         video: what the run was made from, where that has been moved
         color: of each track its own, or by sigma, speed or visibility (default: track)
         trail: length in frames; 0: none (default: 12)
-        stabilise: remove the camera's motion
+        stabilize: remove the camera's motion
         numbers: write the tracks' numbers
         compare: tracks of another method, drawn beside ours
         tracks: what to draw (default: points all over the picture in every frame)
@@ -407,16 +408,16 @@ def visualize(
             video=video,
             color=color,
             trail=trail,
-            stabilise=stabilise,
+            stabilize=stabilize,
             numbers=numbers,
             compare=compare,
             tracks=tracks,
         )
         previews.visualize(run, device=device)
-        print(run / "overlay.mp4")
+        print(RunPaths(run).overlay)
         return
     color, trail = color or "track", 12 if trail is None else trail
-    draw(run, out, video, color, trail, stabilise, numbers, compare, tracks, device=device)
+    draw(run, out, video, color, trail, stabilize, numbers, compare, tracks, device=device)
     print(out)
 
 
@@ -428,9 +429,9 @@ def board(run: Positional[Path], /, port: int = 6006, host: str = "127.0.0.1") -
         port: of the web page
         host: 0.0.0.0 to reach it from other machines
     """
-    from omni.viz.tensorboard_log import serve
+    from omni.viz.tensorboard_server import serve_tensorboard
 
-    serve(run, port, host)
+    serve_tensorboard(run, port, host)
     _end_at_once()
 
 
@@ -462,7 +463,7 @@ def paint(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni.tasks.editing import paint_video
+    from omni.tasks.paint import paint_video
 
     paint_video(
         run, out, picture, frame, keep_light, layer, video, codec=codec, crf=crf, device=device
@@ -502,7 +503,7 @@ def inpaint(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni.tasks.editing import inpaint_video
+    from omni.tasks.inpaint import inpaint_video
 
     if static_mask and track_mask:
         raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
@@ -545,13 +546,13 @@ def propagate(
         video: what the run was made from, where that has been moved
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni.tasks.editing import propagate_masks
+    from omni.tasks.propagate import propagate_masks
 
     propagate_masks(run, out, masks, unknown, matte, video, device=device)
     print(out)
 
 
-def stabilise(
+def stabilize(
     run: Positional[Path],
     /,
     out: Result,
@@ -586,9 +587,9 @@ def stabilise(
         crf: quality of h264, hevc and vp9; lower is better, 0 is lossless (default: 16)
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
-    from omni.tasks.editing import stabilise_video
+    from omni.tasks.stabilize import stabilize_video
 
-    unseen = stabilise_video(
+    unseen = stabilize_video(
         *(run, out, masks, label, _asked(queries, points), frame, model, smooth, crop, video),
         codec=codec,
         crf=crf,
@@ -649,7 +650,8 @@ def measure(
         device: auto, cpu, cuda or cuda:N (default: the run's setting)
     """
     from omni.io.video.source import parse_region
-    from omni.tasks.measuring import measure_points, measure_strain
+    from omni.tasks.measure import measure_points
+    from omni.tasks.strain import measure_strain
 
     if strain:
         reject_options(
@@ -699,6 +701,7 @@ def view(
         host: 0.0.0.0 to reach it from other machines: they may then change the runs, too
         browser: open it in a browser
     """
+
     from omni.viewer.server import serve
 
     serve(run, port, host, browser)
@@ -733,7 +736,7 @@ def edit(
         redo: make it again
         history: list all changes
     """
-    from omni.pipeline.edit_log import Edits
+    from omni.pipeline.edit_log import EditLog
     from omni.pipeline.queries import parse_points
     from omni.tracking.corrections import Edit
 
@@ -745,9 +748,9 @@ def edit(
             reject=reject,
             name=name,
         )
-    if not (run / "manifest.json").is_file():
+    if not RunPaths(run).manifest.is_file():
         raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
-    edits, added = Edits(run), list[Edit]()
+    edits, added = EditLog(run), list[Edit]()
     for text in pin:
         query, _, place = text.partition(":")
         if not place:

@@ -75,6 +75,6 @@ def doctor(run: Positional[Annotated[Path | None, given("RUN")]] = None, /) -> N
 
 def _findings(run: Path | None) -> Iterator[Finding]:
     if (yield from examine_machine(Path.cwd() if run is None else run)):
-        from omni.tasks.doctor import examine
+        from omni.tasks.doctor import diagnose_pipeline
 
-        yield from examine(run)
+        yield from diagnose_pipeline(run)

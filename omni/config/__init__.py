@@ -18,6 +18,7 @@ from omni.config.schema import (
     RenderConfig,
     SamplingConfig,
     Term,
+    TrackingConfig,
     TrackSource,
 )
 
@@ -35,6 +36,7 @@ __all__ = [
     "SamplingConfig",
     "Term",
     "TrackSource",
+    "TrackingConfig",
     "describe",
     "load_config",
     "parse_config",

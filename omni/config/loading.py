@@ -13,9 +13,9 @@ import yaml
 
 from omni import configs
 from omni.config.limits import check_applicable, check_limits
-from omni.config.merging import apply_settings, parse_yaml, shorten, to_dict
+from omni.config.merging import apply_settings, parse_yaml, to_dict
 from omni.config.schema import Config
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 
@@ -59,11 +59,11 @@ def load_config(base: Config | Path | str = "", overrides: typing.Sequence[str] 
     for text in overrides:
         key, equals, value = text.partition("=")
         if not equals:
-            raise OmniError(f"--set {shorten(text)} is not of the form section.key=value")
+            raise OmniError(f"--set {short_repr(text)} is not of the form section.key=value")
         parts, value = key.strip().split("."), value.strip()
         # To YAML 2:10 is the number 130, and a path ends before " #".
         is_plain_text = _type_of(parts) is str and not value.startswith(("'", '"'))
-        tree: Any = value if is_plain_text else parse_yaml(value, f"--set {shorten(text)}")
+        tree: Any = value if is_plain_text else parse_yaml(value, f"--set {short_repr(text)}")
         for part in reversed(parts):
             tree = {part: tree}
         config = apply_settings(config, tree, where="--set")

@@ -5,26 +5,20 @@ Unknown keys and wrong types are errors that name the nearest valid key.
 
 import dataclasses
 import difflib
-import hashlib
 import json
 import math
-import reprlib
 import types
 import typing
-from pathlib import Path
 from typing import Any, Literal
 
 import yaml
 
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 
 __all__ = [
     "Shorthand",
     "apply_settings",
-    "digest",
-    "digest_files",
     "parse_yaml",
-    "shorten",
     "to_dict",
 ]
 
@@ -54,7 +48,7 @@ def _apply(config: Any, changes: Any, where: str, prefix: str, root: type) -> An
     new = {}
     for key, value in changes.items():
         if key not in hints:
-            name = key if isinstance(key, str) else shorten(key)
+            name = key if isinstance(key, str) else short_repr(key)
             near = _suggest(root, name[:80], prefix)
             raise OmniError(f"{where}: unknown key {prefix}{name:.80}{near}")
         current = getattr(config, key)
@@ -74,22 +68,6 @@ def to_dict(config: Any) -> dict:
     return json.loads(json.dumps(dataclasses.asdict(config)))
 
 
-def digest(*parts: Any) -> str:
-    """Short stable hash of JSON-safe values: the key under which a stage's output is cached.
-
-    >>> digest("flow", 3) == digest("flow", 3)
-    True
-    """
-    text = json.dumps(parts, sort_keys=True, separators=(",", ":"))
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-
-def digest_files(*paths: Path) -> list[str]:
-    """The SHA-256 of each file, as a part for `digest`; a missing one counts as empty."""
-    contents = (path.read_bytes() if path.is_file() else b"" for path in paths)
-    return [hashlib.sha256(data).hexdigest() for data in contents]
-
-
 def parse_yaml(text: str, where: str) -> Any:
     """What untrusted YAML text holds.
 
@@ -105,15 +83,6 @@ def parse_yaml(text: str, where: str) -> Any:
         # Not only its own errors: numbers too long, dates that do not exist, keys that are lists.
         reason = " ".join(str(error).split())[:300]
         raise OmniError(f"{where} cannot be read: {reason}") from None
-
-
-def shorten(value: Any) -> str:
-    """Text of bounded length: YAML's aliases write a list of a billion entries in ten lines.
-
-    >>> len(shorten(list(range(1000)))) < 40
-    True
-    """
-    return reprlib.repr(value)
 
 
 def _suggest(root: type, key: str, prefix: str) -> str:
@@ -140,15 +109,17 @@ def _coerce(value: Any, hint: Any, where: str) -> Any:
         options = typing.get_args(hint)
         value = "none" if value is None and "none" in options else value
         if value not in options:
-            raise OmniError(f"{where} must be one of {', '.join(options)}, not {shorten(value)}")
+            raise OmniError(f"{where} must be one of {', '.join(options)}, not {short_repr(value)}")
         return value
     if origin is tuple:
         inner = typing.get_args(hint)
         if not isinstance(value, list | tuple) or len(value) != len(inner):
-            raise OmniError(f"{where} must be a list of {len(inner)} numbers, not {shorten(value)}")
+            raise OmniError(
+                f"{where} must be a list of {len(inner)} numbers, not {short_repr(value)}"
+            )
         return tuple(_coerce(v, t, where) for v, t in zip(value, inner, strict=True))
     if isinstance(hint, types.UnionType) or dataclasses.is_dataclass(hint):
-        raise OmniError(f"{where} must be a mapping of keys, not {shorten(value)}")
+        raise OmniError(f"{where} must be a mapping of keys, not {short_repr(value)}")
     if hint in (int, float) and isinstance(value, int | float | str) and type(value) is not bool:
         number = _finite(value)
         if number is not None and (hint is float or number == int(number)):
@@ -157,7 +128,7 @@ def _coerce(value: Any, hint: Any, where: str) -> Any:
         return value
     if hint is str and isinstance(value, str):
         return value
-    raise OmniError(f"{where} must be of type {hint.__name__}, not {shorten(value)}")
+    raise OmniError(f"{where} must be of type {hint.__name__}, not {short_repr(value)}")
 
 
 def _finite(value: int | float | str) -> float | None:

@@ -19,6 +19,7 @@ __all__ = [
     "SamplingConfig",
     "Term",
     "TrackSource",
+    "TrackingConfig",
 ]
 
 ColorSpace = Literal["auto", "display", "linear"]
@@ -216,6 +217,25 @@ class OptimConfig:
 
 
 @dataclass(frozen=True)
+class TrackingConfig:
+    """Track prediction. Changing these settings repeats neither preprocessing nor the fit."""
+
+    confidence_threshold: float = 0.3
+    """Confidence above which a point is flagged visible. Ignored if output.source is field."""
+    visibility_threshold: float = 0.8
+    """Visibility probability above which a point is flagged visible even at low confidence; 1
+    disables this rule. Ignored if output.source is field."""
+    smoothing: float = 0.2
+    """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
+    sharp turns. Ignored if output.source is field."""
+    redetection: bool = True
+    """Re-detect lost points by their DINOv2 features, if the run has them."""
+    reconstruction: bool = True
+    """Reconstruct the static scene to track background points through occlusions. If false, the
+    background is modeled by global affine motion, which is faster but ignores parallax."""
+
+
+@dataclass(frozen=True)
 class OutputConfig:
     """What `optimize` leaves behind."""
 
@@ -251,4 +271,5 @@ class Config:
     sampling: SamplingConfig = field(default_factory=SamplingConfig)
     loss: LossConfig = field(default_factory=LossConfig)
     optim: OptimConfig = field(default_factory=OptimConfig)
+    tracking: TrackingConfig = field(default_factory=TrackingConfig)
     output: OutputConfig = field(default_factory=OutputConfig)

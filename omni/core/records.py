@@ -6,10 +6,10 @@ from typing import Any, Self
 import numpy as np
 import torch
 
-__all__ = ["Rows"]
+__all__ = ["ArrayRecord"]
 
 
-class Rows:
+class ArrayRecord:
     """Base of dataclasses whose fields, arrays or tensors `(N, ...)`, share their first axis.
 
     >>> from dataclasses import dataclass
@@ -21,15 +21,15 @@ class Rows:
     """
 
     def subset(self, index: slice | np.ndarray) -> Self:
-        """Some of the items; also of fields that are `Rows` themselves. None stays None."""
+        """Some of the items; also of fields that are `ArrayRecord` themselves. None stays None."""
 
         def some(values: Any) -> Any:
-            return values.subset(index) if isinstance(values, Rows) else values[index]
+            return values.subset(index) if isinstance(values, ArrayRecord) else values[index]
 
         return type(self)(*(None if each is None else some(each) for each in vars(self).values()))
 
     @classmethod
-    def joined(cls, parts: Sequence[Self]) -> Self:
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
         """The items of all parts, one part after the other; their fields are arrays or tensors."""
         fields = zip(*(vars(part).values() for part in parts), strict=True)
         return cls(*(torch.cat(v) if torch.is_tensor(v[0]) else np.concatenate(v) for v in fields))

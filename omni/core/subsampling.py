@@ -2,10 +2,10 @@
 
 import numpy as np
 
-__all__ = ["evenly"]
+__all__ = ["evenly_spaced_indices"]
 
 
-def evenly(count: int, most: int) -> np.ndarray:
+def evenly_spaced_indices(count: int, most: int) -> np.ndarray:
     """Indices of `most` of `count` items, at equal intervals from the first to the last; of all
     where there are no more.
 

@@ -38,7 +38,7 @@ class Timeline:
     first: float = 0
 
     @classmethod
-    def counting(cls, count: int, fps: float = np.nan) -> "Timeline":
+    def uniform(cls, count: int, fps: float = np.nan) -> "Timeline":
         """Of footage whose frames are counted from 0 at a constant rate.
 
         >>> Timeline.counting(3, fps=50).seconds
@@ -48,14 +48,14 @@ class Timeline:
         return cls(times, times, times, times / fps, np.full(count, ""), fps)
 
     @classmethod
-    def of_files(cls, numbers: Sequence[int], names: Sequence[str]) -> "Timeline":
+    def from_files(cls, numbers: Sequence[int], names: Sequence[str]) -> "Timeline":
         """Of a sequence of pictures with these numbers and names, whose rate is unknown."""
         times, unknown = np.arange(len(names), dtype=np.float64), np.full(len(names), np.nan)
         counted = np.asarray(numbers, np.float64)
         return cls(times, counted, times, unknown, np.asarray(names), first=float(counted[0]))
 
     @property
-    def played(self) -> float:
+    def playback_fps(self) -> float:
         """Frames per second at which those that are read are shown."""
         return _PLAYED if np.isnan(self.fps) else self.fps
 
@@ -65,7 +65,7 @@ class Timeline:
         return self.fps * self._stride
 
     @property
-    def by_time(self) -> np.ndarray:
+    def time_based_numbers(self) -> np.ndarray:
         """Numbers (T,) of programs that look for a frame by its time: fractions between frames.
 
         They differ from `numbers` where frames are unevenly spaced, or were lost in a recording.
@@ -88,12 +88,12 @@ class Timeline:
             raise OmniError(f"there is no frame {number:g}: the video has {known}")
         return int(found[0])
 
-    def read(self, frames: range) -> "Timeline":
+    def select_range(self, frames: range) -> "Timeline":
         """Of all frames of the footage those that are read, which our own count begins with."""
         times = np.arange(len(frames), dtype=np.float64)
-        return replace(self.part(np.asarray(frames)), times=times, fps=self.fps / frames.step)
+        return replace(self.subset(np.asarray(frames)), times=times, fps=self.fps / frames.step)
 
-    def part(self, index: np.ndarray) -> "Timeline":
+    def subset(self, index: np.ndarray) -> "Timeline":
         """Some of the moments, given by index."""
         arrays = ("times", "numbers", "positions", "seconds", "names")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
@@ -116,13 +116,13 @@ class Timeline:
             names=np.where(exact, self.names[nearest], ""),
         )
 
-    def numbered(self, first: float) -> "Timeline":
+    def renumber(self, first: float) -> "Timeline":
         """The same moments of footage whose first frame has another number."""
         return replace(self, numbers=self.numbers - self.first + first, first=first)
 
     def with_rate(self, rate: float) -> "Timeline":
         """The same frames where another number of them passes in a second."""
-        seconds = (self.by_time - self.first) / rate
+        seconds = (self.time_based_numbers - self.first) / rate
         return replace(self, seconds=seconds, fps=rate / self._stride)
 
     @property

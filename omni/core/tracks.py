@@ -1,4 +1,4 @@
-"""`Tracks`: dense or sparse trajectories as users get them, and their `.npz` file.
+"""`TrackData`: dense or sparse trajectories as users get them, and their `.npz` file.
 
 Letters: N points, T frames. Positions are raster pixels `(x, y)` of the original video, queries
 `(t, y, x)`.
@@ -9,26 +9,40 @@ import io
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 
-from omni.core.subsampling import evenly
+from omni.core.region import Region
+from omni.core.subsampling import evenly_spaced_indices
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.geometry.coords import Region, inside, rescale
+from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import read_arrays, require_arrays
 from omni.runtime.memory import require_memory
 
-__all__ = ["ARRAYS", "ENTRY_BYTES", "Tracks", "check_queries", "check_times", "frame_size"]
+__all__ = [
+    "ARRAY_DTYPES",
+    "ENTRY_BYTES",
+    "TrackData",
+    "check_queries",
+    "check_times",
+    "parse_frame_size",
+]
 
 FORMAT_VERSION = 1
 
-ARRAYS = {"tracks": "<f4", "visible": "|b1", "visibility": "<f4", "trust": "<f4", "sigma": "<f4"}
-ARRAYS |= {"aspect": "<f4", "correlation": "<f4"}
-"""What `Tracks` hold for every point at every time, and its type in files."""
+ARRAY_DTYPES = {
+    "tracks": "<f4",
+    "visible": "|b1",
+    "visibility": "<f4",
+    "confidence": "<f4",
+    "sigma": "<f4",
+}
+ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
+"""What `TrackData` hold for every point at every time, and its type in files."""
 
 ENTRY_BYTES = 28
 """Memory that one point in one frame takes when a file is read, whatever types it is stored in."""
@@ -39,14 +53,14 @@ _SHOWN = 500
 
 
 @dataclass(frozen=True, repr=False)
-class Tracks:
+class TrackData:
     """Positions of points at every time, their visibility and their uncertainty.
 
     Attributes:
         tracks: (N, T, 2) float32 x, y.
         visible: (N, T) bool, decided from the two for the best Average Jaccard.
         visibility: (N, T) float32 probability that the point is visible.
-        trust: (N, T) float32 probability that it is visible and its position within 6 px of the
+        confidence: (N, T) float32 probability that it is visible and its position within 6 px of the
             truth, at a short side of 256.
         sigma: (N, T) float32 standard deviation of the position, pixels: the root mean square of
             those along x and y.
@@ -62,7 +76,7 @@ class Tracks:
     tracks: np.ndarray
     visible: np.ndarray
     visibility: np.ndarray
-    trust: np.ndarray
+    confidence: np.ndarray
     sigma: np.ndarray
     query_points: np.ndarray
     size: tuple[int, int]
@@ -88,19 +102,21 @@ class Tracks:
     @property
     def arrays(self) -> dict[str, np.ndarray]:
         """The ARRAYS `(N, T, ...)` by name."""
-        return {name: getattr(self, name) for name in ARRAYS}
+        return {name: getattr(self, name) for name in ARRAY_DTYPES}
 
-    def stored(self) -> dict[str, Any]:
+    def to_arrays(self) -> dict[str, Any]:
         """All arrays of the `.npz` by name (docs/data_format.md)."""
         return {
-            **{name: np.asarray(values, ARRAYS[name]) for name, values in self.arrays.items()},
+            **{
+                name: np.asarray(values, ARRAY_DTYPES[name]) for name, values in self.arrays.items()
+            },
             "query_points": self.query_points.astype(np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
             "format_version": np.array(FORMAT_VERSION, np.int64),
         }
 
-    def labelled(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
+    def to_labeled_arrays(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
         """Arrays by name, each after the names of its dimensions, as xarray and Zarr take them."""
         return {
             **{name: (("track", "time", "xy")[: v.ndim], v) for name, v in self.arrays.items()},
@@ -113,42 +129,8 @@ class Tracks:
     def to_bytes(self) -> bytes:
         """The uncompressed `.npz`. Same tracks give the same bytes."""
         buffer = io.BytesIO()
-        np.savez(buffer, **self.stored())
+        np.savez(buffer, **self.to_arrays())
         return buffer.getvalue()
-
-    def save(self, path: Path | str, **options: Any) -> None:
-        """Write a file for `omni` or for another program, by its extension; never half of one.
-
-        Args:
-            path: `.npz`, `.csv`, `.nk`, ...: see docs/formats.md.
-            options: `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
-                `visible_only`, as `omni.io.tracks.registry.save_tracks` takes them.
-
-        Raises:
-            OmniError: The format is unknown or lacks its library, the file cannot be written, or
-                it is an input or internal file of the run that the tracks came from.
-        """
-        from omni.io.tracks.registry import save_tracks
-
-        save_tracks(self, path, **options)
-
-    def to_pandas(self) -> Any:
-        """One row for each track and frame, with the columns of a `.csv`, as a pandas DataFrame."""
-        import pandas as pd
-
-        from omni.io.tracks.metadata import rows
-        from omni.io.tracks.registry import track_names
-
-        parts = [pd.DataFrame(columns) for columns in rows(self, track_names(self))]
-        return pd.concat(parts, ignore_index=True) if parts else pd.DataFrame()
-
-    def to_xarray(self) -> Any:
-        """Arrays with named dimensions `track`, `time` and `xy`, as an xarray Dataset."""
-        import xarray as xr
-
-        facts = {"size": list(self.size), "fps": self.fps}
-        found = xr.Dataset(self.labelled(), {"xy": ["x", "y"]}, facts)
-        return found.set_coords(["frame", "seconds"]).rename(query_points="query")
 
     def __repr__(self) -> str:
         """One line, as a notebook or the interpreter shows it."""
@@ -165,7 +147,7 @@ class Tracks:
         """How tracks show themselves in a notebook: their paths, broken where they are hidden."""
         height, width = self.size
         lines = []
-        for index in evenly(len(self.tracks), _SHOWN):
+        for index in evenly_spaced_indices(len(self.tracks), _SHOWN):
             path, shown = self.tracks[index], self.visible[index]
             steps = [
                 f"{'ML'[int(t > 0 and shown[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
@@ -179,20 +161,20 @@ class Tracks:
             f'stroke-width="{height / 200:.2f}" style="border: 1px solid">{"".join(lines)}</svg>'
         )
 
-    def select_times(self, index: np.ndarray) -> "Tracks":
+    def select_times(self, index: np.ndarray) -> Self:
         """The same tracks at some of their times, given by index."""
         index = _check_index(index, self.tracks.shape[1], "times")
         values: dict[str, Any] = {name: each[:, index] for name, each in self.arrays.items()}
-        return replace(self, timeline=self.timeline.part(index), **values)
+        return replace(self, timeline=self.timeline.subset(index), **values)
 
-    def subset(self, index: slice | np.ndarray) -> "Tracks":
+    def subset(self, index: slice | np.ndarray) -> Self:
         """The tracks of some points."""
         index = _check_index(index, len(self.tracks), "tracks")
-        arrays = (*ARRAYS, "query_points")
+        arrays = (*ARRAY_DTYPES, "query_points")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
 
     @validate_arguments
-    def resized(self, size: tuple[int, int]) -> "Tracks":
+    def resized(self, size: tuple[int, int]) -> Self:
         """Rescale positions and their covariances to frames of another `size` (H, W).
 
         Raises:
@@ -217,16 +199,16 @@ class Tracks:
 
     @classmethod
     @validate_arguments
-    def load(cls, path: Path | str) -> "Tracks":
+    def load(cls, path: Path | str) -> Self:
         """Read a `tracks.npz`.
 
         Raises:
             OmniError: no such file, no `.npz`, a newer format, arrays missing or of other shapes.
         """
-        return cls.of_arrays(path, read_arrays(path, (), text=("names",)))
+        return cls.from_arrays(path, read_arrays(path, (), text=("names",)))
 
     @classmethod
-    def of_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> "Tracks":
+    def from_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> Self:
         """Tracks from the arrays of a file; a name, where it is wrong, tells of which.
 
         Raises:
@@ -242,16 +224,16 @@ class Tracks:
         tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
         require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
         arrays = {"sigma": np.full(visible.shape, np.nan, np.float32), "visibility": visible}
-        arrays |= {"trust": data.get("visibility", visible)}
-        arrays |= {name: data[name] for name in ARRAYS if name in data}
+        arrays |= {"confidence": data.get("visibility", visible)}
+        arrays |= {name: data[name] for name in ARRAY_DTYPES if name in data}
         shapes = {(*each.shape, 2) for name, each in arrays.items() if name != "tracks"}
         if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
-            rest = ", ".join(list(ARRAYS)[1:])
+            rest = ", ".join(list(ARRAY_DTYPES)[1:])
             raise OmniError(f"{path}: tracks must be (N, T, 2), {rest} (N, T), query_points (N, 3)")
         return cls(
-            **{name: values.astype(ARRAYS[name]) for name, values in arrays.items()},
+            **{name: values.astype(ARRAY_DTYPES[name]) for name, values in arrays.items()},
             query_points=points.astype(np.float32),
-            size=frame_size(path, data["size"]),
+            size=parse_frame_size(path, data["size"]),
             timeline=_read_timeline(path, data, tracks.shape[1]),
         )
 
@@ -278,7 +260,7 @@ def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) ->
     fps = np.ravel(data.get("fps", np.nan))
     if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
         raise OmniError(f"{path}: fps must be a positive number")
-    missing = _timeline_arrays(Timeline.counting(count, float(fps[0])))
+    missing = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
     counts = ("times", "frame_numbers", "positions", "seconds", "names")
     found = [data.get(name, missing[name]) for name in counts]
     if any(array.shape != (count,) for array in found):
@@ -348,7 +330,7 @@ def _check_index(index: Any, count: int, what: str) -> Any:
         raise OmniError(f"invalid index into {count} {what}: {error}") from None
 
 
-def frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:
+def parse_frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:
     """(H, W) of an untrusted array.
 
     Raises:

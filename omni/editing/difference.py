@@ -10,7 +10,7 @@ from itertools import permutations
 import cv2
 import numpy as np
 
-from omni.io.video.levels import white_of
+from omni.io.images.levels import white_level
 
 __all__ = ["extract_edit"]
 
@@ -64,7 +64,7 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
         inverse = _fit_shift(_sample(expected), _sample(before))
         colors = (_apply_shift(after, inverse) * white).astype(np.float32)
         if frame.dtype.kind == "u":
-            colors = colors.clip(0, white_of(frame.dtype))
+            colors = colors.clip(0, white_level(frame.dtype))
     return colors, _detect_changes(expected, after).astype(np.float32)
 
 

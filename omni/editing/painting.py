@@ -15,20 +15,20 @@ import numpy as np
 from omni.editing.difference import extract_edit
 from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.io.video.levels import in_type, white_of
+from omni.io.images.levels import saturate_cast, white_level
 from omni.io.video.source import VideoSource, check_size
 
-__all__ = ["Painting", "over", "paint", "paintings"]
+__all__ = ["PaintLayer", "composite_over", "propagate_paint", "extract_paint_layers"]
 
-LIGHT = 24
+ILLUMINATION_SIGMAS_PER_HEIGHT = 24
 """Part of the picture's height over which light is compared (Gaussian)."""
 
-DIMMEST, BRIGHTEST = 0.25, 4.0
+MIN_GAIN, MAX_GAIN = 0.25, 4.0
 """Bounds of a change of light."""
 
 
 @dataclass(frozen=True)
-class Painting:
+class PaintLayer:
     """One frame that somebody painted on.
 
     Attributes:
@@ -42,13 +42,17 @@ class Painting:
     plate: np.ndarray
 
     @classmethod
-    def of(cls, frame: int, colors: np.ndarray, alpha: np.ndarray, plate: np.ndarray) -> Self:
+    def from_colors(
+        cls, frame: int, colors: np.ndarray, alpha: np.ndarray, plate: np.ndarray
+    ) -> Self:
         """One with colours (H, W, 3) that are not premultiplied, and alpha (H, W) up to 1."""
         layer = np.dstack([colors * alpha[..., None], alpha]).astype(np.float32)
         return cls(frame, layer, plate)
 
 
-def paintings(pictures: Mapping[int, np.ndarray], video: VideoSource) -> list[Painting]:
+def extract_paint_layers(
+    pictures: Mapping[int, np.ndarray], video: VideoSource
+) -> list[PaintLayer]:
     """What somebody painted on frames of a video.
 
     Args:
@@ -65,23 +69,23 @@ def paintings(pictures: Mapping[int, np.ndarray], video: VideoSource) -> list[Pa
             raise OmniError(f"there is no frame {t}: the video has {len(video)}, counted from 0")
         check_size(f"the picture of frame {numbers[t]:g}", picture.shape[:2], video.size)
     last = max(pictures, default=-1)
-    for t, plate in enumerate(islice(video.stored(), last + 1)):
+    for t, plate in enumerate(islice(video.native_frames(), last + 1)):
         if t in pictures:
             picture = pictures[t]
-            colors = video.store(picture[..., :3], plate)
+            colors = video.to_native(picture[..., :3], plate)
             if picture.shape[2] == 4:
-                alpha = picture[..., 3].astype(np.float32) / white_of(picture.dtype)
+                alpha = picture[..., 3].astype(np.float32) / white_level(picture.dtype)
             else:
                 colors, alpha = extract_edit(plate, colors)
-            found.append(Painting.of(t, colors, alpha, plate))
+            found.append(PaintLayer.from_colors(t, colors, alpha, plate))
     if not any(painting.layer[..., 3].any() for painting in found):
         frames = ", ".join(f"{numbers[t]:g}" for t in sorted(pictures))
         raise OmniError(f"nothing is painted on frame {frames}: is that the frame of the picture?")
     return found
 
 
-def paint(
-    t: int, plate: np.ndarray, warper: Warper, paintings: list[Painting], keep_light: bool = False
+def propagate_paint(
+    t: int, plate: np.ndarray, warper: Warper, paintings: list[PaintLayer], keep_light: bool = False
 ) -> np.ndarray:
     """The layer (H, W, 4) float32, premultiplied, that belongs on frame t.
 
@@ -101,7 +105,7 @@ def paint(
     total = np.zeros((*plate.shape[:2], 4), np.float32)
     weight, shown = (np.zeros(plate.shape[:2], np.float32) for _ in range(2))
     for painting in paintings:
-        layer, coverage = _carried(t, plate, warper, painting, keep_light)
+        layer, coverage = _warp_layer(t, plate, warper, painting, keep_light)
         nearness = coverage**2 / (1 + abs(t - painting.frame)) + 1e-9
         total += layer * nearness[..., None]
         weight += nearness
@@ -109,31 +113,31 @@ def paint(
     return total / weight[..., None] * shown[..., None]
 
 
-def _carried(
-    t: int, plate: np.ndarray, warper: Warper, painting: Painting, keep_light: bool
+def _warp_layer(
+    t: int, plate: np.ndarray, warper: Warper, painting: PaintLayer, keep_light: bool
 ) -> tuple[np.ndarray, np.ndarray]:
     """The layer of a painting in frame t, whether it is seen there or not, and its coverage."""
-    where = warper.reached(t, painting.frame, painting.layer[..., 3] > 0)
+    where = warper.find_target_region(t, painting.frame, painting.layer[..., 3] > 0)
     if not where.any():
         return np.zeros_like(painting.layer), np.zeros(plate.shape[:2], np.float32)
     warp = warper.warp(t, painting.frame, where)
-    layer, coverage = warp.take(painting.layer) * where[..., None], warp.coverage * where
+    layer, coverage = warp.sample(painting.layer) * where[..., None], warp.coverage * where
     if keep_light:
-        before = _light(warp.take(painting.plate), coverage)
-        gain = _light(plate, coverage) / np.maximum(before, 1e-6)
-        layer[..., :3] *= np.clip(gain, DIMMEST, BRIGHTEST)[..., None]
+        before = _estimate_illumination(warp.sample(painting.plate), coverage)
+        gain = _estimate_illumination(plate, coverage) / np.maximum(before, 1e-6)
+        layer[..., :3] *= np.clip(gain, MIN_GAIN, MAX_GAIN)[..., None]
     return layer, coverage
 
 
-def _light(picture: np.ndarray, coverage: np.ndarray) -> np.ndarray:
+def _estimate_illumination(picture: np.ndarray, coverage: np.ndarray) -> np.ndarray:
     """Mean brightness (H, W) around each pixel of what is covered."""
-    sigma = picture.shape[0] / LIGHT
+    sigma = picture.shape[0] / ILLUMINATION_SIGMAS_PER_HEIGHT
     values = picture.astype(np.float32).mean(-1) * coverage
     return cv2.GaussianBlur(values, (0, 0), sigma) + 1e-3 * values.max()
 
 
-def over(layer: np.ndarray, plate: np.ndarray) -> np.ndarray:
+def composite_over(layer: np.ndarray, plate: np.ndarray) -> np.ndarray:
     """A premultiplied layer (H, W, 4) over a plate (H, W, 3), which stays itself beside it."""
     alpha = layer[..., 3:]
     mixed = layer[..., :3] + plate.astype(np.float32) * (1 - alpha)
-    return np.where(alpha > 1e-3, in_type(mixed, plate.dtype), plate)
+    return np.where(alpha > 1e-3, saturate_cast(mixed, plate.dtype), plate)

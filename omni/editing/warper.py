@@ -14,42 +14,42 @@ from functools import lru_cache, partial
 import cv2
 import numpy as np
 
-from omni.editing.consensus import Consensus, log_odds
+from omni.editing.consensus import MotionConsensus, log_odds
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.tracking.anchors import Anchors
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["Warp", "Warper"]
 
-STEP = 4
+GRID_STEP_PX = 4
 """Distance of the pixels that are followed first; where motion changes from one to the next, those
 between them are followed as well."""
 
-COARSE = 2
+SEARCH_GRID_FACTOR = 2
 """Steps between the pixels by which a part of a frame is found in another one."""
 
-BORDER = 1.0
+MOTION_BOUNDARY_PX = 1.0
 """Difference of the motions of neighbours from which there is a border between them, pixels."""
 
-SMOOTH = 1.0
+LOGIT_SIGMA_PX = 1.0
 """Standard deviation over which the log-odds of being seen are averaged, pixels."""
 
-PRIOR = 1.0
+PRIOR_LOGIT = 1.0
 """Log-odds that a pixel is seen, added to those of an estimate that nothing corrects."""
 
-ISLAND = 64
+MIN_VISIBLE_AREA_PX = 64
 """Pixels that a separate part of what is seen has at least."""
 
-FAINT = 0.2
+COVERAGE_MARGIN = 0.2
 """Coverage that counts as none, and its distance from what counts as full."""
 
-HIDDEN = -1.0
+OCCLUDED_LOGIT = -1.0
 """Log-odds below which a pixel is certainly not seen, and its motion need not be exact."""
 
-KEPT = 16
+CONSENSUS_CACHE_SIZE = 16
 """Pairs of frames whose consensus is kept: a warp asks for it more than once, on each thread."""
 
-UNKNOWN = -8.0
+MIN_LOGIT = -8.0
 """Log-odds of pixels that are not followed, or hidden for sure."""
 
 
@@ -65,7 +65,7 @@ class Warp:
     xy: np.ndarray
     coverage: np.ndarray
 
-    def take(self, picture: np.ndarray) -> np.ndarray:
+    def sample(self, picture: np.ndarray) -> np.ndarray:
         """What a picture of the source shows at each pixel of the target, seen there or not.
 
         Args:
@@ -79,14 +79,16 @@ class Warper:
     """Warps between any two frames of a run.
 
     Args:
-        reader: of a run, with its field; without one, of its flows alone.
+        predictor: of a run, with its field; without one, of its flows alone.
         anchors: of some frames; those nearest to the source of a warp correct the field.
     """
 
-    def __init__(self, reader: Reader, anchors: Sequence[Anchors] = ()):
-        self.reader, self.anchors = reader, anchors
-        self.num_frames, self._pinned = reader.num_frames, reader.control_points()
-        self._consensus = lru_cache(KEPT)(partial(_consensus, reader, anchors))
+    def __init__(self, predictor: TrackPredictor, anchors: Sequence[Anchors] = ()):
+        self.predictor, self.anchors = predictor, anchors
+        self.num_frames, self._pinned = predictor.num_frames, predictor.control_points()
+        self._consensus = lru_cache(CONSENSUS_CACHE_SIZE)(
+            partial(_build_consensus, predictor, anchors)
+        )
 
     def warp(self, target: int, source: int, where: np.ndarray | None = None) -> Warp:
         """Where each pixel of a frame lies in another one.
@@ -96,25 +98,29 @@ class Warper:
             source: the other one.
             where: (H, W) bool, the pixels that matter, which saves time; None: all.
         """
-        size, region = self.reader.size, self.reader.region
-        wanted = np.ones(size, bool) if where is None else _reduced(region.cut(where), size)
-        grid, follow = pixel_centers(size, STEP), partial(self._follow, target, source)
-        some = _reduced(wanted, grid.shape[:2])
-        motion, odds = (_enlarged(values, size) for values in follow(grid, some))
-        between = (_borders(motion) & (odds > HIDDEN) | _edges(odds > 0)) & wanted
+        size, region = self.predictor.size, self.predictor.region
+        wanted = (
+            np.ones(size, bool) if where is None else _downsample_mask(region.crop(where), size)
+        )
+        grid, follow = pixel_centers(size, GRID_STEP_PX), partial(self._follow, target, source)
+        some = _downsample_mask(wanted, grid.shape[:2])
+        motion, odds = (_upsample(values, size) for values in follow(grid, some))
+        between = (
+            _find_motion_boundaries(motion) & (odds > OCCLUDED_LOGIT) | _find_outline(odds > 0)
+        ) & wanted
         finer = follow(pixel_centers(size), between)
         motion[between], odds[between] = finer[0][between], finer[1][between]
         # Without speckles, and with soft borders.
         odds = cv2.medianBlur(odds, 5)
-        odds[_islands(odds > 0)] = HIDDEN
-        odds = cv2.GaussianBlur(odds, (0, 0), SMOOTH)
-        odds = region.laid(cv2.resize(odds, region.extent[::-1]), UNKNOWN)
-        moved = rescale(_enlarged(motion, region.extent), size, region.extent)
-        xy = pixel_centers(region.video) + region.laid(moved)
+        odds[_find_small_components(odds > 0)] = OCCLUDED_LOGIT
+        odds = cv2.GaussianBlur(odds, (0, 0), LOGIT_SIGMA_PX)
+        odds = region.paste(cv2.resize(odds, region.extent[::-1]), MIN_LOGIT)
+        moved = rescale(_upsample(motion, region.extent), size, region.extent)
+        xy = pixel_centers(region.video) + region.paste(moved)
         coverage = inside(xy, region.video) / (1 + np.exp(-4 * odds))
-        return Warp(xy, np.clip((coverage - FAINT) / (1 - 2 * FAINT), 0, 1))
+        return Warp(xy, np.clip((coverage - COVERAGE_MARGIN) / (1 - 2 * COVERAGE_MARGIN), 0, 1))
 
-    def pairs(
+    def sample_correspondences(
         self, target: int, source: int, where: np.ndarray, count: int
     ) -> tuple[np.ndarray, np.ndarray]:
         """Some pixels of a frame that another one shows, and where.
@@ -128,27 +134,27 @@ class Warper:
         Returns:
             positions (n, 2) in both, x, y in pixels of the original video.
         """
-        size, region = self.reader.size, self.reader.region
+        size, region = self.predictor.size, self.predictor.region
         grid = pixel_centers(size, max(1, round(np.sqrt(size[0] * size[1] / count))))
-        x, y = region.original(grid).astype(int).reshape(-1, 2).T
+        x, y = region.to_original(grid).astype(int).reshape(-1, 2).T
         some = where[y, x].reshape(grid.shape[:2])
         here = grid[some]
         there, visibility = self._estimated(here, target, source)
         shown = visibility > 0.5
-        return region.original(here[shown]), region.original(there[shown])
+        return region.to_original(here[shown]), region.to_original(there[shown])
 
-    def reached(self, target: int, source: int, where: np.ndarray) -> np.ndarray:
+    def find_target_region(self, target: int, source: int, where: np.ndarray) -> np.ndarray:
         """(H, W) bool, the pixels of a frame that may lie in a part (H, W) of another one."""
-        size, region = self.reader.size, self.reader.region
-        grid = pixel_centers(size, COARSE * STEP)
+        size, region = self.predictor.size, self.predictor.region
+        grid = pixel_centers(size, SEARCH_GRID_FACTOR * GRID_STEP_PX)
         xy = grid + self._follow(target, source, grid, np.ones(grid.shape[:2], bool))[0]
-        part = _reduced(region.cut(where), size).astype(np.uint8)
-        near = cv2.dilate(part, np.ones((4 * COARSE * STEP + 1,) * 2, np.uint8))
+        part = _downsample_mask(region.crop(where), size).astype(np.uint8)
+        near = cv2.dilate(part, np.ones((4 * SEARCH_GRID_FACTOR * GRID_STEP_PX + 1,) * 2, np.uint8))
         x, y = np.moveaxis(xy - np.float32(0.5), -1, 0)
         found = cv2.remap(near, x, y, cv2.INTER_NEAREST, borderValue=0)
         found = cv2.dilate(found, np.ones((3, 3), np.uint8))
         found = cv2.resize(found, region.extent[::-1], interpolation=cv2.INTER_NEAREST)
-        return region.laid(found) > 0
+        return region.paste(found) > 0
 
     def _follow(
         self, target: int, source: int, grid: np.ndarray, where: np.ndarray
@@ -157,7 +163,7 @@ class Warper:
         (r, c) that they are seen there; nothing is known of those not `where` (r, c).
         """
         motion = np.zeros(grid.shape, np.float32)
-        odds = np.full(grid.shape[:2], UNKNOWN, np.float32)
+        odds = np.full(grid.shape[:2], MIN_LOGIT, np.float32)
         points = grid[where]
         if not len(points):
             return motion, odds
@@ -165,9 +171,9 @@ class Warper:
         if self.anchors:
             there, found = self._consensus(target, source).correct(points, there, visibility)
         else:
-            found = PRIOR + log_odds(visibility)
+            found = PRIOR_LOGIT + log_odds(visibility)
         there, known = self._pinned.correct(target, source, points, there)
-        found = (1 - np.abs(known)) * found - UNKNOWN * known
+        found = (1 - np.abs(known)) * found - MIN_LOGIT * known
         motion[where], odds[where] = there - points, found
         return motion, odds
 
@@ -175,53 +181,59 @@ class Warper:
         self, points: np.ndarray, target: int, source: int
     ) -> tuple[np.ndarray, np.ndarray]:
         """Positions (N, 2) in the source by field or flows, and the probability to be seen."""
-        reader = self.reader
-        if reader.field is None:
-            return reader.links.compose(target, source, points)
-        found = reader.follow(reader.region.queries_at(target, points), np.array([source]))
+        predictor = self.predictor
+        if predictor.field_predictor is None:
+            return predictor.flow_graph.compose(target, source, points)
+        found = predictor.field_predictor.predict(
+            predictor.region.make_queries(target, points), np.array([source])
+        )
         return found.xy[:, 0], found.visibility[:, 0]
 
 
-def _consensus(reader: Reader, anchors: Sequence[Anchors], target: int, source: int) -> Consensus:
+def _build_consensus(
+    predictor: TrackPredictor, anchors: Sequence[Anchors], target: int, source: int
+) -> MotionConsensus:
     """That of two frames, by the anchors nearest to the source."""
     nearest = min(anchors, key=lambda each: abs(each.frame - source))
-    return Consensus(reader, nearest, target, source)
+    return MotionConsensus(predictor, nearest, target, source)
 
 
-def _borders(motion: np.ndarray) -> np.ndarray:
+def _find_motion_boundaries(motion: np.ndarray) -> np.ndarray:
     """(h, w) bool, where the motion (h, w, 2) of a pixel and of its neighbours differs."""
     box = np.ones((3, 3), np.uint8)
-    return length(cv2.dilate(motion, box) - cv2.erode(motion, box)) > BORDER
+    return length(cv2.dilate(motion, box) - cv2.erode(motion, box)) > MOTION_BOUNDARY_PX
 
 
-def _edges(mask: np.ndarray) -> np.ndarray:
+def _find_outline(mask: np.ndarray) -> np.ndarray:
     """(h, w) bool, the pixels around the outlines of a mask, which STEP may have misplaced."""
-    box = np.ones((2 * (STEP // 2) + 1,) * 2, np.uint8)
+    box = np.ones((2 * (GRID_STEP_PX // 2) + 1,) * 2, np.uint8)
     values = mask.astype(np.uint8)
     return cv2.dilate(values, box) != cv2.erode(values, box)
 
 
-def _islands(mask: np.ndarray) -> np.ndarray:
+def _find_small_components(mask: np.ndarray) -> np.ndarray:
     """(h, w) bool, the separate parts of a mask that are too small to be seen so."""
     _, parts, found, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
-    small = found[:, cv2.CC_STAT_AREA] < ISLAND
+    small = found[:, cv2.CC_STAT_AREA] < MIN_VISIBLE_AREA_PX
     small[0] = False
     return small[parts]
 
 
-def _enlarged(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+def _upsample(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """Values of a grid of pixels at every pixel; motion is not mixed across its borders."""
     smooth = cv2.resize(values, size[::-1], interpolation=cv2.INTER_LINEAR)
     if values.ndim == 2:
         return smooth
     nearest = cv2.resize(values, size[::-1], interpolation=cv2.INTER_NEAREST)
     apart = cv2.resize(
-        _borders(values).astype(np.uint8), size[::-1], interpolation=cv2.INTER_NEAREST
+        _find_motion_boundaries(values).astype(np.uint8),
+        size[::-1],
+        interpolation=cv2.INTER_NEAREST,
     )
     return np.where(apart[..., None] > 0, nearest, smooth)
 
 
-def _reduced(mask: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+def _downsample_mask(mask: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """A mask at a smaller size, and a little larger than it is."""
     small = cv2.resize(mask.astype(np.float32), size[::-1], interpolation=cv2.INTER_AREA) > 0
     return cv2.dilate(small.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0

@@ -17,15 +17,16 @@ from typing import get_args
 
 import numpy as np
 
-from omni.core.tracks import Tracks, check_queries
+from omni.core.tracks import check_queries
 from omni.errors import OmniError
 from omni.evaluation.flow_tracks import DirectFlow, Method, trace
+from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["baseline"]
+__all__ = ["predict_baseline"]
 
 
-def baseline(
+def predict_baseline(
     store: Store,
     query_points: np.ndarray,
     method: Method,
@@ -58,7 +59,7 @@ def baseline(
         raise OmniError(f"baseline {method!r} is unknown: use one of {', '.join(get_args(Method))}")
     query_points = check_queries(query_points, store.num_frames, store.region)
     frames = np.rint(query_points[:, 0]).astype(int)
-    xy = store.region.processed(query_points[:, :0:-1])
+    xy = store.region.to_processing(query_points[:, :0:-1])
     found = trace(store, frames, xy, method, direct_flow, threshold)
     return _tracks(store, *found, frames, query_points)
 
@@ -73,14 +74,14 @@ def _tracks(
 ) -> Tracks:
     """What `trace` found, in the original video's pixels."""
     source, target = store.size, store.region.extent
-    xy = store.region.original(xy)
+    xy = store.region.to_original(xy)
     xy[np.arange(len(xy)), frames] = query_points[:, :0:-1]
     scale = np.float32(np.sqrt(target[0] * target[1] / (source[0] * source[1])))
     return Tracks(
         tracks=xy,
         visible=visible,
         visibility=visible.astype(np.float32),
-        trust=visible.astype(np.float32),
+        confidence=visible.astype(np.float32),
         sigma=np.minimum(sigma * scale, np.float32(max(target))),
         query_points=query_points,
         size=store.video_size,

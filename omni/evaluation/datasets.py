@@ -22,12 +22,20 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from omni.config.merging import digest
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.evaluation.truth import Truth, convert_tapvid, load_truth
+from omni.io.images.encoding import encode_image
 from omni.io.video.source import open_video
-from omni.runtime.files import make_folder, read_arrays, read_json, remove, replacing, write_atomic
+from omni.runtime.files import (
+    atomic_path,
+    make_folder,
+    read_arrays,
+    read_json,
+    remove,
+    write_atomic,
+)
+from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 
 __all__ = ["Clip", "load_clips", "resize_clip"]
@@ -109,7 +117,7 @@ def resize_clip(clip: Clip, size: tuple[int, int], cache: Path) -> Clip:
         images = (
             Image.fromarray(frame).resize(size[::-1], Image.Resampling.LANCZOS) for frame in video
         )
-        with replacing(frames) as temporary:
+        with atomic_path(frames) as temporary:
             _write_images(temporary, map(np.asarray, images))
     return replace(clip, frames=frames, masks=None)
 
@@ -192,7 +200,7 @@ def _unpack_npz(path: Path, video_file: Path, folder: Path) -> Clip:
         if "video" not in arrays:
             return Clip(path.stem, video_file, path, path)
         video, labels = _check_video(arrays["video"], str(path)), arrays.get("segmentation")
-        with replacing(folder) as temporary:
+        with atomic_path(folder) as temporary:
             _write_images(temporary / "frames", video)
             if labels is not None and labels.shape == video.shape[:3]:
                 _write_images(temporary / "masks", labels.astype(np.uint8))
@@ -205,7 +213,7 @@ def _unpack_pickled(path: Path, key: str, folder: Path, read: _PickleReader) -> 
         clip, where = read(path)[key], f"{path}, clip {key:.40}"
         if clip.video is None or not 0 < len(clip.video) == clip.points.shape[1]:
             raise OmniError(f"{where}: video must hold one image for each frame of points")
-        with replacing(folder) as temporary:
+        with atomic_path(folder) as temporary:
             if isinstance(clip.video, np.ndarray) and clip.video.ndim == 4:
                 _write_images(temporary / "frames", _check_video(clip.video, where))
                 size = clip.video.shape[1:3]
@@ -226,7 +234,7 @@ def _check_video(video: np.ndarray, where: str) -> np.ndarray:
 def _write_images(folder: Path, images: Iterable[np.ndarray]) -> None:
     folder.mkdir(parents=True)
     for t, image in enumerate(images):
-        Image.fromarray(image).save(folder / f"{t:05d}.png", compress_level=1)
+        (folder / f"{t:05d}.png").write_bytes(encode_image(image, ".png", compress_level=1))
 
 
 def _write_jpegs(folder: Path, frames: Iterable[bytes], where: str) -> tuple[int, int]:

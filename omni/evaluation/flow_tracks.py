@@ -15,7 +15,7 @@ import numpy as np
 
 from omni.geometry.coords import inside
 from omni.storage.store import Store
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 
 __all__ = ["DirectFlow", "Method", "trace"]
 
@@ -119,24 +119,24 @@ class _State:
         old_visible[better] = visible[better]
 
 
-class _Links(Links):
+class _Links(FlowGraph):
     """Stored links, plus direct flows computed on demand."""
 
     def __init__(self, store: Store, direct_flow: DirectFlow | None):
         super().__init__(store)
         self._direct_flow = direct_flow
-        connected = [self.stored(t, t + 1) for t in range(self.num_frames - 1)]
+        connected = [self.has_pair(t, t + 1) for t in range(self.num_frames - 1)]
         self._shot = np.cumsum([0, *(not value for value in connected)])
 
     def direct(self, source: int, target: int) -> bool:
         """Whether the direct flow is stored or can be computed; never across a cut."""
         computable = self._direct_flow and self._shot[source] == self._shot[target]
-        return bool(computable) or self.stored(source, target)
+        return bool(computable) or self.has_pair(source, target)
 
-    def fields(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
+    def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
         """Forward and backward flow of a pair, stored or computed."""
-        if self.stored(source, target):
-            return super().fields(source, target)
+        if self.has_pair(source, target):
+            return super().load_pair(source, target)
         assert self._direct_flow is not None
         forward = np.asarray(self._direct_flow(source, target), np.float32)
         return forward, np.asarray(self._direct_flow(target, source), np.float32)
@@ -147,7 +147,7 @@ class _Links(Links):
         while queue:
             frame = queue.popleft()
             for target in range(frame + step, self.num_frames if step > 0 else -1, step):
-                if target not in before and self.stored(frame, target):
+                if target not in before and self.has_pair(frame, target):
                     before[target] = frame
                     queue.append(target)
         return before
@@ -160,7 +160,7 @@ def _sweep(state: _State, links: _Links, method: Method, step: int, threshold: f
         paths = {int(frame): links.paths(int(frame), step) for frame in np.unique(state.frames)}
     for target in range(links.num_frames)[::step]:
         for source, rows in _sources(state, links, method, paths, target, step):
-            xy, error = links.follow(source, target, state.xy[source, rows])
+            xy, error = links.advect(source, target, state.xy[source, rows])
             link = _SIGMA[0] + _SIGMA[1] * error
             sigma = np.hypot(state.sigma[source, rows], link)
             visible = state.visible[source, rows] & (error < threshold) & inside(xy, links.size)
@@ -182,13 +182,13 @@ def _sources(
     if method != "direct":
         for gap in _GAPS if method == "mft" else (1,):
             source = target - step * gap
-            if 0 <= source < links.num_frames and links.stored(source, target):
+            if 0 <= source < links.num_frames and links.has_pair(source, target):
                 yield source, state.started(source, step)
     if method != "chain":
         earlier = state.frames[state.started(target - step, step)]
         for frame in np.unique(earlier).tolist():
             linked = method == "mft" and abs(target - frame) in _GAPS
-            if links.direct(frame, target) and not (linked and links.stored(frame, target)):
+            if links.direct(frame, target) and not (linked and links.has_pair(frame, target)):
                 yield frame, state.queried(frame)
             elif method == "direct" and target in paths[frame]:
                 yield paths[frame][target], state.queried(frame)

@@ -17,21 +17,21 @@ from typing import Any, Literal, get_args
 
 import numpy as np
 
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation.truth import Truth
 from omni.geometry.coords import inside, rescale
-from omni.geometry.covariance import deviations
+from omni.geometry.covariance import standard_deviations
+from omni.io.tracks.api import Tracks
 
 __all__ = [
-    "DISTANCES",
+    "THRESHOLDS_PX",
     "Mode",
     "delta",
     "evaluate",
     "format_scores",
     "jaccard",
     "occlusion_accuracy",
-    "queries",
+    "sample_queries",
     "scored_frames",
     "segment_delta",
     "sigma_calibration",
@@ -45,7 +45,7 @@ Mode = Literal["first", "strided", "given"]
 every fifth frame where a track is visible, all other frames count. given: the truth's own
 queries, all other frames count."""
 
-DISTANCES = (1, 2, 4, 8, 16)
+THRESHOLDS_PX = (1, 2, 4, 8, 16)
 """TAP-Vid's thresholds, pixels at 256 x 256."""
 
 _SCALE = (256, 256)
@@ -57,7 +57,7 @@ _TOLERANCE = 0.02
 def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     """Every metric that the truth allows, as a JSON-safe dict.
 
-    AJ, delta_avg, OA, TC, delta_D and jaccard_D for D in `DISTANCES` are taken at 256 x 256 scale
+    AJ, delta_avg, OA, TC, delta_D and jaccard_D for D in `THRESHOLDS_PX` are taken at 256 x 256 scale
     whatever the resolution; delta_3px and delta_seg at the truth's own. Joint annotations (a
     truth with `mask_area`) are no reliable source of visibility: AJ, jaccard, OA and visibility
     calibration are None for them.
@@ -73,12 +73,12 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
 
     Returns:
         The metrics named above, `sigma` (see `sigma_calibration`), `visibility` (see
-        `visibility_calibration`), `mode`, `queries` N and `scored` the number of entries.
+        `visibility_calibration`), `mode`, `sample_queries` N and `scored` the number of entries.
 
     Raises:
         OmniError: unknown mode, other queries or frames, positions that are not finite.
     """
-    truth = queries(truth, mode)
+    truth = sample_queries(truth, mode)
     _check(prediction, truth, mode)
     scored = scored_frames(truth.query_points, truth.tracks.shape[1], mode) & truth.annotated
     native = rescale(prediction.tracks.astype(np.float64), prediction.size, truth.size)
@@ -93,22 +93,22 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     }
     for name, subset in subsets.items():
         result[name] = _average(
-            {str(d): delta(small, small_true, subset, scored, d) for d in DISTANCES}
+            {str(d): delta(small, small_true, subset, scored, d) for d in THRESHOLDS_PX}
         )
     result["delta_3px"] = delta(native, true, truth.visible, scored, 3.0)
     result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
     own = rescale(true, truth.size, prediction.size)
     result["sigma"] = sigma_calibration(
-        prediction.tracks, deviations(prediction.covariance), own, scored & truth.visible
+        prediction.tracks, standard_deviations(prediction.covariance), own, scored & truth.visible
     )
     result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
     if truth.mask_area is not None:
-        unscored = ["AJ", "OA", "visibility", *subsets, *(f"jaccard_{d}" for d in DISTANCES)]
+        unscored = ["AJ", "OA", "visibility", *subsets, *(f"jaccard_{d}" for d in THRESHOLDS_PX)]
         result |= dict.fromkeys(unscored)
     return result
 
 
-def queries(truth: Truth, mode: Mode) -> Truth:
+def sample_queries(truth: Truth, mode: Mode) -> Truth:
     """Turn the truth into one row per query of `mode`; its `query_points` are what to track.
 
     Raises:
@@ -144,10 +144,10 @@ def format_scores(scores: dict[str, Any]) -> str:
     rows: list[list[float | str | None]] = [
         ["", *names],
         ["", *values],
-        ["within px", *DISTANCES],
+        ["within px", *THRESHOLDS_PX],
     ]
     for part in ("delta", "jaccard"):
-        rows.append([part, *(_percent(scores[f"{part}_{d}"]) for d in DISTANCES)])
+        rows.append([part, *(_percent(scores[f"{part}_{d}"]) for d in THRESHOLDS_PX)])
     lines = [f"mode {scores['mode']}: {scores['queries']} queries, {scores['scored']} entries"]
     lines += ["".join(f"{_text(cell):>11}" for cell in row).rstrip() for row in rows]
     sigma, seen = scores["sigma"], scores["visibility"] or {"brier": None, "ece": None}
@@ -172,10 +172,10 @@ def tap_vid(
     scored: np.ndarray,
 ) -> dict[str, float | None]:
     """AJ, delta_avg and OA with their parts, from positions at 256 x 256 scale."""
-    deltas = {f"delta_{d}": delta(predicted, true, visible, scored, d) for d in DISTANCES}
+    deltas = {f"delta_{d}": delta(predicted, true, visible, scored, d) for d in THRESHOLDS_PX}
     jaccards = {
         f"jaccard_{d}": jaccard(predicted, predicted_visible, true, visible, scored, d)
-        for d in DISTANCES
+        for d in THRESHOLDS_PX
     }
     return {
         "AJ": _average(jaccards),
@@ -333,7 +333,7 @@ def _check(prediction: Tracks, truth: Truth, mode: str) -> None:
         same = np.allclose(xy, expected[:, :0:-1], rtol=0, atol=_TOLERANCE)
         same = same and np.array_equal(np.rint(points[:, 0]), np.rint(expected[:, 0]))
     if not same:
-        source = f"omni.evaluation.metrics.queries(truth, {mode!r})"
+        source = f"omni.evaluation.metrics.sample_queries(truth, {mode!r})"
         raise OmniError(
             f"the prediction's {len(points)} query_points are not the {len(expected)} queries "
             f"of mode {mode!r}: track those of {'the truth' if mode == 'given' else source}"

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import ENTRY_BYTES, Tracks, frame_size
+from omni.core.tracks import ENTRY_BYTES, parse_frame_size
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
+from omni.io.tracks.api import Tracks
 from omni.runtime.files import read_arrays
 from omni.runtime.memory import require_memory
 
@@ -96,7 +97,7 @@ def load_prediction(path: Path | str, size: tuple[int, int] | None = None) -> Tr
         raise OmniError(f"{path} does not say how large the frames are: give --size HEIGHT,WIDTH")
     if "query_points" not in data and {"tracks", "visible"} <= data.keys():
         data["query_points"] = _first_seen(data["tracks"], data["visible"])
-    return Tracks.of_arrays(path, data)
+    return Tracks.from_arrays(path, data)
 
 
 _AXES = {"tracks": 3, "visibles": 2, "query_points": 2}
@@ -194,7 +195,7 @@ def _checked(
     query_points: np.ndarray | None = None,
     mask_area: np.ndarray | None = None,
 ) -> Truth:
-    size = frame_size(path, sides)
+    size = parse_frame_size(path, sides)
     given, annotated = annotated, np.ones(visible.shape, bool) if annotated is None else annotated
     if (
         tracks.ndim != 3

@@ -11,8 +11,8 @@ import torch
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
-from omni.runtime.files import check_archive, write_atomic
-from omni.runtime.memory import out_of_memory
+from omni.runtime.files import open_archive, write_atomic
+from omni.runtime.memory import is_out_of_memory
 
 __all__ = [
     "FORMAT_VERSION",
@@ -61,7 +61,7 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
     except OmniError:
         raise
     except Exception as error:  # a damaged file can fail anywhere in its readers
-        if out_of_memory(error):
+        if is_out_of_memory(error):
             raise
         raise DamagedError(f"{path} is damaged: delete it and run `omni fit` again") from None
     if type(version) is not int or version != FORMAT_VERSION:  # a tensor compares to a tensor
@@ -110,7 +110,7 @@ def load_field(
         field = Field(frames, config.model, config.render, device)
         field.load_state_dict(weights)
     except (RuntimeError, TypeError, ValueError, AttributeError) as error:
-        if out_of_memory(error):
+        if is_out_of_memory(error):
             raise
         raise damaged from None
     return field.to(device).eval(), config, step
@@ -150,7 +150,7 @@ def _check(path: Path) -> None:
     Raises:
         ValueError: damaged, compressed, or with references that no checkpoint of ours has.
     """
-    with check_archive(path) as archive:
+    with open_archive(path) as archive:
         for member in archive.infolist():
             if member.compress_type != zipfile.ZIP_STORED:
                 raise ValueError(f"{member.filename} is compressed")

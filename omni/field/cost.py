@@ -45,7 +45,7 @@ def estimate_fit_cost(config: Config, num_frames: int, device: torch.device) -> 
         for _ in range(3):
             start = time.perf_counter()
             cast = field.cast(times, xy)
-            loss = field.follow(cast, times + 1)[0].mean() + cast.composite_color().mean()
+            loss = field.map_rays(cast, times + 1)[0].mean() + cast.composite_color().mean()
             loss.backward()
             loss.item()  # waits for the device
             durations.append(time.perf_counter() - start)

@@ -38,11 +38,11 @@ def evaluate_held_out(
     """
     target = batch.target.float()
     rays = field.cast(batch.source.float(), normalize(batch.xy, size))
-    reached, _ = field.follow(rays, target)
+    reached, _ = field.map_rays(rays, target)
     landed = reached[..., :2]
     distance = (denormalize(landed, size) - batch.target_xy).norm(dim=-1)[batch.visible > 0]
     hidden = (batch.hidden > 0) & (landed.abs() < 1).all(-1)
-    nearest = field.seen_depth(target, landed) - occlusion_margin / 2
+    nearest = field.surface_depth(target, landed) - occlusion_margin / 2
     ahead = (reached[..., 2] < nearest)[hidden]
     if len(distance) == 0:
         distance = torch.zeros(1)

@@ -17,10 +17,10 @@ import cv2
 import numpy as np
 
 from omni.field.sampling import LongTracks
-from omni.geometry.coords import REFERENCE_SIDE, normalize, pixel_centers
+from omni.geometry.coords import REFERENCE_SIDE_PX, normalize, pixel_centers
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import map_in_order, slices
-from omni.storage.codec import EVIDENCE_BY_CODE, decode_flow
+from omni.runtime.threads import chunk_slices, map_in_order
+from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow
 from omni.storage.store import Store
 
 __all__ = ["find_layers"]
@@ -65,7 +65,7 @@ class _Steps(NamedTuple):
 
     points: np.ndarray
     motion: np.ndarray
-    seen: np.ndarray
+    visible: np.ndarray
 
 
 @dataclass(frozen=True)
@@ -79,18 +79,18 @@ class _Tracks:
     """
 
     points: np.ndarray
-    seen: np.ndarray
+    visible: np.ndarray
     pixels: np.ndarray
 
     def subset(self, chosen: np.ndarray) -> "_Tracks":
         """The tracks that are `chosen` (M,) bool."""
-        points, seen = (each.compress(chosen, axis=-1) for each in (self.points, self.seen))
+        points, seen = (each.compress(chosen, axis=-1) for each in (self.points, self.visible))
         return _Tracks(points, seen, self.pixels)
 
     def steps(self, gap: int) -> Iterator[_Steps]:
         """From every `gap`-th frame to the one `gap` later, block by block."""
-        points, seen = self.points[::gap], self.seen[::gap]
-        for some in slices(len(points) - 1, BLOCK):
+        points, seen = self.points[::gap], self.visible[::gap]
+        for some in chunk_slices(len(points) - 1, BLOCK):
             before, after = points[:-1][some], points[1:][some]
             motion = (after[:, :2] - before[:, :2]) * self.pixels
             yield _Steps(before, motion, seen[:-1][some] & seen[1:][some])
@@ -116,12 +116,12 @@ def find_layers(
     """
     whole = np.tile(np.eye(3), (store.num_frames, 1, 1))
     whole[:, :2] = motion
-    kept = np.flatnonzero(tracks.seen.sum(1).numpy() > 1)
+    kept = np.flatnonzero(tracks.visible.sum(1).numpy() > 1)
     kept = kept[:: max(1, len(kept) // ENOUGH_TRACKS)]
     if len(kept) <= layers:
         still = np.tile(np.eye(3, dtype=np.float32)[:2], (layers, store.num_frames, 1, 1))
         return still, np.full((store.num_frames, cells, cells), layers - 1, np.uint8)
-    seen = np.ascontiguousarray(tracks.seen.numpy()[kept].T > 0)
+    seen = np.ascontiguousarray(tracks.visible.numpy()[kept].T > 0)
 
     def positions(t: int) -> np.ndarray:
         return normalize(tracks.xy.numpy()[kept, t].astype(np.float64), store.size)
@@ -146,17 +146,17 @@ def find_layers(
 
 def _pixels(store: Store) -> np.ndarray:
     """Pixels `(2, 1)` per normalised unit, along x and y."""
-    return np.array(store.size, np.float32)[::-1, None] / 2 * (REFERENCE_SIDE / min(store.size))
+    return np.array(store.size, np.float32)[::-1, None] / 2 * (REFERENCE_SIDE_PX / min(store.size))
 
 
 def _means(tracks: _Tracks) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Mean step `(2, M)` and speed `(M,)`, pixels a frame, and place `(2, M)` of the tracks."""
-    step, speed = np.zeros(tracks.points[0, :2].shape), np.zeros(tracks.seen.shape[1])
+    step, speed = np.zeros(tracks.points[0, :2].shape), np.zeros(tracks.visible.shape[1])
     for _, motion, both in tracks.steps(1):
         step += motion.sum(0, np.float64, where=both[:, None])
         speed += np.linalg.norm(motion, axis=1).sum(0, np.float64, where=both)
-    count = np.maximum((tracks.seen[:-1] & tracks.seen[1:]).sum(0), 1)
-    place = tracks.points[:, :2].mean(0, np.float64, where=tracks.seen[:, None])
+    count = np.maximum((tracks.visible[:-1] & tracks.visible[1:]).sum(0), 1)
+    place = tracks.points[:, :2].mean(0, np.float64, where=tracks.visible[:, None])
     return step / count, speed / count, place
 
 
@@ -249,8 +249,8 @@ def _adjusted(maps: np.ndarray, tracks: _Tracks) -> np.ndarray:
     Alternately every track comes to rest where its frames put it, and every frame's map is fitted
     to those places. The map of the middle frame stays the identity.
     """
-    maps, blocks = maps.copy(), slices(len(maps), BLOCK)
-    weight = tracks.seen.astype(np.float64)
+    maps, blocks = maps.copy(), chunk_slices(len(maps), BLOCK)
+    weight = tracks.visible.astype(np.float64)
     for _ in range(ADJUSTMENTS):
         rest = np.zeros(tracks.points[0, :2].shape)
         for some in blocks:
@@ -260,7 +260,7 @@ def _adjusted(maps: np.ndarray, tracks: _Tracks) -> np.ndarray:
             placed = maps[some] @ tracks.points[some]
             apart = rest - placed[:, :2]
             squared = np.square(apart * (tracks.pixels / NOISE)).sum(1)
-            weight[some] = tracks.seen[some] / (1 + squared)
+            weight[some] = tracks.visible[some] / (1 + squared)
             maps[some, :2] += _fitted(placed, apart, weight[some]) @ maps[some]
     return np.linalg.inv(maps[len(maps) // 2]) @ maps
 
@@ -288,15 +288,15 @@ def _shown(
     pairs = pairs[np.isin(np.abs(targets[pairs] - t), (1, STRIDE))]
     motion = np.empty((len(pairs), 2, cells**2), np.float32)
     share, threshold = np.empty_like(motion[:, 0]), store.meta("evidence")["threshold"]
-    reliable = EVIDENCE_BY_CODE.valid & (EVIDENCE_BY_CODE.error <= threshold)
+    reliable = CONSISTENCY_BY_CODE.valid & (CONSISTENCY_BY_CODE.error <= threshold)
     for n, k in enumerate(pairs.tolist()):
         spacing = store.flow.spacing[k]
         code, flow = (
             each[k].take(rows // spacing, axis=0).take(columns // spacing, axis=1)
-            for each in (store.evidence, store.flow)
+            for each in (store.consistency, store.flow)
         )
         share[n] = reliable[code.ravel()]
-        motion[n] = decode_flow(flow.reshape(-1, 2).T) * (REFERENCE_SIDE / min(store.size))
+        motion[n] = decode_flow(flow.reshape(-1, 2).T) * (REFERENCE_SIDE_PX / min(store.size))
     share /= share.sum(0) + 1e-6
     steps = (np.linalg.inv(maps[:, targets[pairs]]) @ maps[:, t, None] - np.eye(3))[..., :2, :]
     place = np.clip((xy + 1) * cells / 2, 0, cells - 1).astype(int)
@@ -307,7 +307,7 @@ def _shown(
         column, row = place[label == p].T
         free[row, column] = 0
         far = cv2.distanceTransform(free, cv2.DIST_L2, 5) if len(row) else 4.0 * cells
-        near = np.minimum(far * (REFERENCE_SIDE / cells) / REACH, 2 * CAP)
+        near = np.minimum(far * (REFERENCE_SIDE_PX / cells) / REACH, 2 * CAP)
         cost = cv2.blur(error.reshape(cells, cells), (3, 3)) + near
         np.maximum(shown, (cost < least) * np.uint8(p), out=shown)  # p exceeds all before it
         np.minimum(least, cost, out=least)

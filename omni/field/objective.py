@@ -52,7 +52,7 @@ class Objective:
         config = self.config.loss
         source, target = batch.source.float(), batch.target.float()
         rays = field.cast(source, normalize(batch.xy, self.size), jitter)
-        reached, mapped = field.follow(rays, target)
+        reached, mapped = field.map_rays(rays, target)
         predicted = denormalize(reached[..., :2], self.size)
         residual, color = predicted - batch.target_xy, rays.composite_color()
         terms = {

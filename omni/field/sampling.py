@@ -15,9 +15,9 @@ import torch
 from torch import Tensor
 
 from omni.config import SamplingConfig
-from omni.core.records import Rows
+from omni.core.records import ArrayRecord
 from omni.field.schedules import max_frame_gap
-from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_evidence
+from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
 from omni.storage.store import Store
 
 __all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
@@ -45,7 +45,7 @@ PATCH_RADIUS = 1
 
 
 @dataclass
-class Batch(Rows):
+class Batch(ArrayRecord):
     """K frame pairs with N measured correspondences each; raster pixels, processing resolution.
 
     Attributes:
@@ -70,7 +70,7 @@ class Batch(Rows):
 
 
 @dataclass
-class LongTracks(Rows):
+class LongTracks(ArrayRecord):
     """Tracks as correspondences between any two frames; raster pixels, processing size.
 
     Attributes:
@@ -79,7 +79,7 @@ class LongTracks(Rows):
 
     xy: Tensor
     sigma: Tensor
-    seen: Tensor
+    visible: Tensor
 
     def to(self, device: torch.device) -> "LongTracks":
         """The same tracks on a device."""
@@ -113,7 +113,7 @@ class CorrespondenceSampler:
         self.height, self.width = store.size
         self.halvings = 0
         # Frames first: the loss reads them too, where an update is captured.
-        arrays = [store.frames, store.evidence.values, store.flow.values]
+        arrays = [store.frames, store.consistency.values, store.flow.values]
         if store.chained is not None:
             arrays.append(store.chained.values)
         self.frames, self.evidence, self.flow, *chained = _resident(arrays, device)
@@ -150,7 +150,7 @@ class CorrespondenceSampler:
         flows = self._draw_flows(pairs - from_tracks, max_gap)
         if not from_tracks:
             return flows
-        return Batch.joined([flows, self._draw_tracks(from_tracks)])
+        return Batch.concatenate([flows, self._draw_tracks(from_tracks)])
 
     def _draw_flows(self, pairs: int, max_gap: float) -> Batch:
         config = self.config
@@ -168,11 +168,11 @@ class CorrespondenceSampler:
         """Random pairs of frames, and tracks visible in both."""
         tracks, points = self.tracks, self.config.points
         assert tracks is not None
-        frames = tracks.seen.shape[1]
+        frames = tracks.visible.shape[1]
         ends = torch.randint(frames, (2, pairs), generator=self.generator, device=self.device)
         # Never the same frame twice.
         ends[1] = (ends[0] + 1 + ends[1] % (frames - 1)) % frames
-        both = tracks.seen[:, ends[0]] * tracks.seen[:, ends[1]]
+        both = tracks.visible[:, ends[0]] * tracks.visible[:, ends[1]]
         chance = both.T + 1e-9
         index = torch.multinomial(chance, points, replacement=True, generator=self.generator)
         source, target = ends
@@ -321,7 +321,7 @@ class CorrespondenceSampler:
 
     def _weights(self, k: Tensor, x: Tensor, y: Tensor, held_out: bool) -> tuple[Tensor, Tensor]:
         """Visible and hidden weights `(K, N)` of candidate pixels, from one side of the split."""
-        evidence = unpack_evidence(self._values(self.evidence, k, x, y))
+        evidence = unpack_consistency(self._values(self.evidence, k, x, y))
         side = _held_out(k[:, None], x, y, self.config.held_out) == held_out
         visible = side & evidence.valid & (evidence.error <= self.threshold)
         if self.chained is not None:
@@ -336,7 +336,7 @@ class CorrespondenceSampler:
     def _batch(self, k: Tensor, x: Tensor, y: Tensor, visible: Tensor, hidden: Tensor) -> Batch:
         source, target = self.pairs[k].unbind(-1)
         code = self._values(self.flow, k, x, y)
-        error = unpack_evidence(self._values(self.evidence, k, x, y)).error
+        error = unpack_consistency(self._values(self.evidence, k, x, y)).error
         if self.chained is not None:
             chained = self._values(self.chained, k, x, y)
             code = torch.where(chained == NO_FLOW, code, chained)
@@ -392,7 +392,7 @@ def _normalized(weights: Tensor) -> Tensor:
 def _reliable_share(store: Store, threshold: float) -> Tensor:
     """(K,) share of reliable pixels of each pair, from every 4th row and column of its map."""
     shares = np.zeros(len(store.pairs))
-    for k, code in enumerate(store.evidence):
-        evidence = unpack_evidence(code[::4, ::4])
+    for k, code in enumerate(store.consistency):
+        evidence = unpack_consistency(code[::4, ::4])
         shares[k] = (evidence.valid & (evidence.error <= threshold)).mean()
     return torch.from_numpy(shares)

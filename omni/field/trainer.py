@@ -13,7 +13,7 @@ from torch import Tensor
 from tqdm import tqdm
 
 from omni.config import Config
-from omni.config.merging import digest, to_dict
+from omni.config.merging import to_dict
 from omni.errors import DamagedError
 from omni.field.checkpoint import is_count, load_checkpoint, restore_optimizer, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT, MEASURES, evaluate_held_out, has_failed
@@ -25,31 +25,32 @@ from omni.field.optimizer import make_optimizer
 from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks
 from omni.field.schedules import learning_rate
 from omni.field.update import CapturedUpdate, Update, term_weights
-from omni.preprocess.global_motion import global_motion
-from omni.runtime.memory import out_of_memory
+from omni.preprocess.global_motion import estimate_global_motion
+from omni.runtime.hashing import digest
+from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
-from omni.runtime.signals import Interrupted, stop_signals
+from omni.runtime.signals import Interrupted, handle_stop_signals
 from omni.storage.lock import require_lock
 from omni.storage.store import Store
 
-__all__ = ["Trainer", "fit_progress", "has_same_frames", "is_same_fit"]
+__all__ = ["Trainer", "read_fit_progress", "has_same_frames", "is_same_fit"]
 
 log = logging.getLogger(__name__)
 
-HELD_OUT = 8192
+NUM_HELD_OUT = 8192
 """Held-out correspondences that each evaluation measures."""
 
 MAX_ROLLBACKS = 3
 """The fit ends when it would have to roll back once more."""
 
-LOG_EVERY, IMAGE_EVERY = 50, 1000
+LOG_INTERVAL_STEPS, IMAGE_EVERY = 50, 1000
 """Steps between summaries of scalars, and of images."""
 
 RESTART_AT = 0.2
 """Share of the steps after which a failed fit is started anew, once."""
 
 
-_NOT_OF_THE_FIT = ("data", "flow", "descriptors", "output", "device", "threads")
+_NOT_OF_THE_FIT = ("data", "flow", "descriptors", "tracking", "output", "device", "threads")
 """Settings that a fit does not depend on, but through what is in the store."""
 
 
@@ -80,7 +81,7 @@ def has_same_frames(state: dict[str, Any], store: Store) -> bool:
     return not isinstance(key, str) or key == store.manifest["stages"]["frames"]["key"]
 
 
-def fit_progress(
+def read_fit_progress(
     checkpoint: Path, store: Store, config: Config, imported: str = ""
 ) -> tuple[int, bool]:
     """Step that the fit of these inputs and settings has reached, and whether it is finished."""
@@ -129,7 +130,7 @@ class Trainer:
         self.generator = torch.Generator(device).manual_seed(config.seed)
         self.field = self._new_field(config.seed)
         # In a long video this takes minutes, and a checkpoint would replace all that it finds.
-        if not fit_progress(checkpoint, store, config, imported)[0]:
+        if not read_fit_progress(checkpoint, store, config, imported)[0]:
             self._initialise()
         self.sampler = CorrespondenceSampler(
             store,
@@ -144,7 +145,7 @@ class Trainer:
         self.history: list[dict[str, float]] = []
         self.objective = Objective(config, self.sampler, store.size, store.num_frames)
         self.update, self._left_out = self._new_update(), torch.zeros((), device=device)
-        self.held_out = self.sampler.held_out(HELD_OUT, seed=config.seed)
+        self.held_out = self.sampler.held_out(NUM_HELD_OUT, seed=config.seed)
         self._stop_signal: int | None = None
 
     def run(self) -> None:
@@ -154,11 +155,14 @@ class Trainer:
             Interrupted: on a stop signal, after saving.
             OmniError: the checkpoint cannot be written, or another process has taken the run over.
         """
-        self._good = self._resume() or self.state()
+        self._last_good_state = self._resume() or self.state()
         if self.finished:
             return
         saved, last = time.monotonic(), self.config.optim.steps
-        with stop_signals(self._note_signal), progress_bar("fit", last, self.step, "steps") as bar:
+        with (
+            handle_stop_signals(self._note_signal),
+            progress_bar("fit", last, self.step, "steps") as bar,
+        ):
             while not self.finished and not self._is_stopped():
                 self._advance(bar)
                 if time.monotonic() - saved > self.config.optim.checkpoint_seconds:
@@ -193,7 +197,7 @@ class Trainer:
             return
         self.step += 1
         bar.update()
-        if self.step % LOG_EVERY == 0:
+        if self.step % LOG_INTERVAL_STEPS == 0:
             values = {f"loss/{name}": float(value.detach()) for name, value in terms.items()}
             for group in self.optimizer.param_groups:
                 values[f"lr/{group['name']}"] = float(group["lr"])
@@ -210,7 +214,7 @@ class Trainer:
             if self._needs_restart(result):
                 self._restart(result)
                 bar.n = self.step
-            self._good = self.state()
+            self._last_good_state = self.state()
         if self.step % IMAGE_EVERY == 0 and not self.finished:
             self.on_images(self)
 
@@ -220,7 +224,7 @@ class Trainer:
         try:
             done = self._apply_batch(fraction)
         except Exception as error:
-            if not out_of_memory(error) or self.sampler.batch_pairs == 1:
+            if not is_out_of_memory(error) or self.sampler.batch_pairs == 1:
                 raise
             done = None
         if done is None:  # outside the handler: the error would hold on to the memory
@@ -250,7 +254,7 @@ class Trainer:
     def _waits_for_the_device(self) -> bool:
         """Whether the host looks at results after this step: always where that costs nothing."""
         optim, step = self.config.optim, self.step + 1
-        cadences = LOG_EVERY, optim.evaluate_every, optim.steps
+        cadences = LOG_INTERVAL_STEPS, optim.evaluate_every, optim.steps
         return self.device.type == "cpu" or any(step % cadence == 0 for cadence in cadences)
 
     def _new_update(self) -> Update | CapturedUpdate:
@@ -332,7 +336,7 @@ class Trainer:
             OmniError: it cannot be written, or another process has taken the run over.
         """
         require_lock(self.path.parent)
-        save_checkpoint(self.path, {**self.state(), "good": self._good})
+        save_checkpoint(self.path, {**self.state(), "good": self._last_good_state})
 
     def _resume(self) -> dict[str, Any] | None:
         """Continue a checkpoint of the same fit; returns the last good state stored with it."""
@@ -352,7 +356,7 @@ class Trainer:
                 self._restore(part)
             return good
         except Exception as error:  # a crafted state can fail anywhere in its readers
-            if out_of_memory(error):
+            if is_out_of_memory(error):
                 raise
             raise DamagedError(
                 f"{self.path} does not fit itself: delete it and run again"
@@ -390,7 +394,7 @@ class Trainer:
         """Return to the last good state with half the learning rate."""
         rollbacks, rate = self.rollbacks + 1, self.rate / 2
         log.warning("not finite at step %d: back to the last good state", self.step)
-        self._restore(self._good)
+        self._restore(self._last_good_state)
         self.rollbacks, self.rate = rollbacks, rate
         # Otherwise the same batch would be drawn again.
         self.generator.manual_seed(self.config.seed + 1000003 * rollbacks)
@@ -423,7 +427,7 @@ class Trainer:
     def _initialise(self) -> None:
         """Initialize the global motion and, if the field has a layer map, the motion layers."""
         config, store, field = self.config, self.store, self.field
-        motion = global_motion(store, config.flow.cycle_threshold)
+        motion = estimate_global_motion(store, config.flow.cycle_threshold)
         field.motion.matrices.copy_(torch.from_numpy(motion))
         if field.surface is not None and field.planes is not None and self.tracks is not None:
             planes, cells = config.model.planes, config.model.surface

@@ -17,7 +17,7 @@ from omni.field.model.field import Field
 from omni.field.objective import Objective
 from omni.field.sampling import Batch
 from omni.field.schedules import ramp
-from omni.runtime.memory import out_of_memory
+from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["CapturedUpdate", "Update", "term_weights"]
 
@@ -122,7 +122,7 @@ class CapturedUpdate:
     def __init__(self, update: Update):
         self.update = update
         self._graph: torch.cuda.CUDAGraph | None = None
-        self.refused = False
+        self.capture_failed = False
 
     def __call__(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
@@ -130,12 +130,12 @@ class CapturedUpdate:
         """As an `Update`; what it returns is overwritten by the next call."""
         arguments = batch, jitter, weights, rate
         with torch.cuda.device(jitter.device):  # streams and graphs are of the present one
-            if self.refused:
+            if self.capture_failed:
                 return self.update(*arguments)
             if self._graph is None or self._batch.visible.shape != batch.visible.shape:
                 self._graph = None  # whose memory the next one needs
                 if not self._agrees(batch, jitter, weights):
-                    self._graph, self.refused = None, True
+                    self._graph, self.capture_failed = None, True
                     return self.update(*arguments)
             return self._replay(*arguments)
 
@@ -169,7 +169,7 @@ class CapturedUpdate:
                 motions.append(self._motion_since(before))
         except RuntimeError as error:  # whatever an operation has against being captured
             torch.cuda.synchronize()
-            if out_of_memory(error):  # it is tried again with smaller batches
+            if is_out_of_memory(error):  # it is tried again with smaller batches
                 raise
             log.info("updates are not captured as a CUDA graph: %s", error)
             return False

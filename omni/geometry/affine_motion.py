@@ -8,18 +8,18 @@ from functools import cached_property
 import numpy as np
 import torch
 
-from omni.geometry.coords import Region, denormalize, normalize
+from omni.geometry.coords import denormalize, normalize
 from omni.geometry.frame_weights import frame_weights
-from omni.geometry.splines import catmull_rom_weights, table_at
+from omni.geometry.splines import catmull_rom_weights, evaluate_spline
 
-__all__ = ["Camera"]
+__all__ = ["GlobalAffineMotion"]
 
 
-class Camera:
+class GlobalAffineMotion:
     """Per-frame affine maps from each frame to one stabilised plane.
 
     Args:
-        maps: (T, 2, 3) in normalised coordinates, see `omni.preprocess.global_motion.global_motion`.
+        maps: (T, 2, 3) in normalised coordinates, see `omni.preprocess.global_motion.estimate_global_motion`.
         size: (h, w) processing size.
     """
 
@@ -34,10 +34,10 @@ class Camera:
         steps = np.linalg.solve(maps, np.concatenate([maps[:1], maps[:-1]])) @ corners - corners
         return frame_weights(denormalize(steps[:, :2].mT.cumsum(0), self.size), self.size)
 
-    def part(self, frames: slice) -> "Camera":
+    def subset(self, frames: slice) -> "GlobalAffineMotion":
         """The motion in consecutive frames, on the plane of the one in their middle."""
         maps = _square(self.maps[frames])
-        return Camera(np.linalg.solve(maps[len(maps) // 2], maps)[:, :2], self.size)
+        return GlobalAffineMotion(np.linalg.solve(maps[len(maps) // 2], maps)[:, :2], self.size)
 
     def stabilize(self, xy: np.ndarray, start: int = 0) -> np.ndarray:
         """Positions `(N, M, 2)` in consecutive frames from `start`, on the stabilised plane."""
@@ -47,24 +47,24 @@ class Camera:
         """Positions `(N, M, 2)` on the stabilised plane, in the frames of `(M,)` real times."""
         moments = torch.as_tensor(np.asarray(times, np.float64))
         weights = catmull_rom_weights(moments, len(self.maps))
-        maps = table_at(torch.from_numpy(self.maps), *weights).numpy()
+        maps = evaluate_spline(torch.from_numpy(self.maps), *weights).numpy()
         return self._mapped(xy, np.linalg.inv(_square(maps))[:, :2]).astype(np.float32)
 
-    def maps_to(self, frame: int, region: Region) -> np.ndarray:
+    def maps_to(self, frame: int, corner: tuple[int, int], extent: tuple[int, int]) -> np.ndarray:
         """Maps `(T, 2, 3)` of pixels of every frame to where `frame` shows the same background.
 
         Args:
             frame: counted from 0.
             region: that the motion was found in; the pixels are those of its video.
         """
-        (height, width), (x, y) = region.extent, region.corner
+        (height, width), (x, y) = extent, corner
         unit = np.array(
             [[2 / width, 0, -1 - 2 * x / width], [0, 2 / height, -1 - 2 * y / height], [0, 0, 1]]
         )
         maps = _square(self.maps)
         return (np.linalg.inv(unit) @ np.linalg.inv(maps[frame]) @ maps @ unit)[:, :2]
 
-    def offsets(self, offset: np.ndarray, frames: np.ndarray) -> np.ndarray:
+    def propagate_offsets(self, offset: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """Offsets `(N, C, 2)` between points of `frames` (N,) in every frame, `(N, T, C, 2)`
         pixels.
 

@@ -13,7 +13,6 @@ Sizes are always `(height, width)`. Queries are `(t, y, x)` as in TAP-Vid; time 
 Functions of an `Array` accept numpy and torch arrays and return the same kind.
 """
 
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import TypeVar
 
@@ -25,27 +24,26 @@ from torch import Tensor
 
 __all__ = [
     "Array",
-    "REFERENCE_SIDE",
-    "Region",
+    "REFERENCE_SIDE_PX",
     "as_complex",
     "denormalize",
     "grid_queries",
     "inside",
     "length",
-    "mapped",
+    "transform_points",
     "normalize",
     "pixel_centers",
     "processing_size",
     "rescale",
     "resize_frame",
     "sample_image",
-    "turned",
+    "rotate_and_scale",
 ]
 
 Array = TypeVar("Array", np.ndarray, Tensor)
 """numpy or torch: results are of the kind of the argument."""
 
-REFERENCE_SIDE = 256
+REFERENCE_SIDE_PX = 256
 """Short side in pixels at which lengths are measured that do not depend on a video's size."""
 
 SMALL = 0.75
@@ -62,7 +60,7 @@ def processing_size(size: tuple[int, int], short_side: int) -> tuple[int, int]:
     >>> processing_size((480, 854), 256), processing_size((120, 160), 384)
     ((256, 455), (240, 320))
     """
-    smaller, least = min(size), min(REFERENCE_SIDE, short_side)
+    smaller, least = min(size), min(REFERENCE_SIDE_PX, short_side)
     if smaller > short_side > 0:
         ratio = short_side / smaller
     elif smaller < SMALL * least:
@@ -92,7 +90,7 @@ def rescale(xy: Array, source: tuple[int, int], target: tuple[int, int]) -> Arra
     >>> rescale(np.array([427.0, 240.0]), (480, 854), (240, 427)).tolist()
     [213.5, 120.0]
     """
-    return xy * _like(xy, (target[1] / source[1], target[0] / source[0]))
+    return xy * constant_like(xy, (target[1] / source[1], target[0] / source[0]))
 
 
 def normalize(xy: Array, size: tuple[int, int]) -> Array:
@@ -101,7 +99,7 @@ def normalize(xy: Array, size: tuple[int, int]) -> Array:
     >>> normalize(np.array([0.0, 50.0]), (50, 100)).tolist()
     [-1.0, 1.0]
     """
-    return xy * _like(xy, (2 / size[1], 2 / size[0])) - 1
+    return xy * constant_like(xy, (2 / size[1], 2 / size[0])) - 1
 
 
 def denormalize(xy: Array, size: tuple[int, int]) -> Array:
@@ -110,7 +108,7 @@ def denormalize(xy: Array, size: tuple[int, int]) -> Array:
     >>> denormalize(np.array([-1.0, 1.0]), (50, 100)).tolist()
     [0.0, 50.0]
     """
-    return (xy + 1) * _like(xy, (size[1] / 2, size[0] / 2))
+    return (xy + 1) * constant_like(xy, (size[1] / 2, size[0] / 2))
 
 
 def inside(xy: Array, size: tuple[int, int]) -> Array:
@@ -142,7 +140,7 @@ def as_complex(xy: np.ndarray) -> np.ndarray:
     return np.ascontiguousarray(xy, np.float32).view(np.complex64)[..., 0]
 
 
-def turned(offset: np.ndarray, turn: np.ndarray) -> np.ndarray:
+def rotate_and_scale(offset: np.ndarray, turn: np.ndarray) -> np.ndarray:
     """Offsets `(..., C, 2)` turned and scaled by similarities `(...)`, the factors of `x + iy`.
 
     >>> turned(np.array([[1, 2]]), np.array(1j)).tolist()
@@ -152,7 +150,7 @@ def turned(offset: np.ndarray, turn: np.ndarray) -> np.ndarray:
     return np.stack([product.real, product.imag], -1)
 
 
-def mapped(matrices: np.ndarray, xy: np.ndarray) -> np.ndarray:
+def transform_points(matrices: np.ndarray, xy: np.ndarray) -> np.ndarray:
     """Positions (..., 2) by matrices (3, 3), or (..., T, 2) by matrices (T, 3, 3).
 
     >>> mapped(np.diag([2.0, 2.0, 1.0]), np.array([3.0, 4.0])).tolist()
@@ -186,72 +184,6 @@ def grid_queries(size: tuple[int, int], frame: float, stride: int) -> np.ndarray
     return np.concatenate([np.full((len(xy), 1), frame, np.float32), xy[:, ::-1]], axis=1)
 
 
-@dataclass(frozen=True)
-class Region:
-    """The part of a video's frames that is processed, and at which size.
-
-    Attributes:
-        video: (H, W) of the frames, of whose raster pixels public results are.
-        corner: (x, y) of the part in them, whole pixels.
-        extent: (H', W') of the part.
-        size: (h, w) at which it is processed.
-
-    >>> part = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
-    >>> part.processed(np.array([900.0, 500.0])).tolist()
-    [50.0, 50.0]
-    >>> part.queries_at(7, np.array([[50.0, 50.0]])).tolist()
-    [[7.0, 500.0, 900.0]]
-    """
-
-    video: tuple[int, int]
-    corner: tuple[int, int]
-    extent: tuple[int, int]
-    size: tuple[int, int]
-
-    @property
-    def scale(self) -> float:
-        """Processing pixels for one pixel of the video."""
-        return self.size[0] / self.extent[0]
-
-    def processed(self, xy: Array) -> Array:
-        """Positions `(..., 2)` in the video as those at the processing resolution."""
-        return rescale(xy - _like(xy, self.corner), self.extent, self.size)
-
-    def original(self, xy: Array) -> Array:
-        """Inverse of `processed`."""
-        return rescale(xy, self.size, self.extent) + _like(xy, self.corner)
-
-    def position_of(self, queries: np.ndarray) -> np.ndarray:
-        """Positions `(N, 2)` float32 at the processing resolution of queries `(N, 3)` t, y, x."""
-        return self.processed(queries[:, :0:-1]).astype(np.float32)
-
-    def queries_at(self, frame: float, xy: np.ndarray) -> np.ndarray:
-        """Inverse of `position_of`, in one frame."""
-        return np.insert(self.original(xy)[:, ::-1], 0, frame, axis=1).astype(np.float32)
-
-    def contains(self, xy: np.ndarray) -> np.ndarray:
-        """`(...)` bool: positions `(..., 2)` in the video that lie in the part, edges included."""
-        return inside(xy - _like(xy, self.corner), self.extent)
-
-    def queries(self, frame: float, stride: int) -> np.ndarray:
-        """Those of `grid_queries` on the part alone, in pixels of the video."""
-        shift = np.array((0, *self.corner[::-1]), np.float32)
-        return grid_queries(self.extent, frame, stride) + shift
-
-    def cut(self, picture: np.ndarray) -> np.ndarray:
-        """The part `(H', W', ...)` of a picture `(H, W, ...)`."""
-        (x, y), (height, width) = self.corner, self.extent
-        return picture[y : y + height, x : x + width]
-
-    def laid(self, part: np.ndarray, around: float = 0) -> np.ndarray:
-        """A picture `(H, W, ...)` that is `part` `(H', W', ...)` where that lies."""
-        if self.extent == self.video:
-            return part
-        whole = np.full((*self.video, *part.shape[2:]), around, part.dtype)
-        self.cut(whole)[:] = part
-        return whole
-
-
 def sample_image(image: Tensor, xy: Tensor) -> Tensor:
     """Bilinear samples of one image at raster points, clamped to the border pixels.
 
@@ -269,7 +201,7 @@ def sample_image(image: Tensor, xy: Tensor) -> Tensor:
     return sampled[0, :, 0].T
 
 
-def _like(array: Array, values: tuple[float, float]) -> Array:
+def constant_like(array: Array, values: tuple[float, float]) -> Array:
     if isinstance(array, Tensor):
         return _constant(values, array.dtype, array.device)
     return np.asarray(values, dtype=np.asarray(array).dtype)

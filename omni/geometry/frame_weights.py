@@ -8,9 +8,9 @@ Letters: T frames.
 
 import numpy as np
 
-from omni.geometry.coords import REFERENCE_SIDE, length
+from omni.geometry.coords import REFERENCE_SIDE_PX, length
 
-__all__ = ["frame_weights", "frames_since", "spread_frames"]
+__all__ = ["frame_weights", "weighted_time_offsets", "sample_weighted_frames"]
 
 NOISE, MOVING = 0.05, 0.3
 """Pixels a frame, at a short side of 256, up to which points rest, and from which they move."""
@@ -32,12 +32,12 @@ def frame_weights(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """
     times = np.arange(xy.shape[-3])
     before, after = (xy.take(times + step, -3, mode="clip") for step in (-SPAN, SPAN))
-    speed = length(after - before).mean(-1) * (REFERENCE_SIDE / min(size) / (2 * SPAN))
+    speed = length(after - before).mean(-1) * (REFERENCE_SIDE_PX / min(size) / (2 * SPAN))
     rests = ((MOVING - speed) / (MOVING - NOISE)).clip(0, 1)
     return (1 - rests + rests / np.maximum(rests.sum(-1, keepdims=True), 1)).astype(np.float32)
 
 
-def frames_since(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
+def weighted_time_offsets(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
     """Time `(N, T)` from `frames` (N,) to every frame, as the sum of the weights `(N, T)` between.
 
     >>> frames_since(np.array([[1, 1, 0.25, 0.25, 1]]), np.array([1])).tolist()
@@ -47,7 +47,7 @@ def frames_since(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
     return passed - passed[np.arange(len(frames)), frames, None]
 
 
-def spread_frames(weights: np.ndarray, count: int) -> np.ndarray:
+def sample_weighted_frames(weights: np.ndarray, count: int) -> np.ndarray:
     """At most `count` frames, from the first to the last, at equal intervals of weights `(T,)`.
 
     >>> spread_frames(np.array([0.1, 0.1, 0.1, 0.1, 1, 1]), 3).tolist()

@@ -12,7 +12,7 @@ __all__ = [
     "catmull_rom_weights",
     "num_control_points",
     "piecewise_linear",
-    "table_at",
+    "evaluate_spline",
 ]
 
 
@@ -80,7 +80,7 @@ def catmull_rom_weights(times: Tensor, num_frames: int) -> tuple[Tensor, Tensor]
     return index.clamp(0, num_frames - 1), weights
 
 
-def table_at(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
+def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     """Weighted rows `(B, ...)` of a `(C, ...)` table for `(B, 4)` indices and weights.
 
     >>> table = torch.tensor([0.0, 10.0, 20.0])[:, None]

@@ -11,19 +11,19 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
-from PIL import Image
 
 from omni.errors import OmniError
-from omni.io.video.images import read_image
-from omni.runtime.files import crc32_of, make_folder, read_json, replacing, write_atomic
+from omni.io.images.encoding import write_png
+from omni.io.images.reading import read_image
+from omni.runtime.files import atomic_path, file_crc32, make_folder, read_json, write_atomic
 
-__all__ = ["best_labels", "check_labels_unedited", "write_labelled"]
+__all__ = ["read_best_labeled_frame", "check_labels_unedited", "write_labeled_frames"]
 
 _CHECKSUM_FILE = ".omni-checksums.json"
 
 
 def check_labels_unedited(project: Path, video: str) -> None:
-    """Check that any label tables that `write_labelled` would replace are its own, unchanged.
+    """Check that any label tables that `write_labeled_frames` would replace are its own, unchanged.
 
     Raises:
         OmniError: A table was created or edited by another program.
@@ -32,14 +32,14 @@ def check_labels_unedited(project: Path, video: str) -> None:
     checksums = read_json(folder / _CHECKSUM_FILE)
     for suffix in (".csv", ".h5"):
         path = folder / f"CollectedData_{_scorer(project)}{suffix}"
-        if path.is_file() and not (isinstance(checksums, list) and crc32_of(path) in checksums):
+        if path.is_file() and not (isinstance(checksums, list) and file_crc32(path) in checksums):
             raise OmniError(
                 f"{path} holds labels that omni did not write: move them, or choose another "
                 "project with -o"
             )
 
 
-def write_labelled(
+def write_labeled_frames(
     project: Path,
     video: str,
     pictures: Mapping[int, np.ndarray],
@@ -70,19 +70,18 @@ def write_labelled(
     make_folder(folder)
     for t, picture in pictures.items():
         name = f"img{t:0{max(4, len(str(max(pictures))))}d}.png"
-        with replacing(folder / name) as temporary:
-            Image.fromarray(picture).save(temporary, "PNG")
+        write_png(folder / name, picture)
         rows.append(("labeled-data", video, name))
     levels = [[scorer], list(names), ["x", "y"]]
     columns = pd.MultiIndex.from_product(levels, names=["scorer", "bodyparts", "coords"])
     values = (xy - 0.5).reshape(len(rows), -1).astype(float)
     table = pd.DataFrame(values, pd.MultiIndex.from_tuples(rows), columns)
     path = folder / f"CollectedData_{scorer}.csv"
-    with replacing(path) as temporary:
+    with atomic_path(path) as temporary:
         table.to_csv(temporary)
-    with replacing(path.with_suffix(".h5")) as temporary:
+    with atomic_path(path.with_suffix(".h5")) as temporary:
         table.to_hdf(temporary, key="df_with_missing", mode="w")
-    checksums = [crc32_of(path), crc32_of(path.with_suffix(".h5"))]
+    checksums = [file_crc32(path), file_crc32(path.with_suffix(".h5"))]
     write_atomic(folder / _CHECKSUM_FILE, json.dumps(checksums).encode())
     return folder
 
@@ -96,7 +95,7 @@ def _scorer(project: Path) -> str:
     return found[1] if found else "omni"
 
 
-def best_labels(project: Path) -> tuple[tuple[str, ...], np.ndarray, np.ndarray]:
+def read_best_labeled_frame(project: Path) -> tuple[tuple[str, ...], np.ndarray, np.ndarray]:
     """The labelled frame that shows most body parts.
 
     Returns:

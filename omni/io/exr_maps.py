@@ -1,157 +1,24 @@
-"""Dense motion as pictures of numbers for compositing programs: one EXR for each frame.
-
-`v` and `y` point up there, so that Nuke's STMap, IDistort and VectorBlur take them as they are.
-"""
+"""Write dense per-pixel maps as a sequence of multichannel EXR files."""
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal
 
-import cv2
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.geometry.coords import Region, inside, pixel_centers, rescale
-from omni.io.video.numbering import numbered_name, warn_about_leftovers
-from omni.io.video.plates import write_image
-from omni.runtime.threads import map_in_order
-from omni.storage.codec import decode_flow
-from omni.storage.store import Store
+from omni.io.images.numbering import format_frame_path, warn_about_leftovers
+from omni.io.images.writing import write_image
 
-__all__ = [
-    "Map",
-    "back_maps",
-    "check_pattern",
-    "dense_maps",
-    "motion_maps",
-    "smart_vectors",
-    "write_maps",
-]
-
-Map = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
-
-LEVELS = (1, 2, 4, 8, 16, 32, 64)
-"""Frames that the vectors of each level of a smart vector lead over."""
+__all__ = ["check_exr_pattern", "write_maps"]
 
 
-def motion_maps(store: Store) -> Iterator[dict[str, np.ndarray]]:
-    """Motion vectors of every frame in pixels: forward.u, forward.v, backward.u, backward.v.
-
-    They come from the stored flow between neighbouring frames; beyond the ends and cuts they are 0.
-    """
-    index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
-    (height, width), size = store.region.extent, store.size
-    for t in range(store.num_frames):
-        channels: dict[str, np.ndarray] = {}
-        for name, other in (("forward", t + 1), ("backward", t - 1)):
-            flow = np.zeros((*size, 2), np.float32)
-            if (t, other) in index:
-                flow = decode_flow(store.flow[index[t, other]])
-            large = cv2.resize(flow, (width, height), interpolation=cv2.INTER_LINEAR)
-            large = store.region.laid(rescale(large, size, (height, width)))
-            channels |= {f"{name}.u": large[..., 0], f"{name}.v": -large[..., 1]}
-        store.release()
-        yield channels
-
-
-def dense_maps(
-    tracks: Tracks, stride: int, kind: Map, region: Region
-) -> Iterator[dict[str, np.ndarray]]:
-    """Maps of every frame from the tracks of all pixels of one frame, the reference.
-
-    `stmap`: for each pixel of the reference its place in the frame, so that the frame, warped by
-    it, lies on the reference: R = x / W, G = 1 - y / H, and A = 1 where the surface is seen.
-    `sigma` (pixels) and `visibility` belong to the pixels of the reference. For the way back see
-    `back_maps`.
-
-    Args:
-        tracks: of the grid of a frame, row by row.
-        stride: of the grid, pixels.
-        kind: of the maps.
-        region: the part of the frame that the grid covers.
-    """
-    height, width = region.extent
-    rows = len(pixel_centers(region.extent, stride))
-    centers = pixel_centers(tracks.size)
-
-    def enlarged(values: np.ndarray) -> np.ndarray:
-        grid = values.reshape(rows, -1, *values.shape[1:]).astype(np.float32)
-        # Cells of the grid have `stride` pixels, also where that does not divide the frame: the
-        # last ones reach over its border, or end before it and are repeated.
-        cells = cv2.copyMakeBorder(grid, 0, 1, 0, 1, cv2.BORDER_REPLICATE)
-        size = cells.shape[1] * stride, cells.shape[0] * stride
-        return region.laid(cv2.resize(cells, size)[:height, :width])
-
-    for t in range(tracks.tracks.shape[1]):
-        if kind in ("sigma", "visibility"):
-            yield {"Y": enlarged(getattr(tracks, kind)[:, t])}
-            continue
-        visible = tracks.visible[:, t]
-        # Interpolated as motion: that is smooth, also beyond the outermost points.
-        place = centers + enlarged(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
-        yield _places(place, inside(place, tracks.size) & (enlarged(visible) > 0.5))
-
-
-def back_maps(warper: Warper, reference: int) -> Iterator[dict[str, np.ndarray]]:
-    """For each pixel of each frame its place in the reference, as in `stmap`.
-
-    What is painted on the reference then moves with the frames. A is the share of a pixel that the
-    reference shows.
-
-    Args:
-        warper: of the run.
-        reference: frame, counted from 0.
-    """
-    for warp in map_in_order(lambda t: warper.warp(t, reference), range(warper.num_frames)):
-        yield _places(warp.xy, warp.coverage)
-
-
-def smart_vectors(warper: Warper, down: bool = False) -> Iterator[dict[str, np.ndarray]]:
-    """What Nuke's VectorDistort reads: motion in pixels over 1, 2, 4, ... 64 frames.
-
-    `smartvector_fKK_v01.n_u` and `.n_v` lead KK frames on, `.p_u` and `.p_v` back. A level is
-    filled in every KK-th frame from the first. Where the other frame hides the surface, its motion
-    is that of the field; 0 means that there is no other frame.
-
-    Args:
-        warper: of the run.
-        down: whether v points down; it points up as in `motion_maps`.
-    """
-    count, centers = warper.num_frames, pixel_centers(warper.reader.video_size)
-
-    def one(t: int) -> dict[str, np.ndarray]:
-        channels: dict[str, np.ndarray] = {}
-        for gap in LEVELS:
-            for name, other in (("n", t + gap), ("p", t - gap)):
-                motion = np.zeros_like(centers)
-                if t % gap == 0 and 0 <= other < count:
-                    motion = warper.warp(t, other).xy - centers
-                u, v = np.moveaxis(motion, -1, 0)
-                layer = f"smartvector_f{gap:02d}_v01.{name}"
-                channels |= {f"{layer}_u": u, f"{layer}_v": v if down else -v}
-        return channels
-
-    return map_in_order(one, range(count))
-
-
-def _places(place: np.ndarray, seen: np.ndarray) -> dict[str, np.ndarray]:
-    """Channels of places (H, W, 2) in pixels, 0 where nothing is seen."""
-    height, width = seen.shape
-    x, y = np.moveaxis(place, -1, 0)
-    red, green = np.where(seen > 0, [x / width, 1 - y / height], 0)
-    channels = {"R": red, "G": green, "B": np.zeros_like(red), "A": seen}
-    return {name: values.astype(np.float32) for name, values in channels.items()}
-
-
-def check_pattern(pattern: Path) -> None:
+def check_exr_pattern(pattern: Path) -> None:
     """Raise where a name is not one of EXR files that `write_maps` could write.
 
     Raises:
         OmniError: it has another extension, or no place for the number.
     """
-    if numbered_name(pattern, 0) == pattern or pattern.suffix.lower() != ".exr":
+    if format_frame_path(pattern, 0) == pattern or pattern.suffix.lower() != ".exr":
         raise OmniError(f"{pattern} must name an EXR for each frame: write it as NAME.####.exr")
 
 
@@ -169,10 +36,10 @@ def write_maps(
     Raises:
         OmniError: the pattern has no place for the number, or a file cannot be written.
     """
-    check_pattern(pattern)
+    check_exr_pattern(pattern)
     written = []
     for number, channels in zip(np.rint(numbers).astype(int).tolist(), maps, strict=True):
-        written.append(numbered_name(pattern, number))
+        written.append(format_frame_path(pattern, number))
         pixels = np.stack(list(channels.values()), -1).astype(np.float32)
         write_image(written[-1], pixels, names=tuple(channels), half=half)
     warn_about_leftovers(pattern, numbers)

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.io.video.images import read_layer, read_profile
-from omni.io.video.profiles import SRGB, parse_cicp
+from omni.io.images.profiles import SRGB, parse_cicp
+from omni.io.images.reading import read_layer, read_profile
 from omni.io.video.source import VideoSource
 
 __all__ = ["read_key_frame"]
@@ -25,12 +25,12 @@ def read_key_frame(path: Path, source: VideoSource) -> np.ndarray:
     image, profile = read_layer(path), read_profile(path)
     if profile is None:
         return image
-    same_type = image.dtype == next(source.stored()).dtype
+    same_type = image.dtype == next(source.native_frames()).dtype
     is_linear = source.levels is not None and source.levels.linear
     if same_type and (is_linear or image.dtype == np.float32):
         return image  # compositors keep the plate's working space, whatever the header says
     target = SRGB  # also for linear video, since `store` decodes sRGB
-    if not is_linear and (facts := source.footage.facts):
+    if not is_linear and (facts := source.media.facts):
         target = parse_cicp(facts.properties.primaries, facts.properties.transfer)
     elif not is_linear and (first := source.files[0]):
         target = read_profile(first) or SRGB

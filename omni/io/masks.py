@@ -9,15 +9,21 @@ import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.io.video.images import SUFFIXES, count_frames, extract_mask, list_images, read_mask
-from omni.io.video.levels import full_range
-from omni.io.video.numbering import frame_numbers
+from omni.io.images.levels import reduce_to_8bit
+from omni.io.images.numbering import parse_frame_numbers
+from omni.io.images.reading import (
+    IMAGE_SUFFIXES,
+    count_frames,
+    extract_mask,
+    list_images,
+    read_mask,
+)
+from omni.io.images.stacks import read_animation, tiff_shape
 from omni.io.video.source import VideoSource, check_size, open_video
-from omni.io.video.stacks import read_animation, tiff_shape
-from omni.runtime.files import unwritable, write_atomic
+from omni.runtime.files import make_write_error, write_atomic
 from omni.runtime.memory import require_memory
 
-__all__ = ["frames_of", "load_masks", "write_labels"]
+__all__ = ["match_files_to_frames", "load_masks", "write_labels"]
 
 _MOST = 254
 """Most objects: 0 is the background, 255 unknown."""
@@ -89,7 +95,7 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
     try:
         write_atomic(path, buffer.getvalue())
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
 
 
 def _is_film(path: Path) -> bool:
@@ -97,13 +103,13 @@ def _is_film(path: Path) -> bool:
     suffix = path.suffix.lower()
     if suffix in _ANIMATED:
         return count_frames(path) > 1
-    return suffix not in SUFFIXES or (suffix in (".tif", ".tiff") and tiff_shape(path)[0] > 1)
+    return suffix not in IMAGE_SUFFIXES or (suffix in (".tif", ".tiff") and tiff_shape(path)[0] > 1)
 
 
 def _filmed(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
     film, source = open_video(path), source.with_all_frames()
-    positions = range(len(source.footage))
+    positions = range(len(source.media))
     if len(film) != len(positions):
         positions = source.frames
     if len(film) != len(positions):
@@ -115,9 +121,9 @@ def _filmed(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool
     if path.suffix.lower() in _ANIMATED:
         frames = read_animation(path, film.frames, alpha=True)
     else:
-        frames = film.stored_rgba() if film.has_alpha else film.stored()
+        frames = film.native_rgba_frames() if film.has_alpha else film.native_frames()
     if film.levels is None:  # 10-bit mattes share the scale of binarized alpha
-        frames = map(full_range, frames)
+        frames = map(reduce_to_8bit, frames)
     found = {}
     for position, frame in zip(positions, frames, strict=True):
         if position in source.frames:
@@ -149,7 +155,7 @@ def _chosen(path: Path, files: list[Path], source: VideoSource) -> dict[int, Pat
     return chosen
 
 
-def frames_of(files: list[Path], source: VideoSource) -> list[int]:
+def match_files_to_frames(files: list[Path], source: VideoSource) -> list[int]:
     """Selected index of the frame that each picture belongs to, as `load_masks` finds it.
 
     Raises:
@@ -166,10 +172,10 @@ def frames_of(files: list[Path], source: VideoSource) -> list[int]:
 
 def _positions(files: list[Path], source: VideoSource) -> list[int]:
     """Position in the footage that each mask belongs to, -1 where there is none."""
-    footage, stems = source.footage, [file.stem for file in files]
+    footage, stems = source.media, [file.stem for file in files]
     frame_stems = [file.stem for file in footage.files] if footage.is_sequence else []
     by_name = {stem: position for position, stem in enumerate(frame_stems)}
-    numbers = frame_numbers(stems)
+    numbers = parse_frame_numbers(stems)
     found = [by_name.get(stem, -1) for stem in stems]
     if numbers is not None and -1 in found:
         counted = _counted(files, numbers, source)
@@ -193,7 +199,7 @@ def _counted(files: list[Path], numbers: list[int], source: VideoSource) -> np.n
     from 1, and repeats one where the recording has lost another. It is FFmpeg's count where no
     picture is 0, and one is the first or the last. Where that is a guess, it is told.
     """
-    footage, timeline = source.footage, source.footage.timeline
+    footage, timeline = source.media, source.media.timeline
     if footage.is_sequence:
         return timeline.numbers
     last = set() if footage.is_cut else {len(footage), timeline.numbers[-1] + 1}

@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.runtime.files import make_folder, replacing, unwritable
+from omni.runtime.files import atomic_path, make_folder, make_write_error
 
-__all__ = ["TABLES", "write_table"]
+__all__ = ["TABLE_SUFFIXES", "write_table"]
 
-TABLES = (".csv", ".parquet")
+TABLE_SUFFIXES = (".csv", ".parquet")
 """Extensions that `write_table` knows."""
 
 
@@ -32,7 +32,7 @@ def write_table(path: Path, columns: Mapping[str, np.ndarray], facts: Mapping[st
     make_folder(path.parent)
     text = json.dumps(dict(facts))
     try:
-        with replacing(path) as temporary:
+        with atomic_path(path) as temporary:
             if path.suffix.lower() == ".parquet":
                 _write_parquet(temporary, columns, text)
                 return
@@ -44,7 +44,7 @@ def write_table(path: Path, columns: Mapping[str, np.ndarray], facts: Mapping[st
                 for row in zip(*values, strict=True):
                     writer.writerow("" if value != value else f"{value:.7g}" for value in row)
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
 
 
 def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], text: str) -> None:

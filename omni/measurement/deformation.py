@@ -9,9 +9,9 @@ from typing import Literal
 import cv2
 import numpy as np
 
-__all__ = ["Strain", "Tensor", "slopes", "strain", "window_radius"]
+__all__ = ["Strain", "StrainMeasure", "fit_gradients", "compute_strain", "window_radius"]
 
-Tensor = Literal["green-lagrange", "small"]
+StrainMeasure = Literal["green-lagrange", "small"]
 
 
 @dataclass(frozen=True)
@@ -32,8 +32,8 @@ class Strain:
     direction: np.ndarray
 
 
-def strain(
-    displacement: np.ndarray, known: np.ndarray, step: float, window: float, tensor: Tensor
+def compute_strain(
+    displacement: np.ndarray, known: np.ndarray, step: float, window: float, tensor: StrainMeasure
 ) -> Strain:
     """The strain of displacements, by a plane fitted to those around each point.
 
@@ -46,7 +46,9 @@ def strain(
         window: side of the square around each point from which displacements count, pixels.
         tensor: `green-lagrange` or `small`.
     """
-    slope = slopes(displacement, known, window_radius(window, step)) / step  # [component, axis]
+    slope = (
+        fit_gradients(displacement, known, window_radius(window, step)) / step
+    )  # [component, axis]
     slope[~known] = np.nan
     slope[..., 1] *= -1  # rows count downwards
     deformation = slope + np.eye(2)
@@ -65,7 +67,7 @@ def window_radius(window: float, step: float) -> int:
     return max(1, round(window / step / 2))
 
 
-def slopes(values: np.ndarray, known: np.ndarray, reach: int) -> np.ndarray:
+def fit_gradients(values: np.ndarray, known: np.ndarray, reach: int) -> np.ndarray:
     """Slopes (R, C, 2, 2) of both components along columns and rows, a step each, by least squares.
 
     Args:

@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.coords import length, mapped
+from omni.geometry.coords import length, transform_points
 
 __all__ = ["Plane"]
 
@@ -24,7 +24,7 @@ class Plane:
     unit: str = "px"
 
     @classmethod
-    def of_picture(cls, size: tuple[int, int]) -> "Plane":
+    def from_image_size(cls, size: tuple[int, int]) -> "Plane":
         """The picture (H, W) itself, in pixels from its lower left corner.
 
         >>> Plane.of_picture((100, 200)).locate(np.array([30.0, 80.0])).tolist()
@@ -32,7 +32,7 @@ class Plane:
         """
         return cls(np.array([[1.0, 0, 0], [0, -1, size[0]], [0, 0, 1]]))
 
-    def scaled(self, ends: np.ndarray, distance: float, unit: str) -> "Plane":
+    def with_scale(self, ends: np.ndarray, distance: float, unit: str) -> "Plane":
         """The same plane where the distance between two pixels (2, 2) is known.
 
         Raises:
@@ -48,7 +48,7 @@ class Plane:
         return Plane(np.diag([factor, factor, 1]) @ self.matrix, unit)
 
     @classmethod
-    def of_rectangle(cls, corners: np.ndarray, sides: tuple[float, float], unit: str) -> "Plane":
+    def from_rectangle(cls, corners: np.ndarray, sides: tuple[float, float], unit: str) -> "Plane":
         """A plane that is seen at an angle, by a rectangle in it, whose lower left corner is 0, 0.
 
         Args:
@@ -60,7 +60,10 @@ class Plane:
             OmniError: three corners lie on a line, or it has no size.
         """
         (width, height), given = sides, corners.astype(np.float32)
-        turns = [np.cross([*(b - a), 0], [*(c - b), 0])[2] for a, b, c in _corners(corners)]
+        turns = [
+            np.cross([*(b - a), 0], [*(c - b), 0])[2]
+            for a, b, c in _iterate_corner_triples(corners)
+        ]
         if min(sides) <= 0 or not (min(turns) > 1 or max(turns) < -1):
             raise OmniError(
                 "the plane needs the four corners of a rectangle, around it from the upper left "
@@ -69,7 +72,7 @@ class Plane:
         there = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float32)
         return cls(cv2.getPerspectiveTransform(given, there), unit)
 
-    def turned(self, origin: np.ndarray, ahead: np.ndarray) -> "Plane":
+    def with_axis(self, origin: np.ndarray, ahead: np.ndarray) -> "Plane":
         """The same plane with its origin at one pixel (2,), from which x leads to another one.
 
         Raises:
@@ -85,9 +88,9 @@ class Plane:
 
     def locate(self, xy: np.ndarray) -> np.ndarray:
         """Places (..., 2) of pixels (..., 2)."""
-        return mapped(self.matrix, xy)
+        return transform_points(self.matrix, xy)
 
 
-def _corners(xy: np.ndarray) -> zip:
+def _iterate_corner_triples(xy: np.ndarray) -> zip:
     """Each corner of a polygon, and the two that come next."""
     return zip(xy, np.roll(xy, -1, 0), np.roll(xy, -2, 0), strict=True)

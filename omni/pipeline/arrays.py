@@ -14,7 +14,7 @@ import torch
 
 from omni.errors import OmniError
 from omni.pipeline.inputs import default_folder
-from omni.runtime.files import make_folder, remove, replacing, unwritable
+from omni.runtime.files import atomic_path, make_folder, make_write_error, remove
 
 __all__ = ["Video", "convert_frames", "locate_video"]
 
@@ -48,10 +48,10 @@ def locate_video(video: Video, run: Path | str | None) -> Iterator[tuple[Path, P
     if not had_copy:
         make_folder(folder)
         try:
-            with replacing(path) as temporary:
+            with atomic_path(path) as temporary:
                 np.save(temporary, frames)
         except OSError as error:
-            raise unwritable(path, error) from None
+            raise make_write_error(path, error) from None
     try:
         yield path, folder
     except OmniError:

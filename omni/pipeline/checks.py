@@ -13,7 +13,7 @@ __all__ = [
     "check_frames",
     "check_label",
     "check_masks",
-    "check_pictures",
+    "check_paint_images",
     "check_stride",
     "keep_preprocessing_settings",
 ]
@@ -50,7 +50,7 @@ def check_masks(masks: Mapping[int, np.ndarray], store: Store, labels: bool = Fa
             raise OmniError(f"the mask of frame {frame} must hold integer labels from 0 to 255")
 
 
-def check_pictures(pictures: Mapping[int, np.ndarray], store: Store) -> None:
+def check_paint_images(pictures: Mapping[int, np.ndarray], store: Store) -> None:
     """Raise `OmniError` unless `pictures` maps frames of the video to RGB or RGBA images."""
     _check_images("picture", pictures, store, [(*store.video_size, count) for count in (3, 4)])
     for frame, picture in pictures.items():

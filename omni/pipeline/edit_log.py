@@ -13,18 +13,19 @@ from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
-from PIL import Image
 
 from omni.core.tracks import check_queries
 from omni.errors import OmniError
+from omni.io.images.encoding import write_png
 from omni.io.masks import write_labels
 from omni.io.video.source import check_size
-from omni.runtime.files import make_folder, read_json, replacing, write_atomic
-from omni.storage.lock import locked
+from omni.runtime.files import make_folder, read_json, write_atomic
+from omni.storage.layout import RunPaths
+from omni.storage.lock import lock_run
 from omni.storage.store import Store
-from omni.tracking.corrections import KINDS, Edit
+from omni.tracking.corrections import EDIT_KINDS, Edit
 
-__all__ = ["Change", "Edits", "check_edits", "parse_edit"]
+__all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
 
 VERSION = 2
 
@@ -64,7 +65,7 @@ class Change:
         return " ".join(filter(None, texts))
 
 
-class Edits:
+class EditLog:
     """The corrections of one run, read from its folder whenever they are asked for.
 
     Args:
@@ -76,7 +77,7 @@ class Edits:
     """
 
     def __init__(self, run: Path):
-        self._run, self._path = run, run / "edits.json"
+        self._run, self._path = run, RunPaths(run).edit_log
 
     @property
     def history(self) -> list[Change]:
@@ -106,7 +107,7 @@ class Edits:
         return [edit for change in self.history if not change.undone for edit in change.edits]
 
     @property
-    def of_tracks(self) -> tuple[Edit, ...]:
+    def track_edits(self) -> tuple[Edit, ...]:
         """Those of them that correct tracks: what is painted changes none."""
         return tuple(edit for edit in self.active if edit.kind not in PICTURES)
 
@@ -126,9 +127,12 @@ class Edits:
             raise OmniError(f"invalid edit: {error}") from None
         check_edits(edits, Store.open(self._run))
         for edit in edits:
-            if edit.kind in PICTURES and not (self._run / "edits" / edit.text).is_file():
+            if (
+                edit.kind in PICTURES
+                and not (RunPaths(self._run).edit_images / edit.text).is_file()
+            ):
                 raise OmniError(f"there is no picture {edit.text} in {self._run / 'edits'}")
-        with locked(self._run / "edits"):
+        with lock_run(RunPaths(self._run).edit_images):
             made = datetime.now(UTC).isoformat(timespec="seconds")
             applied = [change for change in self.history if not change.undone]
             self._save([*applied, Change(edits, made)])
@@ -150,7 +154,7 @@ class Edits:
         """
         return self._turn(undone=False)
 
-    def add_picture(self, kind: Literal["paint", "mask"], frame: int, picture: np.ndarray) -> None:
+    def add_image(self, kind: Literal["paint", "mask"], frame: int, picture: np.ndarray) -> None:
         """Lay a picture over a frame, as one change.
 
         Args:
@@ -165,28 +169,29 @@ class Edits:
         size = Store.open(self._run).video_size
         check_size(f"the {kind} of frame {frame}", picture.shape[:2], size)
         name = f"{hashlib.sha256(picture.tobytes()).hexdigest()[:20]}.png"
-        folder = self._run / "edits"
+        folder = RunPaths(self._run).edit_images
         make_folder(folder)
         if kind == "mask":
             write_labels(folder / name, picture)
         else:
-            with replacing(folder / name) as temporary:
-                Image.fromarray(picture).save(temporary, "PNG")
+            write_png(folder / name, picture)
         self.add(Edit(kind, first=frame, text=name))
 
-    def pictures(self, kind: Literal["paint", "mask"]) -> dict[int, Path]:
+    def image_paths(self, kind: Literal["paint", "mask"]) -> dict[int, Path]:
         """The files that hold what was painted, or masked, by frame."""
         files = {edit.first: edit.text for edit in self.active if edit.kind == kind}
-        return {frame: self._run / "edits" / name for frame, name in sorted(files.items())}
+        return {
+            frame: RunPaths(self._run).edit_images / name for frame, name in sorted(files.items())
+        }
 
-    def keep(self, edits: Sequence[Edit]) -> None:
+    def overwrite(self, edits: Sequence[Edit]) -> None:
         """Note which edits something was made with, in place of what stands there."""
         self._save([Change(tuple(edits))])
 
     def _turn(self, undone: bool) -> bool:
         if not self._path.exists():
             return False
-        with locked(self._run / "edits"):
+        with lock_run(RunPaths(self._run).edit_images):
             changes = self.history
             holding = [k for k, change in enumerate(changes) if not change.undone]
             last = holding[-1] if holding else -1
@@ -216,7 +221,7 @@ def check_edits(edits: Sequence[Edit], store: Store) -> None:
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
         raise OmniError(f"a correction lies outside of the video, which has frames 0 to {last}")
     points = [edit.query for edit in edits if edit.kind not in PICTURES]
-    points += [edit.place for edit in edits if edit.kind in ("pin", "split")]
+    points += [edit.target for edit in edits if edit.kind in ("pin", "split")]
     check_queries(np.array(points).reshape(-1, 3), store.num_frames, store.region)
 
 
@@ -232,8 +237,8 @@ def parse_edit(values: Any) -> Edit:
     kind, query, text = values["kind"], values.get("query"), values.get("text", "")
     if kind in PICTURES:
         query = (0, 0, 0)
-    if kind not in KINDS:
-        raise ValueError("an edit is one of " + ", ".join(KINDS))
+    if kind not in EDIT_KINDS:
+        raise ValueError("an edit is one of " + ", ".join(EDIT_KINDS))
     if not isinstance(query, list | tuple) or len(query) != 3:
         raise ValueError("a query is t, y, x")
     numbers = [*query, *(values.get(name, 0) for name in ("first", "last", "x", "y"))]

@@ -9,29 +9,29 @@ from typing import Any, Literal
 import numpy as np
 
 from omni.config import TrackSource
-from omni.core.tracks import Tracks
+from omni.editing.motion_maps import (
+    MapKind,
+    compute_dense_maps,
+    compute_inverse_stmaps,
+    compute_motion_vectors,
+    compute_smart_vectors,
+)
 from omni.errors import OmniError, reject_options
 from omni.evaluation.truth import load_prediction
-from omni.io.exr_maps import (
-    Map,
-    back_maps,
-    check_pattern,
-    dense_maps,
-    motion_maps,
-    smart_vectors,
-    write_maps,
-)
+from omni.io.exr_maps import check_exr_pattern, write_maps
+from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
-from omni.io.tracks.registry import check_replaceable, chosen_format, track_names
+from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
 from omni.pipeline.checks import check_stride
 from omni.pipeline.inputs import Queries
+from omni.pipeline.loading import as_run, load, open_preprocessed, protect_inputs
 from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.queries import cover, label_queries
-from omni.pipeline.run import Run, as_run, load, preprocessed_run, protect_inputs
+from omni.pipeline.queries import cover_video, label_queries
+from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar
-from omni.storage.report import timed
+from omni.storage.report import record_stage
 from omni.tracking.dense import write_dense
 
 __all__ = ["convert", "export", "export_maps"]
@@ -49,7 +49,7 @@ def export(
     times: np.ndarray | None = None,
     label: int | None = None,
     covering: bool = False,
-    stabilise: bool = False,
+    stabilize: bool = False,
     edits: bool = True,
     source: TrackSource | Literal["auto"] = "auto",
     device: str | None = None,
@@ -69,7 +69,7 @@ def export(
         times: times in frames of the exported positions, within the video; default every frame.
         label: only the grid points on this object of the masks.
         covering: add points in other frames until everything that is seen has a track near it.
-        stabilise: positions as if the camera had not moved since the first frame.
+        stabilize: positions as if the camera had not moved since the first frame.
         edits: heed the corrections made by hand. Tracks rejected are left out, but for those of a
             dense export, which are hidden; where a track was split, the other point's is added.
         source: Source of the tracks; see `Run.with_source`.
@@ -89,13 +89,13 @@ def export(
     path = Path(path)
     check_stride(grid)
     check_replaceable(path, options.get("format", ""))
-    chosen = chosen_format(path, options.get("format", ""))
+    chosen = find_format(path, options.get("format", ""))
     chosen.writer()
     streamed = dense and chosen.name == "npz"
     if dense:
         given = {"queries": queries, "label": label, "cover": covering or None}
         # Pixels go to the file one part after the other, without what `Tracks.save` adds.
-        given |= options | {"format": None, "stabilise": stabilise} if streamed else {}
+        given |= options | {"format": None, "stabilize": stabilize} if streamed else {}
         reject_options("a dense export holds every pixel of a frame", **given)
     else:
         reject_options("this is not a --dense export", exact=exact)
@@ -117,14 +117,16 @@ def export(
         reject_options("field-only tracks have no candidates to select among", exact=exact)
     start = output.frame if frame is None else opened.store.timeline.index(frame)
     make_folder(path.parent)
-    with timed(opened.folder, "export"):
+    with record_stage(opened.folder, "export"):
         if dense:
-            points = opened.store.region.queries(start, grid or 1)
-            reader = opened.pixel_reader(start, len(points), exact)
+            points = opened.store.region.grid_queries(start, grid or 1)
+            predictor = opened.pixel_predictor(start, len(points), exact)
             if streamed:
-                return write_dense(reader, path, start, grid or 1, times)
-            tracks = reader.tracks(points, times)
-            return (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
+                return write_dense(predictor, path, start, grid or 1, times)
+            tracks = predictor.tracks(points, times)
+            return (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(
+                path, **options
+            )
         stride = grid or output.grid
         if queries is None and label is None and frame is None:
             queries = opened.queries(stride=stride)
@@ -132,19 +134,19 @@ def export(
         names = given_names or names
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks")
-        corrections = opened.reader.corrections
-        told = corrections.told("name", points)
+        corrections = opened.predictor.corrections
+        told = corrections.get_labels("name", points)
         names = names or (told if any(told) else None)
-        kept = corrections.kept(points)
+        kept = corrections.update_queries(points)
         with progress_bar("export", len(kept), unit="tracks") as bar:
-            tracks = opened.reader.tracks(kept, times, bar.update)
+            tracks = opened.predictor.tracks(kept, times, bar.update)
         if covering:
-            tracks = cover(opened, stride, tracks)
+            tracks = cover_video(opened, stride, tracks)
         if names and chosen.supports("names"):
             options["names"] = _names(points, names, tracks)
         # The path was checked above, and may be the tracks.npz that the run itself writes.
         tracks = replace(tracks, output_guard=None)
-        (opened.transforms().held(tracks) if stabilise else tracks).save(path, **options)
+        (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(path, **options)
 
 
 def _queries(
@@ -154,7 +156,7 @@ def _queries(
     if label is not None:
         return label_queries(run, label, frame, stride), None
     if queries is None:
-        return run.store.region.queries(frame, stride), None
+        return run.store.region.grid_queries(frame, stride), None
     return (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
 
 
@@ -174,7 +176,9 @@ def _names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str
         left.setdefault(tuple(point), []).append(name)
     return [
         (left[key].pop(0) if left.get(key := tuple(point)) else "") or numbered
-        for point, numbered in zip(tracks.query_points.tolist(), track_names(tracks), strict=True)
+        for point, numbered in zip(
+            tracks.query_points.tolist(), default_track_names(tracks), strict=True
+        )
     ]
 
 
@@ -194,7 +198,7 @@ def convert(
         OmniError: unknown format, a missing library, unreadable tracks, or it cannot be written.
     """
     ProtectedInputs(tracks, options.get("images")).check_output(path)
-    chosen_format(Path(path), options.get("format", "")).writer()
+    find_format(Path(path), options.get("format", "")).writer()
     _check_names(options.get("names"))
     loaded = load_prediction(tracks, size)
     if loaded.size != size:
@@ -206,14 +210,14 @@ def convert(
 def export_maps(
     run: Path | str,
     pattern: Path | str,
-    kind: Map,
+    kind: MapKind,
     reference: int | None = None,
     grid: int | None = None,
     down: bool = False,
     source: TrackSource | Literal["auto"] = "auto",
     device: str | None = None,
 ) -> list[Path]:
-    """Write dense maps for compositing, one EXR for each frame; see `omni.io.exr_maps`.
+    """Write dense maps for compositing, one EXR for each frame; see `omni.editing.motion_maps`.
 
     Args:
         run: its folder.
@@ -222,7 +226,7 @@ def export_maps(
         reference: the footage's number of the frame that maps refer to; default the first.
         grid: stride in original pixels of what is tracked; between, maps are interpolated.
             Default: about as fine as the frames are processed.
-        down: whether v of a smart vector points down; see `omni.io.exr_maps.smart_vectors`.
+        down: whether v of a smart vector points down; see `omni.editing.motion_maps.compute_smart_vectors`.
         source: Source of the tracks behind stmap, sigma and visibility; see `Run.with_source`.
         device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
@@ -231,7 +235,7 @@ def export_maps(
     """
     protect_inputs(pattern, run)
     pattern = Path(pattern)
-    check_pattern(pattern)
+    check_exr_pattern(pattern)
     check_stride(grid)
     if kind in ("motion", "stmap_back", "smartvector"):
         reject_options(
@@ -244,17 +248,19 @@ def export_maps(
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
-        store = preprocessed_run(Path(run)).store
-        return write_maps(pattern, store.timeline.numbers, motion_maps(store), half=True)
+        store = open_preprocessed(Path(run)).store
+        return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
     opened = load(run, device=device).with_source(source)
     timeline = opened.store.timeline
     chosen = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":
-        return write_maps(pattern, timeline.numbers, back_maps(opened.warper([chosen]), chosen))
+        return write_maps(
+            pattern, timeline.numbers, compute_inverse_stmaps(opened.warper([chosen]), chosen)
+        )
     if kind == "smartvector":
         warper = opened.warper([opened.config.output.frame])
-        return write_maps(pattern, timeline.numbers, smart_vectors(warper, down))
+        return write_maps(pattern, timeline.numbers, compute_smart_vectors(warper, down))
     stride = grid or max(1, round(1 / opened.store.region.scale))
     tracks = opened.dense(chosen, stride)
-    maps = dense_maps(tracks, stride, kind, opened.store.region)
+    maps = compute_dense_maps(tracks, stride, kind, opened.store.region)
     return write_maps(pattern, timeline.numbers, maps)

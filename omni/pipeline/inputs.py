@@ -8,15 +8,17 @@ from pathlib import Path
 import numpy as np
 
 from omni.config import Config, load_config
-from omni.core.tracks import Tracks, check_queries
+from omni.core.tracks import check_queries
 from omni.errors import OmniError
 from omni.evaluation.truth import load_prediction
+from omni.io.images.numbering import list_sequence_files
 from omni.io.masks import load_masks
+from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
-from omni.io.video.numbering import sequence_files
-from omni.io.video.source import VideoSource, open_footage
+from omni.io.video.source import VideoSource, open_configured_video
 from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.state import RunStage, RunState, source_of
+from omni.pipeline.settings import resolve_settings
+from omni.pipeline.state import RunStage, RunState, get_source_record
 from omni.runtime.files import read_json
 from omni.storage.layout import RunPaths
 
@@ -24,10 +26,11 @@ __all__ = [
     "Inputs",
     "Queries",
     "check_matches",
-    "check_output",
+    "check_output_frame",
     "default_folder",
     "find_other_video",
     "open_inputs",
+    "open_source_video",
 ]
 
 Queries = Path | str | np.ndarray | None
@@ -102,13 +105,13 @@ def open_inputs(
             raise OmniError(f"{path} does not exist, but --masks needs it: restore the video")
         log.warning("%s is gone: continuing with its frames in %s", path, folder)
         return Inputs(None, None)
-    source = open_footage(path, config.data)
+    source = open_configured_video(path, config.data)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
             "another folder with -o, or delete it"
         )
-    check_output(config, source.num_frames)
+    check_output_frame(config, source.num_frames)
     labels = None if masks is None else load_masks(masks, source)
     if queries is not None:
         points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
@@ -118,7 +121,7 @@ def open_inputs(
     return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches})
 
 
-def check_output(config: Config, num_frames: int) -> None:
+def check_output_frame(config: Config, num_frames: int) -> None:
     """Check before any work that the frame whose grid is exported is one of the video.
 
     Raises:
@@ -150,12 +153,12 @@ def check_matches(path: Path | str, num_frames: int, size: tuple[int, int]) -> T
 def _is_finished_without(video: Path, folder: Path, config: Config) -> bool:
     """Return whether the video is gone but was fully preprocessed with the same settings."""
     paths = RunPaths(folder)
-    if video.exists() or sequence_files(video) or not paths.config.is_file():
+    if video.exists() or list_sequence_files(video) or not paths.config.is_file():
         return False
     before = load_config(str(paths.config))
     return (
         all(getattr(before, k) == getattr(config, k) for k in ("data", "flow", "descriptors"))
-        and source_of(read_json(paths.manifest)).get("name") == video.name
+        and get_source_record(read_json(paths.manifest)).get("name") == video.name
         and RunState(paths, config).is_complete(RunStage.PREPROCESS)
     )
 
@@ -163,11 +166,37 @@ def _is_finished_without(video: Path, folder: Path, config: Config) -> bool:
 def find_other_video(source: VideoSource, folder: Path) -> str | None:
     """Return the name of a run's video, unless that is `source` or an earlier version of it."""
     manifest = read_json(RunPaths(folder).manifest)
-    recorded = source_of(manifest)
+    recorded = get_source_record(manifest)
     name = recorded.get("name")
     if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
         return None
     if "video" not in manifest:  # no frames were ever stored, so there is no work to lose
         return None
-    same_path = name == source.path.name and recorded.get("place", source.place) == source.place
+    same_path = (
+        name == source.path.name and recorded.get("place", source.path_hash) == source.path_hash
+    )
     return None if same_path else name
+
+
+def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSource:
+    """The footage that a run was made from.
+
+    Args:
+        folder: of the run.
+        video: where the footage is, if it has been moved.
+
+    Raises:
+        OmniError: it is not there, or another one.
+    """
+    made_from = get_source_record(read_json(RunPaths(folder).manifest))
+    recorded = made_from.get("path", made_from.get("name", ""))
+    found = Path(video or folder / str(recorded))
+    try:
+        source = open_configured_video(found, resolve_settings(folder).data)
+    except OmniError:
+        if video:
+            raise
+        raise OmniError(f"the video of {folder} is not at {found}: name it with --video") from None
+    if made_from.get("fingerprint", source.fingerprint) != source.fingerprint:
+        raise OmniError(f"{found} is not the video of {folder}: name that with --video")
+    return source

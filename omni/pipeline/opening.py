@@ -7,17 +7,25 @@ from pathlib import Path
 
 from omni.config import DataConfig
 from omni.errors import OmniError
-from omni.io.video.source import VideoSource, expand, open_footage
-from omni.pipeline.inputs import Inputs, check_output, default_folder, find_other_video
+from omni.io.video.source import VideoSource, expand_video_glob, open_configured_video
+from omni.pipeline.inputs import (
+    Inputs,
+    check_output_frame,
+    default_folder,
+    find_other_video,
+    open_source_video,
+)
+from omni.pipeline.loading import load
 from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.run import Run, inference_device, load, settings_of, video_of
+from omni.pipeline.run import Run
+from omni.pipeline.settings import inference_device, resolve_settings
 from omni.pipeline.stages import fit, preprocess_video
 from omni.pipeline.state import RunStage, Status
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
-from omni.storage.lock import locked
+from omni.storage.lock import lock_run
 
-__all__ = ["footage_of", "is_preprocessed", "open_run"]
+__all__ = ["locate_run", "is_preprocessed", "open_run"]
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +35,7 @@ _RUNNERS: dict[RunStage, Callable[[Run], object]] = {
 }
 
 
-def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
+def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
     """Return the run folder, which need not exist, and the video. Nothing is written.
 
     Logs a warning if a video is given and its existing run covers only part of it.
@@ -41,15 +49,15 @@ def footage_of(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
     """
     path = Path(path)
     if RunPaths(path).is_run:
-        return path, video_of(path, video)
+        return path, open_source_video(path, video)
     if video is not None:
         raise OmniError(f"--video applies to a run folder, but {path} is not one: omit --video")
-    first, *others = expand(path)
+    first, *others = expand_video_glob(path)
     if others:
         raise OmniError(f"{path} names {1 + len(others)} videos: give one")
     folder = default_folder(first, None)
-    data = settings_of(folder).data
-    source = open_footage(first, data)
+    data = resolve_settings(folder).data
+    source = open_configured_video(first, data)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
@@ -63,10 +71,10 @@ def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> Non
     """Warn that a video inherits the frame selection or region of its run."""
     limits = []
     # Decoding ends at data.stop, so the full length is then unknown.
-    if len(source) < len(source.footage) or data.stop == len(source.footage):
+    if len(source) < len(source.media) or data.stop == len(source.media):
         first, last = source.timeline.numbers[[0, -1]]
         limits.append(f"{len(source)} frames ({first:g} to {last:g})")
-    if source.part not in (None, (0, 0, *source.size[::-1])):
+    if source.crop not in (None, (0, 0, *source.size[::-1])):
         limits.append(f"the region {data.region}")
     if limits:
         log.warning(
@@ -81,7 +89,9 @@ def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> Non
 
 def is_preprocessed(folder: Path, source: VideoSource | None = None) -> bool:
     """Return whether a folder holds complete preprocessing, of `source` if that is given."""
-    return Run(folder, settings_of(folder), video=source).state.is_complete(RunStage.PREPROCESS)
+    return Run(folder, resolve_settings(folder), video=source).state.is_complete(
+        RunStage.PREPROCESS
+    )
 
 
 def open_run(
@@ -96,8 +106,8 @@ def open_run(
     it is not complete. The folder is only locked if a stage has to run.
 
     Args:
-        path: The run folder or video that was passed to `footage_of`.
-        source: The video that `footage_of` returned.
+        path: The run folder or video that was passed to `locate_run`.
+        source: The video that `locate_run` returned.
         needs: Stage to complete, with its prerequisites.
         device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
@@ -109,18 +119,18 @@ def open_run(
     folder = Path(path) if is_run else default_folder(source.path, None)
     if device:
         choose_device(device, "--device cpu")  # the settings would suggest --set instead
-    config = settings_of(folder, None, [f"device={device}"] if device else [])
+    config = resolve_settings(folder, None, [f"device={device}"] if device else [])
     run = Run(folder, config, inference_device(config, device), source)
     target = RunStage.PREPROCESS if is_run and needs is RunStage.FIT else needs
     if pending := run.state.list_pending(target):
         ProtectedInputs(source.path).check_run_folders(folder)
-        check_output(config, len(source))
-        with locked(folder):
+        check_output_frame(config, len(source))
+        with lock_run(folder):
             for stage in pending:
                 if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
                     log.info("the %s stage of %s is %s: running it", stage, folder, status)
                 _RUNNERS[stage](run)
     if needs is RunStage.FIT:
         return load(folder, str(run.device), source)
-    run.use_threads()
+    run.apply_thread_limit()
     return run

@@ -13,21 +13,13 @@ from pathlib import Path
 
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
-from omni.io.video.images import SUFFIXES
-from omni.io.video.numbering import compile_pattern, numbered_name
-from omni.io.video.source import open_footage
+from omni.io.images.numbering import compile_pattern, format_frame_path
+from omni.io.images.reading import IMAGE_SUFFIXES
+from omni.io.video.source import open_configured_video
 from omni.runtime.files import read_json, write_atomic
+from omni.storage.layout import RUN_ENTRIES, RunPaths
 
-__all__ = ["RUN_ENTRIES", "ProtectedInputs", "record_inputs"]
-
-RUN_ENTRIES = (
-    *("manifest.json", "config.yaml", "inputs.json", "report.json", "lock", "store", "anchors"),
-    *("checkpoint.pt", "refit", "tensorboard", "edits.json", "edits"),
-    *("tracks.npz", "chains.npz", "matches.npz", "followed.npz"),
-    *("plate.mp4", "overlay.mp4", "color.mp4", "depth.mp4"),
-    *("outcome.json", "log.txt", "provenance.json", "predictions"),
-)
-"""Files and folders of a run that omni may replace or delete."""
+__all__ = ["ProtectedInputs", "record_inputs"]
 
 _SIGNATURE_KEYS = {
     "manifest.json": {"format_version", "stages"},
@@ -121,14 +113,14 @@ def record_inputs(run: Path, inputs: Mapping[str, object]) -> None:
     Raises:
         OmniError: The file cannot be written.
     """
-    before, paths, folder = _read_mapping(run / "inputs.json"), {}, _resolve(run)
+    before, paths, folder = _read_mapping(RunPaths(run).inputs), {}, _resolve(run)
     for role, value in inputs.items():
         for path in map(_resolve, _select_paths([value])):
             if path != folder / "masks":  # the page must be able to save its masks again
                 same_drive = path.drive == folder.drive
                 paths[role] = os.path.relpath(path, folder) if same_drive else str(path)
     if before | paths != before:
-        write_atomic(run / "inputs.json", json.dumps(before | paths, indent=1).encode())
+        write_atomic(RunPaths(run).inputs, json.dumps(before | paths, indent=1).encode())
 
 
 def _conflict(out: Path, problem: str) -> OmniError:
@@ -137,9 +129,9 @@ def _conflict(out: Path, problem: str) -> OmniError:
 
 def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
     """Yield the existing footage, masks, queries, matches and weights of a run."""
-    source = _read_mapping(run / "manifest.json").get("source")
+    source = _read_mapping(RunPaths(run).manifest).get("source")
     footage = source.get("path") if isinstance(source, dict) else None
-    for path in _select_paths([footage, *_read_mapping(run / "inputs.json").values()]):
+    for path in _select_paths([footage, *_read_mapping(RunPaths(run).inputs).values()]):
         # The two differ if the run is reached through a symbolic link.
         places = [run / path, Path(os.path.abspath(run / path))]
         if not any(map(_list_files, places)):  # moved: recognize it by its name or content
@@ -148,19 +140,19 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
                 places += _find_renamed_footage(run, path.name, out)
         yield from filter(_list_files, places)
     with suppress(OmniError):
-        config = load_config(str(run / "config.yaml"))
+        config = load_config(str(RunPaths(run).config))
         yield from _select_paths([config.flow.weights, config.descriptors.weights])
 
 
 def _find_renamed_footage(run: Path, name: str, out: Path) -> Iterator[Path]:
     """Yield the videos and sequences at `out` that have the fingerprint of a run's footage."""
-    fingerprint = _read_mapping(run / "manifest.json")["source"].get("fingerprint")
+    fingerprint = _read_mapping(RunPaths(run).manifest)["source"].get("fingerprint")
     candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
     candidates += [out, out / name, *([_resolve(out).parent] if _is_image(out) else [])]
     for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
         with suppress(OmniError, OSError):
-            data = load_config(str(run / "config.yaml")).data
-            if open_footage(path, data).fingerprint == fingerprint:
+            data = load_config(str(RunPaths(run).config)).data
+            if open_configured_video(path, data).fingerprint == fingerprint:
                 yield path
 
 
@@ -169,10 +161,12 @@ def _is_run(folder: Path) -> bool:
     if any(keys <= _read_mapping(folder / name).keys() for name, keys in _SIGNATURE_KEYS.items()):
         return True
     with suppress(OmniError, OSError):
-        settings = folder / "config.yaml"
+        settings = RunPaths(folder).config
         if to_yaml(load_config(str(settings))) == settings.read_text(encoding="utf-8"):
             return True
-    return any(os.path.isfile(folder / "store" / name) for name in ("evidence.npy", "frames.done"))
+    return any(
+        os.path.isfile(RunPaths(folder).store / name) for name in ("evidence.npy", "frames.done")
+    )
 
 
 def _is_run_entry(path: Path) -> bool:
@@ -188,7 +182,7 @@ def _joins_sequence(out: Path, sequence: Path) -> bool:
     if not out.name or sequence.exists() or not folder & _identify(sequence.parent):
         return False
     pattern = compile_pattern(_fold(sequence.name))
-    return any(pattern.fullmatch(_fold(numbered_name(out, n).name)) for n in (0, 10**9))
+    return any(pattern.fullmatch(_fold(format_frame_path(out, n).name)) for n in (0, 10**9))
 
 
 def _list_files(path: Path) -> list[Path]:
@@ -212,7 +206,7 @@ def _list_folder(folder: Path) -> list[Path]:
 
 
 def _is_image(path: Path) -> bool:
-    return path.suffix.lower() in SUFFIXES and not path.name.startswith(".")
+    return path.suffix.lower() in IMAGE_SUFFIXES and not path.name.startswith(".")
 
 
 def _include_parents(paths: Iterable[Path]) -> list[Path]:

@@ -5,21 +5,21 @@ from dataclasses import replace
 
 import numpy as np
 
-from omni.core.subsampling import evenly
-from omni.core.tracks import Tracks
+from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
+from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
-from omni.storage.store import UNKNOWN
+from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
-    "cover",
-    "joined",
+    "cover_video",
+    "concatenate_tracks",
     "label_queries",
     "object_queries",
     "parse_points",
-    "things_in",
+    "select_object_masks",
 ]
 
 ROUNDS = 6
@@ -65,9 +65,9 @@ def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
     store = run.store
     if store.masks is None:
         raise OmniError(f"{run.folder} was made without masks: give some with --masks")
-    points = store.region.queries(frame, stride)
-    xy = store.region.processed(points[:, :0:-1])
-    chosen = points[run.reader.links.labels(frame, xy) == label]
+    points = store.region.grid_queries(frame, stride)
+    xy = store.region.to_processing(points[:, :0:-1])
+    chosen = points[run.predictor.flow_graph.lookup_labels(frame, xy) == label]
     if not len(chosen):
         known = ", ".join(map(str, np.unique(store.masks[frame])))
         number = store.timeline.numbers[frame]
@@ -75,7 +75,7 @@ def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
     return chosen
 
 
-def cover(run: Run, stride: int, first: Tracks | None = None) -> Tracks:
+def cover_video(run: Run, stride: int, first: Tracks | None = None) -> Tracks:
     """Tracks such that whatever is seen in some frame has one near it.
 
     Points are added in frames spread over the clip, wherever a cell of the grid has no visible one.
@@ -85,22 +85,25 @@ def cover(run: Run, stride: int, first: Tracks | None = None) -> Tracks:
         stride: of the grid, original pixels.
         first: tracks to begin with; default the grid of the first frame.
     """
-    region, frames = run.store.region, evenly(run.store.num_frames, ROUNDS)[::-1].tolist()
+    region, frames = (
+        run.store.region,
+        evenly_spaced_indices(run.store.num_frames, ROUNDS)[::-1].tolist(),
+    )
     with progress_bar("tracks everywhere", None, unit="tracks") as bar:
 
         def ask(points: np.ndarray) -> Tracks:
             bar.total = (bar.total or 0) + len(points)
-            return run.reader.tracks(points, None, bar.update)
+            return run.predictor.tracks(points, None, bar.update)
 
-        found = first if first is not None else ask(region.queries(0, stride))
+        found = first if first is not None else ask(region.grid_queries(0, stride))
         for frame in frames:
-            points = region.queries(frame, stride)
+            points = region.grid_queries(frame, stride)
             shown = found.tracks[found.visible[:, frame], frame]
             taken = {tuple(cell) for cell in (shown // stride).astype(int).tolist()}
             cells = (points[:, :0:-1] // stride).astype(int).tolist()
             free = np.array([tuple(cell) not in taken for cell in cells])
             if free.any():
-                found = joined(found, ask(points[free]))
+                found = concatenate_tracks(found, ask(points[free]))
     return found
 
 
@@ -122,9 +125,9 @@ def object_queries(
     if masks is None:
         if store.masks is None:
             raise OmniError(f"{run.folder} was made without masks: give some with --masks")
-        things = things_in(dict(enumerate(store.masks)), label)
+        things = select_object_masks(dict(enumerate(store.masks)), label)
     else:
-        things = {t: region.cut(thing) for t, thing in things_in(masks, label).items()}
+        things = {t: region.crop(thing) for t, thing in select_object_masks(masks, label).items()}
     shown = [t for t, thing in things.items() if thing.any()]
     first = shown[0] if shown and frame is None else frame
     if first not in shown:
@@ -132,27 +135,29 @@ def object_queries(
             "no mask" if frame is None else f"the mask of frame {store.timeline.numbers[frame]:g}"
         )
         raise OmniError(f"the object is in {where}: choose another label or frame")
-    others = [shown[k] for k in evenly(len(shown), ROUNDS)]
+    others = [shown[k] for k in evenly_spaced_indices(len(shown), ROUNDS)]
     shot_starts = [shown[k] for k in np.unique(store.shots[shown], return_index=True)[1]]
     parts = []
     for t in dict.fromkeys([first, *shot_starts, *others]):
         rows, columns = np.nonzero(things[t])
-        some = evenly(len(rows), ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
+        some = evenly_spaced_indices(len(rows), ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
         xy = np.stack([columns[some], rows[some]], -1) + 0.5
         xy = rescale(xy, things[t].shape, region.extent) + region.corner
         parts.append(np.insert(xy[:, ::-1], 0, t, axis=1))
     return np.concatenate(parts).astype(np.float32)
 
 
-def things_in(masks: Mapping[int, np.ndarray], label: int | None) -> dict[int, np.ndarray]:
+def select_object_masks(
+    masks: Mapping[int, np.ndarray], label: int | None
+) -> dict[int, np.ndarray]:
     """Where (H, W) bool the masks of some frames show an object; without a label, any."""
     return {
-        t: (labels > 0) & (labels < UNKNOWN) if label is None else labels == label
+        t: (labels > 0) & (labels < UNKNOWN_LABEL) if label is None else labels == label
         for t, labels in masks.items()
     }
 
 
-def joined(first: Tracks, second: Tracks) -> Tracks:
+def concatenate_tracks(first: Tracks, second: Tracks) -> Tracks:
     """The tracks of both, over the same times."""
     names = (*first.arrays, "query_points")
     both: dict = {n: np.concatenate([getattr(first, n), getattr(second, n)]) for n in names}

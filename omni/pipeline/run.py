@@ -6,11 +6,9 @@ them.
 
 import base64
 import html
-import io
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from copy import copy
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
@@ -18,32 +16,31 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import numpy as np
 import torch
-from PIL import Image
 
-from omni.config import Config, TrackSource, load_config, preset_for, to_yaml
-from omni.config.merging import digest, digest_files
-from omni.core.tracks import Tracks
-from omni.editing.inpainting import Inpainted, Inpainting
-from omni.editing.painting import Painting, over, paint, paintings
-from omni.editing.propagation import Propagation
-from omni.editing.stabilization import Model, Transforms
+from omni.config import Config, TrackSource, to_yaml
+from omni.editing.inpainting import InpaintedFrame, Inpainter
+from omni.editing.motion_models import MotionModel
+from omni.editing.painting import PaintLayer, composite_over, extract_paint_layers, propagate_paint
+from omni.editing.propagation import MaskPropagator
+from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.field.checkpoint import load_field
 from omni.field.model.field import Field
+from omni.io.images.encoding import encode_image
+from omni.io.images.levels import white_level
+from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
-from omni.io.video.levels import white_of
-from omni.io.video.source import VideoSource, open_footage
+from omni.io.video.source import VideoSource
 from omni.pipeline.checks import (
     check_frames,
     check_label,
     check_masks,
-    check_pictures,
+    check_paint_images,
     check_stride,
 )
-from omni.pipeline.edit_log import Edits, check_edits
-from omni.pipeline.inputs import Queries, check_output, default_folder
-from omni.pipeline.mask_tracking import carry_labels
+from omni.pipeline.edit_log import EditLog, check_edits
+from omni.pipeline.inputs import Queries, open_source_video
+from omni.pipeline.mask_tracking import propagate_labels
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.stabilization import (
     SceneTracks,
@@ -51,41 +48,29 @@ from omni.pipeline.stabilization import (
     render_stabilized,
     track_scene,
 )
-from omni.pipeline.state import RunState, source_of
+from omni.pipeline.state import RunState
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder, read_json, write_atomic
+from omni.runtime.files import make_folder, write_atomic
+from omni.runtime.hashing import digest, digest_files
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 from omni.storage.layout import RunPaths
-from omni.storage.lock import locked
 from omni.storage.report import read_report
 from omni.storage.store import Store
-from omni.tracking.corrections import Corrections
-from omni.tracking.dense import anchor_stage, answer_anchors
+from omni.tracking.dense import open_anchor_stage, track_anchors
 from omni.tracking.explanation import Explanation
 from omni.tracking.field_tracker import FieldTracker
-from omni.tracking.flow_graph import Links
-from omni.tracking.predictor import Reader
-from omni.tracking.selection.network import WEIGHTS
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
+from omni.tracking.selection.nodes import make_node_grid
 from omni.viz.tracks import draw_tracks
 
 if TYPE_CHECKING:  # what it describes with takes seconds to import
-    from omni.preprocess.descriptors import Describer
+    from omni.preprocess.descriptors import FeatureExtractor
 
-__all__ = [
-    "Run",
-    "as_run",
-    "held",
-    "inference_device",
-    "load",
-    "new_run",
-    "preprocessed_run",
-    "protect_inputs",
-    "settings_of",
-    "video_of",
-]
+__all__ = ["Run"]
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +79,7 @@ _Value = TypeVar("_Value")
 ANCHORED = 600
 """Most frames that all anchors of a warper together are followed through, if there are several."""
 
-LASTING = 12
+MIN_SHOT_FRAMES = 12
 """Frames from which a shot has points of its own."""
 
 TRAIL = 12
@@ -129,7 +114,7 @@ class Run:
         device: str | None = None,
         video: VideoSource | None = None,
     ):
-        self.folder, self.config, self.edits = folder, config, Edits(folder)
+        self.folder, self.config, self.edits = folder, config, EditLog(folder)
         self.paths = RunPaths(folder)
         self.state = RunState(self.paths, config, video)
         self._device = config.device if device is None else device
@@ -179,7 +164,7 @@ class Run:
     @property
     def checkpoint(self) -> Path:
         """Path of the checkpoint in use: the refit's while all its pins are active."""
-        pins = Edits(self.paths.refit).active if self._corrected else []
+        pins = EditLog(self.paths.refit).active if self._corrected else []
         use_refit = pins and set(pins) <= set(self.edits.active)
         return (RunPaths(self.paths.refit) if use_refit else self.paths).checkpoint
 
@@ -192,21 +177,23 @@ class Run:
         return self._cached(path, lambda: self.state.load_fit(path, self.store, self.device))
 
     @property
-    def reader(self) -> Reader:
+    def predictor(self) -> TrackPredictor:
         """The track predictor, with the current corrections applied."""
-        fitted, edits = self.fitted, self.edits.of_tracks if self._corrected else ()
+        fitted, edits = self.fitted, self.edits.track_edits if self._corrected else ()
         field, output = fitted[0] if fitted else None, self.config.output
-        kind = FieldTracker if fitted and output.source == "field" else Reader
-        reader = self._cached(
-            (kind, field, self._corrected),
-            lambda: kind(self.store, field, output.chunk, self.matches),
-        )
+        kind = FieldTracker if fitted and output.source == "field" else TrackPredictor
         # The path is absolute because tracks can outlive the working directory.
-        reader.output_guard = ProtectedInputs(run=self.folder.absolute()).check_output
-        if reader.corrections.edits != edits:
+        guard = ProtectedInputs(run=self.folder.absolute()).check_output
+        settings = self.config.tracking
+        predictor = self._cached(
+            (kind, field, self._corrected),
+            lambda: kind(
+                self.store, field, output.chunk, self.matches, settings, output_guard=guard
+            ),
+        )
+        if edits:
             check_edits(edits, self.store)
-            reader.corrections = replace(reader.corrections, edits=edits)
-        return reader
+        return predictor.with_corrections(edits)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.
@@ -251,14 +238,14 @@ class Run:
 
     def _repr_html_(self) -> str:
         """How a run shows itself in a notebook: its middle frame, with the exported tracks."""
-        store, buffer = self.store, io.BytesIO()
+        store = self.store
         middle = store.num_frames // 2
         picture, path = np.asarray(store.frames[middle]), self.paths.tracks
         if path.is_file():
             shown = np.arange(max(0, middle - TRAIL), middle + 1)
             *_, picture = draw_tracks(store.frames[shown], Tracks.load(path).select_times(shown))
-        Image.fromarray(picture).save(buffer, "JPEG", quality=90)
-        data = base64.b64encode(buffer.getvalue()).decode()
+        jpeg = encode_image(picture, ".jpg", quality=90)
+        data = base64.b64encode(jpeg).decode()
         return f'{html.escape(repr(self)[1:-1])}<br><img src="data:image/jpeg;base64,{data}">'
 
     @property
@@ -271,7 +258,7 @@ class Run:
         """Contents of `report.json`."""
         return read_report(self.folder)
 
-    def use_threads(self) -> None:
+    def apply_thread_limit(self) -> None:
         """Limit torch to the CPU threads of the settings, for the read-out."""
         if self.config.threads:
             torch.set_num_threads(self.config.threads)
@@ -296,9 +283,12 @@ class Run:
             return given if isinstance(given, np.ndarray) else read_queries(given)[0]
         output, region, shots = self.config.output, self.store.region, self.store.shots
         others = (np.flatnonzero(shots == k) for k in np.unique(shots) if k != shots[output.frame])
-        frames = [output.frame, *(each[len(each) // 2] for each in others if len(each) >= LASTING)]
+        frames = [
+            output.frame,
+            *(each[len(each) // 2] for each in others if len(each) >= MIN_SHOT_FRAMES),
+        ]
         spacing = round((stride or output.grid) * len(frames) ** 0.5)
-        return np.concatenate([region.queries(frame, spacing) for frame in frames])
+        return np.concatenate([region.grid_queries(frame, spacing) for frame in frames])
 
     @validate_arguments
     def tracks(
@@ -317,36 +307,36 @@ class Run:
         Raises:
             OmniError: A query or time is outside the video, or the source is unavailable.
         """
-        return self.with_source(source).reader.tracks(query_points, times)
+        return self.with_source(source).predictor.tracks(query_points, times)
 
     @validate_arguments
     def dense(self, frame: float = 0, stride: int = 1, exact: bool = False) -> Tracks:
-        """Trajectories of every `stride`-th pixel of a frame, row by row; see `pixel_reader`."""
+        """Trajectories of every `stride`-th pixel of a frame, row by row; see `pixel_predictor`."""
         check_frames([frame], self.store)
         check_stride(stride)
-        points = self.store.region.queries(frame, stride)
-        return self.pixel_reader(frame, len(points), exact).tracks(points)
+        points = self.store.region.grid_queries(frame, stride)
+        return self.pixel_predictor(frame, len(points), exact).tracks(points)
 
     @validate_arguments
-    def pixel_reader(self, frame: float, count: int, exact: bool = False) -> Reader:
-        """The reader that answers `count` pixels spread over one frame.
+    def pixel_predictor(self, frame: float, count: int, exact: bool = False) -> TrackPredictor:
+        """The predictor that answers `count` pixels spread over one frame.
 
         From coarse to fine, unless that is slower: where there are fewer pixels than anchors. Only
         whole frames have anchors. With `exact` every pixel is answered among all its candidates.
         """
-        anchors = node_grid(self.store.size)[0][..., 0].size
+        anchors = make_node_grid(self.store.size)[0][..., 0].size
         if (
             exact
             or count <= anchors
             or frame != int(frame)
-            or isinstance(self.reader, FieldTracker)
+            or isinstance(self.predictor, FieldTracker)
         ):
-            return self.reader
-        return self.dense_reader(int(frame))
+            return self.predictor
+        return self.dense_predictor(int(frame))
 
     @validate_arguments
-    def dense_reader(self, frame: int) -> Reader:
-        """A reader of all pixels of one frame.
+    def dense_predictor(self, frame: int) -> TrackPredictor:
+        """A predictor of all pixels of one frame.
 
         Its anchors are kept in RUN/anchors for the next time; unfinished ones are continued. A
         folder that cannot be written costs only that: a run can be read from anywhere.
@@ -364,22 +354,24 @@ class Run:
         with TemporaryDirectory() as temporary:
             try:
                 make_folder(kept)
-                stage = anchor_stage(kept, key, size, count)
+                stage = open_anchor_stage(kept, key, size, count)
             except (OSError, OmniError) as error:
                 log.warning("anchors are not kept: %s", error)
-                stage = anchor_stage(Path(temporary), key, size, count)
-            total = node_grid(size)[0][..., 0].size
+                stage = open_anchor_stage(Path(temporary), key, size, count)
+            total = make_node_grid(size)[0][..., 0].size
             with progress_bar("anchors", total, unit="tracks") as bar:
-                anchors = answer_anchors(self.reader, frame, stage, bar.update)
-        reader = copy(self.reader)  # with the camera's motion, which takes a while to find
-        reader.anchors, reader.corrections = anchors, Corrections(reader.corrections.edits)
-        return reader
+                anchors = track_anchors(self.predictor, frame, stage, bar.update)
+        return self.predictor.with_anchors(anchors)
 
     def _inputs_of_tracks(self) -> str:
         """Hash of what tracks are computed from."""
         stages = {name: stage["key"] for name, stage in self.store.manifest["stages"].items()}
         checkpoints = [self.checkpoint] if self._uses_fit else []
-        return digest(stages, digest_files(*checkpoints, self.paths.matches, WEIGHTS))
+        return digest(
+            stages,
+            vars(self.config.tracking),
+            digest_files(*checkpoints, self.paths.matches, SELECTOR_WEIGHTS_PATH),
+        )
 
     @validate_arguments
     def warper(self, frames: Iterable[int] = ()) -> Warper:
@@ -393,21 +385,21 @@ class Run:
         wanted = sorted(set(frames)) if self.fitted else []
         most = max(1, ANCHORED // self.store.num_frames)
         chosen = [int(part[len(part) // 2]) for part in np.array_split(wanted, most) if len(part)]
-        found = (self.dense_reader(frame).anchors for frame in chosen)
-        return Warper(self.reader, [anchors for anchors in found if anchors is not None])
+        found = (self.dense_predictor(frame).anchors for frame in chosen)
+        return Warper(self.predictor, [anchors for anchors in found if anchors is not None])
 
     @property
-    def describer(self) -> "Describer | None":
+    def feature_extractor(self) -> "FeatureExtractor | None":
         """Feature extractor of the stored descriptors; None if either is unavailable."""
         return self._cached("describer", self._load_describer)
 
-    def _load_describer(self) -> "Describer | None":
-        from omni.preprocess.descriptors import descriptor_weights, load_describer
+    def _load_describer(self) -> "FeatureExtractor | None":
+        from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 
         if self.store.descriptors is None:
             return None
         weights = descriptor_weights(self.config.descriptors)
-        return None if weights is None else load_describer(weights, str(self.device))
+        return None if weights is None else load_feature_extractor(weights, str(self.device))
 
     @property
     def video(self) -> VideoSource:
@@ -416,12 +408,12 @@ class Run:
         Raises:
             OmniError: it has been moved, or it is another one.
         """
-        return self.state.video or self._cached("video", lambda: video_of(self.folder))
+        return self.state.video or self._cached("video", lambda: open_source_video(self.folder))
 
     @property
-    def legible_video(self) -> VideoSource:
+    def enhanced_video(self) -> VideoSource:
         """The same, lightened or with more contrast where it needs that to be followed."""
-        return self._cached("legible_video", self.video.legible)
+        return self._cached("legible_video", self.video.contrast_enhanced)
 
     @validate_arguments
     def paint(
@@ -440,36 +432,36 @@ class Run:
             layer: what is painted alone.
 
         Returns:
-            each frame (H, W, 3) in the values of `video.stored`; or its layer (H, W, 4) float32
+            each frame (H, W, 3) in the values of `video.native_frames`; or its layer (H, W, 4) float32
             with premultiplied colours.
 
         Raises:
-            OmniError: as `omni.editing.painting.paintings`, or the footage cannot be read.
+            OmniError: as `omni.editing.painting.extract_paint_layers`, or the footage cannot be read.
 
         >>> edited = next(iter(run.video)).copy()  # doctest: +SKIP
         >>> edited[100:150, 200:260] = 255, 0, 0  # doctest: +SKIP
         >>> frames = list(run.paint({0: edited}))  # doctest: +SKIP
         """
-        check_pictures(pictures, self.store)
-        return self.painted(paintings(pictures, self.video), keep_light, layer)
+        check_paint_images(pictures, self.store)
+        return self.render_paint(extract_paint_layers(pictures, self.video), keep_light, layer)
 
-    def painted(
-        self, given: list[Painting], keep_light: bool = False, layer: bool = False
+    def render_paint(
+        self, given: list[PaintLayer], keep_light: bool = False, layer: bool = False
     ) -> Iterator[np.ndarray]:
-        """As `paint`, of paintings that are checked already."""
+        """As `propagate_paint`, of paintings that are checked already."""
         warper = self.warper(painting.frame for painting in given)
 
         def one(frame: tuple[int, np.ndarray]) -> np.ndarray:
             t, plate = frame
-            found = paint(t, plate, warper, given, keep_light)
-            return found if layer else over(found, plate)
+            found = propagate_paint(t, plate, warper, given, keep_light)
+            return found if layer else composite_over(found, plate)
 
-        return map_in_order(one, enumerate(self.video.stored()))
+        return map_in_order(one, enumerate(self.video.native_frames()))
 
     @validate_arguments
     def inpaint(
         self, masks: Mapping[int, np.ndarray], frames: Iterable[int] | None = None
-    ) -> Iterator[Inpainted]:
+    ) -> Iterator[InpaintedFrame]:
         """The video without masked things: other frames show what is behind them.
 
         Args:
@@ -484,16 +476,16 @@ class Run:
         count, size = len(self.video), self.video.size
         things = [masks[t] > 0 if t in masks else np.zeros(size, bool) for t in range(count)]
         with self._plates(self.video) as plates:
-            inpainting = Inpainting(plates, things, self.warper())
-            yield from map_in_order(inpainting.frame, range(count) if frames is None else frames)
+            inpainting = Inpainter(plates, things, self.warper())
+            yield from map_in_order(inpainting.inpaint, range(count) if frames is None else frames)
 
     @contextmanager
     def _plates(self, video: VideoSource) -> Iterator[np.ndarray]:
-        """All frames (T, H, W, 3) in the values of `video.stored`, in a temporary file."""
+        """All frames (T, H, W, 3) in the values of `video.native_frames`, in a temporary file."""
         with TemporaryFile() as file:
-            first = next(video.stored())
+            first = next(video.native_frames())
             plates = np.memmap(file, first.dtype, "w+", shape=(len(video), *first.shape))
-            for t, plate in enumerate(video.stored()):
+            for t, plate in enumerate(video.native_frames()):
                 plates[t] = plate
             yield plates
 
@@ -503,7 +495,10 @@ class Run:
 
     @validate_arguments
     def transforms(
-        self, frame: int = 0, model: Model = "perspective", query_points: np.ndarray | None = None
+        self,
+        frame: int = 0,
+        model: MotionModel = "perspective",
+        query_points: np.ndarray | None = None,
     ) -> Transforms:
         """Estimate the transforms that align the background or a target to a reference frame.
 
@@ -518,14 +513,14 @@ class Run:
         Raises:
             OmniError: A query is outside the video, or too few are visible in the reference frame.
 
-        >>> still = run.transforms().held(tracks)  # doctest: +SKIP
+        >>> still = run.transforms().apply_to_tracks(tracks)  # doctest: +SKIP
         """
         check_frames([frame], self.store)
         target = None if query_points is None else self.tracks(query_points)
         return estimate_transforms(self.store, self._track_scene, target, frame, model)
 
     @validate_arguments
-    def stabilise(
+    def stabilize(
         self, transforms: Transforms, fill: bool = True, alpha: bool = False
     ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
         """Render the stabilized video.
@@ -536,7 +531,7 @@ class Run:
             alpha: Whether to add the video's alpha, if it has any, as a fourth channel.
 
         Yields:
-            Each frame (H, W, 3) in the values of `video.stored`, and an (H, W) bool mask of the
+            Each frame (H, W, 3) in the values of `video.native_frames`, and an (H, W) bool mask of the
             pixels that remain black because no frame covers them.
 
         Raises:
@@ -558,10 +553,10 @@ class Run:
             return
         colors, mattes = map(render, self.video.split_alpha())
         for (image, missing), (matte, _) in zip(colors, mattes, strict=True):
-            yield np.dstack([image, matte[..., 0].clip(0, white_of(matte.dtype))]), missing
+            yield np.dstack([image, matte[..., 0].clip(0, white_level(matte.dtype))]), missing
 
     @validate_arguments
-    def propagation(self, masks: Mapping[int, np.ndarray]) -> Propagation:
+    def propagation(self, masks: Mapping[int, np.ndarray]) -> MaskPropagator:
         """Labels of some frames, ready to be carried to any other one, in the run's region.
 
         Args:
@@ -569,9 +564,9 @@ class Run:
         """
         check_masks(masks, self.store, labels=True)
         annotated = {
-            t: self.store.region.cut(np.asarray(labels, np.uint8)) for t, labels in masks.items()
+            t: self.store.region.crop(np.asarray(labels, np.uint8)) for t, labels in masks.items()
         }
-        return Propagation(annotated, Links(self.store), self.reader.control_points())
+        return MaskPropagator(annotated, FlowGraph(self.store), self.predictor.control_points())
 
     @validate_arguments
     def propagate(
@@ -587,8 +582,8 @@ class Run:
             OmniError: the footage cannot be read.
         """
         check_label("unknown", unknown)
-        propagation, video = self.propagation(masks), self.legible_video
-        return carry_labels(propagation, video, self.device, unknown, self.folder)
+        propagation, video = self.propagation(masks), self.enhanced_video
+        return propagate_labels(propagation, video, self.device, unknown, self.folder)
 
     @validate_arguments
     def explain(self, query: Sequence[float]) -> Explanation:
@@ -596,12 +591,12 @@ class Run:
 
         >>> print(run.explain((0, 120, 200)))  # doctest: +SKIP
         """
-        return self.reader.explain(query)
+        return self.predictor.explain(query)
 
     @validate_arguments
     def velocity(self, query_points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Velocities `(N, M, 2)` of queries at `(M,)` real times, original pixels per frame."""
-        return self.reader.velocity(query_points, times)
+        return self.predictor.velocity(query_points, times)
 
     @validate_arguments
     def at(self, time: float, query_points: np.ndarray | None = None) -> Tracks:
@@ -610,160 +605,4 @@ class Run:
         `query_points` defaults to the exported grid of the run.
         """
         points = self.queries() if query_points is None else query_points
-        return self.reader.tracks(points, np.array([time]))
-
-
-@validate_arguments
-def load(
-    run: Path | str, device: torch.device | str | None = None, video: VideoSource | None = None
-) -> Run:
-    """Open a preprocessed run without changing its folder.
-
-    Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
-    optical flow alone. Settings come from RUN/config.yaml or, if that is missing, from the fit.
-
-    Args:
-        run: The run folder.
-        device: auto, cpu, cuda or cuda:N; see `inference_device` for the default.
-        video: The source video, if it is already open.
-
-    Raises:
-        OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
-    """
-    device = None if device is None else str(device)
-    folder = Path(run)
-    paths, num_frames = RunPaths(folder), Store.open(folder).num_frames
-    if paths.checkpoint.is_file() and not paths.config.is_file():
-        _, config, _ = load_field(paths.checkpoint, num_frames, torch.device("cpu"))
-    else:
-        config = settings_of(folder)
-    opened = Run(folder, config, inference_device(config, device), video)
-    if opened.fitted is None:
-        log.warning("%s has no fit: only tracks from optical flow are available", folder)
-    opened.use_threads()
-    return opened
-
-
-def as_run(run: Run | Path | str, device: str | None = None) -> Run:
-    """Load a run folder, or return a run that is already open.
-
-    Raises:
-        OmniError: As `load`, or the run is open on another device than the requested one.
-    """
-    if not isinstance(run, Run):
-        return load(run, device)
-    if device is not None and choose_device(device, "--device cpu") != run.device:
-        raise OmniError(f"the run is open on {run.device}: use omni.load(folder, {device!r})")
-    return run
-
-
-def inference_device(config: Config, requested: str | None = None) -> str:
-    """Return the name of the requested device, or else of the device in a run's settings.
-
-    A run may come from another machine, so its setting falls back to auto with a warning.
-
-    Raises:
-        OmniError: The requested device is unknown or unavailable.
-    """
-    try:
-        return str(choose_device(requested or config.device, "--device cpu"))
-    except OmniError:
-        if requested:
-            raise
-    fallback = str(choose_device("auto"))
-    log.warning("the run's device %r is unavailable: using %s", config.device, fallback)
-    return fallback
-
-
-def video_of(folder: Path, video: Path | str | None = None) -> VideoSource:
-    """The footage that a run was made from.
-
-    Args:
-        folder: of the run.
-        video: where the footage is, if it has been moved.
-
-    Raises:
-        OmniError: it is not there, or another one.
-    """
-    made_from = source_of(read_json(RunPaths(folder).manifest))
-    recorded = made_from.get("path", made_from.get("name", ""))
-    found = Path(video or folder / str(recorded))
-    try:
-        source = open_footage(found, settings_of(folder).data)
-    except OmniError:
-        if video:
-            raise
-        raise OmniError(f"the video of {folder} is not at {found}: name it with --video") from None
-    if made_from.get("fingerprint", source.fingerprint) != source.fingerprint:
-        raise OmniError(f"{found} is not the video of {folder}: name that with --video")
-    return source
-
-
-@contextmanager
-def held(run: Run | Path | str, open_folder: Callable[[Path], Run]) -> Iterator[Run]:
-    """Yield an open run as it is; open a folder, and lock it until the end of the block.
-
-    Raises:
-        OmniError: of `open_folder`; or another process holds the folder.
-    """
-    if isinstance(run, Run):
-        yield run
-        return
-    opened = open_folder(Path(run))
-    with locked(opened.folder):
-        yield opened
-
-
-def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
-    """Check the output of a command that takes a run, its folder or its video.
-
-    Raises:
-        OmniError: Writing `out` would damage the run, its footage or one of `inputs`.
-    """
-    folder = run.folder if isinstance(run, Run) else Path(run)
-    if not RunPaths(folder).is_run:
-        folder, inputs = default_folder(folder, None), (folder, *inputs)
-    ProtectedInputs(*inputs, run=folder).check_output(out)
-
-
-def settings_of(
-    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
-) -> Config:
-    """Settings of a run, whose folder need not exist.
-
-    Args:
-        folder: of the run.
-        config: a Config, a preset's name or a YAML file; None: the run's own settings, else the
-            preset for the device that is used.
-        overrides: `section.key=value` texts laid over it.
-
-    Raises:
-        OmniError: bad settings, or there is no such device.
-    """
-    own = RunPaths(folder).config
-    if config is None:
-        config = str(own) if own.is_file() else preset_for(overrides)
-    return load_config(config, overrides)
-
-
-def new_run(folder: Path, config: Config) -> Run:
-    """A run in a folder that is made where missing.
-
-    Raises:
-        OmniError: the folder cannot be written.
-    """
-    make_folder(folder)
-    return Run(folder, config)
-
-
-def preprocessed_run(
-    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
-) -> Run:
-    """A run whose store is finished.
-
-    Raises:
-        OmniError: bad settings, no such run, not preprocessed yet, or damaged.
-    """
-    opened = Run(folder, settings_of(folder, config, overrides))
-    check_output(opened.config, opened.store.num_frames)
-    return opened
+        return self.predictor.tracks(points, np.array([time]))

@@ -7,16 +7,19 @@ from functools import cache
 
 import numpy as np
 
-from omni.core.tracks import Tracks
+from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.dominant_motion import weigh_dominant_motion
-from omni.editing.motion_cues import still_pixels
-from omni.editing.stabilization import Model, Transforms, hold_still, still_picture
+from omni.editing.motion_cues import find_static_pixels
+from omni.editing.motion_models import MotionModel
+from omni.editing.stabilization import estimate_stabilization
+from omni.editing.transforms import Transforms
 from omni.errors import OmniError
+from omni.io.tracks.api import Tracks
 from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
-from omni.tracking.flow_graph import Links
-from omni.tracking.supervision import chain_tracks
+from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.supervision import chain_grid_tracks
 
 __all__ = ["SceneTracks", "estimate_transforms", "render_stabilized", "track_scene"]
 
@@ -60,8 +63,10 @@ def track_scene(store: Store) -> dict[int, SceneTracks]:
     """Chain flows over every shot and identify the tracks on its background."""
     region, shots, rng = store.region, store.shots, np.random.default_rng(0)
     parts = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
-    chains = chain_tracks(store, np.concatenate([part[::SEED_STRIDE_FRAMES] for part in parts]))
-    xy, visible, sigma = chains.xy.numpy(), chains.seen.numpy() > 0, chains.sigma.numpy()
+    chains = chain_grid_tracks(
+        store, np.concatenate([part[::SEED_STRIDE_FRAMES] for part in parts])
+    )
+    xy, visible, sigma = chains.xy.numpy(), chains.visible.numpy() > 0, chains.sigma.numpy()
     if (overlay := find_overlay(store.frames)) is not None:  # Black bars ignore the camera.
         x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
         visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
@@ -70,7 +75,7 @@ def track_scene(store: Store) -> dict[int, SceneTracks]:
         rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)
         at = np.ix_(rng.permutation(rows)[:MAX_CHAINS], shots == shot)
         scene[shot] = SceneTracks(
-            region.original(xy[at]),
+            region.to_original(xy[at]),
             visible[at],
             np.where(visible[at], sigma[at] / region.scale, np.inf),
             weigh_dominant_motion(xy[at], visible[at], CHAIN_NOISE_PX),
@@ -83,7 +88,7 @@ def estimate_transforms(
     scene: Callable[[], dict[int, SceneTracks]],
     target: Tracks | None,
     frame: int,
-    model: Model,
+    model: MotionModel,
 ) -> Transforms:
     """Align each shot to its own reference frame; see `Run.transforms`.
 
@@ -99,7 +104,9 @@ def estimate_transforms(
         if target is not None and (len(rows) or shots[frame] == shot):
             at = np.ix_(rows, frames)
             sigma = target.sigma[at]
-            parts[shot] = hold_still(target.tracks[at], target.visible[at], sigma, reference, model)
+            parts[shot] = estimate_stabilization(
+                target.tracks[at], target.visible[at], sigma, reference, model
+            )
             lost[frames] = ~(np.median(sigma, 0) < LOST_SIGMA_FRACTION * min(store.region.extent))
             continue
         if target is not None:
@@ -119,26 +126,33 @@ def estimate_transforms(
     return Transforms.join(parts, shots)
 
 
-def _lock_background(tracks: SceneTracks, reference: int, model: Model, start: float) -> Transforms:
+def _lock_background(
+    tracks: SceneTracks, reference: int, model: MotionModel, start: float
+) -> Transforms:
     """Align the background of the shot that begins at frame number `start`."""
     counts = tracks.visible.sum(0)
     # The requested frame may be blank, as at the start of a fade.
     usable = np.flatnonzero(counts >= MIN_REFERENCE_FRACTION * counts.max())
     reference = int(usable[np.abs(usable - reference).argmin()])
     try:
-        return hold_still(tracks.xy, tracks.visible, tracks.sigma, reference, model, tracks.weights)
+        return estimate_stabilization(
+            tracks.xy, tracks.visible, tracks.sigma, reference, model, tracks.weights
+        )
     except OmniError:
         if len(counts) > 1:
             log.warning("the shot at frame %g has too few tracks and is not stabilized", start)
-        return Transforms.none(len(counts))
+        return Transforms.identity(len(counts))
 
 
 def render_stabilized(
     store: Store, plates: np.ndarray, transforms: Transforms, camera: Transforms | None
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Warp all frames, keeping moving objects out of the filled borders; see `still_picture`."""
-    links, region = Links(store), store.region
-    background = cache(lambda t: still_pixels(t, links, region, (camera or transforms).matrices))
+    """Warp all frames, keeping moving objects out of the filled borders; see `render_stabilized_frame`."""
+    links, region = FlowGraph(store), store.region
+    background = cache(
+        lambda t: find_static_pixels(t, links, region, (camera or transforms).matrices)
+    )
     return map_in_order(
-        lambda t: still_picture(t, plates, transforms, camera, background), range(len(plates))
+        lambda t: render_stabilized_frame(t, plates, transforms, camera, background),
+        range(len(plates)),
     )

@@ -13,35 +13,38 @@ import torch
 
 from omni import __version__
 from omni.config import Config
-from omni.config.merging import digest, digest_files
-from omni.core.tracks import Tracks
 from omni.errors import reject_options
-from omni.evaluation.baselines import baseline
+from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
-from omni.field.trainer import Trainer, fit_progress
+from omni.field.trainer import Trainer, read_fit_progress
+from omni.io.tracks.api import Tracks
 from omni.pipeline.arrays import Video, locate_video
 from omni.pipeline.checks import keep_preprocessing_settings
-from omni.pipeline.edit_log import Edits
+from omni.pipeline.edit_log import EditLog
 from omni.pipeline.exports import export
 from omni.pipeline.inputs import Inputs, Queries, check_matches, open_inputs
+from omni.pipeline.loading import create_run, open_locked, open_preprocessed, protect_inputs
 from omni.pipeline.previews import visualize
 from omni.pipeline.protection import ProtectedInputs, record_inputs
-from omni.pipeline.run import Run, held, new_run, preprocessed_run, protect_inputs, settings_of
+from omni.pipeline.run import Run
+from omni.pipeline.settings import resolve_settings
 from omni.pipeline.state import hash_supervision
 from omni.pipeline.summary import forecast
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.device import has_idle_gpu
-from omni.runtime.files import refuse_folder, remove
+from omni.runtime.device import has_unusable_gpu
+from omni.runtime.files import reject_folder, remove
+from omni.runtime.hashing import digest, digest_files
 from omni.runtime.progress import progress_bar
+from omni.runtime.provenance import code_revision
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
-from omni.storage.lock import locked
-from omni.storage.report import commit, timed
+from omni.storage.lock import lock_run
+from omni.storage.report import record_stage
 from omni.storage.store import Store
 from omni.tracking.corrections import Edit
-from omni.tracking.predictor import Reader
-from omni.tracking.selection.network import WEIGHTS
-from omni.tracking.supervision import long_tracks
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
+from omni.tracking.supervision import build_long_tracks
 from omni.viz.summaries import Summaries
 
 __all__ = [
@@ -97,16 +100,16 @@ def optimize(
         OmniError: bad input, settings or environment.
     """
     with locate_video(video, run) as (video, folder):
-        settings = settings_of(folder, config, overrides)
+        settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries, matches)
-    if settings.device == "auto" and has_idle_gpu():
+    if settings.device == "auto" and has_unusable_gpu():
         log.warning(
             "an NVIDIA GPU lies idle: torch %s cannot use it; pytorch.org names the build that can",
             torch.__version__,
         )
-    with held(folder, lambda folder: new_run(folder, settings)) as opened:
+    with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         if inputs.video is not None:
-            points = inputs.video.region(0).queries(0, settings.output.grid)
+            points = inputs.video.region(0).grid_queries(0, settings.output.grid)
             estimate = forecast(settings, len(inputs.video), len(points), opened.device)
             log.info("after preprocessing: %s", estimate)
         preprocess_video(inputs, opened)
@@ -118,7 +121,7 @@ def optimize(
         export(opened, None, queries, edits=False)
         if refit:
             fit(opened, refit=True)
-        visualize(opened, inputs.video, answered=Tracks.load(opened.paths.tracks))
+        visualize(opened, inputs.video, precomputed=Tracks.load(opened.paths.tracks))
     return opened
 
 
@@ -140,10 +143,10 @@ def preprocess_video(
     if isinstance(run, Run):
         reject_options(_OPEN_RUN, config=config, set=overrides)
     folder = run.folder if isinstance(run, Run) else Path(run)
-    settings = run.config if isinstance(run, Run) else settings_of(folder, config, overrides)
+    settings = run.config if isinstance(run, Run) else resolve_settings(folder, config, overrides)
     inputs = video if isinstance(video, Inputs) else open_inputs(video, folder, settings, masks)
-    with held(run, lambda folder: new_run(folder, settings)) as opened:
-        with timed(folder, "preprocess") as record:
+    with open_locked(run, lambda folder: create_run(folder, settings)) as opened:
+        with record_stage(folder, "preprocess") as record:
             if inputs.video is None:
                 opened.write_settings()
             else:
@@ -189,10 +192,10 @@ def fit(
         reject_options(_OPEN_RUN, config=config, set=overrides)
         opened = run
     else:
-        settings = settings_of(Path(run), config, overrides)
+        settings = resolve_settings(Path(run), config, overrides)
         if RunPaths(Path(run)).config.is_file():
-            settings = keep_preprocessing_settings(settings, settings_of(Path(run)), overrides)
-        opened = preprocessed_run(Path(run), settings)
+            settings = keep_preprocessing_settings(settings, resolve_settings(Path(run)), overrides)
+        opened = open_preprocessed(Path(run), settings)
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
@@ -203,27 +206,27 @@ def fit(
     if matches is not None and not settings.sampling.tracks:
         log.warning("imported matches are not used: sampling.tracks is 0")
     checkpoint = RunPaths(folder).checkpoint
-    step, finished = fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
+    step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
         log.info("the fit is finished")
         if config or overrides:  # output settings can change without a new fit
-            with locked(opened.folder):
+            with lock_run(opened.folder):
                 opened.write_settings()
         if refit:
-            Edits(folder).keep(pins)
+            EditLog(folder).overwrite(pins)
         return
     pinned = opened.tracks(np.array([pin.query for pin in pins])) if pins else None
     with (
-        locked(opened.folder),
-        locked(folder),
+        lock_run(opened.folder),
+        lock_run(folder),
         torch_threads(settings.threads or torch.get_num_threads()),
-        timed(opened.folder, folder.name if refit else "fit") as record,
-        Summaries(folder / "tensorboard", settings, step) as summaries,
+        record_stage(opened.folder, folder.name if refit else "fit") as record,
+        Summaries(RunPaths(folder).tensorboard, settings, step) as summaries,
     ):
         opened.write_settings()
-        remove(opened.paths.refit / "edits.json")  # that fit no longer answers
+        remove(RunPaths(opened.paths.refit).edit_log)  # that fit no longer answers
         trainer = make_trainer(store, settings, checkpoint, device, matches, pins, pinned)
-        trainer.on_scalars, trainer.on_images = summaries.scalars, summaries.images
+        trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
         # Its operations are so small that threads spend their time waiting for each other, and
         # many times more where another process needs a core.
         with torch_threads(settings.threads or 1):
@@ -235,7 +238,7 @@ def fit(
         if trainer.diverged:
             log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
     if refit:
-        Edits(folder).keep(pins)  # from now on it answers
+        EditLog(folder).overwrite(pins)  # from now on it answers
     opened.reload()
 
 
@@ -252,7 +255,7 @@ def make_trainer(
     tracks through pins.
     """
     needed = config.sampling.tracks or config.render.samples == 1  # layers are found from tracks
-    tracks = long_tracks(store, matches, pinned) if needed else None
+    tracks = build_long_tracks(store, matches, pinned) if needed else None
     return Trainer(store, config, checkpoint, device, tracks, hash_supervision(matches, pins))
 
 
@@ -262,7 +265,7 @@ def import_matches(run: Run | Path | str, path: Path | str) -> None:
     Raises:
         OmniError: unreadable, or made on other frames.
     """
-    with held(run, preprocessed_run) as opened:
+    with open_locked(run, open_preprocessed) as opened:
         store = opened.store
         ProtectedInputs(path).check_folders([opened.folder], ["matches.npz"])
         tracks = check_matches(path, store.num_frames, store.video_size)
@@ -288,9 +291,9 @@ def track(
         OmniError: bad input, settings or environment.
     """
     with locate_video(video, run) as (video, folder):
-        settings = settings_of(folder, config, overrides)
+        settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries)
-    with held(folder, lambda folder: new_run(folder, settings)) as opened:
+    with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         preprocess_video(inputs, opened)
         path = _integrate_chains(opened, queries)
         found = Tracks.load(path)
@@ -305,17 +308,21 @@ def _integrate_chains(run: Run, queries: Queries = None) -> Path:
     def key() -> str:
         # With the file itself, so that one which was damaged or replaced is written again.
         stored = [run.store.manifest[part] for part in ("stages", "video")]
-        files = digest_files(path, run.paths.matches, WEIGHTS)
-        return digest(__version__, commit(), stored, points.tolist(), files)
+        files = digest_files(path, run.paths.matches, SELECTOR_WEIGHTS_PATH)
+        return digest(
+            __version__, code_revision(), stored, vars(run.config.tracking), points.tolist(), files
+        )
 
-    run.use_threads()
+    run.apply_thread_limit()
     if run.report.get("stages", {}).get("chains", {}).get("key") == key():
         log.info("the tracks of flow alone are finished")
         return path
-    with timed(run.folder, "chains") as record:
-        reader = Reader(run.store, None, run.config.output.chunk, run.matches)
+    with record_stage(run.folder, "chains") as record:
+        predictor = TrackPredictor(
+            run.store, None, run.config.output.chunk, run.matches, run.config.tracking
+        )
         with progress_bar("tracks of flow alone", len(points), unit="tracks") as bar:
-            tracks = reader.tracks(points, None, bar.update)
+            tracks = predictor.tracks(points, None, bar.update)
         tracks.save(path)
         record["key"] = key()
         record["visible"] = round(float(tracks.visible.mean()), 4)
@@ -327,12 +334,12 @@ def _integrate_chains(run: Run, queries: Queries = None) -> Path:
 def track_baseline(
     run: Path | str, path: Path | str, method: Method, queries: Queries = None
 ) -> None:
-    """Write the tracks of a baseline that follows a run's flows (see `omni.evaluation.baselines.baseline`).
+    """Write the tracks of a baseline that follows a run's flows (see `omni.evaluation.baselines.predict_baseline`).
 
     Raises:
         OmniError: not preprocessed, damaged; bad queries; or the file cannot be written.
     """
     protect_inputs(path, run, queries)
-    refuse_folder(Path(path))
-    opened = preprocessed_run(Path(run))
-    baseline(opened.store, opened.queries(queries), method).save(path)
+    reject_folder(Path(path))
+    opened = open_preprocessed(Path(run))
+    predict_baseline(opened.store, opened.queries(queries), method).save(path)

@@ -16,19 +16,19 @@ from typing import Any, NamedTuple
 import torch
 
 from omni.config import Config
-from omni.config.merging import digest
-from omni.core.tracks import Tracks
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, load_field
 from omni.field.model.field import Field
 from omni.field.trainer import has_same_frames, is_same_fit
+from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
-from omni.pipeline.edit_log import Edits
+from omni.pipeline.edit_log import EditLog
+from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.tracking.corrections import Edit
 
-__all__ = ["RunStage", "RunState", "Status", "hash_supervision", "source_of"]
+__all__ = ["RunStage", "RunState", "Status", "hash_supervision", "get_source_record"]
 
 log = logging.getLogger(__name__)
 
@@ -111,7 +111,7 @@ class RunState:
         if has_same_frames(checkpoint, store):
             field, config, step = load_field(path, store.num_frames, device, checkpoint)
             fitted = field, step
-            pins = [] if path == self.paths.checkpoint else Edits(path.parent).active
+            pins = [] if path == self.paths.checkpoint else EditLog(path.parent).active
             if self._inspect_checkpoint(checkpoint, store, pins) is Status.COMPLETE:
                 return fitted
             problem = "is out of date because its inputs or settings changed"
@@ -124,7 +124,7 @@ class RunState:
         store = Store(self.paths.folder)
         if self.video is not None:
             current = self.video.fingerprint
-            if source_of(store.manifest).get("fingerprint", current) != current:
+            if get_source_record(store.manifest).get("fingerprint", current) != current:
                 return Status.STALE
         if store.pending:
             return Status.PARTIAL
@@ -166,7 +166,7 @@ def hash_supervision(matches: Tracks | None, pins: Sequence[Edit] = ()) -> str:
     return digest(imported, [asdict(pin) for pin in pins]) if pins else imported
 
 
-def source_of(manifest: object) -> dict:
+def get_source_record(manifest: object) -> dict:
     """Return an untrusted manifest's record of the video (name, place, path, fingerprint) or {}."""
     source = manifest.get("source") if isinstance(manifest, dict) else None
     return source if isinstance(source, dict) else {}

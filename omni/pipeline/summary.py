@@ -6,8 +6,8 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.core.tracks import Tracks
 from omni.field.cost import estimate_fit_cost
+from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.threads import single_threaded_opencv
 

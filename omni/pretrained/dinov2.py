@@ -8,7 +8,7 @@ import torch
 
 from omni.geometry.coords import resize_frame
 from omni.pretrained.dinov2_network import PATCH, VisionTransformer
-from omni.pretrained.weights import Weights, expecting, read_weights
+from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["DinoV2"]
 
@@ -40,7 +40,7 @@ class DinoV2:
     def __init__(self, weights: Weights, device: str):
         self.name, self._device = weights.name, torch.device(device)
         remedy = "give another file as descriptors.weights, or leave it empty for the default"
-        with expecting(weights.path, "DINOv2", remedy):
+        with wrap_load_errors(weights.path, "DINOv2", remedy):
             network = VisionTransformer.of(read_weights(weights.path))
         self._network = network.to(self._device)
         self.width = network.cls_token.shape[-1]
@@ -53,7 +53,7 @@ class DinoV2:
         return self.width, height, width
 
     @torch.inference_mode()
-    def describe(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
+    def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
         """Descriptors `(C, h, w)` float16 of unit length, of a frame `(H, W, 3)` uint8 RGB.
 
         Args:

@@ -16,11 +16,11 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from omni.runtime.threads import slices
+from omni.runtime.threads import chunk_slices
 
-__all__ = ["MULTIPLE", "GMFlow"]
+__all__ = ["SIZE_MULTIPLE_PX", "GMFlow"]
 
-MULTIPLE = 32
+SIZE_MULTIPLE_PX = 32
 """Sides of images are multiples of this: up to two windows along an eighth of them, up to eight
 along a quarter."""
 
@@ -141,7 +141,7 @@ class TransformerBlock(nn.Module):
         sources = _split(both.roll((-down, -right), (1, 2)), windows).flatten(1, 2)
         targets, found = sources.roll(len(sources) // 2, 0), torch.empty_like(sources)
         at_once = max(1, CACHED // sources.shape[1]) if both.device.type == "cpu" else len(sources)
-        for some in slices(len(sources), at_once):
+        for some in chunk_slices(len(sources), at_once):
             source, barred = sources[some], None if mask is None else mask[some]
             source = self.self_attn(source, source, barred)
             found[some] = self.cross_attn_ffn(source, targets[some], barred)

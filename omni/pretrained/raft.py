@@ -11,9 +11,9 @@ from torch import Tensor, nn
 from torchvision.models import optical_flow
 from torchvision.models.optical_flow._utils import make_coords_grid, upsample_flow
 
-__all__ = ["SMALLEST_SIDE", "FlowNetwork"]
+__all__ = ["MIN_SIDE_PX", "FlowNetwork"]
 
-SMALLEST_SIDE = 128
+MIN_SIDE_PX = 128
 """pixels: four levels of correlation at 1/8 resolution"""
 
 

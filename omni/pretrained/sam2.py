@@ -19,9 +19,9 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import resize_frame
-from omni.pretrained.weights import expecting, read_weights
+from omni.pretrained.weights import read_weights, wrap_load_errors
 
-__all__ = ["follow_things"]
+__all__ = ["propagate_object_masks"]
 
 SIDE, SIDE_OF_GPU = 512, 1024
 """S. The network was trained with the second, which takes six times as long."""
@@ -47,7 +47,7 @@ class _Frames:
         return ((colors - torch.tensor(MEAN)) / torch.tensor(STD)).permute(2, 0, 1)
 
 
-def follow_things(
+def propagate_object_masks(
     weights: Path,
     device: torch.device,
     frames: Iterable[np.ndarray],
@@ -109,7 +109,7 @@ def _load(weights: Path, side: int) -> torch.nn.Module:
     """The network for frames of side x side pixels."""
     from transformers import Sam2VideoConfig, Sam2VideoModel
 
-    with expecting(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
+    with wrap_load_errors(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
         values = json.loads((weights.parent / "config.json").read_text())
         del values["memory_attention_rope_theta"]  # the default, of whose name transformers warns
         values["image_size"] = values["prompt_encoder_config"]["image_size"] = side

@@ -19,7 +19,7 @@ from urllib.request import Request, urlopen
 
 from filelock import FileLock, Timeout
 
-from omni.runtime.files import remove, replacing
+from omni.runtime.files import atomic_path, remove
 from omni.runtime.progress import progress_bar
 
 __all__ = ["HubSource", "UrlSource", "download_once", "hash_file"]
@@ -172,7 +172,7 @@ class UrlSource:
         for leftover in path.parent.glob(f".{path.name}.*"):  # from killed processes
             remove(leftover)
         # torch.hub.download_url_to_file has no timeout, and hangs on a stalled connection.
-        with urlopen(self.url, timeout=READ_TIMEOUT_S) as response, replacing(path) as temporary:
+        with urlopen(self.url, timeout=READ_TIMEOUT_S) as response, atomic_path(path) as temporary:
             total = -(-int(response.headers.get("Content-Length", 0)) // _CHUNK_BYTES) or None
             with open(temporary, "xb") as file, progress_bar(path.name, total, unit="MB") as bar:
                 while chunk := response.read(_CHUNK_BYTES):

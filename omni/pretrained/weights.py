@@ -20,7 +20,7 @@ __all__ = [
     "Published",
     "Weights",
     "cached_weights",
-    "expecting",
+    "wrap_load_errors",
     "find_weights",
     "optional_weights",
     "published_name",
@@ -115,7 +115,7 @@ def read_weights(path: Path) -> "dict[str, Tensor]":
 
 
 @contextmanager
-def expecting(path: Path, kind: str, remedy: str) -> Iterator[None]:
+def wrap_load_errors(path: Path, kind: str, remedy: str) -> Iterator[None]:
     """While a network is made from the weights in a file: whatever goes wrong becomes one sentence.
 
     Args:

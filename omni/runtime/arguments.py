@@ -13,8 +13,7 @@ from typing import Any, Literal, ParamSpec, TypeVar, Union, get_args, get_origin
 
 import numpy as np
 
-from omni.config.merging import shorten
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 
 __all__ = ["validate_arguments"]
 
@@ -49,7 +48,9 @@ def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
             try:
                 bound.arguments[name] = _convert(value, hint)
             except (TypeError, ValueError):
-                raise OmniError(f"{name} must be {_describe(hint)}, not {shorten(value)}") from None
+                raise OmniError(
+                    f"{name} must be {_describe(hint)}, not {short_repr(value)}"
+                ) from None
         return function(*bound.args, **bound.kwargs)
 
     return validated

@@ -9,7 +9,7 @@ from omni.errors import OmniError
 if TYPE_CHECKING:
     import torch
 
-__all__ = ["choose_device", "has_idle_gpu"]
+__all__ = ["choose_device", "has_unusable_gpu"]
 
 
 def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
@@ -48,7 +48,7 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     return torch.device("cuda", index)
 
 
-def has_idle_gpu() -> bool:
+def has_unusable_gpu() -> bool:
     """Whether an NVIDIA GPU is here that this build of torch cannot use, as usual on Windows."""
     import torch
 

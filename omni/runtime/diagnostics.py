@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Literal
 
 from omni.errors import OmniError
-from omni.runtime.device import has_idle_gpu
+from omni.runtime.device import has_unusable_gpu
 from omni.runtime.memory import available_memory
 
-__all__ = ["Finding", "examine_machine", "look"]
+__all__ = ["Finding", "examine_machine", "run_check"]
 
 _PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
 _OPENCV = (
@@ -39,14 +39,16 @@ class Finding:
     """
 
     status: Literal["ok", "note", "problem"]
-    what: str
+    message: str
     advice: str = ""
 
     def __str__(self) -> str:
-        return f"{self.status:8} {self.what}" + (f"\n         -> {self.advice}" * bool(self.advice))
+        return f"{self.status:8} {self.message}" + (
+            f"\n         -> {self.advice}" * bool(self.advice)
+        )
 
 
-def look(what: str, attempt: Callable[[], object], advice: str = "") -> Finding:
+def run_check(what: str, attempt: Callable[[], object], advice: str = "") -> Finding:
     """Whether an attempt succeeds.
 
     Args:
@@ -132,7 +134,7 @@ def _gpu() -> Iterator[Finding]:
     import torch
 
     if not torch.cuda.is_available():
-        if has_idle_gpu():
+        if has_unusable_gpu():
             what = f"an NVIDIA GPU is here, but torch {torch.__version__} cannot use it"
             yield Finding("problem", what, "install the torch build for this driver: pytorch.org")
         else:

@@ -22,26 +22,26 @@ from omni.errors import OmniError
 from omni.runtime.memory import require_memory
 
 __all__ = [
-    "check_archive",
-    "crc32_of",
+    "open_archive",
+    "file_crc32",
     "is_intact",
     "make_folder",
     "read_arrays",
     "read_json",
-    "refuse_folder",
+    "reject_folder",
     "remove",
     "replace",
-    "replacing",
+    "atomic_path",
     "require_arrays",
     "sync_folder",
-    "unwritable",
+    "make_write_error",
     "write_atomic",
 ]
 
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _LONGEST_JSON = 256 << 20
 _BLOCK = 1 << 22
-_PATIENCE = 2.0
+_RETRY_SECONDS = 2.0
 """Seconds for which a file may be open in another program before Windows' refusal counts."""
 
 
@@ -51,7 +51,7 @@ def replace(source: Path, target: Path) -> None:
     Raises:
         OSError: it cannot be done; on Windows also where another program has one of the two open.
     """
-    _insist(lambda: os.replace(source, target))
+    _retry_on_windows(lambda: os.replace(source, target))
 
 
 def remove(path: Path) -> None:
@@ -61,14 +61,14 @@ def remove(path: Path) -> None:
         OSError: as `replace`.
     """
     if path.is_dir() and not path.is_symlink():
-        _insist(lambda: shutil.rmtree(path))
+        _retry_on_windows(lambda: shutil.rmtree(path))
     else:
-        _insist(lambda: path.unlink(missing_ok=True))
+        _retry_on_windows(lambda: path.unlink(missing_ok=True))
 
 
-def _insist(action: Callable[[], None]) -> None:
+def _retry_on_windows(action: Callable[[], None]) -> None:
     """Try again while Windows refuses: readers, and scanners for viruses, are done in no time."""
-    deadline = time.monotonic() + _PATIENCE
+    deadline = time.monotonic() + _RETRY_SECONDS
     while True:
         try:
             return action()
@@ -79,7 +79,7 @@ def _insist(action: Callable[[], None]) -> None:
 
 
 @contextmanager
-def replacing(path: Path, folder: Path | None = None) -> Iterator[Path]:
+def atomic_path(path: Path, folder: Path | None = None) -> Iterator[Path]:
     """Yield a path to write to; what is written there replaces a file when the block succeeds.
 
     Readers see the old content or the new one, also after a crash. Both paths have one extension,
@@ -92,7 +92,7 @@ def replacing(path: Path, folder: Path | None = None) -> Iterator[Path]:
         folder: in which it is written, on the same disk; None: beside it.
 
     Raises:
-        OSError: the folder is read-only, missing or full; see `unwritable`.
+        OSError: the folder is read-only, missing or full; see `make_write_error`.
     """
     temporary = (folder or path.parent) / f".{path.name}.{os.getpid()}.tmp{path.suffix}"
     try:
@@ -117,10 +117,10 @@ def write_atomic(path: Path, data: bytes | memoryview) -> None:
         OmniError: the folder is read-only, missing or full; the old content is still there.
     """
     try:
-        with replacing(path) as temporary, open(temporary, "xb") as file:
+        with atomic_path(path) as temporary, open(temporary, "xb") as file:
             file.write(data)
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
 
 
 def make_folder(folder: Path) -> None:
@@ -139,7 +139,7 @@ def make_folder(folder: Path) -> None:
         ) from None
 
 
-def refuse_folder(path: Path) -> None:
+def reject_folder(path: Path) -> None:
     """Check that a path can be that of a result, before the result is computed.
 
     Raises:
@@ -159,7 +159,7 @@ def sync_folder(folder: Path) -> None:
             os.close(descriptor)
 
 
-def unwritable(path: Path, error: OSError) -> OmniError:
+def make_write_error(path: Path, error: OSError) -> OmniError:
     """The one clear sentence for a file that the system does not let us write."""
     if error.errno in _FULL:
         advice = "free some disk space and run the same command again, it continues"
@@ -180,22 +180,22 @@ def read_json(path: Path) -> Any:
         return None
 
 
-def keep_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> None:
-    """Write for `kept_arrays` what took long to compute; where that fails, nothing is kept."""
+def save_cached_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> None:
+    """Write for `load_cached_arrays` what took long to compute; where that fails, nothing is kept."""
     file = io.BytesIO()
     np.savez(file, **{**arrays, key: np.array(True)})  # type: ignore[arg-type]
     with suppress(OmniError):
         write_atomic(path, file.getbuffer())
 
 
-def kept_arrays(path: Path, key: str) -> dict[str, np.ndarray]:
-    """What `keep_arrays` wrote last, untrusted; empty where that had another key."""
+def load_cached_arrays(path: Path, key: str) -> dict[str, np.ndarray]:
+    """What `save_cached_arrays` wrote last, untrusted; empty where that had another key."""
     with suppress(OmniError):
         return read_arrays(path, (key,))
     return {}
 
 
-def crc32_of(path: Path) -> int:
+def file_crc32(path: Path) -> int:
     """CRC-32 of a file's content."""
     value = 0
     with open(path, "rb") as file:
@@ -216,13 +216,13 @@ def is_intact(path: Path, size: int, crc32: int) -> bool:
             return False
         seen = path, status.st_ino, size, status.st_mtime_ns, crc32
         if seen not in _verified:
-            _verified[seen] = crc32_of(path) == crc32
+            _verified[seen] = file_crc32(path) == crc32
     except (OSError, ValueError):
         return False
     return _verified[seen]
 
 
-def check_archive(path: Path) -> zipfile.ZipFile:
+def open_archive(path: Path) -> zipfile.ZipFile:
     """Open a zip file whose unpacked members, all together, fit in half of the memory.
 
     A member never unpacks to more than the size in the directory of the archive, so that the
@@ -258,7 +258,7 @@ def read_arrays(
         raise OmniError(f"{path} does not exist: give the path of an .npz file")
     arrays = {}
     try:
-        with check_archive(path) as archive:
+        with open_archive(path) as archive:
             for member in archive.infolist():
                 name = member.filename.removesuffix(".npy")
                 array = _read_array(archive, member)

@@ -10,7 +10,7 @@ import psutil
 
 from omni.errors import OmniError
 
-__all__ = ["available_memory", "forget_pages", "out_of_memory", "require_memory"]
+__all__ = ["available_memory", "release_pages", "is_out_of_memory", "require_memory"]
 
 _MESSAGES = re.compile(
     "DefaultCPUAllocator|CUDA error: out of memory|ALLOC_FAILED|Insufficient memory"
@@ -28,7 +28,7 @@ def available_memory() -> int:
     return min([psutil.virtual_memory().available, *_free_of_groups()])
 
 
-def forget_pages(arrays: Iterable[np.ndarray]) -> None:
+def release_pages(arrays: Iterable[np.ndarray]) -> None:
     """Give back the memory that arrays mapped from files take; it is read again when needed.
 
     Otherwise all that was ever touched counts as this process's memory. Changes that were private
@@ -75,7 +75,7 @@ def require_memory(needed: int, what: str, advice: str) -> None:
         )
 
 
-def out_of_memory(error: BaseException) -> bool:
+def is_out_of_memory(error: BaseException) -> bool:
     """Whether numpy, OpenCV, or torch on a GPU or a CPU failed for lack of memory."""
     library = isinstance(error, RuntimeError) or type(error).__module__ == "cv2"
     return (

@@ -10,16 +10,16 @@ from typing import TypeVar
 
 from tqdm import tqdm
 
-__all__ = ["Progress", "in_shares", "progress_bar", "unwatched", "watched"]
+__all__ = ["Progress", "fractional_progress", "progress_bar", "no_progress", "with_progress"]
 
 Progress = Callable[[int], object]
 """Called with the number of items finished since the last call, as `update` of a bar is."""
 
 Item = TypeVar("Item")
 
-PERIOD = 20.0
+LOG_INTERVAL_SECONDS = 20.0
 """Seconds of silence after which a line of log is due, whatever bar it comes from."""
-BRIEF = 5.0
+FIRST_LOG_INTERVAL_SECONDS = 5.0
 """The same for the first line of a bar, which tells what begins."""
 
 _LINE = "{desc}: {n_fmt} of {total_fmt} {unit}, {elapsed} so far, about {remaining} left"
@@ -36,7 +36,7 @@ class _Log(io.TextIOBase):
 
     def write(self, text: str) -> int:
         line = text.strip("\r\n \x1b[A").removesuffix(_UNKNOWN).replace(" of ? ", " ")
-        if line and time.monotonic() - _Log.last > PERIOD:
+        if line and time.monotonic() - _Log.last > LOG_INTERVAL_SECONDS:
             _Log.last = time.monotonic()
             log.info("%s", line)
         return len(text)
@@ -61,32 +61,32 @@ def progress_bar(
             warnings.simplefilter("ignore")  # without ipywidgets a notebook shows a bar of text
             from tqdm.auto import tqdm as bar
         return bar(desc=title, total=total, initial=done, unit=f" {unit}")
-    if time.monotonic() - _Log.last > min(BRIEF, PERIOD):
-        _Log.last -= PERIOD
+    if time.monotonic() - _Log.last > min(FIRST_LOG_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS):
+        _Log.last -= LOG_INTERVAL_SECONDS
     return tqdm(
         desc=title,
         total=total,
         initial=done,
         unit=unit,
         file=_Log(),
-        mininterval=min(1.0, PERIOD),
+        mininterval=min(1.0, LOG_INTERVAL_SECONDS),
         bar_format=_LINE,
         leave=False,
     )
 
 
-def unwatched(count: float) -> None:
+def no_progress(count: float) -> None:
     """The `Progress` of work for which nobody shows any."""
 
 
-def watched(items: Iterable[Item], progress: Progress) -> Iterator[Item]:
+def with_progress(items: Iterable[Item], progress: Progress) -> Iterator[Item]:
     """The same items, each of which counts as finished when the next one is asked for."""
     for item in items:
         yield item
         progress(1)
 
 
-def in_shares(progress: Progress, count: int) -> Callable[[float], None]:
+def fractional_progress(progress: Progress, count: int) -> Callable[[float], None]:
     """For work on `count` items at once: a function that is told each further share of it.
 
     >>> done = []

@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-__all__ = ["Interrupted", "interruptible", "stop_signals"]
+__all__ = ["Interrupted", "interruptible", "handle_stop_signals"]
 
 log = logging.getLogger(__name__)
 
@@ -17,7 +17,7 @@ _NAMES = ("SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGHUP", "SIGBR
 the end of the time with SIGUSR2 (Grid Engine) or SIGXCPU. SIGBREAK is Ctrl-Break on Windows, which
 lacks most of the others."""
 
-REPEAT = 1.0
+REDELIVERY_DELAY_SECONDS = 1.0
 """Seconds after which a signal is repeated whose exception was caught by code that then went on."""
 
 
@@ -42,7 +42,7 @@ def interruptible() -> Iterator[None]:
     left = threading.Event()
 
     def repeat(number: signal.Signals) -> None:
-        if not left.wait(REPEAT):
+        if not left.wait(REDELIVERY_DELAY_SECONDS):
             _thread.interrupt_main(number)
 
     def discarded(number: int) -> None:
@@ -57,7 +57,7 @@ def interruptible() -> Iterator[None]:
         # As a local variable it would be kept alive by its own traceback.
         raise watched(Interrupted(number))
 
-    with stop_signals(interrupt):
+    with handle_stop_signals(interrupt):
         try:
             yield
         finally:
@@ -65,7 +65,7 @@ def interruptible() -> Iterator[None]:
 
 
 @contextmanager
-def stop_signals(handler: Callable[[int, object], None]) -> Iterator[None]:
+def handle_stop_signals(handler: Callable[[int, object], None]) -> Iterator[None]:
     """Call `handler(number, frame)` on a stop signal; the previous handlers come back after.
 
     Under `nohup` SIGHUP stays ignored. Outside the main thread nothing changes.

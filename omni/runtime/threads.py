@@ -12,14 +12,20 @@ from typing import Any
 
 from omni.runtime.memory import available_memory
 
-__all__ = ["map_in_order", "run_in_slices", "single_threaded_opencv", "slices", "torch_threads"]
+__all__ = [
+    "map_in_order",
+    "run_in_slices",
+    "single_threaded_opencv",
+    "chunk_slices",
+    "torch_threads",
+]
 
-SMALLEST_PART = 256
+MIN_ITEMS_PER_THREAD = 256
 """Items below which another thread saves nothing, or costs: threads that work on few points at once
 wait for one another at the interpreter's lock (docs/experiments/cost.md)."""
 
 
-def slices(count: int, size: int) -> list[slice]:
+def chunk_slices(count: int, size: int) -> list[slice]:
     """Slices that cover `count` items, `size` at most in each."""
     return [slice(start, start + size) for start in range(0, count, size)]
 
@@ -39,7 +45,7 @@ def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: i
 
     allowed = torch.get_num_threads()
     fitting = max(1, available_memory() // memory)
-    threads = min(allowed, fitting, max(1, count // SMALLEST_PART))
+    threads = min(allowed, fitting, max(1, count // MIN_ITEMS_PER_THREAD))
     rounds = -(-count // (threads * max(1, most))) or 1
     bounds = [count * k // (threads * rounds) for k in range(threads * rounds + 1)]
     parts = map(slice, bounds[:-1], bounds[1:])

@@ -10,19 +10,19 @@ import numpy as np
 from omni.geometry.coords import Array
 
 __all__ = [
-    "EVIDENCE_BY_CODE",
+    "CONSISTENCY_BY_CODE",
     "FLOW_SCALE",
-    "Evidence",
+    "Consistency",
     "NO_FLOW",
     "PairMaps",
-    "SPACING",
+    "COARSE_SPACING_PX",
     "decode_descriptors",
     "decode_flow",
     "encode_descriptors",
     "encode_flow",
-    "interpolated",
-    "pack_evidence",
-    "unpack_evidence",
+    "upsample_map",
+    "pack_consistency",
+    "unpack_consistency",
 ]
 
 FLOW_SCALE = 32
@@ -31,7 +31,7 @@ FLOW_SCALE = 32
 NO_FLOW = -32768
 """Code of a missing flow vector. `encode_flow` never produces it."""
 
-SPACING = 2
+COARSE_SPACING_PX = 2
 """Pixels between the rows, and between the columns, at which far flow is kept."""
 
 _LEVELS = 12.0
@@ -101,7 +101,7 @@ class PairMaps:
         part = self.values[self.starts[k] : self.starts[k + 1]]
         return part.reshape(*self._shapes[k], *part.shape[1:])
 
-    def located(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    def locate(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Of maps k (...): where they begin in `values`, rows and columns (2, ...), and spacing."""
         return self._starts[k], self._shapes.T[:, k], self.spacing[k]
 
@@ -111,7 +111,7 @@ class PairMaps:
 
 
 def _spacing(pairs: np.ndarray) -> np.ndarray:
-    return np.where(np.abs(pairs[:, 1] - pairs[:, 0]) > 1, SPACING, 1)
+    return np.where(np.abs(pairs[:, 1] - pairs[:, 0]) > 1, COARSE_SPACING_PX, 1)
 
 
 def _shapes(spacing: np.ndarray, size: tuple[int, int]) -> np.ndarray:
@@ -123,11 +123,11 @@ def _starts(spacing: np.ndarray, size: tuple[int, int]) -> list[int]:
     return [0, *_shapes(spacing, size).prod(1).cumsum().tolist()]
 
 
-def interpolated(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+def upsample_map(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """A map of `PairMaps`, float32, at every pixel `(h, w, ...)`: bilinear between those kept."""
     if values.shape[:2] == size:
         return values
-    kept = np.diag(np.array([SPACING, SPACING, 1], np.float32))[:2]
+    kept = np.diag(np.array([COARSE_SPACING_PX, COARSE_SPACING_PX, 1], np.float32))[:2]
     return cv2.warpAffine(
         values, kept, size[::-1], flags=cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
     )
@@ -149,7 +149,7 @@ def decode_descriptors(code: np.ndarray) -> np.ndarray:
 
 
 @dataclass(frozen=True)
-class Evidence(Generic[Array]):
+class Consistency(Generic[Array]):
     """Results of the consistency checks for each pixel of a flow; arrays of one shape.
 
     error: forward-backward error in pixels (saturates at 9.3).
@@ -164,7 +164,7 @@ class Evidence(Generic[Array]):
     valid: Array
 
 
-def pack_evidence(evidence: Evidence[np.ndarray]) -> np.ndarray:
+def pack_consistency(evidence: Consistency[np.ndarray]) -> np.ndarray:
     """One byte per pixel: 6 bits of log-quantised error, 1 bit occluded, 1 bit valid.
 
     `code = round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
@@ -178,15 +178,15 @@ def pack_evidence(evidence: Evidence[np.ndarray]) -> np.ndarray:
     )
 
 
-def unpack_evidence(code: Array) -> Evidence[Array]:
-    """Inverse of `pack_evidence`, up to the quantisation of the error: `(...)` uint8 to `(...)`."""
+def unpack_consistency(code: Array) -> Consistency[Array]:
+    """Inverse of `pack_consistency`, up to the quantisation of the error: `(...)` uint8 to `(...)`."""
     exponent = (code & _ERROR_BITS) / _LEVELS
-    return Evidence(
+    return Consistency(
         error=(2**exponent - 1) / 4,
         occluded=(code & _OCCLUDED_BIT) > 0,
         valid=(code & _VALID_BIT) > 0,
     )
 
 
-EVIDENCE_BY_CODE = unpack_evidence(np.arange(256, dtype=np.uint8))
+CONSISTENCY_BY_CODE = unpack_consistency(np.arange(256, dtype=np.uint8))
 """(256,) what each code stands for: to look a map up in it is faster than to unpack the map."""

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-__all__ = ["RunPaths"]
+__all__ = ["RUN_ENTRIES", "RunPaths"]
 
 
 class RunPaths:
@@ -20,6 +20,20 @@ class RunPaths:
         tracks: Tracks exported after the fit.
         anchors: Folder of the cached tracks that dense tracking starts from.
         plate: Copy of the video for the viewer.
+        inputs: Paths of the masks, queries and matches that the run was given.
+        report: Timings and statistics of the stages.
+        lock: Lock held by the process that writes the run.
+        tensorboard: Folder of the TensorBoard event files.
+        edit_log: History of the manual corrections.
+        edit_images: Folder of the paint layers and masks drawn in the viewer.
+        mask_logits: Cached output of SAM 2.
+        overlay: Video with the tracks drawn on it.
+        color_video: Color rendered from the field.
+        depth_video: Pseudo-depth rendered from the field.
+        outcome: Result of the run's batch job.
+        log: Log of the run's batch job.
+        provenance: Hashes of the source code that computed a benchmark run.
+        predictions: Folder of the tracks predicted for a benchmark.
     """
 
     def __init__(self, folder: Path):
@@ -34,9 +48,27 @@ class RunPaths:
         self.tracks = folder / "tracks.npz"
         self.anchors = folder / "anchors"
         self.plate = folder / "plate.mp4"
+        self.inputs = folder / "inputs.json"
+        self.report = folder / "report.json"
+        self.lock = folder / "lock"
+        self.tensorboard = folder / "tensorboard"
+        self.edit_log = folder / "edits.json"
+        self.edit_images = folder / "edits"
+        self.mask_logits = folder / "followed.npz"
+        self.overlay = folder / "overlay.mp4"
+        self.color_video = folder / "color.mp4"
+        self.depth_video = folder / "depth.mp4"
+        self.outcome = folder / "outcome.json"
+        self.log = folder / "log.txt"
+        self.provenance = folder / "provenance.json"
+        self.predictions = folder / "predictions"
 
     @property
     def is_run(self) -> bool:
         """Whether the folder holds a run, finished or not."""
         # A folder of frames may have an unrelated manifest.json.
         return self.manifest.is_file() and (self.config.is_file() or self.store.is_dir())
+
+
+RUN_ENTRIES = tuple(path.name for key, path in vars(RunPaths(Path())).items() if key != "folder")
+"""Names of the files and folders of a run that omni may replace or delete."""

@@ -3,8 +3,8 @@
 `RUN/lock` names its owner: machine, process and when that process started, and a token that no two
 locks share. On the owner's own machine a lock is stale when that process is gone. Seen from any
 other machine, or container, or after the machine was started anew, it is stale when its heartbeat
-stands still: the owner touches the file every `BEAT` seconds, and a waiting process watches for a
-change during `PATIENCE` seconds of its own clock. No clocks of two machines are ever compared, so
+stands still: the owner touches the file every `HEARTBEAT_SECONDS` seconds, and a waiting process watches for a
+change during `STALE_AFTER_SECONDS` seconds of its own clock. No clocks of two machines are ever compared, so
 that wrong or changing ones do no harm.
 
 An owner that was suspended for so long that its lock was taken over finds another token, or no
@@ -28,22 +28,23 @@ from typing import Any
 import psutil
 
 from omni.errors import BusyError, OmniError
-from omni.runtime.files import read_json, remove, replace, unwritable
+from omni.runtime.files import make_write_error, read_json, remove, replace
+from omni.storage.layout import RunPaths
 
-__all__ = ["locked", "require_lock"]
+__all__ = ["lock_run", "require_lock"]
 
 log = logging.getLogger(__name__)
 
-BEAT = 5.0
-PATIENCE = 60.0
-TAKEOVER_DELAY = 0.2
+HEARTBEAT_SECONDS = 5.0
+STALE_AFTER_SECONDS = 60.0
+TAKEOVER_DELAY_SECONDS = 0.2
 """Seconds after taking over a stale lock until it is read again: of two processes that take it over
 at once, the last to write owns it."""
 SLACK = 5.0
 """Seconds by which the time of a boot may seem to change, since clocks are corrected."""
 
 _TEMPORARY = re.compile(r"\..+\.(\d+)\.tmp(\.(?!txt$)\w+)?")
-"""Names of files that are being written, with the process, as `omni.runtime.files.replacing` gives them.
+"""Names of files that are being written, with the process, as `omni.runtime.files.atomic_path` gives them.
 Text files are left alone: they may be notes of a person."""
 
 _held: dict[Path, tuple[int, dict]] = {}
@@ -51,7 +52,7 @@ _held: dict[Path, tuple[int, dict]] = {}
 
 
 @contextmanager
-def locked(run: Path, patient: bool = True) -> Iterator[None]:
+def lock_run(run: Path, patient: bool = True) -> Iterator[None]:
     """Hold the run folder, made where missing; inside another such block of the thread, do nothing.
 
     Args:
@@ -66,12 +67,12 @@ def locked(run: Path, patient: bool = True) -> Iterator[None]:
     if folder in _held and _held[folder][0] == thread:
         yield
         return
-    path, owner = folder / "lock", _ours()
+    path, owner = RunPaths(folder).lock, _ours()
     try:
         folder.mkdir(parents=True, exist_ok=True)
         _acquire(path, owner, patient)
     except OSError as error:
-        raise unwritable(run, error) from None
+        raise make_write_error(run, error) from None
     _held[folder] = thread, owner
     stop = threading.Event()
     beat = threading.Thread(target=_keep, args=(path, owner, stop), daemon=True)
@@ -94,7 +95,7 @@ def is_locked(run: Path) -> bool:
 
     What a killed process of this machine left does not count.
     """
-    path = run / "lock"
+    path = RunPaths(run).lock
     return path.exists() and not _is_stale(path, read_json(path), patient=False)
 
 
@@ -105,7 +106,7 @@ def require_lock(run: Path) -> None:
         OmniError: this process locked the folder and lost it. Without a lock nothing is checked.
     """
     folder = run.resolve()
-    if folder in _held and _is_lost(folder / "lock", _held[folder][1]):
+    if folder in _held and _is_lost(RunPaths(folder).lock, _held[folder][1]):
         raise OmniError(
             f"{run} was taken over by {_describe(read_json(folder / 'lock'))} while this process "
             "slept: nothing was written; wait for the other one, then run the same command again"
@@ -127,7 +128,7 @@ def _acquire(path: Path, ours: dict[str, Any], patient: bool) -> None:
         temporary = path.with_name(f".lock.{ours['token']}.{os.getpid()}.tmp")
         temporary.write_text(json.dumps(ours), encoding="utf-8")
         replace(temporary, path)
-        time.sleep(TAKEOVER_DELAY)
+        time.sleep(TAKEOVER_DELAY_SECONDS)
         if read_json(path) == ours:
             return
 
@@ -183,9 +184,9 @@ def _is_stale(path: Path, owner: Any, patient: bool) -> bool:
     if not patient:
         return False
     log.info("%s is held by %s: watching its heartbeat", path, _describe(owner))
-    before, deadline = _pulse(path), time.monotonic() + PATIENCE
+    before, deadline = _pulse(path), time.monotonic() + STALE_AFTER_SECONDS
     while time.monotonic() < deadline:
-        time.sleep(min(1.0, PATIENCE / 20))
+        time.sleep(min(1.0, STALE_AFTER_SECONDS / 20))
         if _pulse(path) != before:
             return False
     return True
@@ -207,7 +208,7 @@ def _pulse(path: Path) -> tuple[int, int, int] | None:
 
 def _keep(path: Path, ours: dict[str, Any], stop: threading.Event) -> None:
     """Touch the lock until `stop` is set; interrupt the process when another one took it over."""
-    while not stop.wait(BEAT):
+    while not stop.wait(HEARTBEAT_SECONDS):
         if _is_lost(path, ours):
             log.error("%s was taken over by another process: stopping", path)
             _thread.interrupt_main()
@@ -218,7 +219,7 @@ def _keep(path: Path, ours: dict[str, Any], stop: threading.Event) -> None:
 
 def _sweep(run: Path) -> None:
     """Remove temporary files of ours that a killed process left."""
-    for folder in (run, run / "store"):
+    for folder in (run, RunPaths(run).store):
         for path in folder.glob(".*"):
             ours = _TEMPORARY.fullmatch(path.name)
             if ours and _started(int(ours[1])) is None:

@@ -3,9 +3,6 @@
 import json
 import logging
 import math
-import os
-import platform
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -15,11 +12,11 @@ from typing import Any
 
 import psutil
 
-from omni import __version__
 from omni.errors import OmniError
 from omni.runtime.files import read_json, write_atomic
+from omni.storage.layout import RunPaths
 
-__all__ = ["commit", "describe_machine", "read_report", "reset_timing", "timed"]
+__all__ = ["read_report", "reset_timing", "record_stage"]
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +25,7 @@ _PERIOD = 0.05
 
 
 @contextmanager
-def timed(run: Path, stage: str) -> Iterator[dict[str, Any]]:
+def record_stage(run: Path, stage: str) -> Iterator[dict[str, Any]]:
     """Add the stage's wall time, CPU time, peak memory and yielded record to `report.json`.
 
     Times of an interrupted and continued stage add up. A folder that cannot be written (a run can
@@ -54,7 +51,7 @@ def timed(run: Path, stage: str) -> Iterator[dict[str, Any]]:
         stages[stage] = {**stages.get(stage, {}), **record}
         if run.is_dir():
             try:
-                write_atomic(run / "report.json", json.dumps(report, indent=1).encode())
+                write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
             except OmniError as error:
                 log.warning("%s", error)
 
@@ -67,7 +64,7 @@ def reset_timing(run: Path, stage: str) -> None:
     """
     report = read_report(run)
     if report and report["stages"].pop(stage, None):
-        write_atomic(run / "report.json", json.dumps(report, indent=1).encode())
+        write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
 
 
 @contextmanager
@@ -94,35 +91,8 @@ def _peak_memory(record: dict[str, Any]) -> Iterator[None]:
 
 def read_report(run: Path) -> dict[str, Any]:
     """The contents of a run's `report.json`; empty where there is none or it is damaged."""
-    report = read_json(run / "report.json")
+    report = read_json(RunPaths(run).report)
     return report if _is_report(report) else {}
-
-
-def commit() -> str:
-    """Return `git describe` of omni's own checkout, or the version of an installed package."""
-    command = ["git", "describe", "--always", "--dirty"]
-    folder = Path(__file__).parents[2]
-    if not (folder / ".git").exists():  # Git would search upward and find the user's repository
-        return __version__
-    try:
-        result = subprocess.run(
-            command, cwd=folder, capture_output=True, encoding="utf-8", check=True
-        )
-    except (OSError, subprocess.CalledProcessError):
-        return __version__
-    return result.stdout.strip()
-
-
-def describe_machine() -> dict[str, object]:
-    """Return the hardware and library versions to record with a measurement."""
-    import cv2
-    import numpy as np
-    import torch
-
-    gpu = torch.cuda.get_device_name() if torch.cuda.is_available() else None
-    versions = {"python": platform.python_version(), "torch": torch.__version__}
-    versions |= {"opencv": cv2.__version__, "numpy": np.__version__}
-    return {"platform": platform.platform(), "cores": os.cpu_count(), "gpu": gpu, **versions}
 
 
 def _is_report(report: Any) -> bool:

@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 
 from omni.errors import DamagedError
-from omni.runtime.files import crc32_of, read_json, remove, replace, sync_folder, write_atomic
-from omni.runtime.memory import forget_pages
+from omni.runtime.files import file_crc32, read_json, remove, replace, sync_folder, write_atomic
+from omni.runtime.memory import release_pages
 
 __all__ = ["Stage"]
 
@@ -100,7 +100,7 @@ class Stage:
             value = zlib.crc32(np.ascontiguousarray(array[rows]).data, value)
         return 1 + value
 
-    def mark(self, item: int) -> None:
+    def mark_done(self, item: int) -> None:
         """Note that `item` is written completely. Call after writing it to every array."""
         self._sums[item] = self._sum(item)
         self.done[item] = True
@@ -110,7 +110,7 @@ class Stage:
         for array in self.arrays.values():
             array.flush()
         self._sums.flush()
-        forget_pages(self.arrays.values())
+        release_pages(self.arrays.values())
 
     def release(self) -> None:
         """Push everything to disk and let go of the files: Windows renames none that is mapped."""
@@ -133,7 +133,7 @@ class Stage:
                 "other process writes there, or check the disk, then run the same command again"
             )
         partial = [self._partial(name) for name in self._names]
-        facts = [{"bytes": path.stat().st_size, "crc32": crc32_of(path)} for path in partial]
+        facts = [{"bytes": path.stat().st_size, "crc32": file_crc32(path)} for path in partial]
         files = map(self._finish, self._names)
         records = dict(zip(files, facts, strict=True))
         sync_folder(self._folder)

@@ -34,31 +34,32 @@ from typing import Any
 import cv2
 import numpy as np
 
-from omni.config.merging import digest
+from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.errors import DamagedError, OmniError
-from omni.geometry.coords import Region
 from omni.runtime.files import (
     is_intact,
-    keep_arrays,
-    kept_arrays,
+    load_cached_arrays,
+    make_write_error,
     read_json,
-    unwritable,
+    save_cached_arrays,
     write_atomic,
 )
-from omni.runtime.memory import forget_pages
+from omni.runtime.hashing import digest
+from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps
+from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
 from omni.storage.stage import Stage
 
-__all__ = ["FORMAT_VERSION", "UNKNOWN", "Store", "shots_of", "timeline_facts"]
+__all__ = ["FORMAT_VERSION", "UNKNOWN_LABEL", "Store", "assign_shots", "serialize_timeline"]
 
 log = logging.getLogger(__name__)
 
 FORMAT_VERSION = 2
 """The first one had flow for every pixel over all gaps; it can be read, too."""
 
-UNKNOWN = 255
+UNKNOWN_LABEL = 255
 """Mask label of pixels that the user left open."""
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
@@ -77,10 +78,10 @@ class Store:
 
     def __init__(self, run: Path | str):
         self.run = Path(run)
-        self.folder = self.run / "store"
+        self.folder = RunPaths(self.run).store
         self._arrays: dict[str, np.ndarray] = {}
         self._maps: dict[str, PairMaps] = {}
-        path = self.run / "manifest.json"
+        path = RunPaths(self.run).manifest
         self.manifest = read_json(path) if path.exists() else _empty_manifest()
         version = self.manifest.get("format_version") if isinstance(self.manifest, dict) else None
         if isinstance(version, int) and version > FORMAT_VERSION:
@@ -139,7 +140,7 @@ class Store:
         try:
             store = cls(run)
         except DamagedError:
-            path = Path(run) / "manifest.json"
+            path = RunPaths(Path(run)).manifest
             log.warning("%s is damaged: preprocessing starts anew", path)
             path.unlink()
             store = cls(run)
@@ -246,7 +247,7 @@ class Store:
             self._forget(name)
             stage = Stage(self.folder, key, arrays, items)
         except OSError as error:
-            raise unwritable(self.folder, error) from None
+            raise make_write_error(self.folder, error) from None
         try:
             yield stage
         except BaseException as error:
@@ -258,7 +259,7 @@ class Store:
         self._record(name, key, stage.close(), stage.meta)
         stage.forget()
 
-    def derived(
+    def load_or_compute(
         self,
         name: str,
         settings: object,
@@ -278,19 +279,19 @@ class Store:
         path = self.folder / f"{name}.npz"
         key = digest(settings, {name: one["key"] for name, one in self.manifest["stages"].items()})
         with suppress(KeyError, ValueError):
-            kept = kept_arrays(path, key)
+            kept = load_cached_arrays(path, key)
             read = [kept[each].reshape(shape) for each, shape in shapes.items()]
             if all(each.dtype.kind == "f" and np.isfinite(each).all() for each in read):
                 return read
         found = find()
-        keep_arrays(path, key, dict(zip(shapes, found, strict=True)))
+        save_cached_arrays(path, key, dict(zip(shapes, found, strict=True)))
         return found
 
     def release(self) -> None:
-        """Give back the memory of what was read of the arrays: see `forget_pages`."""
-        forget_pages(self._arrays.values())
+        """Give back the memory of what was read of the arrays: see `release_pages`."""
+        release_pages(self._arrays.values())
 
-    def note(self, **values: Any) -> None:
+    def update_manifest(self, **values: Any) -> None:
         """Set top-level manifest entries (source, video facts) and write it."""
         self.manifest.update(values)
         self._write_manifest()
@@ -311,7 +312,7 @@ class Store:
         self.manifest["format_version"] = FORMAT_VERSION
         self.manifest["crc32"] = _manifest_crc32(self.manifest)
         data = json.dumps(self.manifest, indent=1)
-        write_atomic(self.run / "manifest.json", data.encode())
+        write_atomic(RunPaths(self.run).manifest, data.encode())
 
     def _array(self, name: str) -> np.ndarray:
         if name not in self._arrays:
@@ -341,7 +342,7 @@ class Store:
         return self._pair_maps("flow")
 
     @property
-    def evidence(self) -> PairMaps:
+    def consistency(self) -> PairMaps:
         """A map (h, w) uint8 for each pair, see `unpack_evidence`, at the same pixels."""
         return self._pair_maps("evidence")
 
@@ -382,10 +383,10 @@ class Store:
         x, y, *sides = self.manifest["video"].get("region", (0, 0, width, height))
         return Region((height, width), (x, y), (sides[1], sides[0]), self.size)
 
-    def full_size(self, frame: np.ndarray) -> np.ndarray:
+    def to_video_size(self, frame: np.ndarray) -> np.ndarray:
         """One of `frames` at the video's size, black where that was not processed."""
         size = self.region.extent[::-1]
-        return self.region.laid(cv2.resize(frame, size, interpolation=cv2.INTER_CUBIC))
+        return self.region.paste(cv2.resize(frame, size, interpolation=cv2.INTER_CUBIC))
 
     @property
     def num_frames(self) -> int:
@@ -397,14 +398,14 @@ class Store:
         """(T,) shot of each frame; one that returns after others keeps its number."""
         meta = self.meta("frames")
         numbers = meta.get("shots", range(len(meta["cuts"]) + 1))
-        return shots_of(meta["cuts"], numbers, self.num_frames)
+        return assign_shots(meta["cuts"], numbers, self.num_frames)
 
     @property
     def timeline(self) -> Timeline:
         """How the footage counts the frames."""
         video, count = self.manifest["video"], self.num_frames
         fps = math.nan if video["fps"] is None else float(video["fps"])
-        plain = Timeline.counting(count, fps)
+        plain = Timeline.uniform(count, fps)
         if "frames" not in video:  # written by an earlier version
             return plain
         frames = video["frames"]
@@ -420,7 +421,7 @@ class Store:
         )
 
 
-def shots_of(cuts: Sequence[int], numbers: Sequence[int], num_frames: int) -> np.ndarray:
+def assign_shots(cuts: Sequence[int], numbers: Sequence[int], num_frames: int) -> np.ndarray:
     """The shot (T,) of each frame, from the first frames of new ones and the numbers of all.
 
     >>> shots_of([2, 3], [0, 1, 0], 5).tolist()
@@ -429,7 +430,7 @@ def shots_of(cuts: Sequence[int], numbers: Sequence[int], num_frames: int) -> np
     return np.array(numbers)[np.searchsorted(cuts, np.arange(num_frames), "right")]
 
 
-def timeline_facts(timeline: Timeline) -> dict[str, Any]:
+def serialize_timeline(timeline: Timeline) -> dict[str, Any]:
     """What the manifest says under `video` of how the footage counts its frames."""
     is_known = math.isfinite(timeline.fps)
     return {

@@ -6,38 +6,44 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.subsampling import evenly
-from omni.core.tracks import Tracks
+from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
-from omni.io.deeplabcut_labels import best_labels, check_labels_unedited, write_labelled
-from omni.pipeline.opening import footage_of, is_preprocessed
-from omni.pipeline.previews import plate
-from omni.pipeline.run import Run, load, protect_inputs, settings_of
+from omni.io.deeplabcut_labels import (
+    check_labels_unedited,
+    read_best_labeled_frame,
+    write_labeled_frames,
+)
+from omni.io.tracks.api import Tracks
+from omni.pipeline.loading import load, protect_inputs
+from omni.pipeline.opening import is_preprocessed, locate_run
+from omni.pipeline.previews import read_display_frames
+from omni.pipeline.run import Run
+from omni.pipeline.settings import resolve_settings
 from omni.pipeline.stages import preprocess_video
-from omni.preprocess.descriptors import Describer
+from omni.preprocess.descriptors import FeatureExtractor
 from omni.pretrained.weights import find_weights
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import decode_descriptors
 from omni.storage.layout import RunPaths
 from omni.tracking.corrections import Edit
-from omni.tracking.keypoint_transfer import Found, PointSet, sample_descriptors
+from omni.tracking.keypoint_transfer import KeypointMatch, KeypointSet, sample_descriptors
 
-__all__ = ["find_points", "label_frames", "named_tracks", "save_points"]
+__all__ = ["find_points", "label_frames", "track_named_points", "save_points"]
 
-MARGIN = 0.35
+CROP_MARGIN_FRACTION = 0.35
 """Surroundings that are described, as a share of the size of the layout."""
 
-LOOKED_AT, CLOSELY = 100, 5
+MAX_SEARCH_FRAMES, NUM_REFINED_FRAMES = 100, 5
 """Most frames in which points are looked for, and of them the likeliest that are described anew."""
 
-PATCHES = 1024
+PATCHES_PER_CROP = 1024
 """About as many describe a part of a picture from close by."""
 
 Box = tuple[int, int, int, int]
 """Left, top, right, bottom, pixels."""
 
 
-def named_tracks(run: Run) -> tuple[list[str], Tracks]:
+def track_named_points(run: Run) -> tuple[list[str], Tracks]:
     """The tracks that were given names on the page or by `omni edit`, and those names.
 
     Raises:
@@ -45,7 +51,7 @@ def named_tracks(run: Run) -> tuple[list[str], Tracks]:
     """
     named = {edit.text: edit.query for edit in run.edits.active if edit.kind == "name"}
     points = np.array(list(named.values()), np.float32).reshape(-1, 3)
-    kept = ~run.reader.corrections.rejected(points)
+    kept = ~run.predictor.corrections.is_rejected(points)
     names = [name for name, keep in zip(named, kept, strict=True) if name and keep]
     if not names:
         raise OmniError(f"no track of {run.folder} has a name: give some with omni view")
@@ -60,7 +66,7 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
             written.
     """
     protect_inputs(path, run)
-    _points_of_run(run if isinstance(run, Run) else load(run)).save(Path(path))
+    _extract_keypoints(run if isinstance(run, Run) else load(run)).save(Path(path))
 
 
 def find_points(
@@ -83,20 +89,22 @@ def find_points(
     folder = Path(video)
     source = None
     if not (RunPaths(folder).is_run and is_preprocessed(folder)):
-        folder, source = footage_of(video, None)
-        descriptors = settings_of(folder).descriptors
+        folder, source = locate_run(video, None)
+        descriptors = resolve_settings(folder).descriptors
         if descriptors.provider == "auto":  # not optional here: fail before preprocessing
             find_weights("dinov2", descriptors.weights)
         preprocess_video(source.path, folder)  # also adds missing descriptors
     run, like = load(folder, video=source), Path(like)
     if like.suffix == ".json":
-        points = PointSet.load(like)
+        points = KeypointSet.load(like)
     elif (like / "labeled-data").is_dir():
-        names, xy, picture = best_labels(like)
-        points = PointSet(names, xy, _described(xy, picture, _describer(run)))
+        names, xy, picture = read_best_labeled_frame(like)
+        points = KeypointSet(
+            names, xy, _extract_point_features(xy, picture, _require_extractor(run))
+        )
     else:
-        points = _points_of_run(load(like))
-    frame, found = _placed(points, run, frames)
+        points = _extract_keypoints(load(like))
+    frame, found = _locate_points(points, run, frames)
     queries = np.column_stack([np.full(len(found.xy), frame), found.xy[:, ::-1]]).tolist()
     named = [Edit("name", tuple(q), text=n) for n, q in zip(points.names, queries, strict=True)]
     # The page lists tracks with their groups: that is where to look first.
@@ -108,88 +116,96 @@ def find_points(
     return list(zip(named, found.ambiguous.tolist(), strict=True))
 
 
-def _placed(points: PointSet, run: Run, frames: Sequence[int] | None) -> tuple[int, Found]:
+def _locate_points(
+    points: KeypointSet, run: Run, frames: Sequence[int] | None
+) -> tuple[int, KeypointMatch]:
     """The frame that shows the points best, and where they are there."""
-    describer, store = _describer(run), run.store
+    describer, store = _require_extractor(run), run.store
     assert store.descriptors is not None
     (left, top), (height, width) = store.region.corner, store.region.extent
     whole = left, top, left + width, top + height
     every = np.arange(store.num_frames) if frames is None else np.asarray(frames)
-    some = evenly(len(every), LOOKED_AT)
+    some = evenly_spaced_indices(len(every), MAX_SEARCH_FRAMES)
     seen = []
     with progress_bar("looking for points", len(some), unit="frames") as bar:
         for t in every[some].tolist():
             found = points.find(decode_descriptors(store.descriptors[t]), whole)
-            seen.append((found.likeness.mean(), t, found))
+            seen.append((found.similarity.mean(), t, found))
             bar.update()
-    best = {t: found for _, t, found in sorted(seen, key=lambda each: -each[0])[:CLOSELY]}
+    best = {
+        t: found for _, t, found in sorted(seen, key=lambda each: -each[0])[:NUM_REFINED_FRAMES]
+    }
     closely = []
-    for t, picture in _some(_legible(run), best).items():
-        box = _around(best[t].xy, picture)
-        found = points.find(_part(picture, box, describer), box)
-        closely.append((found.likeness.mean(), t, found))
+    for t, picture in _select_frames(_read_enhanced_frames(run), best).items():
+        box = _find_padded_box(best[t].xy, picture)
+        found = points.find(_extract_crop_features(picture, box, describer), box)
+        closely.append((found.similarity.mean(), t, found))
     _, frame, found = max(closely, key=lambda each: each[0])
     return frame, found
 
 
-def _points_of_run(run: Run) -> PointSet:
+def _extract_keypoints(run: Run) -> KeypointSet:
     """With what each point looks like in its own frame, and the layout of the frame of most."""
-    names, tracks = named_tracks(run)
-    describer, frames = _describer(run), np.rint(tracks.query_points[:, 0]).astype(int)
+    names, tracks = track_named_points(run)
+    describer, frames = _require_extractor(run), np.rint(tracks.query_points[:, 0]).astype(int)
     looks = np.concatenate(
         [
-            _described(tracks.tracks[:, t], picture, describer)[frames == t]
-            for t, picture in _some(_legible(run), frames.tolist()).items()
+            _extract_point_features(tracks.tracks[:, t], picture, describer)[frames == t]
+            for t, picture in _select_frames(_read_enhanced_frames(run), frames.tolist()).items()
         ]
     )
     order = np.argsort(np.argsort(frames, kind="stable"), kind="stable")
     shown = int(np.bincount(frames).argmax())
-    return PointSet(tuple(names), tracks.tracks[:, shown].astype(np.float64), looks[order])
+    return KeypointSet(tuple(names), tracks.tracks[:, shown].astype(np.float64), looks[order])
 
 
-def _described(xy: np.ndarray, picture: np.ndarray, describer: Describer) -> np.ndarray:
+def _extract_point_features(
+    xy: np.ndarray, picture: np.ndarray, describer: FeatureExtractor
+) -> np.ndarray:
     """Descriptors (N, C) of what lies at points (N, 2) of a picture, seen from close by."""
-    box = _around(xy, picture)
-    return sample_descriptors(_part(picture, box, describer), box, xy)
+    box = _find_padded_box(xy, picture)
+    return sample_descriptors(_extract_crop_features(picture, box, describer), box, xy)
 
 
-def _part(picture: np.ndarray, box: Box, describer: Describer) -> np.ndarray:
+def _extract_crop_features(
+    picture: np.ndarray, box: Box, describer: FeatureExtractor
+) -> np.ndarray:
     """Descriptors (C, r, c) of a part of a picture (H, W, 3) uint8, in nearly square patches."""
     left, top, right, bottom = box
     part = np.ascontiguousarray(picture[top:bottom, left:right])
-    scale = np.sqrt(PATCHES / (part.shape[0] * part.shape[1]))
-    return describer.describe(part, (round(scale * part.shape[0]), round(scale * part.shape[1])))
+    scale = np.sqrt(PATCHES_PER_CROP / (part.shape[0] * part.shape[1]))
+    return describer.extract(part, (round(scale * part.shape[0]), round(scale * part.shape[1])))
 
 
-def _describer(run: Run) -> Describer:
+def _require_extractor(run: Run) -> FeatureExtractor:
     """Raises OmniError where the run's frames have no descriptors."""
-    if run.describer is None:
+    if run.feature_extractor is None:
         raise OmniError(
             "finding points requires DINOv2 descriptors: run `omni weights get dinov2`, then "
             f"preprocess {run.folder} again with --set descriptors.provider=dinov2"
         )
-    return run.describer
+    return run.feature_extractor
 
 
-def _around(xy: np.ndarray, picture: np.ndarray) -> Box:
+def _find_padded_box(xy: np.ndarray, picture: np.ndarray) -> Box:
     """The part of a picture that shows points (N, 2), and their surroundings."""
     height, width = picture.shape[:2]
     low, high = xy.min(0), xy.max(0)
-    margin = MARGIN * (high - low).max() + 16
+    margin = CROP_MARGIN_FRACTION * (high - low).max() + 16
     left, top = np.clip(low - margin, 0, (width - 32, height - 32)).astype(int).tolist()
     right, bottom = np.minimum(high + margin, (width, height)).astype(int).tolist()
     return left, top, max(right, left + 32), max(bottom, top + 32)
 
 
-def _legible(run: Run) -> Iterable[np.ndarray]:
+def _read_enhanced_frames(run: Run) -> Iterable[np.ndarray]:
     """Frames as they are described: the footage's, or smaller ones where that is gone."""
     try:
-        return iter(run.legible_video)
+        return iter(run.enhanced_video)
     except OmniError:
-        return map(run.store.full_size, run.store.frames)
+        return map(run.store.to_video_size, run.store.frames)
 
 
-def _some(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[int, np.ndarray]:
+def _select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[int, np.ndarray]:
     """Some frames of a video, by number, in order."""
     wanted = set(frames)
     return {t: p for t, p in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
@@ -216,10 +232,10 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
     for pattern in ("img####.png", "CollectedData_*"):
         protect_inputs(folder / pattern, opened)
     check_labels_unedited(Path(project), opened.folder.name)
-    names, tracks = named_tracks(opened)
+    names, tracks = track_named_points(opened)
     pinned = [edit.first for edit in opened.edits.active if edit.kind == "pin"]
-    spread = evenly(opened.store.num_frames, count).tolist()
+    spread = evenly_spaced_indices(opened.store.num_frames, count).tolist()
     frames = sorted(list(dict.fromkeys([*pinned, *spread]))[:count])
     shown = np.where(tracks.visible[..., None], tracks.tracks, np.nan)[:, frames].swapaxes(0, 1)
-    pictures = _some(plate(opened), frames)  # as DeepLabCut will see them
-    return write_labelled(Path(project), opened.folder.name, pictures, names, shown)
+    pictures = _select_frames(read_display_frames(opened), frames)  # as DeepLabCut will see them
+    return write_labeled_frames(Path(project), opened.folder.name, pictures, names, shown)

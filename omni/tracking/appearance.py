@@ -7,7 +7,7 @@ pixels of the processing resolution.
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, turned
+from omni.geometry.coords import inside, rotate_and_scale
 from omni.tracking.gaps import NEVER, known_around
 
 __all__ = [
@@ -16,7 +16,7 @@ __all__ = [
     "differences",
     "distinctness",
     "frame_contrast",
-    "path_differences",
+    "compute_path_color_error",
     "sample_colors",
 ]
 
@@ -76,7 +76,7 @@ def differences(
     count, num_frames, candidates = xy.shape[:3]
     square = _offsets(frames, RADIUS)[::2]  # like the black squares of a chessboard
     colors = np.empty((num_frames, count, candidates, len(square), 3), np.uint8)
-    for t, around in enumerate(turned(square, turn.T)):
+    for t, around in enumerate(rotate_and_scale(square, turn.T)):
         colors[t] = sample_colors(frames[t], xy[:, t], around[:, None])
     own, points = colors[:, :, :1], np.arange(count)
     template, nearest = own[query_frames, points], _nearest_other(reliable, query_frames).T
@@ -94,7 +94,7 @@ def differences(
     return result
 
 
-def path_differences(
+def compute_path_color_error(
     frames: np.ndarray,
     paths: np.ndarray,
     times: np.ndarray,

@@ -19,9 +19,9 @@ from typing import Self
 import numpy as np
 
 from omni.geometry.coords import inside, length
-from omni.runtime.progress import unwatched
-from omni.storage.store import UNKNOWN
-from omni.tracking.flow_graph import Followed, Links
+from omni.runtime.progress import no_progress
+from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.flow_graph import FlowGraph, Followed
 from omni.tracking.imported import ImportedTracks
 
 __all__ = ["Chains", "fuse", "integrate"]
@@ -102,11 +102,11 @@ class Chains:
 
 
 def integrate(
-    links: Links,
+    links: FlowGraph,
     frames: np.ndarray,
     xy: np.ndarray,
     imported: ImportedTracks | None = None,
-    share_done: Callable[[float], None] = unwatched,
+    share_done: Callable[[float], None] = no_progress,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
 
@@ -117,13 +117,13 @@ def integrate(
         frames: (N,) query frame of each point.
         xy: (N, 2) query positions, pixels of the processing resolution.
         imported: another tracker's tracks, if any.
-        share_done: is told each further share of the work (see `omni.runtime.progress.in_shares`).
+        share_done: is told each further share of the work (see `omni.runtime.progress.fractional_progress`).
 
     Returns:
         States of the N points in all T frames.
     """
     chains = Chains.start(links.num_frames, frames, xy)
-    labels, outside = links.labels(frames, xy), np.zeros(chains.level.shape, bool)
+    labels, outside = links.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
     sweep = _Integration(chains, links, imported, frames, labels, np.zeros(len(xy), bool), outside)
     moves = [(side, step, t) for side, step in SWEEPS for t in range(links.num_frames)[::step]]
     # Frames on whose side no query lies take no time, and must not count as work.
@@ -152,7 +152,7 @@ class _Integration:
     """
 
     chains: Chains
-    links: Links
+    links: FlowGraph
     imported: ImportedTracks | None
     frames: np.ndarray
     labels: np.ndarray
@@ -164,7 +164,7 @@ class _Integration:
         chains, links = self.chains, self.links
         chains.occluded[target, rows] = 0
         sources = [target - step * gap for gap in links.gaps]
-        sources = [source for source in sources if links.stored(source, target)]
+        sources = [source for source in sources if links.has_pair(source, target)]
         if not len(rows) or not (sources or self.imported):
             return
         found = [self._after_flows(sources, target, rows)] if sources else []
@@ -176,8 +176,8 @@ class _Integration:
             found.append((xy, sigma, level, sigma, np.ones_like(sigma)))
         xy, sigma, level, error, stretch = map(np.concatenate, zip(*found, strict=True))
         # No link leads out of the frame, or to another masked object.
-        label, expected = links.labels(target, xy), self.labels[rows]
-        level *= (label == expected) | (label == UNKNOWN) | (expected == UNKNOWN)
+        label, expected = links.lookup_labels(target, xy), self.labels[rows]
+        level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
         level *= inside(xy, links.size)
         self.covered[rows] |= chains.occluded[target, rows] > 0.5
         chosen = elected(xy, sigma, level, self.covered[rows])
@@ -244,7 +244,7 @@ class _Integration:
             has_just_left = ~outside[frame - step, rows[n]]
             false[k, n] = within & has_just_left
             k, n, xy = (each[within & ~has_just_left] for each in (k, n, xy))
-            xy, frame = self.links.follow(frame, frame - step, xy)[0], frame - step
+            xy, frame = self.links.advect(frame, frame - step, xy)[0], frame - step
         return false
 
 

@@ -14,11 +14,12 @@ from typing import Literal, get_args
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.core.tracks import Tracks
-from omni.geometry.coords import Region, length
+from omni.core.region import Region
+from omni.geometry.coords import length
+from omni.io.tracks.api import Tracks
 from omni.tracking.pins import HELPED, Pinned, lead
 
-__all__ = ["KINDS", "Corrections", "Edit", "doubt", "is_same"]
+__all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "is_same"]
 
 SAME = 0.5
 """Pixels between two queries that are the same."""
@@ -27,7 +28,7 @@ Query = tuple[float, float, float]
 """t, y, x"""
 
 Kind = Literal["pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"]
-KINDS: tuple[Kind, ...] = get_args(Kind)
+EDIT_KINDS: tuple[Kind, ...] = get_args(Kind)
 
 Through = Callable[[np.ndarray, np.ndarray], Pinned]
 """The track through places `(S, 3)`, the first its query, at times `(T,)`."""
@@ -58,7 +59,7 @@ class Edit:
     text: str = ""
 
     @property
-    def place(self) -> Query:
+    def target(self) -> Query:
         """t, y, x that the edit names besides its query."""
         return float(self.first), self.y, self.x
 
@@ -68,7 +69,7 @@ class Edit:
         >>> str(Edit("hide", (0, 35, 55), 3, 8))
         'hide 0,35,55 from 3 to 8'
         """
-        query, place = (",".join(f"{v:g}" for v in each) for each in (self.query, self.place))
+        query, place = (",".join(f"{v:g}" for v in each) for each in (self.query, self.target))
         match self.kind:
             case "pin" | "split":
                 return f"{self.kind} {query} at {place}"
@@ -122,23 +123,23 @@ class Corrections:
             found[query] = self.read[key] = before.get(key) or through(places, times)
         return found
 
-    def rejected(self, query_points: np.ndarray) -> np.ndarray:
+    def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
         """(N,) bool, which of the queries (N, 3) have a track that was rejected."""
         wrong = [is_same(query_points, e.query) for e in self.edits if e.kind == "reject"]
         return np.any([np.zeros(len(query_points), bool), *wrong], axis=0)
 
-    def kept(self, query_points: np.ndarray) -> np.ndarray:
+    def update_queries(self, query_points: np.ndarray) -> np.ndarray:
         """The queries (N, 3) without those rejected, and with those of the points that their tracks
         follow from a split on.
         """
         points = np.asarray(query_points, np.float32)
         for edit in self.edits:
-            new = edit.kind == "split" and not is_same(points, edit.place).any()
+            new = edit.kind == "split" and not is_same(points, edit.target).any()
             if new and is_same(points, edit.query).any():
-                points = np.concatenate([points, np.array([edit.place], np.float32)])
-        return points[~self.rejected(points)]
+                points = np.concatenate([points, np.array([edit.target], np.float32)])
+        return points[~self.is_rejected(points)]
 
-    def told(self, kind: Kind, query_points: np.ndarray) -> list[str]:
+    def get_labels(self, kind: Kind, query_points: np.ndarray) -> list[str]:
         """The `name`, `group` or `color` of queries (N, 3), empty where none was given."""
         texts = np.full(len(query_points), "", object)
         for edit in self.edits:
@@ -155,17 +156,17 @@ class Corrections:
         queries, found = np.array([pin.query for pin in pins]), dict[Query, dict[int, Query]]()
         for pin in pins:
             query = pins[int(is_same(queries, pin.query).argmax())].query
-            found.setdefault(query, {round(query[0]): query})[pin.first] = pin.place
+            found.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
         return {query: np.array([*at.values()], np.float32) for query, at in found.items()}
 
 
-def doubt(tracks: Tracks) -> np.ndarray:
+def compute_review_priority(tracks: Tracks) -> np.ndarray:
     """(N, T) how much a pin in each frame is expected to help; 0 where one has been placed.
 
     That is the probability that the point is seen and its position wrong, in this frame and around
     it, as a pin helps the frames beside it, too.
     """
-    wrong = (tracks.visibility - tracks.trust).clip(0)
+    wrong = (tracks.visibility - tracks.confidence).clip(0)
     return gaussian_filter1d(wrong, HELPED, axis=1, mode="constant") * (wrong > 0)
 
 
@@ -182,10 +183,12 @@ def _show(tracks: Tracks, edit: Edit) -> None:
         case "hide" | "show":
             where = own & (moments >= edit.first) & (moments <= edit.last)
         case "split":
-            later = is_same(tracks.query_points, edit.place)[:, None]
+            later = is_same(tracks.query_points, edit.target)[:, None]
             where = np.where(moments < edit.first, later, own)
         case "reject":
             where = own[:, 0]
         case _:
             return
-    tracks.visible[where] = tracks.visibility[where] = tracks.trust[where] = edit.kind == "show"
+    tracks.visible[where] = tracks.visibility[where] = tracks.confidence[where] = (
+        edit.kind == "show"
+    )

@@ -11,31 +11,31 @@ from tempfile import TemporaryFile
 
 import numpy as np
 
-from omni.core.tracks import ARRAYS, check_times
+from omni.core.tracks import ARRAY_DTYPES, check_times
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
-from omni.runtime.files import replacing, unwritable
-from omni.runtime.progress import Progress, progress_bar, unwatched
-from omni.storage.lock import locked
+from omni.runtime.files import atomic_path, make_write_error
+from omni.runtime.progress import Progress, no_progress, progress_bar
+from omni.storage.lock import lock_run
 from omni.storage.stage import Stage
 from omni.tracking.anchors import Anchors
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import Selection
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.selection.nodes import make_node_grid
 
-__all__ = ["anchor_stage", "answer_anchors", "write_dense"]
+__all__ = ["open_anchor_stage", "track_anchors", "write_dense"]
 
 AT_ONCE = 4096
 """Anchors that are answered, and marked as finished, together."""
 
-ENTRY = sum(np.dtype(kind).itemsize for kind in (ARRAYS["tracks"], *ARRAYS.values()))
+ENTRY = sum(np.dtype(kind).itemsize for kind in (ARRAY_DTYPES["tracks"], *ARRAY_DTYPES.values()))
 """Bytes of one point at one time in the file; `tracks` counts twice, for x and y."""
 
 
-def anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:
+def open_anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:
     """The file of anchors in a folder, with what an earlier call has finished.
 
-    It holds `(R, C, T, 7)` x, y, trust, visibility, sigma and the two sources of `Selection`, and
+    It holds `(R, C, T, 7)` x, y, confidence, visibility, sigma and the two sources of `Selection`, and
     is finished row by row.
 
     Args:
@@ -47,22 +47,22 @@ def anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int)
     Raises:
         OSError: it cannot be written.
     """
-    rows, columns = node_grid(size)[0].shape[:2]
+    rows, columns = make_node_grid(size)[0].shape[:2]
     return Stage(folder, key, {"anchors": ((rows, columns, num_frames, 7), np.float32)}, rows)
 
 
-def answer_anchors(
-    reader: Reader, frame: int, stage: Stage, progress: Progress = unwatched
+def track_anchors(
+    predictor: TrackPredictor, frame: int, stage: Stage, progress: Progress = no_progress
 ) -> Anchors:
     """Answer the anchors of a frame among all their candidates, but for those already finished.
 
     Args:
-        reader: of the run, without anchors.
+        predictor: of the run, without anchors.
         frame: whose pixels will be asked for.
-        stage: of `anchor_stage`.
+        stage: of `open_anchor_stage`.
         progress: counts the anchors.
     """
-    grid, _ = node_grid(reader.size)
+    grid, _ = make_node_grid(predictor.size)
     columns, values = grid.shape[1], stage.arrays["anchors"]
     # A checksum shows that a row is what was written, not that it was ours to write.
     stage.done &= np.isfinite(values).all((1, 2, 3))
@@ -71,22 +71,28 @@ def answer_anchors(
         missing = np.flatnonzero(~stage.done)
         for start in range(0, len(missing), max(1, AT_ONCE // columns)):
             rows = missing[start : start + max(1, AT_ONCE // columns)]
-            queries = reader.region.queries_at(frame, grid[rows].reshape(-1, 2))
-            found = reader.select(queries, progress)
-            every = np.dstack([found.xy, *found.confidence, found.source])
+            queries = predictor.region.make_queries(frame, grid[rows].reshape(-1, 2))
+            found = predictor.select(queries, progress)
+            every = np.dstack([found.xy, *found.quality, found.source])
             values[rows] = every.reshape(values[rows].shape)
             for row in rows.tolist():
-                stage.mark(row)
+                stage.mark_done(row)
     finally:
         stage.release()
     flat = np.array(values).reshape(-1, *values.shape[2:])
-    trust, visibility, sigma = np.moveaxis(flat[..., 2:5], -1, 0)
-    selected = Selection(flat[..., :2], trust, visibility, sigma, flat[..., 5:].astype(np.uint8))
+    confidence, visibility, sigma = np.moveaxis(flat[..., 2:5], -1, 0)
+    selected = Selection(
+        flat[..., :2], confidence, visibility, sigma, flat[..., 5:].astype(np.uint8)
+    )
     return Anchors(frame, selected)
 
 
 def write_dense(
-    reader: Reader, path: Path, frame: float, stride: int, times: np.ndarray | None = None
+    predictor: TrackPredictor,
+    path: Path,
+    frame: float,
+    stride: int,
+    times: np.ndarray | None = None,
 ) -> None:
     """Write every grid point's track as (H', W', T, ...) arrays.
 
@@ -95,7 +101,7 @@ def write_dense(
     when the disk is full.
 
     Args:
-        reader: of the run.
+        predictor: of the run.
         path: `.npz` to write, replaced when complete.
         frame: frame of the grid.
         stride: of the grid, original pixels.
@@ -104,17 +110,17 @@ def write_dense(
     Raises:
         OmniError: the disk is too small, or another process writes the same file.
     """
-    rows = len(pixel_centers(reader.region.extent, stride))
-    points = reader.region.queries(frame, stride).reshape(rows, -1, 3)
-    count = reader.num_frames if times is None else len(check_times(times, reader.num_frames))
+    rows = len(pixel_centers(predictor.region.extent, stride))
+    points = predictor.region.grid_queries(frame, stride).reshape(rows, -1, 3)
+    count = predictor.num_frames if times is None else len(check_times(times, predictor.num_frames))
     folder = path.with_name(f".{path.name}.partial")
     try:
-        with locked(folder):
+        with lock_run(folder):
             _require_space(path, points[..., 0].size * count)
-            with replacing(path, folder) as temporary:
-                _write_bands(reader, points, times, temporary)
+            with atomic_path(path, folder) as temporary:
+                _write_bands(predictor, points, times, temporary)
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
     finally:
         with suppress(OSError):  # another export's folder is not empty
             folder.rmdir()
@@ -130,14 +136,16 @@ def _require_space(path: Path, entries: int) -> None:
         )
 
 
-def _write_bands(reader: Reader, points: np.ndarray, times: np.ndarray | None, path: Path) -> None:
+def _write_bands(
+    predictor: TrackPredictor, points: np.ndarray, times: np.ndarray | None, path: Path
+) -> None:
     """The tracks of a grid of queries (H', W', 3) as an uncompressed `.npz`."""
     with ExitStack() as stack, zipfile.ZipFile(path, "w") as archive:
-        files = {name: stack.enter_context(TemporaryFile(dir=path.parent)) for name in ARRAYS}
-        band = max(1, reader.chunk // points.shape[1])
+        files = {name: stack.enter_context(TemporaryFile(dir=path.parent)) for name in ARRAY_DTYPES}
+        band = max(1, predictor.chunk // points.shape[1])
         with progress_bar("export", len(points), unit="rows") as bar:
             for some in np.split(points, range(band, len(points), band)):
-                part = reader.tracks(some.reshape(-1, 3), times).stored()
+                part = predictor.tracks(some.reshape(-1, 3), times).to_arrays()
                 for name, file in files.items():
                     file.write(part[name].tobytes())
                 bar.update(len(some))
@@ -145,7 +153,7 @@ def _write_bands(reader: Reader, points: np.ndarray, times: np.ndarray | None, p
             with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
                 if name in files:
                     shape = (*points.shape[:2], *values.shape[1:])
-                    header = {"descr": ARRAYS[name], "fortran_order": False, "shape": shape}
+                    header = {"descr": ARRAY_DTYPES[name], "fortran_order": False, "shape": shape}
                     np.lib.format.write_array_header_1_0(member, header)
                     files[name].seek(0)
                     shutil.copyfileobj(files[name], member)

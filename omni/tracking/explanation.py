@@ -9,8 +9,8 @@ from itertools import groupby
 
 import numpy as np
 
-from omni.core.tracks import Tracks
 from omni.geometry.coords import length
+from omni.io.tracks.api import Tracks
 from omni.tracking.selection.candidates import SOURCES
 
 __all__ = ["FOLLOWED", "LED", "Explanation"]
@@ -41,9 +41,9 @@ class Explanation:
     """
 
     track: Tracks
-    followed: np.ndarray
-    second: np.ndarray
-    hidden: np.ndarray
+    source: np.ndarray
+    runner_up: np.ndarray
+    invisible_reason: np.ndarray
     pins: np.ndarray
 
     @property
@@ -53,16 +53,18 @@ class Explanation:
         change = length(np.diff(velocity, axis=0, prepend=velocity[:1]))
         return change > JUMP * min(self.track.size)
 
-    def moments(self, most: int) -> list[int]:
+    def select_key_frames(self, most: int) -> list[int]:
         """At most so many frames that matter, in order: the query's, pins, jumps and the frame
-        before each, and then where trust changes most together with what is followed.
+        before each, and then where confidence changes most together with what is followed.
         """
         query = round(float(self.track.query_points[0, 0]))
         ranked = [query, *np.flatnonzero(self.pins)]
         for t in np.flatnonzero(self.jumps):
             ranked += [t - 1, t]
-        changed = (self.followed[1:] != self.followed[:-1]) | (self.hidden[1:] != self.hidden[:-1])
-        change = np.where(changed, np.abs(np.diff(self.track.trust[0])), 0)
+        changed = (self.source[1:] != self.source[:-1]) | (
+            self.invisible_reason[1:] != self.invisible_reason[:-1]
+        )
+        change = np.where(changed, np.abs(np.diff(self.track.confidence[0])), 0)
         ranked += [t + 1 for t in np.argsort(-change) if change[t] > 0]
         return sorted(list(dict.fromkeys(map(int, ranked)))[:most])
 
@@ -70,12 +72,14 @@ class Explanation:
         """A table with a line for all frames in a row that have the same story."""
         track, numbers = self.track, self.track.timeline.numbers
         rows, notes = [HEAD], map(self._note, range(len(numbers)))
-        stories = zip(self.followed, notes, strict=True)
+        stories = zip(self.source, notes, strict=True)
         for (followed, note), part in groupby(enumerate(stories), lambda each: each[1]):
             frames = [t for t, _ in part]
             first, last = (f"{numbers[t]:g}" for t in (frames[0], frames[-1]))
-            second = Counter(self.second[frames].tolist()).most_common(1)[0][0]
-            shares = (f"{100 * v[0, frames].mean():.0f} %" for v in (track.visibility, track.trust))
+            second = Counter(self.runner_up[frames].tolist()).most_common(1)[0][0]
+            shares = (
+                f"{100 * v[0, frames].mean():.0f} %" for v in (track.visibility, track.confidence)
+            )
             sigma = f"{track.sigma[0, frames].mean():.2f} px"
             span = first if first == last else f"{first}-{last}"
             rows.append((span, followed, second, *shares, sigma, note))
@@ -86,5 +90,5 @@ class Explanation:
     def _note(self, t: int) -> str:
         """What is to be said of a frame besides what the track follows there."""
         notes = "pin" * bool(self.pins[t]), "jump" * bool(self.jumps[t])
-        hidden = f"hidden: {self.hidden[t]}" if self.hidden[t] else ""
+        hidden = f"hidden: {self.invisible_reason[t]}" if self.invisible_reason[t] else ""
         return ", ".join(filter(None, (*notes, hidden)))

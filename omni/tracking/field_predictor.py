@@ -12,19 +12,19 @@ import torch
 
 from omni.field.model.field import Field, Rays
 from omni.geometry.coords import (
-    REFERENCE_SIDE,
+    REFERENCE_SIDE_PX,
     denormalize,
     inside,
     normalize,
     pixel_centers,
     processing_size,
 )
-from omni.runtime.memory import out_of_memory
-from omni.runtime.progress import Progress, unwatched
+from omni.runtime.memory import is_out_of_memory
+from omni.runtime.progress import Progress, no_progress
 from omni.storage.store import Store
 from omni.tracking.fusion import FieldEstimate
 
-__all__ = ["FieldReader"]
+__all__ = ["FieldPredictor"]
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ SAME_POINT = 6.0
 point must lead back: else another surface hides the point there."""
 
 
-class FieldReader:
+class FieldPredictor:
     """Positions and pictures of a field.
 
     Args:
@@ -52,8 +52,8 @@ class FieldReader:
         self.device = torch.device("cpu") if field is None else next(field.parameters()).device
 
     @torch.no_grad()
-    def follow(
-        self, query_points: np.ndarray, times: np.ndarray, progress: Progress = unwatched
+    def predict(
+        self, query_points: np.ndarray, times: np.ndarray, progress: Progress = no_progress
     ) -> FieldEstimate:
         """Map queries to other times through the canonical volume.
 
@@ -97,16 +97,16 @@ class FieldReader:
     def _follow(self, points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return x, y, visibility and cycle error (n, T, 4) of queries that share their time."""
         assert self.field is not None
-        start = torch.from_numpy(self.region.position_of(points)).to(self.device)
+        start = torch.from_numpy(self.region.query_positions(points)).to(self.device)
         moment = torch.tensor([float(points[0, 0])], device=self.device)
         rays = self.field.cast(moment, normalize(start, self.size)[None])
         moments = torch.as_tensor(times, dtype=torch.float32, device=self.device)
-        near = SAME_POINT * min(self.size) / REFERENCE_SIDE
+        near = SAME_POINT * min(self.size) / REFERENCE_SIDE_PX
         parts = []
         for part in moments.split(max(1, self.chunk // len(start))):
-            arrived, _ = self.field.follow(_repeated(rays, len(part)), part)
+            arrived, _ = self.field.map_rays(_repeated(rays, len(part)), part)
             seen = self.field.cast(part, arrived[..., :2])
-            back, _ = self.field.follow(seen, moment.expand_as(part))
+            back, _ = self.field.map_rays(seen, moment.expand_as(part))
             away = (denormalize(back[..., :2], self.size) - start).norm(dim=-1)
             pixels = denormalize(arrived[..., :2], self.size)
             if self.field.surface is None:
@@ -127,7 +127,7 @@ class FieldReader:
                 start += self.chunk
                 continue
             except Exception as error:
-                if not out_of_memory(error) or self.chunk <= SMALLEST_CHUNK:
+                if not is_out_of_memory(error) or self.chunk <= SMALLEST_CHUNK:
                     raise
             self.chunk //= 2
             if self.device.type == "cuda":

@@ -11,10 +11,15 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.geometry.coords import as_complex, length
-from omni.storage.codec import EVIDENCE_BY_CODE, SPACING, decode_flow, unpack_evidence
-from omni.storage.store import UNKNOWN, Store
+from omni.storage.codec import (
+    COARSE_SPACING_PX,
+    CONSISTENCY_BY_CODE,
+    decode_flow,
+    unpack_consistency,
+)
+from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["Links", "sample_flow"]
+__all__ = ["FlowGraph", "sample_flow"]
 
 STENCIL = 1.5
 """Half width in pixels over which a flow's Jacobian is measured: wider than its rounding."""
@@ -53,7 +58,7 @@ class Followed(NamedTuple):
     occluded: np.ndarray
 
 
-class Links:
+class FlowGraph:
     """The flows of a store by frame pair.
 
     Args:
@@ -70,29 +75,29 @@ class Links:
     def __init__(self, store: Store, frames: slice = slice(None)):
         self._flow, self.release = store.flow, store.release
         self._shots, pairs = store.shots[frames], store.pairs - (frames.start or 0)
-        self.size, self.num_frames, self._evidence = store.size, len(self._shots), store.evidence
+        self.size, self.num_frames, self._evidence = store.size, len(self._shots), store.consistency
         within = np.flatnonzero(((pairs >= 0) & (pairs < self.num_frames)).all(1)).tolist()
         self._index = {tuple(pairs[k].tolist()): k for k in within}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._masks = None if store.masks is None else store.masks[frames]
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
 
-    def stored(self, source: int, target: int) -> bool:
+    def has_pair(self, source: int, target: int) -> bool:
         """Whether the store has the flow and its reverse, for the forward-backward error."""
         return (source, target) in self._index and (target, source) in self._index
 
-    def fields(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
+    def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
         """Forward and backward flow of a stored pair, each as `sample_flow` takes it."""
         forward, backward = self._index[source, target], self._index[target, source]
         return self._flow[forward], self._flow[backward]
 
-    def follow(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def advect(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Positions in frame `target` of points `(n, 2)` of frame `source`.
 
         Returns:
             positions `(n, 2)` and forward-backward errors `(n,)` in pixels.
         """
-        forward, backward = self.fields(source, target)
+        forward, backward = self.load_pair(source, target)
         motion = sample_flow(forward, xy, self._spacing(forward))
         arrived = xy + motion
         returned = motion + sample_flow(backward, arrived, self._spacing(backward))
@@ -118,10 +123,10 @@ class Links:
         while source != target:
             most = min(longest or self.num_frames, abs(target - source))
             ahead = [source + step * gap for gap in self.gaps if gap <= most]
-            stored = [frame for frame in ahead if self.stored(source, frame)]
+            stored = [frame for frame in ahead if self.has_pair(source, frame)]
             if not stored:
                 return xy, np.zeros(len(xy), np.float32)
-            xy, error = self.follow(source, stored[-1], xy)
+            xy, error = self.advect(source, stored[-1], xy)
             squared, source = squared + error**2, stored[-1]
         return xy, np.exp(-squared / SPREAD)
 
@@ -139,16 +144,16 @@ class Links:
         right, down, left, up = around
         slopes = np.stack([right - left, down - up]) / np.float32(2 * STENCIL) + _IDENTITY
         stretch = length(np.moveaxis(length(slopes), 0, -1)) / np.float32(np.sqrt(2))
-        start, (_, width), spacing = self._evidence.located(forth)
-        row, column = self.pixels(xy)
+        start, (_, width), spacing = self._evidence.locate(forth)
+        row, column = self.locate_pixels(xy)
         code = self._evidence.values[start + row // spacing * width + column // spacing]
         lines = np.array([self._sigma[abs(target - source)] for source in sources], np.float32)
         sigma = lines[:, :1] + lines[:, 1:] * error
-        return Followed(arrived, error, sigma, stretch, EVIDENCE_BY_CODE.occluded[code])
+        return Followed(arrived, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
 
     def _sampled(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """The flows number `pairs` (K, 1) at points `(..., K, n, 2)`."""
-        return _bilinear(self._flow.values, xy, *self._flow.located(pairs))
+        return _bilinear(self._flow.values, xy, *self._flow.locate(pairs))
 
     def connected(self, skipped: np.ndarray) -> np.ndarray:
         """Groups `(T,)` of frames between which points can be followed, as numbers.
@@ -175,7 +180,7 @@ class Links:
 
     def _spacing(self, field: np.ndarray) -> int:
         """Pixels between the rows and columns of the map of a pair."""
-        return 1 if field.shape[:2] == self.size else SPACING
+        return 1 if field.shape[:2] == self.size else COARSE_SPACING_PX
 
     def _leads_over(self, first: int, second: int) -> bool:
         """Whether a flow leads from `first` or before to `second` or after."""
@@ -186,22 +191,22 @@ class Links:
         )
 
     def _is_followed(self, source: int, target: int) -> bool:
-        if not self.stored(source, target):
+        if not self.has_pair(source, target):
             return False
         code = self._evidence[self._index[source, target]]
         stride = SAMPLED // self._spacing(code)
-        checked = unpack_evidence(code[::stride, ::stride])
+        checked = unpack_consistency(code[::stride, ::stride])
         return bool((checked.valid & (checked.error < RELIABLE)).mean() > LEAST_SHARE)
 
-    def labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
+    def lookup_labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Mask labels `(...)` uint8 at points `(..., 2)` of one frame, or each of its own;
         UNKNOWN everywhere without masks.
         """
         if self._masks is None:
-            return np.full(xy.shape[:-1], UNKNOWN, np.uint8)
-        return np.asarray(self._masks[(frames, *self.pixels(xy))])
+            return np.full(xy.shape[:-1], UNKNOWN_LABEL, np.uint8)
+        return np.asarray(self._masks[(frames, *self.locate_pixels(xy))])
 
-    def pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Rows and columns `(...)` of the pixels where points `(..., 2)` lie, or of the nearest."""
         height, width = self.size
         column, row = np.moveaxis(np.clip(xy, 0, (width - 1, height - 1)).astype(np.int64), -1, 0)

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from omni.core.records import Rows
-from omni.geometry.affine_motion import Camera
+from omni.core.records import ArrayRecord
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import UNVERIFIED, Chains
 from omni.tracking.gaps import NEVER, known_around
 from omni.tracking.smoothing import Trajectories, fit_curves
@@ -28,7 +28,7 @@ QUERY_WEIGHT = 100.0
 
 
 @dataclass
-class FieldEstimate(Rows):
+class FieldEstimate(ArrayRecord):
     """The field's estimate of N points: positions and visibility in T frames.
 
     Attributes:
@@ -43,7 +43,9 @@ class FieldEstimate(Rows):
     cycle_error: np.ndarray
 
 
-def bridged_path(chains: Chains, camera: Camera, field: FieldEstimate | None = None) -> np.ndarray:
+def bridged_path(
+    chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
+) -> np.ndarray:
     """Positions `(N, T, 2)` of chains in every frame, processing pixels.
 
     Gaps are bridged in the stabilised plane, from which the camera's shake, which is real and fast,
@@ -66,7 +68,7 @@ def smoothed_path(
     sigma: np.ndarray,
     frames: np.ndarray,
     query: np.ndarray,
-    camera: Camera,
+    camera: GlobalAffineMotion,
     timestamps: np.ndarray | None = None,
 ) -> Trajectories:
     """One smooth trajectory per point through positions estimated frame by frame.

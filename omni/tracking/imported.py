@@ -8,8 +8,8 @@ Letters: n points, m imported tracks, k neighbours. Raster pixels of the process
 import numpy as np
 from scipy.spatial import cKDTree
 
-from omni.core.tracks import Tracks
-from omni.geometry.coords import REFERENCE_SIDE
+from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
 __all__ = ["ImportedTracks", "transfer"]
@@ -50,8 +50,8 @@ class ImportedTracks:
     """
 
     def __init__(self, tracks: Tracks, store: Store):
-        self._reach = REACH * min(store.size) / REFERENCE_SIDE
-        self.xy = np.nan_to_num(store.region.processed(tracks.tracks)).astype(np.float32)
+        self._reach = REACH * min(store.size) / REFERENCE_SIDE_PX
+        self.xy = np.nan_to_num(store.region.to_processing(tracks.tracks)).astype(np.float32)
         self.seen = tracks.visible & np.isfinite(tracks.tracks).all(-1)
         sigma = np.where(np.isfinite(tracks.sigma), tracks.sigma, 1.0) * store.region.scale
         self.sigma = sigma.astype(np.float32)

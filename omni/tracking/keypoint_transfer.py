@@ -18,7 +18,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import length
 from omni.runtime.files import read_json, write_atomic
 
-__all__ = ["Found", "PointSet", "sample_descriptors"]
+__all__ = ["KeypointMatch", "KeypointSet", "sample_descriptors"]
 
 VERSION = 1
 
@@ -46,7 +46,7 @@ point which must lie there."""
 
 
 @dataclass(frozen=True)
-class Found:
+class KeypointMatch:
     """A set of points in a picture.
 
     Attributes:
@@ -56,12 +56,12 @@ class Found:
     """
 
     xy: np.ndarray
-    likeness: np.ndarray
+    similarity: np.ndarray
     ambiguous: np.ndarray
 
 
 @dataclass(frozen=True)
-class PointSet:
+class KeypointSet:
     """Named points of a thing, and what lies around them.
 
     Attributes:
@@ -72,9 +72,11 @@ class PointSet:
 
     names: tuple[str, ...]
     xy: np.ndarray
-    looks: np.ndarray
+    descriptors: np.ndarray
 
-    def find(self, descriptors: np.ndarray, box: tuple[float, float, float, float]) -> Found:
+    def find(
+        self, descriptors: np.ndarray, box: tuple[float, float, float, float]
+    ) -> KeypointMatch:
         """Where the points are in a picture.
 
         Args:
@@ -86,14 +88,14 @@ class PointSet:
         """
         if len(self.names) < FEWEST:
             raise OmniError(f"there are {len(self.names)} named points: a layout needs {FEWEST}")
-        if self.looks.shape[1] != len(descriptors):
+        if self.descriptors.shape[1] != len(descriptors):
             raise OmniError("the points were described by another network: omni points save again")
         count, (rows, columns) = len(self.xy), descriptors.shape[1:]
         corner = np.array(box[:2], np.float64)
         patch = (np.array(box[2:]) - corner) / (columns, rows)
         flat = descriptors.reshape(len(descriptors), -1).astype(np.float32)
         flat = flat / np.maximum(np.linalg.norm(flat, axis=0), 1e-6)
-        alike = self.looks @ flat
+        alike = self.descriptors @ flat
         cells = np.stack(np.meshgrid(np.arange(columns), np.arange(rows)), -1).reshape(-1, 2)
         places = (cells + 0.5) * patch + corner
         size = float(np.linalg.norm(np.ptp(self.xy, axis=0)))
@@ -114,7 +116,7 @@ class PointSet:
         # The layout may be wrong: this is by looks alone.
         free = np.exp((alike - alike.max(1, keepdims=True)) / CONTRAST)
         share = (free * near).sum(1) / free.sum(1)
-        return Found(xy, (weight * alike).sum(1), share < UNIQUE)
+        return KeypointMatch(xy, (weight * alike).sum(1), share < UNIQUE)
 
     def _mapped(self, alike: np.ndarray, places: np.ndarray) -> np.ndarray:
         """Layouts (M, N, 2) under maps that take three points to patches that look like them."""
@@ -139,7 +141,7 @@ class PointSet:
         Raises:
             OmniError: it cannot be written.
         """
-        rows = zip(self.names, self.xy.tolist(), self.looks.round(4).tolist(), strict=True)
+        rows = zip(self.names, self.xy.tolist(), self.descriptors.round(4).tolist(), strict=True)
         points = [{"name": n, "x": x, "y": y, "looks": looks} for n, (x, y), looks in rows]
         write_atomic(path, json.dumps({"version": VERSION, "points": points}).encode())
 

@@ -18,9 +18,10 @@ from typing import Self
 import numpy as np
 from scipy.ndimage import maximum_filter1d
 
-from omni.core.tracks import Tracks
-from omni.geometry.coords import REFERENCE_SIDE, Region, length
+from omni.core.region import Region
+from omni.geometry.coords import REFERENCE_SIDE_PX, length
 from omni.geometry.splines import piecewise_linear
+from omni.io.tracks.api import Tracks
 from omni.tracking.appearance import color_contrast
 from omni.tracking.reconstruction import Structure
 from omni.tracking.selection.candidates import CAMERA, SOURCES
@@ -61,8 +62,8 @@ ALIKE, BEGINNING = 0.004, 10
 frames before and after the query's."""
 
 LEADING = 0.25
-"""Least trust, weighted by nearness, with which a pinned track leads another: one that has left the
-picture has no trust at all, and would follow any pin, however far away."""
+"""Least confidence, weighted by nearness, with which a pinned track leads another: one that has left the
+picture has no confidence at all, and would follow any pin, however far away."""
 
 EDGE = 20.0
 """Grey levels on the way between two points from which they may lie on two things. One at the
@@ -107,7 +108,7 @@ def supported(places: np.ndarray, ask: Callable[[np.ndarray], Tracks], region: R
     """
     own, turns, short = ask(places), np.arange(1, 1 + SUPPORTERS), min(region.extent)
     at = own.timeline.times.searchsorted(places[:, 0].round())
-    if length(own.tracks[:, at] - places[:, :0:-1]).max() < REFUTED * short / REFERENCE_SIDE:
+    if length(own.tracks[:, at] - places[:, :0:-1]).max() < REFUTED * short / REFERENCE_SIDE_PX:
         return own
     spiral = AROUND * short * turns / SUPPORTERS * np.exp(1j * GOLDEN_ANGLE * turns)
     around = (places[:, None] + np.c_[0 * turns, spiral.imag, spiral.real]).reshape(-1, 3)
@@ -122,13 +123,13 @@ def joined(found: Tracks, count: int, region: Region) -> Pinned:
     """
     places, moments = found.query_points[:count], found.timeline.times
     order, at = np.argsort(places[:, 0]), moments.searchsorted(places[:, 0].round())
-    odds = (1 - found.trust) / (found.trust + LEAST_TRUST)
+    odds = (1 - found.confidence) / (found.confidence + LEAST_TRUST)
     variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + LEAST_VARIANCE) * np.diff(moments)
     path, part = found.tracks[order[0]].copy(), np.full(len(moments), order[0])
     outweighed = np.zeros(len(moments), bool)
     for both in np.c_[order[:-1], order[1:]]:
         (start, end), xy = at[both], found.tracks[both, at[both]]
-        offset = (xy - found.tracks[:, at[both]]) * (REFERENCE_SIDE / min(region.extent))
+        offset = (xy - found.tracks[:, at[both]]) * (REFERENCE_SIDE_PX / min(region.extent))
         weight = (_support(offset, both)[:, None] / variance[:, start:end])[..., None]
         steps = (weight * np.diff(found.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
         spread = 1 / weight.sum(0)
@@ -161,19 +162,23 @@ def at_rest(pinned: Pinned, structure: Structure, region: Region) -> Pinned:
     """
     right, moments = pinned.right, pinned.right.timeline.times
     frames, at = np.arange(len(structure.cameras)), np.rint(pinned.places[:, 0]).astype(int)
-    every, xy = np.searchsorted(moments, frames), region.position_of(pinned.places)
-    own, path = (region.processed(each.tracks[0, every]) for each in (pinned.wrong, right))
-    if length(own[at] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE:
+    every, xy = np.searchsorted(moments, frames), region.query_positions(pinned.places)
+    own, path = (region.to_processing(each.tracks[0, every]) for each in (pinned.wrong, right))
+    if length(own[at] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE_PX:
         return pinned
-    found = resting_path(structure, path, right.trust[0, every], at, xy)
+    found = resting_path(structure, path, right.confidence[0, every], at, xy)
     if found is None:
         return pinned
-    right = _along(right, region.original(piecewise_linear(moments, frames, found)), region)
+    right = _along(right, region.to_original(piecewise_linear(moments, frames, found)), region)
     return replace(pinned, right=right, led=np.full(len(moments), SOURCES[CAMERA]))
 
 
 def resting_path(
-    structure: Structure, path: np.ndarray, trust: np.ndarray, frames: np.ndarray, xy: np.ndarray
+    structure: Structure,
+    path: np.ndarray,
+    confidence: np.ndarray,
+    frames: np.ndarray,
+    xy: np.ndarray,
 ) -> np.ndarray | None:
     """The path (T, 2) through some places of a point that rests; None if it seems to move.
 
@@ -183,18 +188,18 @@ def resting_path(
     Args:
         structure: of the scene, in whose processing pixels all positions are.
         path: (T, 2) the other path.
-        trust: (T,) probability that it is right.
+        confidence: (T,) probability that it is right.
         frames: (S,) of the places, the query's first.
         xy: (S, 2) the places.
     """
     times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
-    known[0, frames], scale = True, min(structure.size) / REFERENCE_SIDE
+    known[0, frames], scale = True, min(structure.size) / REFERENCE_SIDE_PX
     # A place counts in full, also in a pause.
     even = replace(structure, weights=structure.weights > 0)
     resting = even.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
     missed = xy - resting[frames]
     resting += piecewise_linear(times, np.sort(frames), missed[np.argsort(frames)])
-    near = (np.abs(times[:, None] - frames).min(1) <= NEARBY) & (trust > TRUSTED)
+    near = (np.abs(times[:, None] - frames).min(1) <= NEARBY) & (confidence > TRUSTED)
     near[frames] = True
     away = (length(missed).max() + length(resting - path)[near].mean()) / scale
     both = np.stack([resting, path])[None].repeat(len(xy), 0)
@@ -204,7 +209,9 @@ def resting_path(
 
 def _along(track: Tracks, path: np.ndarray, region: Region) -> Tracks:
     """One track with other positions (T, 2); it is hidden where these are outside the picture."""
-    seen = {n: track.arrays[n] * region.contains(path) for n in ("visible", "visibility", "trust")}
+    seen = {
+        n: track.arrays[n] * region.contains(path) for n in ("visible", "visibility", "confidence")
+    }
     return replace(track, tracks=path[None].astype(np.float32), **seen)
 
 
@@ -221,15 +228,18 @@ def lead(tracks: Tracks, pinned: Pinned, region: Region, frames: np.ndarray) -> 
     weight = np.exp(-0.5 * (length(offset) / (BESIDE * short)) ** 2)
     rows = np.flatnonzero(weight > LEADING)
     xy, offset, weight = tracks.tracks[rows], offset[rows, None], weight[rows, None]
-    apart, here = length(xy - offset - wrong) / (ALIKE * short), region.processed(right[[start]])
+    apart, here = (
+        length(xy - offset - wrong) / (ALIKE * short),
+        region.to_processing(right[[start]]),
+    )
     edge = color_contrast(frames, here, frame.astype(int), region.scale * offset.swapaxes(0, 1))
     weight *= (apart[:, early].max(1, keepdims=True) < 1) & (edge[0, :, :1] < EDGE)
     # While both rest they may as well belong to two things, of which one goes later.
     weight *= length(wrong[early] - wrong[start]).max() > ALIKE * short
     apart = maximum_filter1d(apart, CROSSING, axis=1)
     mistaken = weight * np.exp(-0.5 * (apart**2 + (away.min(0) / HELPED) ** 2))
-    own = maximum_filter1d(tracks.trust[rows], CROSSING, axis=1)
-    leads = weight * pinned.right.trust > np.maximum(own * (1 - mistaken), LEADING)
+    own = maximum_filter1d(tracks.confidence[rows], CROSSING, axis=1)
+    leads = weight * pinned.right.confidence > np.maximum(own * (1 - mistaken), LEADING)
     leads &= length(xy - offset - right) > OFF * short
     tracks.tracks[rows] = np.where(leads[..., None], right + offset, xy)
 
@@ -255,7 +265,7 @@ class ControlPoints:
     def of(cls, pinned: Collection[Pinned], region: Region, frames: int) -> Self:
         """Those of tracks in so many frames, processing pixels."""
         both = np.array([(one.right.tracks, one.wrong.tracks) for one in pinned], np.float32)
-        xy, mistaken = region.processed(both.reshape(-1, 2, frames, 2)).swapaxes(0, 1)
+        xy, mistaken = region.to_processing(both.reshape(-1, 2, frames, 2)).swapaxes(0, 1)
         visible = np.array([one.right.visible for one in pinned], bool).reshape(-1, frames)
         return cls(xy, mistaken, visible, REACH * min(region.size))
 

@@ -4,6 +4,7 @@ Letters: N points, T times or frames, M times, K candidates.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -11,24 +12,25 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from omni.core.records import Rows
-from omni.core.tracks import ARRAYS, Tracks, check_queries, check_times
+from omni.core.records import ArrayRecord
+from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
 from omni.field.model.field import Field
-from omni.geometry.affine_motion import Camera
-from omni.geometry.coords import REFERENCE_SIDE, inside, pixel_centers
-from omni.preprocess.global_motion import global_motion
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers
+from omni.io.tracks.api import Tracks
+from omni.preprocess.global_motion import estimate_global_motion
 from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.memory import require_memory
-from omni.runtime.progress import Progress, in_shares, unwatched
-from omni.runtime.threads import run_in_slices, slices
+from omni.runtime.progress import Progress, fractional_progress, no_progress
+from omni.runtime.threads import chunk_slices, run_in_slices
 from omni.storage.store import Store
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.appearance import frame_contrast
 from omni.tracking.chaining import integrate
 from omni.tracking.corrections import Corrections, is_same
 from omni.tracking.explanation import FOLLOWED, LED, Explanation
-from omni.tracking.field_predictor import FieldReader
-from omni.tracking.flow_graph import Links
+from omni.tracking.field_predictor import FieldPredictor
+from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.fusion import FieldEstimate, smoothed_path
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.pins import ControlPoints, Pinned, at_rest, joined, supported
@@ -43,12 +45,12 @@ from omni.tracking.selection.candidates import (
 )
 from omni.tracking.selection.features import candidate_features
 from omni.tracking.selection.network import Selection, SelectionNetwork, trained_network
-from omni.tracking.selection.nodes import NEIGHBOURS, neighbours, node_grid
+from omni.tracking.selection.nodes import NEIGHBOURS, make_node_grid, neighbours
 from omni.tracking.selection.redetection import Redetection
 from omni.tracking.smoothing import Trajectories
 from omni.tracking.uncertainty import LEAST_SIGMA, error_features
 
-__all__ = ["Reader"]
+__all__ = ["TrackPredictor"]
 
 CHAINED, SCORED = 2**22, 2**18
 """Most states of chains, 40 bytes each, and most positions of candidates, 400 bytes each, that a
@@ -82,7 +84,7 @@ _Answers = tuple[Trajectories, Selection, np.ndarray]
 """Of some points: their paths, what was selected, and their error ellipses."""
 
 
-class Reader(FieldReader):
+class TrackPredictor(FieldPredictor):
     """Tracks of query points from a run's flows and, once fitted, its field.
 
     Args:
@@ -103,19 +105,35 @@ class Reader(FieldReader):
         field: Field | None,
         chunk: int,
         matches: Tracks | None = None,
-        anchors: Anchors | None = None,
+        settings=None,
+        output_guard=None,
     ):
         super().__init__(store, field, chunk)
-        self.links = Links(store)
+        self.flow_graph = FlowGraph(store)
         self.imported = None if matches is None else ImportedTracks(matches, store)
-        self.anchors, self.corrections, self._store = anchors, Corrections(), store
-        self.output_guard: Callable[[Path], None] | None = None  # passed on to all tracks
+        self.anchors, self.corrections, self._store = None, Corrections(), store
+        self.output_guard: Callable[[Path], None] | None = output_guard
+        self.field_predictor = None if field is None else FieldPredictor(store, field, chunk)
+
+    def with_anchors(self, anchors):
+        """Return a predictor that interpolates anchors."""
+        view = copy(self)
+        view.anchors, view.corrections = anchors, Corrections(self.corrections.edits)
+        return view
+
+    def with_corrections(self, edits):
+        """Return a predictor that applies corrections."""
+        if tuple(edits) == self.corrections.edits:
+            return self
+        view = copy(self)
+        view.corrections = replace(self.corrections, edits=tuple(edits))
+        return view
 
     @cached_property
-    def camera(self) -> Camera:
+    def camera(self) -> GlobalAffineMotion:
         """The video's global motion, fitted on first use: rendering needs none."""
         threshold = self._store.meta("evidence")["threshold"]
-        return Camera(global_motion(self._store, threshold), self.size)
+        return GlobalAffineMotion(estimate_global_motion(self._store, threshold), self.size)
 
     @cached_property
     def structures(self) -> Structures:
@@ -131,13 +149,13 @@ class Reader(FieldReader):
     def redetection(self) -> Redetection | None:
         """Finds lost points again; None where the frames are not described."""
         described = self._store.descriptors is not None
-        return Redetection(self._store, self.links, self.device) if described else None
+        return Redetection(self._store, self.flow_graph, self.device) if described else None
 
     @cached_property
     def connected(self) -> np.ndarray:
         """(T,) groups of frames between which points can be followed; see `Links.connected`."""
         contrast = frame_contrast(self.frames)
-        return self.links.connected(contrast < DIM * np.median(contrast))
+        return self.flow_graph.connected(contrast < DIM * np.median(contrast))
 
     @cached_property
     def blank(self) -> np.ndarray:
@@ -154,7 +172,7 @@ class Reader(FieldReader):
         self,
         query_points: np.ndarray,
         times: np.ndarray | None = None,
-        progress: Progress = unwatched,
+        progress: Progress = no_progress,
     ) -> Tracks:
         """Trajectories of points, forward and backward from their query time.
 
@@ -166,20 +184,20 @@ class Reader(FieldReader):
         Raises:
             OmniError: a query outside the video's time range or frame, or a time outside it.
         """
-        points = self._checked(query_points)
+        points = self._check_queries(query_points)
         times = np.arange(self.num_frames) if times is None else check_times(times, self.num_frames)
         if not self.corrections.edits:
             return self._uncorrected(points, times, progress)
         every = np.union1d(np.arange(self.num_frames), times)
-        found = self.correct(self._uncorrected(points, every, progress))
+        found = self.apply_corrections(self._uncorrected(points, every, progress))
         return found.select_times(np.searchsorted(every, times))
 
-    def correct(self, tracks: Tracks) -> Tracks:
+    def apply_corrections(self, tracks: Tracks) -> Tracks:
         """Tracks that were read out without corrections, in every frame at least, with them."""
         return self.corrections.apply(tracks, self._through, self.region, self.frames)
 
     def _uncorrected(
-        self, points: np.ndarray, times: np.ndarray, progress: Progress = unwatched
+        self, points: np.ndarray, times: np.ndarray, progress: Progress = no_progress
     ) -> Tracks:
         """As `tracks`, of what is checked, without corrections."""
         shape = (len(points), len(times))
@@ -188,7 +206,7 @@ class Reader(FieldReader):
             f"answering {len(points)} queries at {len(times)} times",
             "ask for fewer at once, or export with --dense",
         )
-        found = {name: np.empty(shape, kind) for name, kind in ARRAYS.items()}
+        found = {name: np.empty(shape, kind) for name, kind in ARRAY_DTYPES.items()}
         found["tracks"] = np.empty((*shape, 2), np.float32)
 
         def track(rows: slice) -> None:
@@ -225,7 +243,7 @@ class Reader(FieldReader):
         best = sources[part, frames].T
         led = own.led if own else np.where((track.tracks != found.tracks)[0].any(1), LED, "")
         followed, second = np.where(led == "", best, (led, best[0]))
-        path, shown = self.region.processed(track.tracks), track.visible[0]
+        path, shown = self.region.to_processing(track.tracks), track.visible[0]
         reasons = {"by hand": found.visible[0]}
         reasons |= {name: where[0] for name, where in self._unseen(points, path, frames).items()}
         reasons["no flow leads there"] = self.connected != self.connected[round(points[0, 0])]
@@ -263,31 +281,31 @@ class Reader(FieldReader):
         first, second = np.split(path, 2, axis=1)
         return (second - first) / (after - before)[:, None].astype(np.float32)
 
-    def select(self, query_points: np.ndarray, progress: Progress = unwatched) -> Selection:
+    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
         """Smoothed positions and predicted confidence in every frame, processing pixels.
 
         Arguments and errors are those of `tracks`.
         """
-        points, parts = self._checked(query_points), list[Selection]()
+        points, parts = self._check_queries(query_points), list[Selection]()
 
         def select(rows: slice) -> None:
             path, selected = self.answer(points[rows], progress)
             queried = np.arange(len(selected.xy)), np.rint(points[rows, 0]).astype(int)
             xy = path.at(np.arange(self.num_frames))
-            xy[queried] = self.region.position_of(points[rows])
+            xy[queried] = self.region.query_positions(points[rows])
             parts.append(replace(selected, xy=xy))
 
         self._in_chunks(len(points), select)
-        return Selection.joined(parts)
+        return Selection.concatenate(parts)
 
     def candidates(self, query_points: np.ndarray) -> Iterator[_Part]:
         """Candidates and their features, part by part of the points; processing pixels.
 
         See `omni.tracking.selection`. Arguments and errors are those of `tracks`.
         """
-        points = self._points(self._checked(query_points))
-        for rows in slices(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
-            yield from self._candidates_of(points.subset(rows), unwatched)
+        points = self._points(self._check_queries(query_points))
+        for rows in chunk_slices(len(points.xy), self._at_once(CHAINED, 1 + NEIGHBOURS)):
+            yield from self._candidates_of(points.subset(rows), no_progress)
 
     def _track_at(
         self, queries: np.ndarray, times: np.ndarray, progress: Progress
@@ -304,7 +322,7 @@ class Reader(FieldReader):
             ellipses = self._ellipses(path, selected, queried[:, 0])
         # Smoothing moves the query a little; it is exact, so the path is moved back to it.
         nearness = np.clip(1 - np.abs(times - queries[:, :1]), 0, 1)[..., None]
-        correction = self.region.position_of(queries) - path.each_at(queries[:, 0])
+        correction = self.region.query_positions(queries) - path.each_at(queries[:, 0])
         positions = path.at(times) + correction[:, None] * nearness
         before = np.clip(np.floor(times).astype(int), 0, self.num_frames - 2)
         share = np.clip(times - before, 0, 1)
@@ -321,10 +339,12 @@ class Reader(FieldReader):
         visibility = np.where(at_query, 1, interpolate(selected.visibility)) * inbounds
         flags = interpolate(selected.visible.astype(np.float32)) > 0.5
         return {
-            "tracks": self.region.original(positions.astype(np.float32)),
+            "tracks": self.region.to_original(positions.astype(np.float32)),
             "visible": (at_query | (flags & ~lost)) & inbounds,
             "visibility": np.where(lost, np.minimum(visibility, 0.5), visibility),
-            "trust": np.where(at_query, 1, interpolate(selected.trust)) * inbounds * ~lost,
+            "confidence": np.where(at_query, 1, interpolate(selected.confidence))
+            * inbounds
+            * ~lost,
             "sigma": np.where(at_query, LEAST_SIGMA, np.hypot(sigma, drift)) / self.region.scale,
             "aspect": np.where(at_query | lost, 1, aspect),
             "correlation": np.where(at_query | lost, 0, correlation),
@@ -334,8 +354,10 @@ class Reader(FieldReader):
         self, queries: np.ndarray, positions: np.ndarray, frames: np.ndarray
     ) -> dict[str, np.ndarray]:
         """Where (N, M) bool positions (N, M, 2) of queries in frames (M,) show nothing, and why."""
-        covered = self.covered[self.links.pixels(positions)]
-        covered &= ~self.covered[self.links.pixels(self.region.position_of(queries))][:, None]
+        covered = self.covered[self.flow_graph.locate_pixels(positions)]
+        covered &= ~self.covered[self.flow_graph.locate_pixels(self.region.query_positions(queries))][
+            :, None
+        ]
         shots = self._store.shots
         return {
             "another shot": shots[frames] != shots[np.rint(queries[:, :1]).astype(int)],
@@ -345,13 +367,13 @@ class Reader(FieldReader):
         }
 
     def answer(
-        self, queries: np.ndarray, progress: Progress = unwatched
+        self, queries: np.ndarray, progress: Progress = no_progress
     ) -> tuple[Trajectories, Selection]:
         """Trajectories of queries, and what was selected in every frame; processing pixels.
 
         Arguments and errors are those of `tracks`.
         """
-        points = self._points(self._checked(queries))
+        points = self._points(self._check_queries(queries))
         # Structures are found before the threads begin, or each would find them.
         self.structures.of(np.unique(points.frames))
 
@@ -359,21 +381,21 @@ class Reader(FieldReader):
             return self._select(points.subset(rows), progress)
 
         most = self._at_once(CHAINED, 1 + NEIGHBOURS)
-        selected = Selection.joined(run_in_slices(select, len(queries), most, THREAD_BYTES))
+        selected = Selection.concatenate(run_in_slices(select, len(queries), most, THREAD_BYTES))
         if self.redetection:
             self.redetection.correct(selected, points.frames, points.xy)
         return self._smoothed(points, selected), selected
 
     def _by_pixels(self, queries: np.ndarray, anchors: Anchors) -> _Answers:
         """Answers for queries in the anchors' frame: each moves with its pixel."""
-        xy = self.region.position_of(queries)
-        row, column = self.links.pixels(xy)
+        xy = self.region.query_positions(queries)
+        row, column = self.flow_graph.locate_pixels(xy)
         unique, inverse = np.unique(row * self.size[1] + column, return_inverse=True)
         pixels = pixel_centers(self.size).reshape(-1, 2)[unique]
 
         def answer(rows: slice) -> _Answers:
             points = _Points(np.full(len(pixels[rows]), anchors.frame), pixels[rows])
-            selected, enough = interpolated(anchors, points.xy, self.camera, self.links)
+            selected, enough = interpolated(anchors, points.xy, self.camera, self.flow_graph)
             some = np.flatnonzero(~enough.all(1))
             if len(some):
                 found = self._select(points.subset(some))
@@ -387,16 +409,20 @@ class Reader(FieldReader):
         ends = np.stack([pixels[inverse], xy])[:, :, None]
         pixel, point = (self.camera.stabilize(each, anchors.frame) for each in ends)
         path = Trajectories(control + point - pixel, self.camera)
-        return path, Selection.joined(selected).subset(inverse), np.concatenate(ellipses)[inverse]
+        return (
+            path,
+            Selection.concatenate(selected).subset(inverse),
+            np.concatenate(ellipses)[inverse],
+        )
 
     def _ellipses(self, path: Trajectories, selected: Selection, frames: np.ndarray) -> np.ndarray:
         """Sigma in processing pixels, aspect and correlation (N, T, 3); query frames are (N,)."""
-        xy, told = path.at(np.arange(self.num_frames)), selected.confidence
+        xy, told = path.at(np.arange(self.num_frames)), selected.quality
         found = np.empty((*xy.shape[:2], 3), np.float32)
-        for n in slices(len(xy), self._at_once(SCORED, 4)):
+        for n in chunk_slices(len(xy), self._at_once(SCORED, 4)):
             values = error_features(xy[n], selected.xy[n], told[:, n], frames[n], self.frames)
             found[n] = self.network.errors(values.to(self.device)).cpu().numpy()
-        found[..., 0] *= min(self.size) / REFERENCE_SIDE
+        found[..., 0] *= min(self.size) / REFERENCE_SIDE_PX
         return found
 
     def _smoothed(self, points: "_Points", selected: Selection) -> Trajectories:
@@ -407,13 +433,13 @@ class Reader(FieldReader):
             points.frames,
             points.xy,
             self.camera,
-            self.timeline.by_time,
+            self.timeline.time_based_numbers,
         )
 
-    def _select(self, points: "_Points", progress: Progress = unwatched) -> Selection:
+    def _select(self, points: "_Points", progress: Progress = no_progress) -> Selection:
         """The positions selected among all candidates of points."""
         parts = self._candidates_of(points, progress)
-        return Selection.joined([self.network.select(*part) for part in parts])
+        return Selection.concatenate([self.network.select(*part) for part in parts])
 
     def _candidates_of(self, points: "_Points", progress: Progress) -> Iterator[_Part]:
         """Candidates and features of points, part by part.
@@ -422,22 +448,26 @@ class Reader(FieldReader):
         the rest, and the others as their parts are used.
         """
         frames, xy, count = points.frames, points.xy, len(points.xy)
-        chained, used = (in_shares(progress, half) for half in (count // 2, count - count // 2))
-        around = neighbours(self.links, self.frames, frames, xy)
-        grid = node_grid(self.size)[0].reshape(-1, 2)
+        chained, used = (
+            fractional_progress(progress, half) for half in (count // 2, count - count // 2)
+        )
+        around = neighbours(self.flow_graph, self.frames, frames, xy)
+        grid = make_node_grid(self.size)[0].reshape(-1, 2)
         nodes, index = np.unique(frames[:, None] * len(grid) + around.index, return_inverse=True)
         around = replace(around, index=index.reshape(count, -1))
         anchors = self.anchors if self.anchors and (frames == self.anchors.frame).all() else None
         followed = nodes if anchors is None else nodes[:0]
         starts = np.concatenate([frames, followed // len(grid)])
         places = np.concatenate([xy, grid[followed % len(grid)]])
-        own, of_nodes = integrate(self.links, starts, places, self.imported, chained).split(count)
+        own, of_nodes = integrate(self.flow_graph, starts, places, self.imported, chained).split(
+            count
+        )
         tracked = Tracked.of_chains(own, self.camera, points.field)
         if anchors is None:
             others, source = Tracked.of_chains(of_nodes, self.camera), NODE
         else:
             others, source = anchors.tracked(nodes % len(grid), self.size), ANCHOR
-        for rows in slices(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
+        for rows in chunk_slices(count, self._at_once(SCORED, len(SOURCES) + NEIGHBOURS)):
             some, near, mine = points.subset(rows), around.subset(rows), tracked.subset(rows)
             found = gather_candidates(
                 mine, some.field, others, source, near, some.frames, self.structures
@@ -448,9 +478,9 @@ class Reader(FieldReader):
     def _points(self, queries: np.ndarray) -> "_Points":
         """What is known of queries before any flow is followed."""
         frames = np.rint(queries[:, 0]).astype(int)
-        xy, field = self.region.position_of(queries), None
+        xy, field = self.region.query_positions(queries), None
         if self.field is not None:
-            field = self.follow(queries, np.arange(self.num_frames))
+            field = self.predict(queries, np.arange(self.num_frames))
             between = queries[:, 0] != frames
             xy[between] = field.xy[between, frames[between]]
         return _Points(frames, xy, field)
@@ -459,12 +489,12 @@ class Reader(FieldReader):
         """Number of points that have so many positions in all frames, `each` in every frame."""
         return max(1, min(POINTS, positions // (each * self.num_frames)))
 
-    def _checked(self, query_points: np.ndarray) -> np.ndarray:
+    def _check_queries(self, query_points: np.ndarray) -> np.ndarray:
         return check_queries(query_points, self.num_frames, self.region)
 
 
 @dataclass
-class _Points(Rows):
+class _Points(ArrayRecord):
     """N points before their tracks are known; processing pixels.
 
     Attributes:

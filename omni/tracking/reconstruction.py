@@ -24,14 +24,14 @@ import numpy as np
 import torch
 from scipy.spatial import cKDTree
 
-from omni.geometry.affine_motion import Camera
-from omni.geometry.coords import REFERENCE_SIDE, length, pixel_centers
-from omni.geometry.frame_weights import spread_frames
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers
+from omni.geometry.frame_weights import sample_weighted_frames
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
-from omni.tracking.appearance import path_differences
+from omni.tracking.appearance import compute_path_color_error
 from omni.tracking.chaining import STRICT, integrate
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 
 __all__ = ["Structure", "Structures"]
 
@@ -95,7 +95,7 @@ class Structures:
         motion: of the picture on the whole, with which the search begins.
     """
 
-    def __init__(self, store: Store, motion: Camera):
+    def __init__(self, store: Store, motion: GlobalAffineMotion):
         self.shots, self.motion = store.shots, motion
         # A cached method would refer back to this object, and keep the store's files open.
         self._loaded = cache(partial(_structure, store, motion))
@@ -204,20 +204,20 @@ class Structure:
         `known` (weights), each apart from those before it.
         """
         looks = self.unlike(paths, xy[np.arange(len(xy)), frames], frames)
-        away = length(paths - xy[:, None]) * (REFERENCE_SIDE / min(self.size)) / FAR
+        away = length(paths - xy[:, None]) * (REFERENCE_SIDE_PX / min(self.size)) / FAR
         astray = (np.minimum(away, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
         rows, kept, cost = np.arange(len(xy)), list[np.ndarray](), looks + ASTRAY * astray
         cost[:, 0] = -1
         for _ in range(1 + TRIED):
             kept.append(np.argmin(cost, axis=1))
             apart = length(paths - paths[rows, kept[-1]][:, None]).mean(-1)
-            cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE)
+            cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE_PX)
         return np.stack(kept, 1)
 
     def unlike(self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
-        times = spread_frames(self.weights, LOOKED_AT)
-        return path_differences(self.video, paths[:, :, times], times, xy, frames)
+        times = sample_weighted_frames(self.weights, LOOKED_AT)
+        return compute_path_color_error(self.video, paths[:, :, times], times, xy, frames)
 
 
 @dataclass(frozen=True)
@@ -249,8 +249,8 @@ class _Misses:
         """
         places = _projected(cameras, points)
         seen = places[..., :2] / places[..., 2:]
-        away = length(observed - seen) * REFERENCE_SIDE / outlier
-        root = (np.sqrt(weight) * REFERENCE_SIDE / (1 + away**2))[..., None]
+        away = length(observed - seen) * REFERENCE_SIDE_PX / outlier
+        root = (np.sqrt(weight) * REFERENCE_SIDE_PX / (1 + away**2))[..., None]
         return cls(seen, root / places[..., 2:], root * (observed - seen))
 
     def slopes_by_points(self, cameras: np.ndarray) -> np.ndarray:
@@ -285,7 +285,7 @@ class _Misses:
         return normal + damping[:, None, None] * np.eye(12), (slopes @ values)[..., 0]
 
 
-def _structure(store: Store, motion: Camera, first: int, end: int) -> Structure:
+def _structure(store: Store, motion: GlobalAffineMotion, first: int, end: int) -> Structure:
     """That of the frames from `first` to before `end` that belong to the first one's shot."""
     span, times = slice(first, end), np.arange(store.num_frames)
     nearest = times.clip(first, end - 1)
@@ -293,27 +293,29 @@ def _structure(store: Store, motion: Camera, first: int, end: int) -> Structure:
     weights /= weights.max()
 
     def find() -> tuple[np.ndarray, np.ndarray]:
-        observed, weight = _observed(Links(store, span), weights[span])
-        return _explained(observed, weight, motion.part(span), weights[span])
+        observed, weight = _observed(FlowGraph(store, span), weights[span])
+        return _explained(observed, weight, motion.subset(span), weights[span])
 
     shapes = {"cameras": (end - first, 3, 4), "points": (-1, 4)}
-    cameras, points = store.derived(f"structure-{first}-{end}", VERSION, shapes, find)
+    cameras, points = store.load_or_compute(f"structure-{first}-{end}", VERSION, shapes, find)
     return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
 
 
-def _observed(links: Links, of_frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _observed(links: FlowGraph, of_frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Places (N, T, 2) and weights (N, T) of chains all over frames that have weights (T,)."""
-    starts = spread_frames(of_frames, 2 + int(of_frames.sum() / BETWEEN))
+    starts = sample_weighted_frames(of_frames, 2 + int(of_frames.sum() / BETWEEN))
     each = min(POINTS, POSITIONS // links.num_frames) / len(starts)
     grid = pixel_centers(links.size, int(np.ceil(np.sqrt(np.prod(links.size) / each))))
     grid = grid.reshape(-1, 2)
     chains = integrate(links, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
-    weight = _weight(chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE / min(links.size)))
+    weight = _weight(
+        chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE_PX / min(links.size))
+    )
     return _places(chains.xy.transpose(1, 0, 2), links.size), weight
 
 
 def _explained(
-    observed: np.ndarray, weight: np.ndarray, motion: Camera, of_frames: np.ndarray
+    observed: np.ndarray, weight: np.ndarray, motion: GlobalAffineMotion, of_frames: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Cameras (T, 3, 4) and points (N, 4) that explain the places observed (N, T, 2).
 
@@ -329,9 +331,9 @@ def _explained(
     cameras[:, 2, 2] = points[:, 2] = 1
     plane = _places(motion.stabilize(_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
-    keys = spread_frames(of_frames, KEYFRAMES)
+    keys = sample_weighted_frames(of_frames, KEYFRAMES)
     flat = _adjusted(points, cameras, observed, weight, keys)
-    explained = length(observed - _seen(*flat)) * REFERENCE_SIDE < 1
+    explained = length(observed - _seen(*flat)) * REFERENCE_SIDE_PX < 1
     if np.average(explained, weights=known * of_frames) > PLANE:
         return flat
     left = np.where(known[..., None], observed - _seen(cameras, points), 0).reshape(len(points), -1)

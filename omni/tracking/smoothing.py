@@ -14,7 +14,7 @@ import torch
 from scipy.linalg import solveh_banded
 from scipy.ndimage import spline_filter1d
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import length
 from omni.geometry.splines import bspline_weights
 
@@ -49,7 +49,7 @@ class Trajectories:
     """
 
     control: np.ndarray
-    camera: Camera
+    camera: GlobalAffineMotion
 
     def at(self, times: np.ndarray) -> np.ndarray:
         """Positions `(N, M, 2)` in processing pixels at `(M,)` real times in frames."""
@@ -71,7 +71,10 @@ class Trajectories:
 
 
 def fit_curves(
-    xy: np.ndarray, weight: np.ndarray, camera: Camera, timestamps: np.ndarray | None = None
+    xy: np.ndarray,
+    weight: np.ndarray,
+    camera: GlobalAffineMotion,
+    timestamps: np.ndarray | None = None,
 ) -> Trajectories:
     """Robust in data and roughness: `min sum_t w_t rho(|B_t c - x_t|) + r sum_i rho(|D2_i c|)`.
 

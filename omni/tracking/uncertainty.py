@@ -16,7 +16,7 @@ import torch
 from scipy.ndimage import uniform_filter1d
 from torch import Tensor, nn
 
-from omni.geometry.coords import REFERENCE_SIDE, as_complex
+from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex
 from omni.tracking.appearance import alignment
 
 __all__ = ["LEAST_SIGMA", "ErrorModel", "error_features"]
@@ -46,14 +46,14 @@ def error_features(
     Args:
         xy: (N, T, 2) finished tracks, processing pixels.
         raw: (N, T, 2) the positions selected, before smoothing.
-        told: (3, N, T) their `Selection.confidence`.
+        told: (3, N, T) their `Selection.quality`.
         frames: (N,) query frames.
         video: (T, h, w, 3) uint8.
 
     Returns:
         (N, T, SCALARS + 2 AXES) float32, first of all the logarithm of the selection's sigma.
     """
-    scale, query = min(video.shape[1:3]) / REFERENCE_SIDE, (np.arange(len(xy)), frames, None)
+    scale, query = min(video.shape[1:3]) / REFERENCE_SIDE_PX, (np.arange(len(xy)), frames, None)
     gap = (np.arange(xy.shape[1]) - frames[:, None]).astype(np.float32)
     step, edge, texture, unlike = alignment(video, xy, frames)
     speed = np.gradient(xy, axis=1)

@@ -17,21 +17,24 @@ from typing import Any, Literal
 import numpy as np
 from PIL import Image
 
-from omni.core.tracks import Tracks
-from omni.editing.painting import Painting, paint
-from omni.editing.propagation import Propagation
+from omni.editing.painting import PaintLayer, propagate_paint
+from omni.editing.propagation import MaskPropagator
 from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.io.tracks.registry import FORMATS, chosen_format
-from omni.io.video.images import read_mask
+from omni.io.images.encoding import decode_image, encode_image
+from omni.io.images.reading import read_mask
+from omni.io.tracks.api import Tracks
+from omni.io.tracks.registry import FORMATS, find_format
 from omni.io.video.source import open_video
 from omni.pipeline.edit_log import parse_edit
 from omni.pipeline.exports import export
-from omni.pipeline.mask_tracking import can_follow, follow_labels
-from omni.pipeline.run import Run, load
+from omni.pipeline.loading import load
+from omni.pipeline.mask_tracking import can_track_masks, track_masks
+from omni.pipeline.run import Run
+from omni.storage.layout import RunPaths
 from omni.storage.store import Store
-from omni.tracking.corrections import doubt
-from omni.viz.key_frames import draw_moments
+from omni.tracking.corrections import compute_review_priority
+from omni.viz.key_frames import draw_key_frames
 
 __all__ = ["Answers"]
 
@@ -68,13 +71,13 @@ class Answers:
         self._run: Run | None = None
         self._warpers: dict[Any, list[Warper]] = {}
         self._preparing = threading.Lock()
-        self._propagations: dict[Any, tuple[Propagation, Future[bool]]] = {}
+        self._propagations: dict[Any, tuple[MaskPropagator, Future[bool]]] = {}
         self._saving: dict[str, subprocess.Popen] = {}
 
     @property
     def run(self) -> Run:
         """The run with its newest checkpoint; before there is one, its flows alone answer."""
-        files = self.folder / "checkpoint.pt", self.folder / "refit" / "edits.json"
+        files = RunPaths(self.folder).checkpoint, RunPaths(RunPaths(self.folder).refit).edit_log
         state = tuple(file.stat().st_mtime if file.is_file() else 0.0 for file in files)
         if self._run is None or state != self._state:
             self._state, self._run = state, load(self.folder)
@@ -89,12 +92,14 @@ class Answers:
             "draft": store.meta("flow").get("provider") == "search",
             "size": store.video_size,
             "frames": store.num_frames,
-            "fps": timeline.played,
+            "fps": timeline.playback_fps,
             "numbers": timeline.numbers.tolist(),
             "sources": [name for name, file in _SOURCES.items() if (self.folder / file).is_file()],
             "labels": [] if masks is None else np.unique(masks[::8, ::4, ::4]).tolist(),
             "formats": [one.name for one in FORMATS],
-            "camera": self.run.reader.camera.maps_to(0, store.region).reshape(-1, 6).tolist(),
+            "camera": self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
+            .reshape(-1, 6)
+            .tolist(),
             "edits": self._edits(),
         }
 
@@ -105,13 +110,13 @@ class Answers:
             OmniError: there is no such frame.
         """
         if not self._pictures:
-            plate = self.folder / "plate.mp4"
+            plate = RunPaths(self.folder).plate
             video = open_video(plate) if plate.is_file() else None
             region, frames = self.store.region, iter(self.store.frames)
             if video is not None and len(video) == self.store.num_frames:
                 frames = iter(video)
             elif region.extent != region.video or region.scale > 1:  # the page enlarges the others
-                frames = map(self.store.full_size, frames)
+                frames = map(self.store.to_video_size, frames)
             height, width = self.store.video_size
             # A plate of odd size was padded to an even one.
             self._pictures = [_jpeg(frame[:height, :width]) for frame in frames]
@@ -127,10 +132,10 @@ class Answers:
         """
         if source not in _SOURCES or not (self.folder / _SOURCES[source]).is_file():
             raise OmniError(f"the run has no tracks {source!r:.40}")
-        found, reader = Tracks.load(self.folder / _SOURCES[source]), self.run.reader
+        found, predictor = Tracks.load(self.folder / _SOURCES[source]), self.run.predictor
         if source != "imported":
-            found = reader.correct(found)
-            found = found.subset(~reader.corrections.rejected(found.query_points))
+            found = predictor.apply_corrections(found)
+            found = found.subset(~predictor.corrections.is_rejected(found.query_points))
         return self._packed(found)
 
     def query(self, points: list[list[float]]) -> bytes:
@@ -140,7 +145,7 @@ class Answers:
             OmniError: too many, or outside of the video.
         """
         queries = self._queries(points)
-        rejected = self.run.reader.corrections.rejected(queries)
+        rejected = self.run.predictor.corrections.is_rejected(queries)
         return self._packed(self.run.tracks(queries[~rejected]))
 
     def _queries(self, points: list[list[float]]) -> np.ndarray:
@@ -155,17 +160,17 @@ class Answers:
             OmniError: outside of the video.
         """
         found = self.run.explain(point)
-        names = "followed", "second", "hidden", "pins"
+        names = "source", "runner_up", "invisible_reason", "pins"
         return {name: getattr(found, name).tolist() for name in names}
 
     def moments(self, point: list[float]) -> bytes:
-        """The frames that explain that track, as one JPEG; see `omni.viz.key_frames.draw_moments`.
+        """The frames that explain that track, as one JPEG; see `omni.viz.key_frames.draw_key_frames`.
 
         Raises:
             OmniError: outside of the video.
         """
         plates = map(self._plate, range(self.store.num_frames))
-        return _jpeg(draw_moments(self.run.explain(point), plates))
+        return _jpeg(draw_key_frames(self.run.explain(point), plates))
 
     def export(self, points: list[list[float]], format: str) -> tuple[str, bytes]:
         """Name and content of a file with the tracks of some points, for another program.
@@ -173,7 +178,7 @@ class Answers:
         Raises:
             OmniError: as `query`; unknown format, or a library is missing.
         """
-        chosen = chosen_format(Path("tracks"), format)
+        chosen = find_format(Path("tracks"), format)
         name = f"tracks{chosen.suffixes[0] if chosen.suffixes else '.txt'}"
         if name.endswith(".zarr"):
             raise OmniError("a .zarr is a folder: use omni export")
@@ -210,14 +215,14 @@ class Answers:
                 picture = np.array(image.convert("RGBA"))
         except (OSError, ValueError, Image.DecompressionBombError):
             raise OmniError("the page sent no picture") from None
-        self.run.edits.add_picture(kind, frame, picture if kind == "paint" else picture[..., 0])
+        self.run.edits.add_image(kind, frame, picture if kind == "paint" else picture[..., 0])
         return {"edits": self._edits()}
 
     def layer(self, kind: Picture, frame: int, fine: bool) -> tuple[bytes, bool]:
         """What was painted, or labelled, on any frame, as it belongs on this one.
 
         Args:
-            kind: `paint` or `mask`.
+            kind: `propagate_paint` or `mask`.
             frame: counted from 0.
             fine: whether it is worth waiting for exact borders, and for the full size.
 
@@ -229,7 +234,7 @@ class Answers:
         """
         if not 0 <= frame < self.store.num_frames:
             raise OmniError(f"there is no frame {frame}")
-        given, better = self.run.edits.pictures(kind), not fine
+        given, better = self.run.edits.image_paths(kind), not fine
         size = self.store.video_size
         if not given:
             picture = np.zeros((*size, 4), np.uint8)
@@ -243,18 +248,18 @@ class Answers:
             picture = np.dstack([labels] * 3 + [np.full_like(labels, 255)])
         if not fine and frame not in given:
             picture = picture[::_SMALL, ::_SMALL]
-        return _encoded(picture, "PNG", compress_level=1), better
+        return encode_image(picture, ".png", compress_level=1), better
 
     def _painted(self, frame: int, given: dict[int, Path]) -> tuple[np.ndarray, bool]:
         """The paint (H, W, 4) uint8 of a frame, and whether it is as `omni paint` has it."""
         blank = np.zeros((*self.store.video_size, 3), np.uint8)
         paintings = []
         for t, path in given.items():
-            picture = np.asarray(Image.open(path).convert("RGBA"))
+            picture = decode_image(path.read_bytes(), "RGBA")
             alpha = picture[..., 3].astype(np.float32) / 255
-            paintings.append(Painting.of(t, picture[..., :3], alpha, blank))
+            paintings.append(PaintLayer.from_colors(t, picture[..., :3], alpha, blank))
         warper, final = self._warper(frozenset(given))
-        layer = paint(frame, blank, warper, paintings)
+        layer = propagate_paint(frame, blank, warper, paintings)
         colors = layer[..., :3] / np.maximum(layer[..., 3:], 1e-3)
         picture = np.dstack([colors, 255 * layer[..., 3]])
         return np.rint(picture).clip(0, 255).astype(np.uint8), final
@@ -264,7 +269,7 @@ class Answers:
 
         The tracks that make it more exact take up to a minute when they are asked for first.
         """
-        state = self._state, self.run.reader.corrections.edits, frames
+        state = self._state, self.run.predictor.corrections.edits, frames
         if state not in self._warpers:
             found = list[Warper]()
             self._warpers = {state: found}
@@ -282,7 +287,10 @@ class Answers:
         """The labels (H, W) uint8 of a frame, and whether they are as `omni propagate` has them."""
         if frame in given:
             return read_mask(given[frame])[0], True
-        region, state = self.store.region, (tuple(given.items()), self.run.reader.corrections.edits)
+        region, state = (
+            self.store.region,
+            (tuple(given.items()), self.run.predictor.corrections.edits),
+        )
         if state not in self._propagations:
             masks = {t: read_mask(path)[0] for t, path in given.items()}
             propagation, uses_sam2 = self.run.propagation(masks), Future[bool]()
@@ -291,19 +299,19 @@ class Answers:
             threading.Thread(target=self._follow, args=arguments, daemon=False).start()
             wait([uses_sam2], _WEIGHTS_WAIT_S)
         propagation, uses_sam2 = self._propagations[state]
-        final = frame in propagation.followed or (uses_sam2.done() and not uses_sam2.result())
+        final = frame in propagation.sam_logits or (uses_sam2.done() and not uses_sam2.result())
         if fine and final:
-            return region.laid(propagation.labels(frame, region.cut(self._plate(frame)))), True
-        return region.laid(propagation.preview(frame)), final
+            return region.paste(propagation.labels(frame, region.crop(self._plate(frame)))), True
+        return region.paste(propagation.preview(frame)), final
 
-    def _follow(self, state: Any, propagation: Propagation, uses_sam2: Future[bool]) -> None:
+    def _follow(self, state: Any, propagation: MaskPropagator, uses_sam2: Future[bool]) -> None:
         """Propagate masks with SAM 2, if available, until they change or the server stops."""
-        uses_sam2.set_result(can_follow(propagation, self.run.device, self.folder))
+        uses_sam2.set_result(can_track_masks(propagation, self.run.device, self.folder))
         if not uses_sam2.result():
             return
         count = self.store.num_frames
-        frames = (self.store.region.cut(self._plate(t)) for t in range(count))
-        for _ in follow_labels(propagation, frames, count, self.run.device, self.folder):
+        frames = (self.store.region.crop(self._plate(t)) for t in range(count))
+        for _ in track_masks(propagation, frames, count, self.run.device, self.folder):
             if state not in self._propagations or not threading.main_thread().is_alive():
                 return
 
@@ -316,7 +324,7 @@ class Answers:
         """Begin to write what was made on the page, as the command line does.
 
         Args:
-            kind: `paint`, `mask`, or `inpaint` for the video without what is masked.
+            kind: `propagate_paint`, `mask`, or `inpaint` for the video without what is masked.
         """
         command, name = _SAVED[kind]
         arguments = [command, str(self.folder), "-o", str(self.folder / name)]
@@ -346,11 +354,13 @@ class Answers:
         """A line of JSON, then float32 (N, T, 8): x, y, visible, visibility, sigma, doubt, aspect
         and correlation.
         """
-        points, corrections = tracks.query_points, self.run.reader.corrections
+        points, corrections = tracks.query_points, self.run.predictor.corrections
         head = {"count": len(tracks.tracks), "queries": points.tolist()}
         head |= {"labels": self._labels(tracks)}
-        head |= {f"{kind}s": corrections.told(kind, points) for kind in ("name", "group", "color")}
-        values = [tracks.visible, tracks.visibility, tracks.sigma, doubt(tracks)]
+        head |= {
+            f"{kind}s": corrections.get_labels(kind, points) for kind in ("name", "group", "color")
+        }
+        values = [tracks.visible, tracks.visibility, tracks.sigma, compute_review_priority(tracks)]
         values += [tracks.aspect, tracks.correlation]
         table = np.concatenate([tracks.tracks, np.stack(values, -1)], axis=-1).astype("<f4")
         line = json.dumps(head).encode()
@@ -362,15 +372,11 @@ class Answers:
         if self.store.masks is None:
             return [0] * len(tracks.tracks)
         points = tracks.query_points
-        xy = self.store.region.processed(points[:, :0:-1])
-        return self.run.reader.links.labels(np.rint(points[:, 0]).astype(int), xy).tolist()
+        xy = self.store.region.to_processing(points[:, :0:-1])
+        return self.run.predictor.flow_graph.lookup_labels(
+            np.rint(points[:, 0]).astype(int), xy
+        ).tolist()
 
 
 def _jpeg(frame: np.ndarray) -> bytes:
-    return _encoded(frame, "JPEG", quality=88)
-
-
-def _encoded(picture: np.ndarray, kind: str, **options: int) -> bytes:
-    buffer = io.BytesIO()
-    Image.fromarray(np.ascontiguousarray(picture)).save(buffer, kind, **options)
-    return buffer.getvalue()
+    return encode_image(frame, ".jpg", quality=88)

@@ -16,6 +16,7 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Request, Response
 
 from omni.errors import OmniError
+from omni.storage.layout import RunPaths
 
 __all__ = ["ROUTES", "Application", "find_runs", "trusted_hosts"]
 
@@ -41,13 +42,13 @@ def find_runs(folder: Path, most: int = _MOST_RUNS) -> dict[str, Path]:
     `omni board RUN` shows the log folder inside of a run.
     """
     base = folder.resolve()
-    if base.name == "tensorboard" and (base.parent / "manifest.json").is_file():
+    if base.name == "tensorboard" and RunPaths(base.parent).manifest.is_file():
         base = base.parent
     found, level = {}, [base]
     for _ in range(_DEPTH):
         deeper = []
         for place in level:
-            if (place / "manifest.json").is_file():
+            if RunPaths(place).manifest.is_file():
                 found[place.relative_to(base).as_posix()] = place
                 if len(found) == most:
                     return found
@@ -135,7 +136,7 @@ class Application:
         from omni.viewer.api import Answers
 
         # Preprocessing may have put other frames into the run since it was opened.
-        files = (folder / name for name in ("manifest.json", "plate.mp4"))
+        files = RunPaths(folder).manifest, RunPaths(folder).plate
         state = folder, *(file.stat().st_mtime_ns if file.is_file() else 0 for file in files)
         if state not in self._runs:
             self._runs.clear()  # one at a time: a run takes some gigabytes

@@ -522,7 +522,7 @@ async function explain() {
     try { reasons = { point, ...await (await get("explain", { points: point })).json() }; } catch { return; }
     if (mine !== asking) return;
   }
-  const { followed, second, hidden, pins } = reasons;
+  const { source: followed, runner_up: second, invisible_reason: hidden, pins } = reasons;
   $("why").textContent = pins[frame] ? "placed by hand"
     : `follows: ${followed[frame]} (then: ${second[frame]})` + (hidden[frame] && `; hidden: ${hidden[frame]}`);
 }

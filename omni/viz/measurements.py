@@ -7,18 +7,18 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
-from omni.runtime.files import make_folder, replacing, unwritable
+from omni.io.tracks.api import Tracks
+from omni.runtime.files import atomic_path, make_folder, make_write_error
 from omni.viz.tracks import draw_tracks
 
-__all__ = ["draw_measures", "draw_values", "plot"]
+__all__ = ["draw_measurements", "draw_heatmap", "plot_measurements"]
 
 _COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
 """Splits the name of a drawn column into label, quantity and unit."""
 
-OPACITY = 0.65
+HEATMAP_OPACITY = 0.65
 """Of colours over a frame."""
 
 _LEVELS = np.arange(256, dtype=np.uint8)[:, None]
@@ -27,15 +27,15 @@ _TURBO = cv2.applyColorMap(_LEVELS, cv2.COLORMAP_TURBO)[:, 0, ::-1]
 
 _WHITE, _DARK = (255, 255, 255), (20, 20, 20)
 
-_Measures = Mapping[str, np.ndarray]
-"""Columns (T,) of `omni.measurement.kinematics.measure`."""
+_Columns = Mapping[str, np.ndarray]
+"""Columns (T,) of `omni.measurement.kinematics.measure_kinematics`."""
 
 
-def draw_measures(
+def draw_measurements(
     frames: Iterable[np.ndarray],
     tracks: Tracks,
     names: Sequence[str],
-    columns: _Measures,
+    columns: _Columns,
     distances: Sequence[Sequence[str]] = (),
     angles: Sequence[Sequence[str]] = (),
 ) -> Iterator[np.ndarray]:
@@ -45,18 +45,20 @@ def draw_measures(
         frames: T pictures (h, w, 3) uint8 RGB.
         tracks: N tracks over the same frames.
         names: of the tracks.
-        columns: of `omni.measurement.kinematics.measure`.
+        columns: of `omni.measurement.kinematics.measure_kinematics`.
         distances: names of two points each.
         angles: names of three.
     """
     index = {name: k for k, name in enumerate(names)}
     labels = [
-        ([index[name] for name in group], "", *_found(columns, "_".join([*group, what])))
+        ([index[name] for name in group], "", *_find_column(columns, "_".join([*group, what])))
         for what, groups in (("distance", distances), ("angle", angles))
         for group in groups
     ]
     if not labels:
-        labels = [([k], f"{name} ", *_found(columns, f"{name}_speed")) for name, k in index.items()]
+        labels = [
+            ([k], f"{name} ", *_find_column(columns, f"{name}_speed")) for name, k in index.items()
+        ]
     for t, picture in enumerate(draw_tracks(frames, tracks, trail=0)):
         size = picture.shape[:2]
         places = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
@@ -69,11 +71,11 @@ def draw_measures(
             # Beside the point, the vertex of an angle, or the middle of a distance.
             place = corners[1] if len(group) == 3 else corners.mean(0)
             x, y = (place + 8 * scale).astype(int).tolist()
-            _write(picture, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
+            _draw_text(picture, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
         yield picture
 
 
-def _found(columns: _Measures, start: str) -> tuple[np.ndarray, str]:
+def _find_column(columns: _Columns, start: str) -> tuple[np.ndarray, str]:
     """Return the column whose name starts with a label and quantity, and its unit."""
     return next(
         (columns[f"{start}_{unit}"], unit.replace("_per_", "/"))
@@ -82,19 +84,19 @@ def _found(columns: _Measures, start: str) -> tuple[np.ndarray, str]:
     )
 
 
-def _list_quantities(columns: _Measures) -> Iterator[tuple[str, ...]]:
+def _list_quantities(columns: _Columns) -> Iterator[tuple[str, ...]]:
     """Yield the label, quantity and unit of each speed, distance and angle."""
     for match in map(_COLUMN.fullmatch, columns):
         if match and match.expand(r"\1_\2_se_\3") in columns:
             yield match.groups()
 
 
-def plot(path: Path, columns: _Measures, times: np.ndarray, moment: str) -> None:
+def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, moment: str) -> None:
     """Write curves over time: speeds, distances and angles, with one standard error around them.
 
     Args:
         path: `.png`, `.svg` or `.pdf`.
-        columns: of `omni.measurement.kinematics.measure`.
+        columns: of `omni.measurement.kinematics.measure_kinematics`.
         times: (T,).
         moment: their unit.
 
@@ -121,13 +123,13 @@ def plot(path: Path, columns: _Measures, times: np.ndarray, moment: str) -> None
     axes[-1].set_xlabel(f"time ({moment})")
     make_folder(path.parent)
     try:
-        with replacing(path) as temporary:
+        with atomic_path(path) as temporary:
             figure.savefig(temporary, dpi=150)
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
 
 
-def draw_values(
+def draw_heatmap(
     frame: np.ndarray,
     places: np.ndarray,
     values: np.ndarray,
@@ -153,22 +155,22 @@ def draw_values(
     corners = np.rint(places[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5).astype(int)
     for (start, end), color in zip(corners.tolist(), colors.tolist(), strict=True):
         cv2.rectangle(layer, start, end, color, cv2.FILLED)
-    picture = cv2.addWeighted(frame, 1 - OPACITY, layer, OPACITY, 0)
-    return np.concatenate([picture, _scale(frame.shape[1], low, high, title)])
+    picture = cv2.addWeighted(frame, 1 - HEATMAP_OPACITY, layer, HEATMAP_OPACITY, 0)
+    return np.concatenate([picture, _draw_colorbar(frame.shape[1], low, high, title)])
 
 
-def _scale(width: int, low: float, high: float, title: str) -> np.ndarray:
+def _draw_colorbar(width: int, low: float, high: float, title: str) -> np.ndarray:
     """A strip (48, W, 3) with the colours, and what their ends and their middle mean."""
     strip = np.zeros((48, width, 3), np.uint8)
     strip[6:20, 10 : width - 10] = _TURBO[np.linspace(0, 255, width - 20).astype(int)]
     middle = f"{title}: {(low + high) / 2:.3g}"
     for text, share in ((f"{low:.3g}", 0.0), (middle, 0.5), (f"{high:.3g}", 1.0)):
         (length, _), _ = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, 0.45, 1)
-        _write(strip, text, (round(10 + share * (width - 20 - length)), 38), 0.45)
+        _draw_text(strip, text, (round(10 + share * (width - 20 - length)), 38), 0.45)
     return strip
 
 
-def _write(picture: np.ndarray, text: str, place: tuple[int, int], scale: float) -> None:
+def _draw_text(picture: np.ndarray, text: str, place: tuple[int, int], scale: float) -> None:
     """Light letters with a dark rim, readable on anything."""
     for color, width in ((_DARK, 3), (_WHITE, 1)):
         cv2.putText(

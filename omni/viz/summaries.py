@@ -8,23 +8,23 @@ import numpy as np
 import torch
 
 from omni.config import Config, to_yaml
-from omni.core.tracks import Tracks
 from omni.field.model.field import Field
 from omni.field.trainer import Trainer
 from omni.geometry.coords import normalize, pixel_centers
+from omni.io.tracks.api import Tracks
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.field_predictor import FieldPredictor
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
-from omni.viz.tensorboard_log import Board, yaml_markdown
+from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tracks import draw_tracks
 
-__all__ = ["Summaries", "summary_table"]
+__all__ = ["Summaries", "format_summary_table"]
 
-SIDE = 128
+RENDER_SIDE_PX = 128
 """Short side of rendered pictures, pixels: rendering one takes as long as about ten steps."""
 
-ANIMATED_TRACKS = 400
+MAX_ANIMATED_TRACKS = 400
 
 DEPTH_EXTENT = 0.5
 """One depth unit in short sides of the frame, for the 3D view only: depth has no metric."""
@@ -40,7 +40,7 @@ class Summaries:
     """
 
     def __init__(self, folder: Path, config: Config, step: int | None = None):
-        self.board = Board(folder, purge_step=step)
+        self.board = TensorBoardWriter(folder, purge_step=step)
         self.config = config
 
     def __enter__(self) -> "Summaries":
@@ -49,17 +49,19 @@ class Summaries:
     def __exit__(self, *_: object) -> None:
         self.board.close()
 
-    def scalars(self, step: int, values: dict[str, float]) -> None:
+    def log_scalars(self, step: int, values: dict[str, float]) -> None:
         """Curves of one step."""
         self.board.scalars(values, step)
 
-    def images(self, trainer: Trainer) -> None:
+    def log_images(self, trainer: Trainer) -> None:
         """Reconstruction, depth and flow of the middle frame beside what was measured."""
         store, field, step = trainer.store, trainer.field, trainer.step
         frame = store.num_frames // 2
-        color, depth = Reader(store, field, self.config.output.chunk).render(frame, SIDE)
+        color, depth = FieldPredictor(store, field, self.config.output.chunk).render(
+            frame, RENDER_SIDE_PX
+        )
         size = color.shape[:2]
-        observed = _resized(store.frames[frame], size)
+        observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)
         pictures = [observed, rendered, error_to_image(error, 64.0)]
@@ -67,22 +69,22 @@ class Summaries:
             "field/reconstruction", side_by_side(pictures, ["frame", "rendered", "error"]), step
         )
         self.board.image("field/depth", depth_to_image(depth), step)
-        self.board.image("field/flow", _flow_picture(field, store, frame, size), step)
+        self.board.image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
         vertices = np.dstack([pixels, depth * DEPTH_EXTENT * min(store.size)])
         self.board.points("field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step)
 
-    def results(self, step: int, store: Store, tracks: Tracks, report: dict[str, Any]) -> None:
+    def log_results(self, step: int, store: Store, tracks: Tracks, report: dict[str, Any]) -> None:
         """Animated tracks, settings and summary of a finished run."""
-        every = -(-len(tracks.tracks) // ANIMATED_TRACKS)
+        every = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
         few = tracks.subset(slice(None, None, every))
         drawn, count = draw_tracks(store.frames, few), store.num_frames
-        self.board.animation("tracks/animation", drawn, count, step, store.timeline.played)
-        self.board.text("run/config", yaml_markdown(to_yaml(self.config)), step)
-        self.board.text("run/summary", summary_table(report), step)
+        self.board.animation("tracks/animation", drawn, count, step, store.timeline.playback_fps)
+        self.board.text("run/config", format_yaml_block(to_yaml(self.config)), step)
+        self.board.text("run/summary", format_summary_table(report), step)
 
 
-def summary_table(report: dict[str, Any]) -> str:
+def format_summary_table(report: dict[str, Any]) -> str:
     """`report.json` as a Markdown table: one row per stage, then the held-out errors."""
     lines = ["| stage | seconds | peak memory (MB) |", "|---|---|---|"]
     for stage, record in report.get("stages", {}).items():
@@ -99,7 +101,9 @@ def summary_table(report: dict[str, Any]) -> str:
 
 
 @torch.no_grad()
-def _flow_picture(field: Field, store: Store, frame: int, size: tuple[int, int]) -> np.ndarray:
+def _draw_flow_comparison(
+    field: Field, store: Store, frame: int, size: tuple[int, int]
+) -> np.ndarray:
     """Measured beside rendered flow of the longest stored link starting at `frame`."""
     pairs = store.pairs
     links = np.flatnonzero(pairs[:, 0] == frame)
@@ -110,15 +114,15 @@ def _flow_picture(field: Field, store: Store, frame: int, size: tuple[int, int])
     device = next(field.parameters()).device
     xy = normalize(torch.from_numpy(pixel_centers(size)), size).reshape(1, -1, 2).to(device)
     rays = field.cast(torch.tensor([float(source)], device=device), xy)
-    reached, _ = field.follow(rays, torch.tensor([float(target)], device=device))
+    reached, _ = field.map_rays(rays, torch.tensor([float(target)], device=device))
     height, width = store.size
     pixels = np.array([width, height], np.float32) / 2
     rendered = ((reached[..., :2] - xy).view(*size, 2).cpu().numpy()) * pixels
-    measured = _resized(decode_flow(store.flow[k]), size)
+    measured = _resize(decode_flow(store.flow[k]), size)
     limit = float(np.percentile(np.linalg.norm(measured, axis=-1), 99)) + 1e-3
     pictures = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
     return side_by_side(pictures, [f"measured {source} to {target}", "field"])
 
 
-def _resized(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     return cv2.resize(np.asarray(image), size[::-1], interpolation=cv2.INTER_AREA)

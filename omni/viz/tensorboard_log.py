@@ -4,34 +4,27 @@ Event files live in RUN/tensorboard. Only built-in tabs are used (Scalars, Image
 that any TensorBoard can show them, also a shared one.
 """
 
-import contextlib
-import errno
-import io
-import logging
-import socket
-import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+import imageio.v3 as iio
 import numpy as np
 import torch
-from PIL import Image
-from tensorboard import program
 from tensorboard.compat.proto.summary_pb2 import Summary
 from torch.utils.tensorboard import SummaryWriter
 
-from omni.core.subsampling import evenly
+from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
-from omni.storage.lock import is_locked
-from omni.viz.images import animation_png
+from omni.io.images.encoding import encode_image
+from omni.viz.animation import encode_animation
 
-__all__ = ["Board", "serve", "table_markdown", "yaml_markdown"]
+__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "table_markdown"]
 
 _MAX_POINTS = 20_000
 
 
-class Board:
+class TensorBoardWriter:
     """Writes summaries into one folder; they reach the disk within ten seconds.
 
     Args:
@@ -46,7 +39,7 @@ class Board:
     def __init__(self, folder: Path | str, purge_step: int | None = None):
         try:
             Path(folder).mkdir(parents=True, exist_ok=True)
-            if purge_step is None and not _has_events(Path(folder)):
+            if purge_step is None and not has_event_files(Path(folder)):
                 # TensorBoard ignores the first session start it reads, so the first session has
                 # to mark one too, or the mark of the resumed one would be ignored.
                 purge_step = 0
@@ -57,7 +50,7 @@ class Board:
                 "choose another run folder with -o"
             ) from None
 
-    def __enter__(self) -> "Board":
+    def __enter__(self) -> "TensorBoardWriter":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -70,9 +63,7 @@ class Board:
 
     def image(self, tag: str, image: np.ndarray, step: int) -> None:
         """Show a picture, (h, w, 3) uint8 RGB."""
-        buffer = io.BytesIO()
-        Image.fromarray(np.ascontiguousarray(image)).save(buffer, "PNG")
-        self._encoded(tag, buffer.getvalue(), step)
+        self._encoded(tag, encode_image(image, ".png"), step)
 
     def animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0
@@ -80,19 +71,18 @@ class Board:
         """Show `count` moving frames, (h, w, 3) uint8 RGB, as an animated picture under Images.
 
         `SummaryWriter.add_video` needs a package that no longer works with it; browsers play the
-        PNG or GIF of `animation_png`, at most 2 MB, just as well.
+        PNG or GIF of `encode_animation`, at most 2 MB, just as well.
         """
-        self._encoded(tag, animation_png(frames, count, fps), step)
+        self._encoded(tag, encode_animation(frames, count, fps), step)
 
     def _encoded(self, tag: str, data: bytes, step: int) -> None:
-        with Image.open(io.BytesIO(data)) as picture:
-            width, height = picture.size
+        height, width = iio.improps(data, plugin="pillow", index=0).shape[:2]
         image = Summary.Image(encoded_image_string=data, height=height, width=width, colorspace=3)
         writer: Any = self._writer.file_writer  # declared as None, its value after closing
         writer.add_summary(Summary(value=[Summary.Value(tag=tag, image=image)]), step)
 
     def text(self, tag: str, markdown: str, step: int = 0) -> None:
-        """Show Markdown text; see `yaml_markdown` and `table_markdown`."""
+        """Show Markdown text; see `format_yaml_block` and `table_markdown`."""
         self._writer.add_text(tag, markdown, step)
 
     def points(self, tag: str, vertices: np.ndarray, colors: np.ndarray, step: int) -> None:
@@ -108,7 +98,7 @@ class Board:
         rows = np.flatnonzero(np.isfinite(vertices).all(1))
         if not len(rows):
             return
-        rows = rows[evenly(len(rows), _MAX_POINTS)]  # the same points at every step
+        rows = rows[evenly_spaced_indices(len(rows), _MAX_POINTS)]  # the same points at every step
         # The viewer's y points up and its z towards the eye.
         upright = np.asarray(vertices, np.float32)[rows] * np.array([1, -1, -1], np.float32)
         # Its default points are specks; as large as their spacing they close to a surface.
@@ -127,7 +117,7 @@ class Board:
         self._writer.close()
 
 
-def yaml_markdown(text: str) -> str:
+def format_yaml_block(text: str) -> str:
     """YAML `text` as a Markdown code block."""
     return f"```yaml\n{text.rstrip()}\n```"
 
@@ -143,77 +133,5 @@ def _cell(value: Any) -> str:
     return " ".join(text.replace("|", "\\|").split())
 
 
-def serve(run: Path | str, port: int = 6006, host: str = "127.0.0.1") -> None:
-    """Show a run, or a folder of several runs, in TensorBoard until Ctrl-C; prints the address.
-
-    Args:
-        run: a run folder, or a folder with runs somewhere below it.
-        port: TCP port; 0 takes a free one.
-        host: address to listen on; the default is reachable from this machine only.
-
-    Raises:
-        OmniError: no such folder, nothing to show in it, or the port cannot be used.
-    """
-    folder = _log_folder(Path(run))
-    _check_address(host, port)
-    # Its start-up chatter, on several loggers, would bury the address.
-    logging.disable(logging.INFO)
-    board = program.TensorBoard()
-    board.configure(
-        logdir=str(folder.resolve()),
-        port=port,
-        host=host,
-        # By default 10 pictures are kept per tag: too few to see a fit develop.
-        samples_per_plugin={"images": 100},
-        # The Python loader fails on the Images tab of a run resumed before its last pictures.
-        load_fast="auto",
-    )
-    # Where it can, TensorBoard takes its faster loader and prints how to disable it with a flag
-    # that this command does not have.
-    with contextlib.redirect_stderr(io.StringIO()):
-        url = board.launch()
-    print(f"TensorBoard shows {run} at {url} (Ctrl-C stops it)", flush=True)
-    try:
-        while True:
-            time.sleep(1)  # no Ctrl-C ends a longer wait on Windows
-    except KeyboardInterrupt:
-        pass
-
-
-def _check_address(host: str, port: int) -> None:
-    """Bind and let go: TensorBoard itself ends the process on some addresses it cannot use."""
-    try:
-        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-        socket.create_server((address[0], port), family=family).close()
-    except (OSError, OverflowError) as error:
-        if getattr(error, "errno", None) == errno.EADDRINUSE:
-            raise OmniError(
-                f"port {port} is in use (another TensorBoard?): choose another with --port, "
-                "0 takes a free one"
-            ) from None
-        raise OmniError(
-            f"TensorBoard cannot listen on {host} port {port} "
-            f"({getattr(error, 'strerror', None) or error}): choose others with --host and --port"
-        ) from None
-
-
-def _log_folder(run: Path) -> Path:
-    if not run.is_dir():
-        raise OmniError(f"run folder {run} does not exist: make one with `omni optimize VIDEO`")
-    folder = run / "tensorboard"
-    folder = folder if folder.is_dir() else run
-    if not _has_events(folder) and is_locked(run):
-        print(f"{run} is being preprocessed: waiting for its fit to begin", flush=True)
-        while not _has_events(run) and is_locked(run):
-            time.sleep(1)
-        return _log_folder(run)
-    if not _has_events(folder):
-        raise OmniError(
-            f"{run} holds no TensorBoard files, which a fit writes: `omni view {run}` shows its "
-            "tracks without one"
-        )
-    return folder
-
-
-def _has_events(folder: Path) -> bool:
+def has_event_files(folder: Path) -> bool:
     return next(folder.rglob("events.out.tfevents.*"), None) is not None

@@ -11,10 +11,10 @@ from typing import Literal
 import cv2
 import numpy as np
 
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.geometry.coords import length, rescale
 from omni.geometry.splines import piecewise_linear
+from omni.io.tracks.api import Tracks
 
 __all__ = ["draw_tracks", "track_colors", "value_colors"]
 
@@ -32,17 +32,17 @@ _RAINBOW = np.array(
     ],
     np.float32,
 )
-_SHIFT = 4
+_SUBPIXEL_BITS = 4
 """cv2 coordinates carry 4 fractional bits: 1/16 pixel."""
 
-_LONGEST = 2.5
+_MAX_TRAIL_SPACINGS = 2.5
 """Length of most trails, distances between the tracks: longer ones would cover the picture."""
 
-_ANYWHERE = 0.25
+_MAX_SIGMA_FRACTION = 0.25
 """Sigma from which a hidden point may be anywhere, short sides of the picture."""
 
-_Placed = tuple[np.ndarray, np.ndarray]
-"""What `_place` returns."""
+_FixedPoints = tuple[np.ndarray, np.ndarray]
+"""What `_to_fixed_point` returns."""
 
 
 def track_colors(query_points: np.ndarray, size: tuple[int, int]) -> np.ndarray:
@@ -119,7 +119,7 @@ def draw_tracks(
         _check_length(len(frames), num_frames)
     if colors is None:
         colors = track_colors(tracks.query_points, tracks.size)
-    return _overlay(frames, tracks, trail, np.asarray(colors), numbered)
+    return _render_overlay(frames, tracks, trail, np.asarray(colors), numbered)
 
 
 def _check_length(given: int, expected: int) -> None:
@@ -130,7 +130,7 @@ def _check_length(given: int, expected: int) -> None:
         )
 
 
-def _overlay(
+def _render_overlay(
     frames: Iterable[np.ndarray],
     tracks: Tracks,
     trail: int,
@@ -144,22 +144,26 @@ def _overlay(
     num_frames, count = tracks.tracks.shape[1], 0
     together = int(tracks.visible.sum(0).max(initial=0))
     layer: np.ndarray | None = None
-    previous: _Placed | None = None
+    previous: _FixedPoints | None = None
     for t, frame in enumerate(frames):
         if t >= num_frames:
             raise OmniError(f"the video has more frames than the {num_frames} of the tracks")
         canvas = _enlarge(frame)
         size, now = canvas.shape[:2], colors if colors.ndim == 2 else colors[t]
-        unit = _line_unit(size, together)
-        anywhere = ~tracks.visible[:, t] & (tracks.sigma[:, t] > _ANYWHERE * min(tracks.size))
+        unit = _choose_line_scale(size, together)
+        anywhere = ~tracks.visible[:, t] & (
+            tracks.sigma[:, t] > _MAX_SIGMA_FRACTION * min(tracks.size)
+        )
         xy = np.where(anywhere[:, None], np.float32(np.nan), tracks.tracks[:, t])
-        here = _place(rescale(xy, tracks.size, size), size)
+        here = _to_fixed_point(rescale(xy, tracks.size, size), size)
         if layer is None or previous is None:
             layer = np.zeros((*size, 4), np.uint8)
         elif trail > 0:
             seen = tracks.visible[:, t - 1] & tracks.visible[:, t]
             # Truncated, not rounded: rounding would never bring a small value down to 0.
-            faded = max(1 / trail, _speed(previous, here, seen, size) / _LONGEST)
+            faded = max(
+                1 / trail, _measure_relative_speed(previous, here, seen, size) / _MAX_TRAIL_SPACINGS
+            )
             layer = cv2.convertScaleAbs(layer, alpha=0.05**faded, beta=-0.5)
             _draw_segments(layer, previous, here, seen, now, unit)
         marks = layer.copy()
@@ -171,14 +175,16 @@ def _overlay(
     _check_length(count, num_frames)
 
 
-def _speed(before: _Placed, now: _Placed, seen: np.ndarray, size: tuple[int, int]) -> float:
+def _measure_relative_speed(
+    before: _FixedPoints, now: _FixedPoints, seen: np.ndarray, size: tuple[int, int]
+) -> float:
     """Median step of the tracks that are `seen` (N,), in units of the distance between them;
     infinite where none is, as at a cut.
     """
     if not seen.any():
         return math.inf
-    steps = length((now[0] - before[0])[seen]) / (1 << _SHIFT)
-    return float(np.median(steps)) / _spacing(size, int(seen.sum()))
+    steps = length((now[0] - before[0])[seen]) / (1 << _SUBPIXEL_BITS)
+    return float(np.median(steps)) / _estimate_spacing(size, int(seen.sum()))
 
 
 def _enlarge(frame: np.ndarray) -> np.ndarray:
@@ -189,7 +195,7 @@ def _enlarge(frame: np.ndarray) -> np.ndarray:
     return cv2.resize(frame, None, fx=factor, fy=factor, interpolation=cv2.INTER_CUBIC)
 
 
-def _place(xy: np.ndarray, size: tuple[int, int]) -> _Placed:
+def _to_fixed_point(xy: np.ndarray, size: tuple[int, int]) -> _FixedPoints:
     """Raster points (N, 2) as cv2 fixed-point indices (N, 2) int, and (N,) whether drawable.
 
     cv2 puts a pixel's centre at its index, the raster half a pixel further. Far positions are
@@ -198,30 +204,30 @@ def _place(xy: np.ndarray, size: tuple[int, int]) -> _Placed:
     valid = np.isfinite(xy).all(1)
     reach = 4.0 * max(size)
     index = np.clip(np.where(valid[:, None], xy, 0) - 0.5, -reach, reach)
-    return np.rint(index * (1 << _SHIFT)).astype(np.int64), valid
+    return np.rint(index * (1 << _SUBPIXEL_BITS)).astype(np.int64), valid
 
 
-def _near(points: np.ndarray, size: tuple[int, int], margin: float) -> np.ndarray:
+def _is_near_image(points: np.ndarray, size: tuple[int, int], margin: float) -> np.ndarray:
     """(N,) whether fixed-point positions lie within `margin` pixels of the picture."""
     low, high = -margin, np.array([size[1], size[0]]) + margin
-    index = points / (1 << _SHIFT)
+    index = points / (1 << _SUBPIXEL_BITS)
     return np.all((index >= low) & (index <= high), axis=1)
 
 
-def _line_unit(size: tuple[int, int], count: int) -> float:
+def _choose_line_scale(size: tuple[int, int], count: int) -> float:
     """1 on a 480p frame; less where many tracks share one, so that the picture still shows."""
-    return min(min(size) / 480, _spacing(size, count) / 14)
+    return min(min(size) / 480, _estimate_spacing(size, count) / 14)
 
 
-def _spacing(size: tuple[int, int], count: int) -> float:
+def _estimate_spacing(size: tuple[int, int], count: int) -> float:
     """Pixels between so many tracks, spread over a picture."""
     return math.sqrt(size[0] * size[1] / max(1, count))
 
 
 def _draw_segments(
     layer: np.ndarray,
-    start: _Placed,
-    end: _Placed,
+    start: _FixedPoints,
+    end: _FixedPoints,
     seen: np.ndarray,
     colors: np.ndarray,
     unit: float,
@@ -233,48 +239,48 @@ def _draw_segments(
     # A hidden step is drawn half: consecutive steps make a dashed line.
     b = np.where(seen[:, None], b, (a + b) // 2)
     drawn = valid_a & valid_b & (a != b).any(1)
-    drawn &= _near(a, size, 4) | _near(b, size, 4)
+    drawn &= _is_near_image(a, size, 4) | _is_near_image(b, size, 4)
     for hidden in (True, False):
         rows = drawn & (seen != hidden)
-        rgba = _premultiplied(colors[rows], 0.5 if hidden else 0.9)
+        rgba = _premultiply(colors[rows], 0.5 if hidden else 0.9)
         width = thin if hidden else full
         for p, q, color in zip(a[rows].tolist(), b[rows].tolist(), rgba, strict=True):
-            cv2.line(layer, p, q, color, width, cv2.LINE_AA, _SHIFT)
+            cv2.line(layer, p, q, color, width, cv2.LINE_AA, _SUBPIXEL_BITS)
 
 
 def _draw_points(
-    layer: np.ndarray, place: _Placed, visible: np.ndarray, colors: np.ndarray, unit: float
+    layer: np.ndarray, place: _FixedPoints, visible: np.ndarray, colors: np.ndarray, unit: float
 ) -> None:
     """Rings for hidden points, then discs with a dark rim for visible ones."""
     points, valid = place
     size = layer.shape[:2]
     radius = 3.2 * unit
-    one = 1 << _SHIFT
+    one = 1 << _SUBPIXEL_BITS
     disc, rim, ring = (round(r * one) for r in (radius, radius + 0.9 * unit, 0.8 * radius))
-    shown = valid & _near(points, size, 2 * radius)
+    shown = valid & _is_near_image(points, size, 2 * radius)
     hidden, width = shown & ~visible, max(1, round(unit))
-    rgba = _premultiplied(colors[hidden], 0.75)
+    rgba = _premultiply(colors[hidden], 0.75)
     for p, color in zip(points[hidden].tolist(), rgba, strict=True):
-        cv2.circle(layer, p, ring, color, width, cv2.LINE_AA, _SHIFT)
-    rgba = _premultiplied(colors[shown & visible], 1.0)
+        cv2.circle(layer, p, ring, color, width, cv2.LINE_AA, _SUBPIXEL_BITS)
+    rgba = _premultiply(colors[shown & visible], 1.0)
     for p, color in zip(points[shown & visible].tolist(), rgba, strict=True):
-        cv2.circle(layer, p, rim, (14, 14, 14, 200), cv2.FILLED, cv2.LINE_AA, _SHIFT)
-        cv2.circle(layer, p, disc, color, cv2.FILLED, cv2.LINE_AA, _SHIFT)
+        cv2.circle(layer, p, rim, (14, 14, 14, 200), cv2.FILLED, cv2.LINE_AA, _SUBPIXEL_BITS)
+        cv2.circle(layer, p, disc, color, cv2.FILLED, cv2.LINE_AA, _SUBPIXEL_BITS)
 
 
 def _draw_numbers(
-    layer: np.ndarray, place: _Placed, visible: np.ndarray, colors: np.ndarray, unit: float
+    layer: np.ndarray, place: _FixedPoints, visible: np.ndarray, colors: np.ndarray, unit: float
 ) -> None:
     points, valid = place
-    shown = np.flatnonzero(valid & visible & _near(points, layer.shape[:2], 0))
-    rgba = _premultiplied(colors[shown], 1.0)
-    places = (points[shown] >> _SHIFT) + round(5 * unit)
+    shown = np.flatnonzero(valid & visible & _is_near_image(points, layer.shape[:2], 0))
+    rgba = _premultiply(colors[shown], 1.0)
+    places = (points[shown] >> _SUBPIXEL_BITS) + round(5 * unit)
     for index, (x, y), color in zip(shown.tolist(), places.tolist(), rgba, strict=True):
         font, scale = cv2.FONT_HERSHEY_SIMPLEX, 0.4 * max(0.8, unit)
         cv2.putText(layer, str(index), (x, y), font, scale, color, 1, cv2.LINE_AA)
 
 
-def _premultiplied(colors: np.ndarray, opacity: float) -> list[list[float]]:
+def _premultiply(colors: np.ndarray, opacity: float) -> list[list[float]]:
     """(n, 3) RGB as n cv2 colours RGBA, colour already weighted with the opacity."""
     alpha = np.full((len(colors), 1), 255.0)
     return (np.concatenate([colors, alpha], 1) * opacity).round().tolist()

@@ -12,7 +12,7 @@ import numpy as np
 from omni.config import FlowConfig
 from omni.geometry.coords import pixel_centers
 from omni.preprocess.consistency.appearance import feature_similarity
-from omni.storage.codec import EVIDENCE_BY_CODE, NO_FLOW, PairMaps, decode_flow, encode_flow
+from omni.storage.codec import CONSISTENCY_BY_CODE, NO_FLOW, PairMaps, decode_flow, encode_flow
 from omni.storage.store import Store
 
 __all__ = ["FlowChainer"]
@@ -34,13 +34,15 @@ class FlowChainer:
         self._store, self._config, self._output = store, config, output
         self._pairs = store.pairs.tolist()
         self._index = {tuple(pair): k for k, pair in enumerate(self._pairs)}
-        self._reliable = EVIDENCE_BY_CODE.valid & (EVIDENCE_BY_CODE.error <= config.cycle_threshold)
+        self._reliable = CONSISTENCY_BY_CODE.valid & (
+            CONSISTENCY_BY_CODE.error <= config.cycle_threshold
+        )
 
     def write(self, k: int) -> None:
         """Write the map of pair `k`. All pairs with a smaller gap must have been written."""
         store, output = self._store, self._output
         source, target = self._pairs[k]
-        direct = self._reliable[store.evidence[k]]
+        direct = self._reliable[store.consistency[k]]
         output[k][:] = np.where(direct[..., None], store.flow[k], NO_FLOW)
         previous = target - 1 if target > source else target + 1
         if (source, previous) not in self._index:  # adjacent frames, or a cut
@@ -55,7 +57,9 @@ class FlowChainer:
 
         chained = ~direct & (head_flow[..., 0] != NO_FLOW)
         # Every pixel that the interpolation reads must be reliable.
-        chained &= _sample((~self._reliable[store.evidence[link]]).astype(np.float32), middle) == 0
+        chained &= (
+            _sample((~self._reliable[store.consistency[link]]).astype(np.float32), middle) == 0
+        )
         color = store.frames[source, ::spacing, ::spacing].astype(np.float32)
         color_change = np.linalg.norm(_sample(store.frames[target], end) - color, axis=-1)
         chained &= color_change < MAX_COLOR_DISTANCE

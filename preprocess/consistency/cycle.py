@@ -8,11 +8,11 @@ import numpy as np
 
 from omni.geometry.coords import inside, length, pixel_centers
 from omni.preprocess.flow.warp import compose, sample
-from omni.storage.codec import EVIDENCE_BY_CODE, Evidence, PairMaps
-from omni.storage.store import UNKNOWN
+from omni.storage.codec import CONSISTENCY_BY_CODE, Consistency, PairMaps
+from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
-    "assess",
+    "check_consistency",
     "cycle_errors",
     "gap_statistics",
     "labels_agree",
@@ -21,12 +21,12 @@ __all__ = [
 _OCCLUDED_FACTOR = 1.5  # times the threshold: the least error of an occluded point
 
 
-def assess(
+def check_consistency(
     forward: np.ndarray,
     backward: np.ndarray,
     threshold: float,
     labels: tuple[np.ndarray, np.ndarray] | None = None,
-) -> Evidence[np.ndarray]:
+) -> Consistency[np.ndarray]:
     """Results of the consistency checks for each pixel `(h, w)` of `forward`.
 
     Args:
@@ -42,7 +42,7 @@ def assess(
     occluded = (error > _OCCLUDED_FACTOR * threshold) & (second < threshold) & valid
     if labels is not None:
         valid = valid & labels_agree(forward, *labels)
-    return Evidence(error, occluded, valid)
+    return Consistency(error, occluded, valid)
 
 
 def cycle_errors(forward: np.ndarray, backward: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -66,7 +66,7 @@ def labels_agree(flow: np.ndarray, source: np.ndarray, target: np.ndarray) -> np
         target: `(h, w)` uint8 labels of the target frame.
     """
     landed = sample(target, flow, cv2.INTER_NEAREST)
-    return (landed == source) | (landed == UNKNOWN) | (source == UNKNOWN)
+    return (landed == source) | (landed == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
 
 
 def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> list[dict]:
@@ -78,7 +78,7 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
         threshold: pixels up to which a valid correspondence counts as reliable.
     """
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
-    reliable = EVIDENCE_BY_CODE.valid & (EVIDENCE_BY_CODE.error <= threshold)
+    reliable = CONSISTENCY_BY_CODE.valid & (CONSISTENCY_BY_CODE.error <= threshold)
     statistics = []
     for gap in np.unique(gaps):
         counts = np.zeros(256, np.int64)
@@ -88,9 +88,9 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
             {
                 "gap": int(gap),
                 "reliable": float(counts[reliable].sum() / counts.sum()),
-                "occluded": float(counts[EVIDENCE_BY_CODE.occluded].sum() / counts.sum()),
+                "occluded": float(counts[CONSISTENCY_BY_CODE.occluded].sum() / counts.sum()),
                 "median_error": _weighted_median(
-                    EVIDENCE_BY_CODE.error, counts * EVIDENCE_BY_CODE.valid
+                    CONSISTENCY_BY_CODE.error, counts * CONSISTENCY_BY_CODE.valid
                 ),
             }
         )

@@ -25,16 +25,22 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import length
-from omni.preprocess.flow.pairs import way
-from omni.storage.codec import Evidence, PairMaps, decode_flow, interpolated, unpack_evidence
+from omni.preprocess.flow.pairs import composition_path
+from omni.storage.codec import Consistency, PairMaps, decode_flow, unpack_consistency, upsample_map
 from omni.storage.store import Store
 
-__all__ = ["calibrated", "calibration_key", "corrected", "cycle_residuals", "reload_sigma"]
+__all__ = [
+    "load_calibration",
+    "calibration_key",
+    "estimate_sigma_coefficients",
+    "cycle_residuals",
+    "reload_sigma",
+]
 
 LARGEST = 2.0
 """A video's correction lies between 1 / LARGEST and LARGEST."""
 
-NOISE = 0.15
+SENSOR_NOISE_PX = 0.15
 """Pixels added to every floor: the clips of the calibration have no sensor noise."""
 
 FALLBACK_PROVIDER = "dis-wide"
@@ -55,7 +61,7 @@ def calibration_key(provider: str) -> str:
     return network[0] if network else provider
 
 
-def calibrated(provider: str, gaps: list[int]) -> dict[int, list[float]]:
+def load_calibration(provider: str, gaps: list[int]) -> dict[int, list[float]]:
     """Look up `[floor, slope, cycle]` for each gap, at the nearest calibrated gap on a log scale.
 
     `cycle` is the median cycle residual in units of sigma on the calibration clips, 0 if unknown.
@@ -66,7 +72,9 @@ def calibrated(provider: str, gaps: list[int]) -> dict[int, list[float]]:
     return {g: known[min(known, key=lambda k: abs(np.log2(k / g)))] for g in gaps}
 
 
-def corrected(store: Store, evidence: PairMaps, threshold: float) -> dict[int, list[float]]:
+def estimate_sigma_coefficients(
+    store: Store, evidence: PairMaps, threshold: float
+) -> dict[int, list[float]]:
     """`[floor, slope]` by gap for this video: the provider's, scaled by its cycle residuals.
 
     Args:
@@ -75,7 +83,7 @@ def corrected(store: Store, evidence: PairMaps, threshold: float) -> dict[int, l
         threshold: forward-backward error in pixels up to which a flow is used.
     """
     gaps = np.unique(np.abs(np.diff(store.pairs, axis=1))).tolist()
-    lines = calibrated(store.meta("flow")["provider"], gaps)
+    lines = load_calibration(store.meta("flow")["provider"], gaps)
     factors = {}
     for gap in gaps:
         residuals = cycle_residuals(store, evidence, threshold, gap, lines)
@@ -88,7 +96,7 @@ def corrected(store: Store, evidence: PairMaps, threshold: float) -> dict[int, l
         near = min(factors, key=lambda k: abs(np.log2(k / gap)), default=None)
         factor = 1.0 if near is None else factors[near]
         floor, slope, _ = lines[gap]
-        lines[gap] = [round(factor * floor + NOISE, 4), round(factor * slope, 4)]
+        lines[gap] = [round(factor * floor + SENSOR_NOISE_PX, 4), round(factor * slope, 4)]
     return lines
 
 
@@ -124,7 +132,7 @@ def cycle_residuals(
 
 def _moved(store: Store, k: int, place: np.ndarray) -> np.ndarray:
     """Where flow `k` leads from columns and rows `(r, c, 2)` float32."""
-    flow = interpolated(decode_flow(store.flow[k]), store.size)
+    flow = upsample_map(decode_flow(store.flow[k]), store.size)
     # OpenCV takes None, against its stubs.
     return place + cv2.remap(  # type: ignore[call-overload]
         flow, place, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
@@ -133,11 +141,11 @@ def _moved(store: Store, k: int, place: np.ndarray) -> np.ndarray:
 
 def _checked(
     evidence: PairMaps, k: int, place: np.ndarray, size: tuple[int, int]
-) -> Evidence[np.ndarray]:
+) -> Consistency[np.ndarray]:
     """Evidence `(r, c)` of the pixels of flow `k` next to columns and rows `(r, c, 2)`."""
     pixel = np.clip(np.rint(place), 0, np.subtract(size[::-1], 1)).astype(np.int64)
     column, row = np.moveaxis(pixel // evidence.spacing[k], -1, 0)
-    return unpack_evidence(evidence[k][row, column])
+    return unpack_consistency(evidence[k][row, column])
 
 
 def _variance(line: list[float], error: np.ndarray) -> np.ndarray:
@@ -149,7 +157,11 @@ def _cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
     index = {tuple(pair): k for k, pair in enumerate(pairs.tolist())}
     cycles = []
     for source, target in index:
-        steps = list(pairwise(way(source, target, index))) if target - source == gap else []
+        steps = (
+            list(pairwise(composition_path(source, target, index)))
+            if target - source == gap
+            else []
+        )
         if len(steps) > 1:
             cycles.append([index[source, target], *(index[step] for step in steps)])
     for i in np.unique(np.linspace(0, len(cycles) - 1, min(len(cycles), _SAMPLES)).astype(int)):

@@ -8,8 +8,8 @@ pixel of a smaller image, and variational refinement may start from there.
 import cv2
 import numpy as np
 
-from omni.preprocess.flow.frame import features
-from omni.preprocess.flow.photoconsistency import mismatch
+from omni.preprocess.flow.frame import matching_features
+from omni.preprocess.flow.photoconsistency import matching_cost
 
 __all__ = ["block_match"]
 
@@ -42,13 +42,13 @@ def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
     factor = max(1, round(min(size) / _SHORT_SIDE))
     level = -(-size[0] // factor), -(-size[1] // factor)
     small = (cv2.resize(image, level, interpolation=cv2.INTER_AREA) for image in (image1, image2))
-    chosen = _best(*map(features, small))
+    chosen = _best(*map(matching_features, small))
     flow = _DISPLACEMENTS[chosen].astype(np.float32) * (np.array(size) / level).astype(np.float32)
     return cv2.resize(flow, size, interpolation=cv2.INTER_NEAREST)
 
 
 def _best(source: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """Rank `(h, w)` of the displacement under which blocks of two `features` differ least.
+    """Rank `(h, w)` of the displacement under which blocks of two `matching_features` differ least.
 
     Copies of the images lie side by side, one for each of some shifts along x, with the columns
     that a block reaches beyond the border mirrored. A block's sum is an integer below 2^12, and a
@@ -65,7 +65,7 @@ def _best(source: np.ndarray, target: np.ndarray) -> np.ndarray:
         fractions = np.repeat(_RANKS[:, shifts] / _NUMBERS, len(columns), 1).astype(np.float32)
         for top, fraction in enumerate(fractions):
             apart = list(map(cv2.absdiff, still, (each[top : top + height] for each in moving)))
-            sums = cv2.sepFilter2D(mismatch(apart), cv2.CV_32F, ones, ones)
+            sums = cv2.sepFilter2D(matching_cost(apart), cv2.CV_32F, ones, ones)
             np.minimum(np.add(sums, fraction, out=sums), least, out=least)
     best = least.reshape(height, _AT_ONCE, -1).min(1)[:, margin:-margin]
     return (np.modf(best)[0] * _NUMBERS).astype(np.int32)

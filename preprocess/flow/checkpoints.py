@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from omni.errors import OmniError
-from omni.pretrained.weights import expecting, read_weights
+from omni.pretrained.weights import read_weights, wrap_load_errors
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor
@@ -62,7 +62,9 @@ def detect_network(path: Path) -> str:
     """
     if not path.is_file():
         raise OmniError(f"{path} is not a file: set flow.weights to a .pth or .safetensors file")
-    with expecting(path, "RAFT or GMFlow", "give another file as flow.weights, or leave it empty"):
+    with wrap_load_errors(
+        path, "RAFT or GMFlow", "give another file as flow.weights, or leave it empty"
+    ):
         state = convert_raft_names(read_weights(path))
         for network, parameter in _SIGNATURES.items():
             if parameter in state:

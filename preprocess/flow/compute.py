@@ -8,13 +8,13 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.exposure import relit
-from omni.preprocess.flow.pairs import way
+from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.pairs import composition_path
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
-from omni.preprocess.flow.static_background import Resting
+from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.warp import compose, resize_flow
 from omni.preprocess.parallel import run_items
-from omni.storage.codec import PairMaps, decode_flow, encode_flow, interpolated
+from omni.storage.codec import PairMaps, decode_flow, encode_flow, upsample_map
 from omni.storage.stage import Stage
 
 __all__ = ["compute_flows", "levels_by_gap"]
@@ -33,7 +33,7 @@ def compute_flows(
     provider: FlowProvider,
     stage: Stage,
     bar: tqdm,
-    resting: Resting | None = None,
+    resting: StaticBackground | None = None,
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
 ) -> None:
@@ -50,15 +50,15 @@ def compute_flows(
 
     def inputs(k: int) -> ImagePair:
         source, target = map(int, pairs[k])
-        flow_init, steps = None, list(pairwise(way(source, target, index, shots)))
+        flow_init, steps = None, list(pairwise(composition_path(source, target, index, shots)))
         if len(steps) > 1:
             along = (decode_flow(flow[index[step]]) for step in steps)
-            flow_init = reduce(compose, (interpolated(each, size) for each in along))
+            flow_init = reduce(compose, (upsample_map(each, size) for each in along))
             flow_init = resize_flow(flow_init, frames.shape[1:3])
         first, second = np.asarray(frames[source]), np.asarray(frames[target])
         if getattr(provider, "handles_exposure", False):
             return first, second, flow_init
-        return first, relit(first, second, flow_init), flow_init
+        return first, match_exposure(first, second, flow_init), flow_init
 
     def drafted(k: int) -> np.ndarray | None:
         stored = (draft or {}).get(tuple(pairs[k].tolist()))
@@ -73,7 +73,7 @@ def compute_flows(
             stored = resize_flow(values, size)
             if resting is not None:
                 source, target = pairs[k].tolist()
-                stored = resting.hold(source, target, stored)
+                stored = resting.zero_static_flow(source, target, stored)
             flow[k] = encode_flow(stored)
 
     run_items(stage, levels_by_gap(pairs), work, provider.workers, bar, provider.batch)

@@ -15,8 +15,8 @@ from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import ImagePair
-from omni.preprocess.flow.variational import refine
-from omni.preprocess.flow.warp import median, resize_flow
+from omni.preprocess.flow.variational import refine_flow
+from omni.preprocess.flow.warp import median_filter_flow, resize_flow
 
 __all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
 
@@ -134,7 +134,7 @@ def _sharpen(frames: Frames, consistency: PhotoConsistency, flow: np.ndarray) ->
     """Refine from coarse to fine, propagate flow up to motion boundaries, and refine again."""
     flow = consistency.propagate(_coarse_to_fine(frames, flow))
     flow = consistency.with_radius(1).propagate(flow, _NARROW)
-    return refine(*frames, median(flow, 3))
+    return refine_flow(*frames, median_filter_flow(flow, 3))
 
 
 def _start(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
@@ -175,13 +175,13 @@ def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: in
 def _coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     """Flow `(h, w, 2)` refined on smaller images, where errors of some pixels can be mended."""
     flow = _at_scale(frames[0], _filled(frames, flow, _SCALES), _FINE_SCALE)
-    return _at_scale(frames[0], median(refine(*frames, flow), 5), 1)
+    return _at_scale(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
 
 
 def _filled(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
     """Flow smoothed at one scale after the other, and left at the last."""
     for scale in scales:
-        flow = median(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
+        flow = median_filter_flow(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
     return flow
 
 
@@ -196,7 +196,7 @@ def _smoothed(
     """OpenCV's quick refinement of a flow of any size, which it overwrites.
 
     Its energy is convex: it blurs motion borders, but removes the islands of wrong flow on even
-    surfaces that `refine` would keep.
+    surfaces that `refine_flow` would keep.
     """
     solver = cv2.VariationalRefinement.create()
     solver.setFixedPointIterations(fixed_point)

@@ -12,7 +12,7 @@ import numpy as np
 from omni.geometry.robust import geman_mcclure
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
-__all__ = ["relit"]
+__all__ = ["match_exposure"]
 
 SIZE, BLOCK = (128, 128), 3
 """Pixels of the images that are compared, and of the side of the blocks whose means are."""
@@ -34,7 +34,7 @@ RIDGE = 4.0
 """Variance, grey levels squared, below which a direction of colours is taken to stay as it is."""
 
 
-def relit(source: np.ndarray, target: np.ndarray, flow: np.ndarray | None) -> np.ndarray:
+def match_exposure(source: np.ndarray, target: np.ndarray, flow: np.ndarray | None) -> np.ndarray:
     """The target of a flow in the light of its source; the target itself where light is the same.
 
     Args:

@@ -5,7 +5,7 @@ from functools import cached_property
 import cv2
 import numpy as np
 
-__all__ = ["Frame", "features"]
+__all__ = ["Frame", "matching_features"]
 
 Size = tuple[int, int]
 
@@ -87,7 +87,7 @@ class Frame:
         return self._guide, mean, cv2.blur(self._guide**2, box) - mean**2 + _SOFTNESS
 
 
-def features(image: np.ndarray) -> np.ndarray:
+def matching_features(image: np.ndarray) -> np.ndarray:
     """Grey, red minus blue and the two gradients, `(h, w, 4)` uint8: bytes are fast to sample.
 
     Args:

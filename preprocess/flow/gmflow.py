@@ -14,8 +14,8 @@ from torch import Tensor
 
 from omni.preprocess.flow.network_flow import NetworkFlow, frame_digest
 from omni.preprocess.flow.provider import ImagePair
-from omni.pretrained.gmflow import MULTIPLE, GMFlow
-from omni.pretrained.weights import Weights, expecting, read_weights
+from omni.pretrained.gmflow import SIZE_MULTIPLE_PX, GMFlow
+from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["GmFlow"]
 
@@ -51,7 +51,7 @@ class GmFlow(NetworkFlow):
             "give another file as flow.weights, run `omni weights get gmflow`, "
             "or use flow.provider=dis"
         )
-        with expecting(weights.path, "GMFlow", remedy):
+        with wrap_load_errors(weights.path, "GMFlow", remedy):
             network.load_state_dict(read_weights(weights.path))
         super().__init__(network, device, "GMFlow", CACHED_FRAMES)
         self._flows: OrderedDict[Pair, np.ndarray] = OrderedDict()
@@ -102,5 +102,7 @@ class GmFlow(NetworkFlow):
         """Size (h, w) at which frames of `size` are matched: multiples of MULTIPLE."""
         factor = min(LARGEST_FACTOR, max(1.0, SHORT_SIDE / min(size)))
         factor = min(factor, (MOST_PIXELS / (size[0] * size[1])) ** 0.5)
-        height, width = (max(1, round(side * factor / MULTIPLE)) * MULTIPLE for side in size)
+        height, width = (
+            max(1, round(side * factor / SIZE_MULTIPLE_PX)) * SIZE_MULTIPLE_PX for side in size
+        )
         return height, width

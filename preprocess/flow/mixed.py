@@ -10,11 +10,11 @@ from threading import Lock
 import numpy as np
 
 from omni.preprocess.flow.dis import DisFlow, sharpen_flow
-from omni.preprocess.flow.exposure import relit
+from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.variational import refine
+from omni.preprocess.flow.variational import refine_flow
 
 __all__ = ["MixedFlow"]
 
@@ -64,13 +64,13 @@ class MixedFlow(DisFlow):
         """
         with self._network_lock:  # one pair at a time, which uses all cores by itself
             learned = self._learned.estimate(image1, image2, flow_init)
-        image2 = relit(image1, image2, flow_init)
+        image2 = match_exposure(image1, image2, flow_init)
         classical = super().estimate(image1, image2, flow_init, draft)
         frames = Frame(image1), Frame(image2)
         # Half precision may overflow, and refining would spread one such value over the frame.
         learned = np.where(np.isfinite(learned), learned, classical)
         if self._prefer_learned:
-            learned, tolerance = refine(*frames, learned), PREFERRED_COST_TOLERANCE
+            learned, tolerance = refine_flow(*frames, learned), PREFERRED_COST_TOLERANCE
         else:
             learned, tolerance = sharpen_flow(image1, image2, learned), 0.0
         cost, classical_cost = map(PhotoConsistency(*frames).cost, (learned, classical))

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor
 
 from omni.preprocess.flow.provider import ImagePair
-from omni.runtime.memory import out_of_memory
+from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["NetworkFlow", "frame_digest"]
 
@@ -66,7 +66,7 @@ class NetworkFlow:
         try:
             return compute()
         except (RuntimeError, MemoryError) as error:
-            if not out_of_memory(error) or (count == 1 and len(self._encoded) <= 2):
+            if not is_out_of_memory(error) or (count == 1 and len(self._encoded) <= 2):
                 raise
         # Outside the handler, where the error no longer holds on to the tensors.
         self._encoded.clear()

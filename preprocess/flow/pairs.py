@@ -9,19 +9,19 @@ from itertools import pairwise
 
 import numpy as np
 
-__all__ = ["schedule", "way"]
+__all__ = ["schedule_pairs", "composition_path"]
 
 FACTORS = {"log": 2, "sparse": 4}
 """Between a gap and the next: the second takes half the time and space, and costs about an AJ
 (docs/experiments/chains.md)."""
 
 
-def schedule(
+def schedule_pairs(
     num_frames: int, kind: str, max_gap: int, shots: np.ndarray | None = None
 ) -> np.ndarray:
     """Ordered pairs `(K, 2)` int64 (source, target), near ones first, each within a shot.
 
-    Every pair comes with its reverse, and those that lead along a far one (see `way`) come before
+    Every pair comes with its reverse, and those that lead along a far one (see `composition_path`) come before
     it, so that far flows can start from the composition of near ones.
 
     Args:
@@ -45,7 +45,7 @@ def schedule(
     return np.concatenate(pairs)
 
 
-def way(
+def composition_path(
     source: int,
     target: int,
     linked: Container[tuple[int, int]],
@@ -57,7 +57,7 @@ def way(
         source: first frame.
         target: last frame.
         linked: pairs with flow, of which the longest up to half of this one are used.
-        shots: as for `schedule`.
+        shots: as for `schedule_pairs`.
 
     >>> way(8, 0, {(8, 4), (4, 0)})
     [8, 4, 0]

@@ -13,18 +13,18 @@ from copy import copy
 import cv2
 import numpy as np
 
-from omni.preprocess.flow.frame import Frame, features
-from omni.preprocess.flow.warp import median, sample
+from omni.preprocess.flow.frame import Frame, matching_features
+from omni.preprocess.flow.warp import median_filter_flow, sample
 
-__all__ = ["QUARTER", "PhotoConsistency", "mismatch"]
+__all__ = ["COST_UNIT_GRAY_LEVELS", "PhotoConsistency", "matching_cost"]
 
 _RADIUS = 3  # pixels of the window, applied twice
 _CAPS = 24, 8  # of colour and gradient, grey levels: more is an occlusion or a highlight
 _REACHES = (12, 6, 3)  # pixels from which flow is taken over, in turn
 _CELL = 2  # pixels over which flow is averaged before its gradient is taken
 
-QUARTER = np.float32(0.25)
-"""Grey levels in which `mismatch` counts."""
+COST_UNIT_GRAY_LEVELS = np.float32(0.25)
+"""Grey levels in which `matching_cost` counts."""
 
 
 class PhotoConsistency:
@@ -41,7 +41,10 @@ class PhotoConsistency:
 
     def __init__(self, source: Frame, target: Frame):
         self._frame = source
-        self._source, self._target = features(source.image), features(target.image)
+        self._source, self._target = (
+            matching_features(source.image),
+            matching_features(target.image),
+        )
         self._set_radius(_RADIUS)
 
     def with_radius(self, radius: int) -> "PhotoConsistency":
@@ -66,7 +69,7 @@ class PhotoConsistency:
             flow: `(h, w, 2)` pixels, source to target.
         """
         apart = cv2.absdiff(self._source, sample(self._target, flow))
-        cost = mismatch(cv2.split(apart)) * QUARTER
+        cost = matching_cost(cv2.split(apart)) * COST_UNIT_GRAY_LEVELS
         mean = self._box_mean(cost)
         cost *= self._guide
         slope = self._box_mean(cost)
@@ -112,14 +115,14 @@ class PhotoConsistency:
         return flow
 
 
-def mismatch(differences: Sequence[np.ndarray]) -> np.ndarray:
-    """Difference of two pixels in colour and gradient, capped, in `QUARTER`s of a grey level.
+def matching_cost(differences: Sequence[np.ndarray]) -> np.ndarray:
+    """Difference of two pixels in colour and gradient, capped, in `COST_UNIT_GRAY_LEVELS`s of a grey level.
 
     Half the mean of the colours, for they change with the light, and the mean of the gradients.
     Sums of bytes are exact: a sum that exceeds 255 exceeds the caps.
 
     Args:
-        differences: absolute ones of the four channels of `features`, uint8 of any shape.
+        differences: absolute ones of the four channels of `matching_features`, uint8 of any shape.
     """
     gray, chroma, across, down = differences
     color = _capped(cv2.add(gray, chroma), 2 * _CAPS[0])
@@ -148,7 +151,7 @@ def _neighbours(flow: np.ndarray, reach: int) -> Iterator[np.ndarray]:
         # A motion border lies in two of five such differences at most: their median leaves it out.
         ahead = np.array([0, -1, 1], np.float32).reshape(1 + 2 * dy, -1) / _CELL
         slope = cv2.filter2D(cells, -1, ahead, borderType=cv2.BORDER_REPLICATE)
-        slope = cv2.resize(median(slope, 5), (width, height))
+        slope = cv2.resize(median_filter_flow(slope, 5), (width, height))
         for step in (-reach, reach):
             carried = cv2.scaleAdd(slope, -step, flow)
             padded = cv2.copyMakeBorder(carried, reach, reach, reach, reach, cv2.BORDER_REPLICATE)

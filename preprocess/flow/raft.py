@@ -15,8 +15,8 @@ from omni.config import FlowConfig
 from omni.preprocess.flow.checkpoints import convert_raft_names
 from omni.preprocess.flow.network_flow import NetworkFlow
 from omni.preprocess.flow.provider import ImagePair
-from omni.pretrained.raft import SMALLEST_SIDE, FlowNetwork
-from omni.pretrained.weights import Weights, expecting, read_weights
+from omni.pretrained.raft import MIN_SIDE_PX, FlowNetwork
+from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["RaftFlow"]
 
@@ -42,7 +42,7 @@ class RaftFlow(NetworkFlow):
         self.name = f"{weights.name}-{updates}updates"
         self._updates = updates
         variant = weights.network.removeprefix("raft-")
-        with expecting(
+        with wrap_load_errors(
             weights.path,
             f"RAFT-{variant}",
             "give another file as flow.weights, or use flow.provider=dis",
@@ -97,5 +97,5 @@ class RaftFlow(NetworkFlow):
 
 def _padding(size: tuple[int, int]) -> tuple[int, int, int, int]:
     """Right and bottom padding (torch order) to multiples of 8 and to the smallest side."""
-    bottom, right = (max(SMALLEST_SIDE, -(-side // 8) * 8) - side for side in size)
+    bottom, right = (max(MIN_SIDE_PX, -(-side // 8) * 8) - side for side in size)
     return 0, right, 0, bottom

@@ -14,7 +14,7 @@ from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.parallel import worker_count
 from omni.pretrained.weights import Weights, find_weights, optional_weights, weights_digest
 
-__all__ = ["ENTRY_POINTS", "accepts", "resolve_provider"]
+__all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
 
 logger = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     return MixedFlow(learned, workers, prefer_learned=weights.network == "gmflow")
 
 
-def accepts(config: FlowConfig, name: str) -> bool:
+def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     """Check whether finished flow from the provider called `name` satisfies `config`.
 
     No weights are needed, so a run can continue on another machine. Without `config.weights`,

@@ -17,7 +17,7 @@ from omni.geometry.coords import length
 from omni.preprocess.flow.warp import sample
 from omni.preprocess.static_overlay import find_overlay
 
-__all__ = ["Resting"]
+__all__ = ["StaticBackground"]
 
 _SAMPLED = 25  # frames of which a background is the median
 _SOFTNESS = 1.0  # pixels, standard deviation of the blur that removes noise
@@ -34,7 +34,7 @@ _EXPLAINED = 0.7  # share of a change that the flow of what has moved leaves une
 _KEPT = 48  # frames whose views are kept: those of a long flow and all between them
 
 
-class Resting:
+class StaticBackground:
     """What rests in each frame of a video.
 
     Args:
@@ -58,7 +58,7 @@ class Resting:
 
         self._view = lru_cache(_KEPT)(look)
 
-    def hold(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
+    def zero_static_flow(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
         """`flow` `(h, w, 2)` between two frames, in pixels, with zeros for what rests.
 
         These are overlays such as logos, and, while the camera rests, the background. There flow

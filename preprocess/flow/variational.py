@@ -18,7 +18,7 @@ import numpy as np
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.warp import pixel_grid, sample
 
-__all__ = ["refine"]
+__all__ = ["refine_flow"]
 
 WARPS, ITERATIONS = 2, 10
 """Linear systems that are solved, and steps of conjugate gradients for each."""
@@ -62,7 +62,7 @@ _DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
 _FITTED = 16  # flows along the short side to which the motion of the whole picture is fitted
 
 
-def refine(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
+def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     """A more exact flow from one that is right to a pixel or two.
 
     Args:

@@ -9,7 +9,7 @@ from functools import lru_cache
 import cv2
 import numpy as np
 
-__all__ = ["compose", "median", "pixel_grid", "resize_flow", "sample"]
+__all__ = ["compose", "median_filter_flow", "pixel_grid", "resize_flow", "sample"]
 
 
 def sample(
@@ -64,6 +64,6 @@ def pixel_grid(size: tuple[int, int]) -> np.ndarray:
     return pixels
 
 
-def median(flow: np.ndarray, window: int) -> np.ndarray:
+def median_filter_flow(flow: np.ndarray, window: int) -> np.ndarray:
     """Flow `(h, w, 2)` float32 without its outliers: the median of each axis in 3 or 5 pixels."""
     return cv2.merge([cv2.medianBlur(axis, window) for axis in cv2.split(flow)])

@@ -53,7 +53,7 @@ class TracksReader(Reader):
         return [npz(**some_tracks())]
 
     def read(self):
-        from omni.core.tracks import Tracks
+        from omni.io.tracks.api import Tracks
 
         Tracks.load(self.path)
 
@@ -169,15 +169,15 @@ class ImageReader(Reader):
         return seeds
 
     def read(self):
-        from omni.io.video.images import image_size, read_image
+        from omni.io.images.reading import read_image, read_image_size
 
-        size = image_size(self.path)
+        size = read_image_size(self.path)
         assert read_image(self.path).shape == (*size, 3)
 
 
 class MaskReader(ImageReader):
     def read(self):
-        from omni.io.video.images import read_mask
+        from omni.io.images.reading import read_mask
 
         mask, _ = read_mask(self.path)
         assert mask.ndim == 2 and mask.dtype in (np.uint8, np.uint16)
@@ -209,9 +209,9 @@ class PlateReader(Reader):
         self.read()
 
     def read(self):
-        from omni.io.video.images import image_size, read_image
+        from omni.io.images.reading import read_image, read_image_size
 
-        size = image_size(self.path)
+        size = read_image_size(self.path)
         assert read_image(self.path).shape == (*size, 3)
 
 
@@ -281,7 +281,7 @@ class NameReader(Reader):
         return [b"clip.mp4", b"..mp4", b"....mp4", b"frame_0001.png", b"a/../../b.mp4", b"~/x.mp4"]
 
     def __call__(self, plan):
-        from omni.io.video.images import list_images
+        from omni.io.images.reading import list_images
         from omni.pipeline.inputs import default_folder
 
         name = os.fsdecode(crafted(self.seeds, plan)[:200].replace(b"\x00", b""))

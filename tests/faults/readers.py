@@ -134,7 +134,7 @@ def write_run(run):
     for name, (arrays, meta) in layout.items():
         with store.stage(name, "k", arrays, len(pairs)) as stage:
             stage.meta.update(meta)
-    store.note(
+    store.update_manifest(
         source={"name": "clip.mp4", "fingerprint": "f"},
         video={"size": [16, 24], "fps": 24.0, "num_frames": 4},
     )
@@ -159,30 +159,30 @@ class ManifestReader(Reader):
     def read(self):
         """As a fit and a read-out do, then as preprocessing does."""
         from omni.storage.store import Store
-        from omni.tracking.flow_graph import Links
+        from omni.tracking.flow_graph import FlowGraph
 
         try:
             store = Store.open(self.folder / "run")
-            links = Links(store)
+            links = FlowGraph(store)
             point = np.array([[3.0, 4.0]], np.float32)
-            for source, target in filter(lambda pair: links.stored(*pair), store.pairs.tolist()):
-                links.follow(source, target, point)
-            assert store.timeline.played > 0 and min(store.video_size) > 0
+            for source, target in filter(lambda pair: links.has_pair(*pair), store.pairs.tolist()):
+                links.advect(source, target, point)
+            assert store.timeline.playback_fps > 0 and min(store.video_size) > 0
             assert store.masks is None or store.masks.dtype == np.uint8
         finally:
             self.prepare()
 
     def prepare(self):
         from omni.config import FlowConfig
-        from omni.preprocess.flow.pairs import schedule
-        from omni.preprocess.flow.registry import accepts
+        from omni.preprocess.flow.pairs import schedule_pairs
+        from omni.preprocess.flow.registry import can_reuse_flow
         from omni.storage.store import Store
 
         store = Store.create(self.folder / "run")
         if store.has("frames"):
-            schedule(4, "log", 2, store.shots)
+            schedule_pairs(4, "log", 2, store.shots)
         if store.has("flow"):
-            accepts(FlowConfig(), store.meta("flow")["provider"])
+            can_reuse_flow(FlowConfig(), store.meta("flow")["provider"])
 
 
 class ArrayReader(ManifestReader):
@@ -226,7 +226,7 @@ class StageReader(Reader):
             with Store(self.run).stage("flow", "k", self.arrays, 6) as stage:
                 for item in range(4):
                     stage.arrays["flow"][item] = item
-                    stage.mark(item)
+                    stage.mark_done(item)
                 raise Stop
         except Stop:
             assert stage.done.sum() == 4
@@ -248,58 +248,58 @@ class ReportReader(Reader):
         return [json.dumps({"stages": {"fit": fit, "export": fit}}).encode()]
 
     def read(self):
-        from omni.storage.report import read_report, timed
-        from omni.viz.summaries import summary_table
+        from omni.storage.report import read_report, record_stage
+        from omni.viz.summaries import format_summary_table
 
-        summary_table(read_report(self.folder))
-        with timed(self.folder, "fit"):
+        format_summary_table(read_report(self.folder))
+        with record_stage(self.folder, "fit"):
             pass
 
 
 class EditsReader(Reader):
     def make(self):
-        from omni.pipeline.edit_log import Edits
+        from omni.pipeline.edit_log import EditLog
         from omni.tracking.corrections import Edit
 
         query = (0.0, 3.0, 4.0)
-        Edits(self.folder).keep([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
+        EditLog(self.folder).overwrite([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
         (self.path,) = self.folder.glob("*.json")
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.pipeline.edit_log import Edits
+        from omni.pipeline.edit_log import EditLog
 
-        print(*Edits(self.folder).history)
+        print(*EditLog(self.folder).history)
 
 
 class PointsReader(Reader):
     def make(self):
-        from omni.tracking.keypoint_transfer import PointSet
+        from omni.tracking.keypoint_transfer import KeypointSet
 
         self.path = self.folder / "points.json"
         looks = np.eye(4, 8, dtype=np.float32)
-        PointSet(tuple("abcd"), np.arange(8.0).reshape(4, 2) ** 2, looks).save(self.path)
+        KeypointSet(tuple("abcd"), np.arange(8.0).reshape(4, 2) ** 2, looks).save(self.path)
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.tracking.keypoint_transfer import PointSet
+        from omni.tracking.keypoint_transfer import KeypointSet
 
-        PointSet.load(self.path).find(np.ones((8, 6, 6), np.float32), (0, 0, 60, 60))
+        KeypointSet.load(self.path).find(np.ones((8, 6, 6), np.float32), (0, 0, 60, 60))
 
 
 class LockReader(Reader):
     def make(self):
         from omni.storage import lock
 
-        lock.PATIENCE, lock.TAKEOVER_DELAY = 0.001, 0.0
+        lock.STALE_AFTER_SECONDS, lock.TAKEOVER_DELAY_SECONDS = 0.001, 0.0
         self.path = self.folder / "lock"
         return [json.dumps({**lock._ours(), "pid": pid}).encode() for pid in (1, 1 << 22)]
 
     def read(self):
-        from omni.storage.lock import locked
+        from omni.storage.lock import lock_run
 
         try:
-            with locked(self.folder):
+            with lock_run(self.folder):
                 assert self.path.exists()
         finally:
             self.path.unlink(missing_ok=True)

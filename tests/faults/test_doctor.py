@@ -9,7 +9,7 @@ import damage
 import kills
 
 from omni.runtime.diagnostics import examine_machine
-from omni.tasks.doctor import examine
+from omni.tasks.doctor import diagnose_pipeline
 
 
 def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
@@ -35,21 +35,21 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
 
 
 def test_doctor_says_what_missing_weights_are_good_for():
-    missing = [str(finding) for finding in examine() if "not cached" in finding.what]
+    missing = [str(finding) for finding in diagnose_pipeline() if "not cached" in finding.message]
     assert "re-detection" in missing[0]
     assert "mask propagation" in missing[1] and "omni weights get sam2" in missing[1]
 
 
 def test_doctor_takes_a_run_that_is_not_fitted_yet_as_no_problem(small_store):
-    codecs, *_, store, checkpoint = examine(small_store.run)
+    codecs, *_, store, checkpoint = diagnose_pipeline(small_store.run)
     assert [finding.status for finding in (codecs, store, checkpoint)] == ["ok", "ok", "note"]
-    assert "is not fitted yet" in checkpoint.what
+    assert "is not fitted yet" in checkpoint.message
 
 
 def test_doctor_says_that_torch_is_broken_and_goes_on(monkeypatch, tmp_path):
     monkeypatch.setitem(sys.modules, "torch", None)
     findings = list(examine_machine(tmp_path))
-    broken = [f for f in findings if f.what.startswith("torch does not import")]
+    broken = [f for f in findings if f.message.startswith("torch does not import")]
     assert [f.status for f in broken] == ["problem"] and len(findings) >= 4
 
 

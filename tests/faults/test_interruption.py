@@ -12,8 +12,8 @@ import damage
 import kills
 import pytest
 
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
+from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.runtime.signals import Interrupted, interruptible
 

@@ -16,18 +16,18 @@ import torch
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
 from omni.pipeline.stages import make_trainer
-from omni.runtime.files import read_arrays, replacing, write_atomic
+from omni.runtime.files import atomic_path, read_arrays, write_atomic
 from omni.storage import lock
-from omni.storage.lock import locked, require_lock
+from omni.storage.lock import lock_run, require_lock
 from omni.storage.store import Store
 from omni.tracking.dense import write_dense
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 
 def test_a_second_process_is_refused_and_the_first_one_left_alone(tmp_path):
     script = "import sys, time, omni.storage.lock, pathlib\n"
     script += (
-        "with omni.storage.lock.locked(pathlib.Path(sys.argv[1])): print('held', flush=True); "
+        "with omni.storage.lock.lock_run(pathlib.Path(sys.argv[1])): print('held', flush=True); "
     )
     script += "sys.stdin.read()"
     command = [sys.executable, "-c", script, str(tmp_path / "run")]
@@ -43,7 +43,7 @@ def test_a_second_process_is_refused_and_the_first_one_left_alone(tmp_path):
     )
     first.kill()
     first.communicate()
-    with locked(tmp_path / "run"):
+    with lock_run(tmp_path / "run"):
         assert json.loads((tmp_path / "run" / "lock").read_text())["pid"] == os.getpid()
     assert not (tmp_path / "run" / "lock").exists()
 
@@ -64,17 +64,17 @@ def foreign(folder):
 
 def test_a_lock_whose_process_number_was_given_to_another_process_is_stale(tmp_path):
     write_lock(tmp_path, pid=os.getppid(), started=lock._started(os.getppid()) - 60)
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()
 
 
 def test_a_lock_of_an_earlier_version_is_stale_when_its_process_is_gone(tmp_path):
     """They noted the start of a process in ticks, as text."""
     write_lock(tmp_path, pid=os.getppid(), started="4711")
-    with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"), locked(tmp_path):
+    with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"), lock_run(tmp_path):
         pass
     write_lock(tmp_path, pid=GONE, started="4711")
-    with locked(tmp_path, patient=False):
+    with lock_run(tmp_path, patient=False):
         pass
 
 
@@ -84,7 +84,7 @@ def test_without_a_name_of_its_boot_a_machine_is_known_by_its_own_name_and_the_t
     """Windows and macOS: what a killed process left there is taken over at once."""
     monkeypatch.setattr(lock, "_kernel", lambda: "")
     write_lock(tmp_path, pid=GONE)
-    with locked(tmp_path, patient=False):
+    with lock_run(tmp_path, patient=False):
         pass
     for other in (
         {"host": "elsewhere"},
@@ -92,7 +92,7 @@ def test_without_a_name_of_its_boot_a_machine_is_known_by_its_own_name_and_the_t
         {"kernel": "a container of this machine"},
     ):
         write_lock(tmp_path, pid=GONE, **other)
-        with pytest.raises(OmniError, match="in use"), locked(tmp_path, patient=False):
+        with pytest.raises(OmniError, match="in use"), lock_run(tmp_path, patient=False):
             pass
 
 
@@ -100,12 +100,12 @@ def test_without_a_name_of_its_boot_a_machine_is_known_by_its_own_name_and_the_t
 def test_a_lock_of_another_machine_is_stale_when_its_heartbeat_stands_still(
     tmp_path, monkeypatch, content
 ):
-    monkeypatch.setattr(lock, "PATIENCE", 0.3)
+    monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 0.3)
     write_lock(tmp_path, host="elsewhere", kernel="another")
     if content is not None:
         (tmp_path / "lock").write_text(content)
     os.utime(tmp_path / "lock", (4e9, 4e9))
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()
 
 
@@ -113,7 +113,7 @@ def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_cl
     tmp_path, monkeypatch
 ):
     """A real owner, started where process numbers mean something else to us."""
-    monkeypatch.setattr(lock, "PATIENCE", 5.0)
+    monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 5.0)
     script = (
         "import sys, omni.storage.lock as l, pathlib, time\n"
         "l.BEAT = 0.1\nl._kernel = lambda: 'another'\n"
@@ -123,7 +123,7 @@ def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_cl
     owner = subprocess.Popen([sys.executable, "-c", script, str(tmp_path)], text=True, **pipes)
     assert owner.stdout.readline() == "held\n"
     with pytest.raises(OmniError, match="is in use by process"):
-        with locked(tmp_path):
+        with lock_run(tmp_path):
             pass
     owner.communicate("")
 
@@ -147,10 +147,10 @@ def test_a_second_thread_is_refused_but_a_block_inside_a_block_is_entered(tmp_pa
     from concurrent.futures import ThreadPoolExecutor
 
     def enter():
-        with locked(tmp_path):
+        with lock_run(tmp_path):
             pass
 
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         enter()
         assert (tmp_path / "lock").exists()
         with ThreadPoolExecutor(1) as pool, pytest.raises(OmniError, match="in use"):
@@ -158,8 +158,8 @@ def test_a_second_thread_is_refused_but_a_block_inside_a_block_is_entered(tmp_pa
 
 
 def test_an_owner_keeps_its_lock_when_the_machine_is_renamed(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock, "BEAT", 0.02)
-    with locked(tmp_path):
+    monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.02)
+    with lock_run(tmp_path):
         monkeypatch.setattr(socket, "gethostname", lambda: "renamed")
         os.utime(tmp_path / "lock", (0, 0))
         time.sleep(0.2)
@@ -170,8 +170,8 @@ def test_an_owner_keeps_its_lock_when_the_machine_is_renamed(tmp_path, monkeypat
 
 def test_an_owner_whose_lock_vanished_stops_and_does_not_make_it_anew(tmp_path, monkeypatch):
     """Taken over, and released again: the other one's files are there."""
-    monkeypatch.setattr(lock, "BEAT", 0.02)
-    with pytest.raises(KeyboardInterrupt), locked(tmp_path):
+    monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.02)
+    with pytest.raises(KeyboardInterrupt), lock_run(tmp_path):
         (tmp_path / "lock").unlink()
         with pytest.raises(OmniError, match="was taken over"):
             require_lock(tmp_path)
@@ -187,8 +187,8 @@ def test_a_lost_lock_keeps_checkpoint_and_manifest_as_the_new_owner_wrote_them(
     trainer = make_trainer(
         Store.open(run), small_config, run / "checkpoint.pt", torch.device("cpu")
     )
-    trainer._good = trainer.state()
-    with locked(run):
+    trainer._last_good_state = trainer.state()
+    with lock_run(run):
         trainer.save()
         trainer.step = 7
         before = {name: (run / name).read_bytes() for name in ("checkpoint.pt", "manifest.json")}
@@ -196,7 +196,7 @@ def test_a_lost_lock_keeps_checkpoint_and_manifest_as_the_new_owner_wrote_them(
         with pytest.raises(OmniError, match=f"taken over by process {os.getppid()}"):
             trainer.save()
         with pytest.raises(OmniError, match="nothing was written"):
-            trainer.store.note(video={})
+            trainer.store.update_manifest(video={})
         assert before == {name: (run / name).read_bytes() for name in before}
     assert (run / "lock").exists(), "it is the other one's"
 
@@ -204,13 +204,13 @@ def test_a_lost_lock_keeps_checkpoint_and_manifest_as_the_new_owner_wrote_them(
 def test_two_threads_that_find_one_stale_lock_do_not_both_take_it(tmp_path, monkeypatch):
     from concurrent.futures import ThreadPoolExecutor
 
-    monkeypatch.setattr(lock, "TAKEOVER_DELAY", 0.05)
+    monkeypatch.setattr(lock, "TAKEOVER_DELAY_SECONDS", 0.05)
     for _ in range(3):
         write_lock(tmp_path, pid=GONE)
         inside = []
 
         def enter(inside=inside):
-            with locked(tmp_path):
+            with lock_run(tmp_path):
                 inside.append(1)
                 time.sleep(0.5)
 
@@ -225,10 +225,10 @@ def test_a_lock_is_released_when_the_heartbeat_cannot_start(tmp_path, monkeypatc
 
     with monkeypatch.context() as broken, pytest.raises(RuntimeError, match="new thread"):
         broken.setattr(threading.Thread, "start", fail)
-        with locked(tmp_path):
+        with lock_run(tmp_path):
             pass
     assert not (tmp_path / "lock").exists()
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         pass
 
 
@@ -238,28 +238,28 @@ def test_only_temporary_files_of_ours_whose_process_is_gone_are_swept(tmp_path):
     kept = [f".a.{os.getpid()}.tmp", ".notes.tmp", ".tmp", "a.4194304.tmp", ".a.4194304.tmp.txt"]
     for name in gone + kept:
         (tmp_path / name).touch()
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
     assert left == {*kept, "lock"}
 
 
 def test_what_a_killed_process_was_writing_is_swept_whatever_the_format(tmp_path):
     for name in ("tracks.npz", "a.gif", "st.1001.exr", "report.json", "no_extension"):
-        with replacing(tmp_path / name) as temporary:
+        with atomic_path(tmp_path / name) as temporary:
             temporary.touch()
             left = temporary.name.replace(f".{os.getpid()}.", ".4194304.")
             (tmp_path / left).touch()
         (tmp_path / name).unlink()
     (tmp_path / ".tracks.4194304.tmp.npz").touch()
     (tmp_path / ".tracks.4194304.tmp.zarr" / "group").mkdir(parents=True)
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         assert [path.name for path in tmp_path.iterdir()] == ["lock"]
 
 
 def test_a_pipe_in_the_place_of_a_file_is_not_waited_for(small_store, tmp_path, monkeypatch):
-    monkeypatch.setattr(lock, "PATIENCE", 0.1)
+    monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 0.1)
     os.mkfifo(tmp_path / "lock")
-    with locked(tmp_path):
+    with lock_run(tmp_path):
         pass
     run = shutil.copytree(small_store.run, tmp_path / "run")
     (run / "store" / "flow.npy").unlink()
@@ -276,14 +276,14 @@ def test_a_pipe_in_the_place_of_a_file_is_not_waited_for(small_store, tmp_path, 
 
 
 def test_a_second_dense_export_is_refused_and_the_first_ones_work_left_alone(small_store, tmp_path):
-    reader, path = Reader(small_store, None, 4096), tmp_path / "dense.npz"
+    predictor, path = TrackPredictor(small_store, None, 4096), tmp_path / "dense.npz"
     folder = tmp_path / ".dense.npz.partial"
     foreign(folder)
     begun = folder / f".dense.npz.{GONE}.tmp.npz"
     begun.write_bytes(b"rows")
     with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"):
-        write_dense(reader, path, 0, 8)
+        write_dense(predictor, path, 0, 8)
     assert begun.read_bytes() == b"rows" and not path.exists()
     write_lock(folder, pid=GONE)  # that one was killed
-    write_dense(reader, path, 0, 8)
+    write_dense(predictor, path, 0, 8)
     assert not folder.exists() and read_arrays(path, ("tracks",))["tracks"].ndim == 4

@@ -20,13 +20,13 @@ import torch
 from PIL import Image
 
 from omni.config import load_config
-from omni.core.tracks import Tracks
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_prediction, load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
+from omni.io.images.reading import list_images, read_image
 from omni.io.masks import load_masks
+from omni.io.tracks.api import Tracks
 from omni.io.video import decoding
-from omni.io.video.images import list_images, read_image
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.inputs import default_folder
@@ -35,7 +35,7 @@ from omni.runtime import memory
 from omni.runtime.files import read_arrays
 from omni.storage import lock
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 CPU = torch.device("cpu")
 
@@ -65,7 +65,7 @@ def test_an_item_that_did_not_reach_the_disk_is_written_again(tmp_path):
             found = stage.done.tolist()
             for item in items:
                 stage.arrays["a"][item] = item + 1
-                stage.mark(item)
+                stage.mark_done(item)
             if stop:
                 raise InterruptedError
         return found
@@ -260,7 +260,7 @@ from omni.config import Config, load_config
 from omni.geometry.coords import grid_queries
 from omni.pipeline.stages import make_trainer
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
@@ -274,12 +274,12 @@ leave(700)
 trainer.run()
 print("pairs", trainer.sampler.batch_pairs, "steps", trainer.step)
 leave(4000)  # freed memory still counts as address space, which code compiled by oneDNN needs
-reader = Reader(store, trainer.field.eval(), 1 << 14)
-points = grid_queries(reader.video_size, 0, 1)
-reader.tracks(points[::50])
+predictor = TrackPredictor(store, trainer.field.eval(), 1 << 14)
+points = grid_queries(predictor.video_size, 0, 1)
+predictor.tracks(points[::50])
 leave(400)  # more than the answer needs, and less than all points at once
-reader.tracks(points, np.linspace(0, 5, 2000))
-print("chunk", reader.chunk)
+predictor.tracks(points, np.linspace(0, 5, 2000))
+print("chunk", predictor.chunk)
 """
 
 
@@ -303,6 +303,6 @@ def test_without_enough_memory_batches_and_chunks_are_halved_and_the_work_goes_o
 def test_an_answer_larger_than_the_memory_is_refused_before_it_is_begun(small_store):
     points = np.broadcast_to(np.float32([0, 5, 5]), (1 << 30, 3))
     with pytest.raises(OmniError, match="answering 1073741824 queries at 6 times needs"):
-        reader = Reader(small_store, None, 64)
-        reader._checked = lambda given: given
-        reader.tracks(points)
+        predictor = TrackPredictor(small_store, None, 64)
+        predictor._check_queries = lambda given: given
+        predictor.tracks(points)

@@ -2,9 +2,15 @@ import numpy as np
 import pytest
 
 from omni.errors import OmniError
-from omni.preprocess.cost import Estimate, estimate_cost, file_bytes, fitting_workers, require_space
+from omni.preprocess.cost import (
+    CostEstimate,
+    estimate_cost,
+    file_bytes,
+    max_workers_for_memory,
+    require_space,
+)
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.pairs import schedule_pairs
 
 
 def test_file_size_is_exact(tmp_path):
@@ -28,12 +34,12 @@ def test_too_small_a_disk_is_refused_before_anything_is_written(tmp_path):
 def test_estimate_grows_with_pairs_and_reads_as_one_line():
     images = tuple(np.random.default_rng(0).integers(0, 255, (2, 48, 48, 3), dtype=np.uint8))
     few, many = (
-        estimate_cost(images, (48, 48), schedule(count, "log", 8), {}, DisFlow())
+        estimate_cost(images, (48, 48), schedule_pairs(count, "log", 8), {}, DisFlow())
         for count in (4, 400)
     )
     assert 0 < few.seconds < many.seconds
     assert "\n" not in str(many)
-    assert str(Estimate(1_900_000_000, 50_000_000, 660)) == (
+    assert str(CostEstimate(1_900_000_000, 50_000_000, 660)) == (
         "1.9 GB on disk, 50.0 MB of memory, about 11 min"
     )
 
@@ -51,14 +57,17 @@ def test_what_only_the_first_call_takes_is_not_counted(monkeypatch):
     network = Network()
     monkeypatch.setattr("time.perf_counter", lambda: network.clock)
     images = tuple(np.zeros((2, 8, 8, 3), np.uint8))
-    assert estimate_cost(images, (8, 8), schedule(9, "log", 1), {}, network).seconds == 16
+    assert estimate_cost(images, (8, 8), schedule_pairs(9, "log", 1), {}, network).seconds == 16
 
 
 def test_only_as_many_threads_as_the_memory_holds():
     size, video = (480, 854), (1080, 1920)
-    assert fitting_workers(16, size, video, 64 << 30) == 16
-    assert fitting_workers(16, size, video, (600 << 20) + 12 * 1080 * 1920 + 3 * 200_000_000) == 3
-    assert fitting_workers(16, size, video, 0) == 1
+    assert max_workers_for_memory(16, size, video, 64 << 30) == 16
+    assert (
+        max_workers_for_memory(16, size, video, (600 << 20) + 12 * 1080 * 1920 + 3 * 200_000_000)
+        == 3
+    )
+    assert max_workers_for_memory(16, size, video, 0) == 1
 
 
 def test_workers_do_not_hasten_a_method_that_uses_all_cores_by_itself(monkeypatch):
@@ -74,4 +83,4 @@ def test_workers_do_not_hasten_a_method_that_uses_all_cores_by_itself(monkeypatc
     monkeypatch.setattr("time.perf_counter", lambda: network.clock)
     monkeypatch.setattr("time.process_time", lambda: 4 * network.clock)
     images = tuple(np.zeros((2, 8, 8, 3), np.uint8))
-    assert estimate_cost(images, (8, 8), schedule(9, "log", 1), {}, network).seconds == 16
+    assert estimate_cost(images, (8, 8), schedule_pairs(9, "log", 1), {}, network).seconds == 16

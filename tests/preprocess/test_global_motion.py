@@ -1,10 +1,10 @@
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import denormalize, normalize, pixel_centers
-from omni.preprocess.global_motion import global_motion
-from omni.storage.codec import Evidence
+from omni.preprocess.global_motion import estimate_global_motion
+from omni.storage.codec import Consistency
 
 SIZE, FRAMES, THRESHOLD = (48, 64), 5, 1.5
 MIDDLE = FRAMES // 2
@@ -44,7 +44,7 @@ def store_with(write_store, tmp_path):
         rng = np.random.default_rng(0)
         pairs = [(i, j) for i in range(FRAMES) for j in (i - 1, i + 1) if 0 <= j < FRAMES]
         yes, no = np.ones(SIZE, bool), np.zeros(SIZE, bool)
-        reliable = {pair: Evidence(np.zeros(SIZE), no, yes) for pair in pairs}
+        reliable = {pair: Consistency(np.zeros(SIZE), no, yes) for pair in pairs}
         flows = {pair: spoil(background(*pair), rng) for pair in pairs}
         frames = np.zeros((FRAMES, *SIZE, 3), np.uint8)
         return write_store(tmp_path, frames, pairs, flows, reliable)
@@ -68,7 +68,7 @@ def corner_error(motion):
 def test_global_motion_recovers_pan_and_zoom_despite_30_percent_outliers(
     store_with, spoil, tolerance
 ):
-    motion = global_motion(store_with(spoil), THRESHOLD)
+    motion = estimate_global_motion(store_with(spoil), THRESHOLD)
     assert motion.shape == (FRAMES, 2, 3) and motion.dtype == np.float32
     assert np.allclose(motion[MIDDLE], np.eye(3)[:2])
     assert corner_error(np.tile(np.eye(3)[:2], (FRAMES, 1, 1))) > 2, "there is motion to find"
@@ -80,7 +80,10 @@ def test_places_stay_exact_however_far_the_camera_goes_forward(write_store, tmp_
     pairs = [(i, j) for i in range(count) for j in (i - 1, i + 1) if 0 <= j < count]
     flows = {(i, j): (xy - (40, 20)) * (1.2 ** (j - i) - 1) for i, j in pairs}
     store = write_store(tmp_path, np.zeros((count, *SIZE, 3), np.uint8), pairs, flows)
-    camera, path = Camera(global_motion(store, THRESHOLD), SIZE), np.full((1, count, 2), 9.3)
+    camera, path = (
+        GlobalAffineMotion(estimate_global_motion(store, THRESHOLD), SIZE),
+        np.full((1, count, 2), 9.3),
+    )
     stable = camera.stabilize(path).astype(np.float32)
     assert np.abs(camera.restore(stable, np.arange(count)) - path).max() < 0.01
 
@@ -88,31 +91,33 @@ def test_places_stay_exact_however_far_the_camera_goes_forward(write_store, tmp_
 def test_flows_without_a_reliable_pixel_give_the_identity(write_store, tmp_path):
     pairs = [(0, 1), (1, 0)]
     no = np.zeros(SIZE, bool)
-    nothing = {pair: Evidence(np.zeros(SIZE), no, no) for pair in pairs}
+    nothing = {pair: Consistency(np.zeros(SIZE), no, no) for pair in pairs}
     flows = {pair: background(*pair) for pair in pairs}
     store = write_store(tmp_path, np.zeros((2, *SIZE, 3), np.uint8), pairs, flows, nothing)
-    assert np.array_equal(global_motion(store, THRESHOLD), np.tile(np.eye(3)[:2], (2, 1, 1)))
+    assert np.array_equal(
+        estimate_global_motion(store, THRESHOLD), np.tile(np.eye(3)[:2], (2, 1, 1))
+    )
 
 
 def test_global_motion_is_kept_for_the_flow_and_the_threshold_it_was_found_with(store_with):
     store = store_with(scattered)
-    motion, file = global_motion(store, THRESHOLD), store.folder / "motion.npz"
+    motion, file = estimate_global_motion(store, THRESHOLD), store.folder / "motion.npz"
     store.flow.values[:] = 0  # in this process alone: what is found anew stands still
-    assert np.array_equal(global_motion(store, THRESHOLD), motion)
+    assert np.array_equal(estimate_global_motion(store, THRESHOLD), motion)
     written, still = file.read_bytes(), np.tile(np.eye(3)[:2], (FRAMES, 1, 1))
-    assert np.allclose(global_motion(store, 2 * THRESHOLD), still, atol=1e-6)
+    assert np.allclose(estimate_global_motion(store, 2 * THRESHOLD), still, atol=1e-6)
     file.write_bytes(written[:-40])
-    assert np.allclose(global_motion(store, THRESHOLD), still, atol=1e-6)
+    assert np.allclose(estimate_global_motion(store, THRESHOLD), still, atol=1e-6)
     file.write_bytes(written)
     store.manifest["stages"]["flow"]["key"] = "other"
-    assert np.allclose(global_motion(store, THRESHOLD), still, atol=1e-6)
+    assert np.allclose(estimate_global_motion(store, THRESHOLD), still, atol=1e-6)
 
 
 @pytest.mark.parametrize("value", [np.nan, "text", 0])
 def test_kept_global_motion_that_is_no_finite_floats_is_found_anew(store_with, value):
     store = store_with(scattered)
-    motion, file = global_motion(store, THRESHOLD), store.folder / "motion.npz"
+    motion, file = estimate_global_motion(store, THRESHOLD), store.folder / "motion.npz"
     with np.load(file) as kept:
         arrays = dict(kept) | {"maps": np.full(motion.shape, value)}
     np.savez(file, **arrays)
-    assert np.array_equal(global_motion(store, THRESHOLD), motion)
+    assert np.array_equal(estimate_global_motion(store, THRESHOLD), motion)

@@ -16,16 +16,16 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
 from omni.errors import OmniError
-from omni.preprocess.descriptors import descriptor_weights, load_describer
+from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.pipeline import prepare
 from omni.pretrained import weights as published
 from omni.pretrained.dinov2_network import VisionTransformer
 from omni.pretrained.weights import find_weights
-from omni.storage.codec import decode_descriptors, decode_flow, unpack_evidence
+from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 NUM_FRAMES, SIZE = 10, (60, 80)
 
@@ -75,7 +75,10 @@ def test_store_holds_frames_flow_and_evidence_at_processing_size(finished):
     assert store.frames.shape == (10, 40, 53, 3)
     adjacent, far = (store.pairs.tolist().index(pair) for pair in ([0, 1], [0, 4]))
     assert store.flow[adjacent].shape == (40, 53, 2) and store.flow[far].shape == (20, 27, 2)
-    assert store.evidence[adjacent].shape == (40, 53) and store.evidence[far].shape == (20, 27)
+    assert store.consistency[adjacent].shape == (40, 53) and store.consistency[far].shape == (
+        20,
+        27,
+    )
     assert len(store.pairs) == 46 and store.masks is None
     assert (store.video_size, store.num_frames) == (SIZE, 10) and np.isnan(store.timeline.fps)
     assert store.manifest["source"]["name"] == "frames"
@@ -97,7 +100,7 @@ def test_evidence_and_its_statistics_find_the_flow_reliable(finished):
     assert all(s["reliable"] > 0.8 and s["median_error"] < 0.2 for s in meta["gaps"])
     assert list(meta["sigma"]) == ["1", "2", "4"]
     assert all(0.005 < floor < 0.3 and 0.4 < slope < 3 for floor, slope in meta["sigma"].values())
-    far = unpack_evidence(store.evidence[store.pairs.tolist().index([0, 4])])
+    far = unpack_consistency(store.consistency[store.pairs.tolist().index([0, 4])])
     assert not far.valid[:, -2:].any() and far.valid[:, 3:20].all()
 
 
@@ -238,8 +241,8 @@ def test_masks_are_stored_and_forbid_links_between_labels(clip, tmp_path):
     assert set(np.unique(store.masks[0])) == {0, 1}
     assert (store.masks[2:] == 255).all(), "frames without a mask are unknown"
     pairs = store.pairs.tolist()
-    assert not unpack_evidence(store.evidence[pairs.index([0, 1])]).valid[:, 5:20].any()
-    assert unpack_evidence(store.evidence[pairs.index([0, 2])]).valid[:, 5:20].all()
+    assert not unpack_consistency(store.consistency[pairs.index([0, 1])]).valid[:, 5:20].any()
+    assert unpack_consistency(store.consistency[pairs.index([0, 2])]).valid[:, 5:20].all()
     again = prepare(clip, run, settings(), progress=False)
     assert (again.masks == store.masks).all(), "they are kept"
 
@@ -350,8 +353,8 @@ def test_frames_are_described_where_there_are_weights(clip, dinov2, tmp_path, mo
     run, described = tmp_path / "run", DescriptorConfig(weights=str(dinov2))
     store = prepare(clip, run, replace(settings(), descriptors=described), progress=False)
     assert store.descriptors.shape == (10, 64, 16, 21)
-    describer = load_describer(descriptor_weights(described), "cpu")
-    last = describer.describe(cv2.imread(str(clip / "009.png"))[..., ::-1].copy())
+    describer = load_feature_extractor(descriptor_weights(described), "cpu")
+    last = describer.extract(cv2.imread(str(clip / "009.png"))[..., ::-1].copy())
     alike = (decode_descriptors(store.descriptors[9]) * last).sum(0)
     np.testing.assert_allclose(alike, 1, atol=2e-3)
     before = contents(run)
@@ -370,7 +373,7 @@ def test_frames_of_any_shape_are_described_by_few_patches(dinov2, tmp_path, size
     config = replace(settings(), descriptors=DescriptorConfig(weights=str(dinov2)))
     store = prepare(folder, tmp_path / "run", config, progress=False)
     assert np.isfinite(store.descriptors).all() and store.descriptors[0, 0].size <= 2100
-    tracks = Reader(store, None, 64).tracks(np.array([[0, 0.5, 0.5]])).tracks
+    tracks = TrackPredictor(store, None, 64).tracks(np.array([[0, 0.5, 0.5]])).tracks
     assert np.isfinite(tracks).all()
 
 

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.preprocess.shots import find_cuts, find_dissolves, number_shots
+from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
 from omni.storage.codec import encode_descriptors
 
 CLIPS = Path(__file__).parents[3].parent / "shared/data/synthetic/dev"
@@ -47,7 +47,7 @@ def test_a_shot_that_returns_keeps_its_number(shots, numbers):
     frames = [parts[shot][6 * k + t] for k, shot in enumerate(shots) for t in range(6)]
     cuts = [6 * k for k in range(1, len(shots))]
     assert find_cuts(np.stack(frames)) == cuts
-    assert number_shots(np.stack(frames), cuts) == numbers
+    assert assign_shot_ids(np.stack(frames), cuts) == numbers
 
 
 @pytest.mark.parametrize(
@@ -55,14 +55,14 @@ def test_a_shot_that_returns_keeps_its_number(shots, numbers):
 )
 def test_after_a_brief_interruption_the_shot_before_goes_on(lengths, numbers):
     frames = np.concatenate([pan(seed, length, 1) for seed, length in enumerate(lengths)])
-    assert number_shots(frames, np.cumsum(lengths)[:-1].tolist()) == numbers
+    assert assign_shot_ids(frames, np.cumsum(lengths)[:-1].tolist()) == numbers
 
 
 def test_black_frames_interrupt_a_shot():
     frames = pan(0, 16, 2)
     frames[6:10] = [np.zeros_like(frames[0])] * 4
     cuts = find_cuts(np.stack(frames))
-    assert (cuts, number_shots(np.stack(frames), cuts)) == ([6, 10], [0, 1, 0])
+    assert (cuts, assign_shot_ids(np.stack(frames), cuts)) == ([6, 10], [0, 1, 0])
 
 
 @pytest.mark.parametrize("speed", [0, 3, 14])

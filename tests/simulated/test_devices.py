@@ -21,11 +21,11 @@ from werkzeug.test import Client
 import omni
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
-from omni.field.model.networks import GridEncoding, TcnnGridEncoding, grid_encoding
+from omni.field.model.networks import GridEncoding, TcnnGridEncoding, make_grid_encoding
 from omni.field.update import CapturedUpdate
-from omni.pipeline.run import settings_of
+from omni.pipeline.settings import resolve_settings
 from omni.pipeline.stages import make_trainer, preprocess_video
-from omni.preprocess.descriptors import load_describer
+from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.gmflow import GmFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.pretrained.dinov2_network import VisionTransformer
@@ -101,7 +101,11 @@ def test_a_run_made_on_a_device_is_read_alike_on_the_cpu(run, on_cpu):
     assert_same(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))
     assert_same(run.at(2.5), on_cpu.at(2.5))
     assert_same(run.dense(0), on_cpu.dense(0))
-    for picture, expected in zip(run.reader.render(1), on_cpu.reader.render(1), strict=True):
+    for picture, expected in zip(
+        run.predictor.field_predictor.render(1),
+        on_cpu.predictor.field_predictor.render(1),
+        strict=True,
+    ):
         np.testing.assert_allclose(picture, expected, atol=1e-3)
 
 
@@ -119,7 +123,7 @@ def test_a_fit_goes_on_on_another_device(small_store, small_config, tmp_path):
     errors = []
     for step, device in enumerate(("cpu", "cuda", "cuda:1", "cpu")):
         trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device(device))
-        trainer._good = trainer._resume() or trainer.state()
+        trainer._last_good_state = trainer._resume() or trainer.state()
         errors.append(trainer.evaluate()["mean"])
         assert trainer.step == 3 * step
         if step:
@@ -147,13 +151,13 @@ def test_a_step_of_the_fit_is_captured_and_waits_for_nothing(
     for trainer.step in range(1, 4):
         assert trainer.train_step()
     assert not WAITS
-    assert isinstance(trainer.update, CapturedUpdate) and not trainer.update.refused
+    assert isinstance(trainer.update, CapturedUpdate) and not trainer.update.capture_failed
     moved = zip(trainer.field.bijection.parameters(), before, strict=True)
     assert any(not torch.equal(now, then) for now, then in moved)
 
 
 def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, monkeypatch, tinycudann):
-    monkeypatch.setattr("omni.field.trainer.HELD_OUT", 64)
+    monkeypatch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
     sizes = "sampling.pairs=2 sampling.points=4 model.grid_log2_size=12 optim.steps=4".split()
     config, device = load_config("omnimotion", sizes), torch.device("cuda")
     whole, first = (make_trainer(small_store, config, tmp_path / name, device) for name in "ab")
@@ -169,13 +173,13 @@ def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, monkeyp
 def test_without_room_on_the_device_flow_stays_on_the_disk(
     small_store, small_config, monkeypatch, tmp_path, caplog
 ):
-    room = small_store.frames.nbytes + small_store.evidence.values.nbytes
+    room = small_store.frames.nbytes + small_store.consistency.values.nbytes
     monkeypatch.setattr(torch.cuda, "mem_get_info", lambda device: (2 * room, MEMORY))
     trainer = make_trainer(small_store, small_config, tmp_path / "c.pt", torch.device("cuda:1"))
     sampler = trainer.sampler
     places = [array.device.type for array in (sampler.frames, sampler.evidence, sampler.flow)]
     assert places == ["cuda", "cuda", "cpu"] and "cuda:1 has no room" in caplog.text
-    assert trainer.train_step() and not trainer.update.refused
+    assert trainer.train_step() and not trainer.update.capture_failed
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
@@ -186,7 +190,7 @@ def test_networks_find_the_flow_and_descriptors_of_the_cpu(weights, clip, device
     flow, expected = (GmFlow(weights["gmflow"], one).estimate(*frames) for one in (device, "cpu"))
     np.testing.assert_allclose(flow, expected, atol=CLOSE)
     flow, expected = (
-        load_describer(weights["dinov2"], one).describe(frames[0]) for one in (device, "cpu")
+        load_feature_extractor(weights["dinov2"], one).extract(frames[0]) for one in (device, "cpu")
     )
     np.testing.assert_allclose(flow, expected, atol=1e-3)
 
@@ -254,7 +258,7 @@ def test_a_fit_by_tiny_cuda_nn_is_rolled_back_resumed_and_opened(
     path = tmp_path / "run" / "checkpoint.pt"
     trainer = make_trainer(small_store, config, path, torch.device("cuda:1"))
     assert isinstance(trainer.field.volume.encoding, TcnnGridEncoding)
-    trainer._good = trainer.state()
+    trainer._last_good_state = trainer.state()
     trainer._roll_back()
     trainer.run()
     again = make_trainer(small_store, config, path, torch.device("cuda:1"))
@@ -277,7 +281,7 @@ def test_tiny_cuda_nn_of_another_gpu_is_left_out(module, monkeypatch, tmp_path, 
     (tmp_path / "tinycudann.py").write_text(module)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "tinycudann", raising=False)
-    assert isinstance(grid_encoding(2, 10, torch.device("cuda")), GridEncoding)
+    assert isinstance(make_grid_encoding(2, 10, torch.device("cuda")), GridEncoding)
     assert caplog.text.count("tiny-cuda-nn does not work here (no ") == 1
     sys.modules.pop("tinycudann", None)
 
@@ -290,7 +294,7 @@ def test_the_preset_follows_the_device(tmp_path):
         (["device=cpu"], cpu),
         (["device=cuda", "device=cpu"], cpu),
     ):
-        assert replace(settings_of(tmp_path, overrides=settings), device="auto") == preset
+        assert replace(resolve_settings(tmp_path, overrides=settings), device="auto") == preset
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,12 @@ from torch import Tensor, nn
 from torch.nn.functional import leaky_relu
 
 from omni.field.model.networks import encoded_width, positional_encoding
-from omni.geometry.splines import bspline_weights, catmull_rom_weights, num_control_points, table_at
+from omni.geometry.splines import (
+    bspline_weights,
+    catmull_rom_weights,
+    evaluate_spline,
+    num_control_points,
+)
 
 __all__ = ["Coupling", "GlobalMotion", "PlaneMotion", "RealNVP", "SplineCode"]
 
@@ -39,7 +44,7 @@ class SplineCode(nn.Module):
 
     def forward(self, times: Tensor) -> Tensor:
         """Codes `(K, dim)` at `(K,)` times in frames."""
-        return table_at(self.points, *bspline_weights(times, SPACING, len(self.points)))
+        return evaluate_spline(self.points, *bspline_weights(times, SPACING, len(self.points)))
 
 
 class Coupling(nn.Module):
@@ -174,7 +179,7 @@ class GlobalMotion(nn.Module):
 
     def at(self, times: Tensor) -> Tensor:
         """Matrices `(K, 2, 3)` at `(K,)` times, frames."""
-        return table_at(self.matrices, *catmull_rom_weights(times, len(self.matrices)))
+        return evaluate_spline(self.matrices, *catmull_rom_weights(times, len(self.matrices)))
 
     @staticmethod
     def stabilize(points: Tensor, matrix: Tensor) -> Tensor:
@@ -223,7 +228,7 @@ class PlaneMotion(nn.Module):
 
     def at(self, times: Tensor) -> Tensor:
         """Parameters `(K, P, 6)` of the planes at `(K,)` times, frames."""
-        return table_at(self.values, *catmull_rom_weights(times, len(self.values)))
+        return evaluate_spline(self.values, *catmull_rom_weights(times, len(self.values)))
 
     @staticmethod
     def stabilize(points: Tensor, values: Tensor) -> Tensor:

@@ -4,7 +4,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import softplus
 
-from omni.field.model.networks import grid_encoding
+from omni.field.model.networks import make_grid_encoding
 
 __all__ = ["CanonicalVolume", "contract"]
 
@@ -42,7 +42,7 @@ class CanonicalVolume(nn.Module):
         self, hidden: int, levels: int, log2_size: int, device: torch.device | str = "cpu"
     ):
         super().__init__()
-        self.encoding = grid_encoding(levels, log2_size, device)
+        self.encoding = make_grid_encoding(levels, log2_size, device)
         self.network = nn.Sequential(
             nn.Linear(self.encoding.width, hidden), nn.ReLU(), nn.Linear(hidden, 4)
         )

@@ -160,7 +160,7 @@ class Field(nn.Module):
         weight = rendering.weights(opacity)
         return Rays(canonical, depth, weight, color, step)
 
-    def follow(self, rays: Rays, times: Tensor) -> tuple[Tensor, Tensor]:
+    def map_rays(self, rays: Rays, times: Tensor) -> tuple[Tensor, Tensor]:
         """Positions at other times of the surface visible along rays.
 
         Args:
@@ -177,7 +177,7 @@ class Field(nn.Module):
     def _promoted(self, points: Tensor) -> Tensor:
         return points if self.training else points.double()
 
-    def seen_depth(self, times: Tensor, xy: Tensor) -> Tensor:
+    def surface_depth(self, times: Tensor, xy: Tensor) -> Tensor:
         """Depth `(K, N)` of the surface visible at normalised `xy` `(K, N, 2)`."""
         return self.cast(times, xy).composite_depth()
 

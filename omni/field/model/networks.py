@@ -1,6 +1,6 @@
 """The generic layers: positional encoding and multi-resolution grid.
 
-`GridEncoding` is the torch reference; `grid_encoding` returns tiny-cuda-nn's kernel instead where
+`GridEncoding` is the torch reference; `make_grid_encoding` returns tiny-cuda-nn's kernel instead where
 that works. Both keep one flat parameter vector in the same layout, so a checkpoint written with one
 loads into the other.
 """
@@ -18,7 +18,7 @@ __all__ = [
     "GridEncoding",
     "TcnnGridEncoding",
     "encoded_width",
-    "grid_encoding",
+    "make_grid_encoding",
     "positional_encoding",
 ]
 
@@ -159,7 +159,7 @@ class TcnnGridEncoding(nn.Module):
             return self._encode(x).float()
 
 
-def grid_encoding(
+def make_grid_encoding(
     levels: int, log2_size: int, device: torch.device | str = "cpu"
 ) -> GridEncoding | TcnnGridEncoding:
     """The grid encoding for a device: tiny-cuda-nn's where that works, else `GridEncoding`."""

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.cornerpin import four_corners
-from omni.io.tracks.metadata import frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.cornerpin import order_corners
+from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
@@ -23,13 +23,13 @@ _CORNERS = ("Upper Left #2", "Upper Right #3", "Lower Left #4", "Lower Right #5"
 _log = logging.getLogger(__name__)
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """One block for each track."""
-    frame_numbers(tracks)  # refuses times between frames
+    require_integer_frames(tracks)  # refuses times between frames
     timeline, (height, width) = tracks.timeline, tracks.size
     rate = timeline.rate
     if np.isnan(rate):
-        rate = timeline.played
+        rate = timeline.playback_fps
         _log.warning("the footage does not say its frame rate: %g is written; --fps gives it", rate)
     head = {"Units Per Second": f"{rate:.7g}", "Source Width": width, "Source Height": height}
     head |= {"Source Pixel Aspect Ratio": 1, "Comp Pixel Aspect Ratio": 1}
@@ -37,10 +37,12 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     tracker = "Motion Trackers\tTracker #1"
     blocks = [f"{tracker}\tTrack Point #{index + 1}\tFeature Center" for index in order]
     if len(names) == 4:
-        order, _ = four_corners(tracks)
+        order, _ = order_corners(tracks)
         blocks = [f"Effects\tCorner Pin #1\t{corner}" for corner in _CORNERS]
         shown = np.ones_like(shown)
-    frames = np.array([f"{frame:.4f}".rstrip("0").rstrip(".") for frame in timeline.by_time])
+    frames = np.array(
+        [f"{frame:.4f}".rstrip("0").rstrip(".") for frame in timeline.time_based_numbers]
+    )
     with open(path, "w", encoding="utf-8", newline="\r\n") as file:
         file.write("Adobe After Effects 8.0 Keyframe Data\n\n")
         file.writelines(f"\t{name}\t{value}\n" for name, value in head.items())

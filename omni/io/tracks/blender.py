@@ -10,8 +10,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import facts_line, frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import format_metadata, require_integer_frames
 
 __all__ = ["write"]
 
@@ -46,18 +46,20 @@ for track in TRACKS:
 '''
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Places are shares of the frame from its bottom left corner."""
-    frame_numbers(tracks)  # refuses times between frames
+    require_integer_frames(tracks)  # refuses times between frames
     # Blender looks for a frame of a video by its time (anim_movie.cc), and holds one marker each.
-    numbers, shown = np.unique(np.rint(tracks.timeline.by_time).astype(int), return_index=True)
+    numbers, shown = np.unique(
+        np.rint(tracks.timeline.time_based_numbers).astype(int), return_index=True
+    )
     tracks = tracks.select_times(shown)
     (height, width), numbers = tracks.size, numbers.tolist()
     places = (tracks.tracks / (width, height)).astype(np.float64)
     places[..., 1] = 1 - places[..., 1]
     begin, end = _SCRIPT.split("%s")
     with open(path, "w", encoding="utf-8", newline="\n") as file:
-        file.write(f"# {facts_line(tracks)}\n{begin}[")
+        file.write(f"# {format_metadata(tracks)}\n{begin}[")
         for index, name in enumerate(names):
             hidden = (~tracks.visible[index]).astype(int).tolist()
             one = [name, numbers, places[index].round(7).tolist(), hidden]

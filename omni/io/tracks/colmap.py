@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
@@ -44,7 +44,7 @@ _FEWEST = 15
 """Least matches of two frames: COLMAP ignores fewer."""
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Keypoints are the visible positions; frames are matched that share enough of them."""
     height, width = tracks.size
     focal = _FOCAL * max(height, width)
@@ -53,7 +53,9 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
         _log.warning("pictures are taken to be called frame000000.png, ...: --images names them")
     pictures = [
         name or f"frame{number:06d}.png"
-        for name, number in zip(tracks.timeline.names.tolist(), frame_numbers(tracks), strict=True)
+        for name, number in zip(
+            tracks.timeline.names.tolist(), require_integer_frames(tracks), strict=True
+        )
     ]
     shown = tracks.visible.T
     place = np.cumsum(shown, axis=1) - 1  # of each track among the keypoints of a frame

@@ -10,27 +10,31 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
+from omni.core.tracks import TrackData
 from omni.errors import OmniError
-from omni.io.tracks.metadata import facts_line, frame_numbers
+from omni.io.tracks.metadata import format_metadata, require_integer_frames
 from omni.io.tracks.nuke import curve
 
-__all__ = ["corner_pin", "four_corners", "write"]
+__all__ = ["format_corner_pin", "order_corners", "write"]
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """All four corners have a key in every frame, hidden or not.
 
     Raises:
         OmniError: not four tracks.
     """
-    (upper_left, upper_right, lower_left, lower_right), moment = four_corners(tracks)
+    (upper_left, upper_right, lower_left, lower_right), moment = order_corners(tracks)
     corners = tracks.tracks[[lower_left, lower_right, upper_right, upper_left]]
-    node = corner_pin(corners[:, moment], corners, frame_numbers(tracks), tracks.size[0])
-    path.write_text(f"# {facts_line(tracks)}\n{node}", encoding="utf-8")
+    node = format_corner_pin(
+        corners[:, moment], corners, require_integer_frames(tracks), tracks.size[0]
+    )
+    path.write_text(f"# {format_metadata(tracks)}\n{node}", encoding="utf-8")
 
 
-def corner_pin(start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, height: int) -> str:
+def format_corner_pin(
+    start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, height: int
+) -> str:
     """The node that takes four points (4, 2) to where they are (4, T, 2) in frames (T,).
 
     They go around from the lower left one, in pixels of a picture of some height.
@@ -44,7 +48,7 @@ def corner_pin(start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, heig
     return "\n".join([*lines, " name omni_cornerpin", "}", ""])
 
 
-def four_corners(tracks: Tracks) -> tuple[list[int], int]:
+def order_corners(tracks: TrackData) -> tuple[list[int], int]:
     """The upper left, upper right, lower left and lower right of four tracks, and a moment.
 
     Returns:

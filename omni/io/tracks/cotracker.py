@@ -5,12 +5,12 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
+from omni.core.tracks import TrackData
 
 __all__ = ["write"]
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """`pred_tracks` (1, T, N, 2), `pred_visibility` (1, T, N), `queries` (1, N, 3) as t, x, y."""
     queries = tracks.query_points[:, [0, 2, 1]] - np.array([0, 0.5, 0.5], np.float32)
     with open(path, "wb") as file:

@@ -9,22 +9,22 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import COLUMNS, MEASURED, facts_line, rows
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import COLUMNS, FLOAT32_COLUMNS, format_metadata, iter_table_chunks
 
 __all__ = ["write"]
 
 
-_DIGITS = dict.fromkeys(MEASURED, 4) | {"seconds": 6}
+_DIGITS = dict.fromkeys(FLOAT32_COLUMNS, 4) | {"seconds": 6}
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Positions to a thousandth of a pixel."""
     with open(path, "w", newline="", encoding="utf-8") as file:
-        file.write(f"# {facts_line(tracks)}\n")
+        file.write(f"# {format_metadata(tracks)}\n")
         writer = csv.writer(file)
         writer.writerow(COLUMNS)
-        for columns in rows(tracks, names):
+        for columns in iter_table_chunks(tracks, names):
             columns["visible"] = columns["visible"].astype(np.uint8)
             for name, digits in _DIGITS.items():
                 values = columns[name].astype(np.float64).round(digits)

@@ -7,15 +7,15 @@ Frames count from 1, pixels from the bottom left corner.
 from collections.abc import Sequence
 from pathlib import Path
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Hidden positions are left out; names lose their line breaks."""
-    numbers, height = frame_numbers(tracks), tracks.size[0]
+    numbers, height = require_integer_frames(tracks), tracks.size[0]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
         file.write(f"{len(names)}\n")
         for xy, shown, name in zip(tracks.tracks, tracks.visible, names, strict=True):

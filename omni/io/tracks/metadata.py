@@ -6,29 +6,36 @@ from typing import Any
 
 import numpy as np
 
-from omni.core.tracks import FORMAT_VERSION, Tracks
+from omni.core.tracks import FORMAT_VERSION, TrackData
 from omni.errors import OmniError
 
-__all__ = ["COLUMNS", "MEASURED", "facts", "facts_line", "frame_numbers", "rows"]
+__all__ = [
+    "COLUMNS",
+    "FLOAT32_COLUMNS",
+    "build_metadata",
+    "format_metadata",
+    "require_integer_frames",
+    "iter_table_chunks",
+]
 
 CONVENTION = (
     "x, y in pixels of the video as displayed, from its top left corner; the centre of the first "
     "pixel is 0.5, 0.5"
 )
 
-COLUMNS = "track frame x y visible visibility trust sigma time seconds name file".split()
+COLUMNS = "track frame x y visible visibility confidence sigma time seconds name file".split()
 COLUMNS += ["aspect", "correlation"]  # last, for programs that count the others
 """Of long tables: one row for each track and frame. `frame` is the footage's number, `time` counts
 the frames read from 0."""
 
-MEASURED = ("x", "y", "visibility", "trust", "sigma", "aspect", "correlation")
+FLOAT32_COLUMNS = ("x", "y", "visibility", "confidence", "sigma", "aspect", "correlation")
 """The columns of single precision."""
 
 _BLOCK = 1 << 18
 """Rows at a time."""
 
 
-def facts(tracks: Tracks) -> dict[str, Any]:
+def build_metadata(tracks: TrackData) -> dict[str, Any]:
     """What is needed to read tracks alone, in plain values."""
     (height, width), numbers = tracks.size, tracks.timeline.numbers
     return {
@@ -42,12 +49,12 @@ def facts(tracks: Tracks) -> dict[str, Any]:
     }
 
 
-def facts_line(tracks: Tracks) -> str:
+def format_metadata(tracks: TrackData) -> str:
     """The same as one line of JSON in ASCII."""
-    return json.dumps(facts(tracks))
+    return json.dumps(build_metadata(tracks))
 
 
-def frame_numbers(tracks: Tracks) -> np.ndarray:
+def require_integer_frames(tracks: TrackData) -> np.ndarray:
     """Whole frame numbers (T,) int64, for programs that know no others.
 
     Raises:
@@ -67,7 +74,7 @@ def frame_numbers(tracks: Tracks) -> np.ndarray:
     return numbers.astype(np.int64)
 
 
-def rows(tracks: Tracks, names: Sequence[str]) -> Iterator[dict[str, np.ndarray]]:
+def iter_table_chunks(tracks: TrackData, names: Sequence[str]) -> Iterator[dict[str, np.ndarray]]:
     """The COLUMNS of some tracks after the other, so that memory stays bounded.
 
     Positions that are no numbers are left out.

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import facts_line, frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import format_metadata, require_integer_frames
 
 __all__ = ["curve", "safe_name", "write"]
 
@@ -30,13 +30,13 @@ _BOXES = "-32 -32 32 32 -22 -22 22 22"
 """Search and pattern boxes around the point, pixels."""
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """All tracks in one node."""
-    numbers, height = frame_numbers(tracks), tracks.size[0]
+    numbers, height = require_integer_frames(tracks), tracks.size[0]
     hidden = [(kind, name) for kind, text in _HIDDEN.items() for name in text.split()]
     columns = [*_COLUMNS, *(f"{kind} 1 0 {name} {name} 1" for kind, name in hidden)]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
-        file.write(f"# {facts_line(tracks)}\nTracker4 {{\n tracks {{ {{ 1 {len(columns)} ")
+        file.write(f"# {format_metadata(tracks)}\nTracker4 {{\n tracks {{ {{ 1 {len(columns)} ")
         file.write(f"{len(names)} }} \n{{ " + "\n".join(f"{{ {one} }}" for one in columns))
         file.write("\n} \n{ \n")
         for xy, shown, sigma, name in zip(

@@ -6,20 +6,20 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import COLUMNS, MEASURED, facts_line, rows
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import COLUMNS, FLOAT32_COLUMNS, format_metadata, iter_table_chunks
 
 __all__ = ["write"]
 
 _KINDS = {"track": pa.int64(), "visible": pa.bool_(), "name": pa.string(), "file": pa.string()}
-_KINDS |= {name: pa.float32() for name in MEASURED}
+_KINDS |= {name: pa.float32() for name in FLOAT32_COLUMNS}
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """One row group for each block of tracks."""
     schema = pa.schema([(name, _KINDS.get(name, pa.float64())) for name in COLUMNS])
-    schema = schema.with_metadata({"omni": facts_line(tracks)})
+    schema = schema.with_metadata({"omni": format_metadata(tracks)})
     with pq.ParquetWriter(path, schema) as writer:
-        for columns in rows(tracks, names):
+        for columns in iter_table_chunks(tracks, names):
             arrays = [pa.array(columns[field.name], field.type) for field in schema]
             writer.write_table(pa.Table.from_arrays(arrays, schema=schema))

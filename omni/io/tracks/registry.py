@@ -12,14 +12,14 @@ from typing import Any
 import numpy as np
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
+from omni.core.tracks import TrackData
 from omni.errors import OmniError, reject_options
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import make_folder, read_json, refuse_folder, replacing, unwritable
+from omni.runtime.files import atomic_path, make_folder, make_write_error, read_json, reject_folder
 
-__all__ = ["FORMATS", "check_replaceable", "chosen_format", "save_tracks", "track_names"]
+__all__ = ["FORMATS", "check_replaceable", "find_format", "save_tracks", "default_track_names"]
 
-Write = Callable[[Tracks, Sequence[str], Path], None]
+Write = Callable[[TrackData, Sequence[str], Path], None]
 
 ENTRY_POINTS = "omni.tracks"
 """Group in which installed packages offer formats: a name, and a function `write(tracks, names,
@@ -131,7 +131,7 @@ by the default of bpy.types.MovieClip.frame_start, and in deeplabcut.utils.auxfu
 """
 
 
-def chosen_format(path: Path, name: str = "") -> Format:
+def find_format(path: Path, name: str = "") -> Format:
     """The format of a file, by its name or its extension.
 
     Other packages are imported only where no format of ours fits.
@@ -185,7 +185,7 @@ def check_replaceable(path: Path, format: str = "") -> None:
         OmniError: The path is a folder, other than a Zarr store that holds only what omni wrote.
     """
     if (format or path.suffix.lower()[1:]) != "zarr":
-        return refuse_folder(path)
+        return reject_folder(path)
     try:
         arrays = "|".join(
             map(re.escape, read_json(path / "zarr.json")["attributes"]["omni_arrays"])
@@ -202,7 +202,7 @@ def check_replaceable(path: Path, format: str = "") -> None:
             )
 
 
-def track_names(tracks: Tracks) -> list[str]:
+def default_track_names(tracks: TrackData) -> list[str]:
     """Names of tracks that were given none."""
     digits = len(str(max(0, len(tracks.tracks) - 1)))
     return [f"track_{index:0{digits}d}" for index in range(len(tracks.tracks))]
@@ -210,7 +210,7 @@ def track_names(tracks: Tracks) -> list[str]:
 
 @validate_arguments
 def save_tracks(
-    tracks: Tracks,
+    tracks: TrackData,
     path: Path | str,
     format: str = "",
     names: Sequence[str] | None = None,
@@ -242,7 +242,7 @@ def save_tracks(
     path = Path(path)
     if tracks.output_guard is not None:
         tracks.output_guard(path)
-    chosen = chosen_format(path, format)
+    chosen = find_format(path, format)
     chosen.check_options(
         fps,
         max_sigma,
@@ -251,7 +251,7 @@ def save_tracks(
         images=images,
         visible_only=visible_only,
     )
-    write, names = chosen.writer(), track_names(tracks) if names is None else list(names)
+    write, names = chosen.writer(), default_track_names(tracks) if names is None else list(names)
     if len(names) != len(tracks.tracks):
         raise OmniError(f"there are {len(names)} names for {len(tracks.tracks)} tracks")
     if max_sigma is not None:
@@ -266,17 +266,17 @@ def save_tracks(
     if chosen.decoded:
         timeline = replace(timeline, numbers=timeline.positions, first=0)
     first = chosen.first if first_frame is None else first_frame
-    timeline = timeline if first is None else timeline.numbered(first)
+    timeline = timeline if first is None else timeline.renumber(first)
     texts = (_readable(np.asarray(text, str)) for text in (timeline.names, names))
     files, names = next(texts), next(texts).tolist()
     tracks = replace(tracks, timeline=replace(timeline, names=files))
     check_replaceable(path, format)
     make_folder(path.parent)
     try:
-        with replacing(path) as temporary:
+        with atomic_path(path) as temporary:
             write(tracks, names, temporary)
     except OSError as error:
-        raise unwritable(path, error) from None
+        raise make_write_error(path, error) from None
 
 
 def _readable(names: np.ndarray) -> np.ndarray:
@@ -287,13 +287,13 @@ def _readable(names: np.ndarray) -> np.ndarray:
     )
 
 
-def _with_names(tracks: Tracks, folder: Path) -> Timeline:
+def _with_names(tracks: TrackData, folder: Path) -> Timeline:
     """The timeline with the names of a folder's pictures, one for each frame of the footage."""
-    from omni.io.video.images import image_size, list_images
+    from omni.io.images.reading import list_images, read_image_size
     from omni.io.video.source import check_size
 
     files, timeline = list_images(folder), tracks.timeline
-    check_size(f"{files[0]}", image_size(files[0]), tracks.size)
+    check_size(f"{files[0]}", read_image_size(files[0]), tracks.size)
     # FFmpeg repeats a picture where the recording has lost a frame, other programs do not.
     is_counted = len(files) == timeline.positions.max() + 1
     places = timeline.positions if is_counted else timeline.numbers - timeline.first

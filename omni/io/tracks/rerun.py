@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import rerun as rr
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import frame_numbers
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
@@ -15,9 +15,9 @@ _TRAIL = 12
 """Frames."""
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Entities `video/points` and `video/trails`; hidden points are left out."""
-    numbers = frame_numbers(tracks).tolist()
+    numbers = require_integer_frames(tracks).tolist()
     recording = rr.RecordingStream("omni")
     recording.save(path)
     ids, labels = np.arange(len(names), dtype=np.uint16), list(names)

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import Tracks
+from omni.core.tracks import TrackData
 
 __all__ = ["write"]
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Without the video, which TAP-Vid's own files hold as well."""
     height, width = tracks.size
     points = (tracks.tracks / np.array([width, height])).astype(np.float32)

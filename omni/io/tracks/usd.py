@@ -9,13 +9,13 @@ from pathlib import Path
 import numpy as np
 from pxr import Sdf, Usd, UsdGeom, Vt
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import facts
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import build_metadata
 
 __all__ = ["write"]
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Hidden points have width 0, and `visible` as a primvar."""
     stage = Usd.Stage.CreateNew(str(path))
     numbers = tracks.timeline.numbers.tolist()  # time codes may be fractional
@@ -28,7 +28,9 @@ def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
     UsdGeom.SetStageUpAxis(stage, UsdGeom.Tokens.y)
     cloud = UsdGeom.Points.Define(stage, "/omni/tracks")
     stage.SetDefaultPrim(stage.GetPrimAtPath("/omni"))
-    cloud.GetPrim().SetCustomData({name: str(value) for name, value in facts(tracks).items()})
+    cloud.GetPrim().SetCustomData(
+        {name: str(value) for name, value in build_metadata(tracks).items()}
+    )
     cloud.CreateIdsAttr(Vt.Int64Array(range(len(names))))
     primvars = UsdGeom.PrimvarsAPI(cloud)
     labels = primvars.CreatePrimvar("name", Sdf.ValueTypeNames.StringArray, UsdGeom.Tokens.vertex)

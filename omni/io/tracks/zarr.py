@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import zarr
 
-from omni.core.tracks import Tracks
-from omni.io.tracks.metadata import facts
+from omni.core.tracks import TrackData
+from omni.io.tracks.metadata import build_metadata
 
 __all__ = ["write"]
 
@@ -15,13 +15,13 @@ _CHUNK = 1 << 20
 """Positions in a chunk."""
 
 
-def write(tracks: Tracks, names: Sequence[str], path: Path) -> None:
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """The arrays of our own `.npz`, with their dimensions named."""
     group = zarr.open_group(str(path), mode="w")
-    group.attrs.update(facts(tracks))
+    group.attrs.update(build_metadata(tracks))
     count = tracks.tracks.shape[1]
     timeline, together = tracks.timeline, max(1, _CHUNK // max(1, count))
-    arrays = tracks.labelled()
+    arrays = tracks.to_labeled_arrays()
     arrays["name"] = ("track",), np.asarray(names, object)
     arrays["file"] = ("time",), timeline.names.astype(object)
     group.attrs["omni_arrays"] = list(arrays)  # what a later export may delete

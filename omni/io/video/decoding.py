@@ -19,7 +19,7 @@ from av.video.stream import VideoStream
 
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.io.video.display import Display
+from omni.io.images.display import Display
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties
 from omni.runtime.memory import available_memory, require_memory
@@ -388,7 +388,7 @@ def _clock(stamps: _Stamps, unit: float, declared: float) -> Timeline:
     # Roundings of consecutive intervals cancel; each one that is left out may add a unit.
     rounding = (1 + len(intervals) - len(measured)) * unit * rate / max(1, len(measured))
     rate = declared if math.isclose(declared, rate, rel_tol=0.01 + rounding) else rate or declared
-    counted = Timeline.counting(count, rate or math.nan)
+    counted = Timeline.uniform(count, rate or math.nan)
     if len(usual):
         steps = np.maximum(1, np.rint(intervals * rate))
         counted = replace(counted, numbers=np.concatenate([[0], np.cumsum(steps)]))

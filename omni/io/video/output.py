@@ -10,18 +10,18 @@ from typing import Literal
 import numpy as np
 
 from omni.errors import OmniError
+from omni.io.images.display import Display
+from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.numbering import format_frame_path, warn_about_leftovers
+from omni.io.images.reading import IMAGE_SUFFIXES, is_premultiplied
+from omni.io.images.transfer import HDR_TRANSFERS, compress_highlights, from_linear, to_linear
+from omni.io.images.writing import describe_header, write_image
 from omni.io.video.audio import AudioTrack, Excerpt, plan_audio
 from omni.io.video.decoding import VideoFacts, decode_frames
-from omni.io.video.display import Display
 from omni.io.video.encoders import CONTAINERS, adapt_properties, candidate_codecs
-from omni.io.video.images import SUFFIXES, is_premultiplied
-from omni.io.video.levels import in_type, white_of
-from omni.io.video.numbering import numbered_name, warn_about_leftovers
 from omni.io.video.pixels import BT709, PixelFormat
-from omni.io.video.plates import describe_header, write_image
 from omni.io.video.properties import StreamProperties, shift_timecode
 from omni.io.video.source import VideoSource
-from omni.io.video.transfer import HDR_TRANSFERS, compress_highlights, from_linear, to_linear
 from omni.io.video.writing import VideoWriter
 from omni.runtime.files import make_folder
 
@@ -51,11 +51,11 @@ def check_output_format(
             `alpha`, or contradicts `codec` or `crf`.
     """
     suffix = path.suffix.lower()
-    if still and suffix not in SUFFIXES:
+    if still and suffix not in IMAGE_SUFFIXES:
         raise OmniError(f"{path}: one frame is written as .png, .exr, ...")
     if suffix in CONTAINERS:
         candidate_codecs(path, codec, crf, alpha)
-    elif not (still or (suffix in SUFFIXES and numbered_name(path, 0) != path)):
+    elif not (still or (suffix in IMAGE_SUFFIXES and format_frame_path(path, 0) != path)):
         videos = ", ".join(CONTAINERS)
         raise OmniError(f"{path}: frames are written as {videos} or NAME.####.png, .exr, ...")
     elif alpha and suffix not in _ALPHA_IMAGES:
@@ -73,7 +73,7 @@ class EditOutput:
         path: `.mp4`, `.mov`, `.mkv`, `.webm`, or `NAME.####.EXT` for one image per frame, numbered
             as in the source.
         source: the footage being edited.
-        content: what `write` receives, with colors in the values of `source.stored`.
+        content: what `write` receives, with colors in the values of `source.native_frames`.
             `edited`: (H, W, 3), aligned with the source, whose alpha is restored.
             `holes`: the same, with a fourth channel that is 0 where the output is transparent.
             `warped`: (H, W, 3), or (H, W, 4) with the warped alpha if the source has alpha.
@@ -102,7 +102,7 @@ class EditOutput:
         if still is not None:
             source = replace(source, frames=source.frames[still : still + 1])
         self._path, self._source, self._content, self._suffix = path, source, content, suffix
-        self._dtype = next(source.stored()).dtype
+        self._dtype = next(source.native_frames()).dtype
         first = source.files[0]
         self._premultiplied = first is not None and is_premultiplied(first)
         is_same_format = first is not None and first.suffix.lower() == suffix
@@ -139,30 +139,30 @@ class EditOutput:
         for number, image, like in zip(source.timeline.numbers, images, source.files, strict=True):
             image = image[..., 0] if self._pixels.layout == "gray" else image
             write_image(
-                numbered_name(self._path, number), image, like, premultiplied=self._premultiply
+                format_frame_path(self._path, number), image, like, premultiplied=self._premultiply
             )
         warn_about_leftovers(self._path, source.timeline.numbers)
 
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
         muxer = "matroska" if self._suffix == ".mkv" else self._suffix[1:]
-        source, facts = self._source, self._source.footage.facts
-        timeline = facts.timeline.read(source.frames) if facts else source.timeline
+        source, facts = self._source, self._source.media.facts
+        timeline = facts.timeline.select_range(source.frames) if facts else source.timeline
         seconds, step = timeline.seconds, source.frames.step
         if not (np.diff(seconds) > 0).all():
-            seconds = np.arange(len(source)) / timeline.played
-        seconds = np.append(seconds, seconds[-1] + 1 / timeline.played)
+            seconds = np.arange(len(source)) / timeline.playback_fps
+        seconds = np.append(seconds, seconds[-1] + 1 / timeline.playback_fps)
         audio: list[AudioTrack] = []
         if facts is None:
             seconds -= seconds[0]
         else:
-            rate = timeline.played * step
+            rate = timeline.playback_fps * step
             timecode = shift_timecode(target.timecode, round(seconds[0] * rate), rate, step)
             target = replace(target, timecode=timecode)
             seconds, excerpt = _cut(source, facts, seconds)
             audio, conversions = plan_audio(excerpt, muxer)
             notes += conversions
-        writer = VideoWriter(self._path, muxer, target, timeline.played, crf, seconds, audio)
+        writer = VideoWriter(self._path, muxer, target, timeline.playback_fps, crf, seconds, audio)
         writer.check()
         self._notes += notes
         return writer
@@ -173,7 +173,7 @@ class EditOutput:
             self._notes.append(f"reduced to {bits} bits")
         if self._stream.aspect != 1:
             self._notes.append("resampled to square pixels")
-        if (facts := self._source.footage.facts) and facts.has_audio:
+        if (facts := self._source.media.facts) and facts.has_audio:
             self._notes.append("images hold no audio")
         is_gray = pixels.layout == "gray" and self._suffix not in (".webp", ".hdr")
         alpha = pixels.alpha and self._suffix in _ALPHA_IMAGES
@@ -185,7 +185,7 @@ class EditOutput:
         is_linear, wants_linear = bool(levels and levels.linear), self._suffix in _LINEAR_IMAGES
         holds_float = wants_linear or (is_float and self._suffix in _FLOAT_IMAGES)
         self._output_dtype = np.dtype(np.float32) if holds_float else self._pixels.dtype
-        self._range = 0.0, float(white_of(self._dtype))
+        self._range = 0.0, float(white_level(self._dtype))
         loses_depth = not holds_float and (is_float or self._pixels.bits < self._stream.pixels.bits)
         dimmest, brightest = (bound * self._range[1] for bound in _VISIBLE_WHITE)
         if levels and loses_depth and not is_linear and not dimmest < levels.white < brightest:
@@ -205,8 +205,8 @@ class EditOutput:
     def _attach_alpha(self, frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
         """Yield frames whose alpha, if any, has the scale and the convention of the source."""
         restores = self._content in ("edited", "holes") and self._source.has_alpha
-        originals = self._source.stored_rgba() if restores else None
-        white = white_of(self._dtype)
+        originals = self._source.native_rgba_frames() if restores else None
+        white = white_level(self._dtype)
         for frame in frames:
             image = frame
             if self._content == "layer":
@@ -226,7 +226,7 @@ class EditOutput:
     def _convert(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame to the sample type, colors and alpha convention of the output."""
         # In a sequence of mixed depths, integer frames have their own scale.
-        scale = white_of(image.dtype if image.dtype.kind == "u" else self._dtype)
+        scale = white_level(image.dtype if image.dtype.kind == "u" else self._dtype)
         values = image.astype(np.float32) / scale
         colors, alpha = values[..., :3], values[..., 3:]
         wants_premultiplied = self._premultiply or not self._pixels.alpha
@@ -234,7 +234,7 @@ class EditOutput:
         reassociate = differs and alpha.any()
         if reassociate and self._premultiplied:
             colors = colors / np.where(alpha > 0, alpha, 1)
-        black, white = (bound / white_of(self._dtype) for bound in self._range)
+        black, white = (bound / white_level(self._dtype) for bound in self._range)
         colors = (colors - black) / (white - black)
         if self._decode:
             colors = to_linear(colors.clip(0, 1), self._stream.transfer, self._stream.primaries)
@@ -245,7 +245,7 @@ class EditOutput:
         values = np.dstack([colors, alpha]) if self._pixels.alpha else colors
         if self._dtype.kind == "f" and self._output_dtype.kind == "u":
             values = np.nan_to_num(values.clip(0, 1))
-        return in_type(values * white_of(self._output_dtype), self._output_dtype)
+        return saturate_cast(values * white_level(self._output_dtype), self._output_dtype)
 
     def _to_planes(
         self, images: Iterable[np.ndarray], target: StreamProperties
@@ -254,7 +254,7 @@ class EditOutput:
 
         Those samples skip the trip through RGB, which rounds and clips them.
         """
-        source, pixels, facts = self._source, target.pixels, self._source.footage.facts
+        source, pixels, facts = self._source, target.pixels, self._source.media.facts
         display = facts.display if facts else Display()
         is_alike = (pixels, target.size) == (self._stream.pixels, self._stream.size)
         reuses = facts is not None and is_alike and self._content == "edited"
@@ -272,13 +272,16 @@ class EditOutput:
 
 def _describe(source: VideoSource, dtype: np.dtype) -> StreamProperties:
     """Return the properties of a video file, or their equivalent for images."""
-    if source.footage.facts is not None:
-        return source.footage.facts.properties
+    if source.media.facts is not None:
+        return source.media.facts.properties
     if files := [file for file in source.files if file is not None]:
         is_gray = all(describe_header(file)[0] for file in files)
         extras = describe_header(files[0])[1]
     else:
-        is_gray, extras = all((frame == frame[..., :1]).all() for frame in source.stored()), ()
+        is_gray, extras = (
+            all((frame == frame[..., :1]).all() for frame in source.native_frames()),
+            (),
+        )
     pixels = PixelFormat("gray" if is_gray else "rgb", 8 if dtype == np.uint8 else 16)
     return StreamProperties(source.size, "", "", pixels, BT709, color_range=2, extras=extras)
 
@@ -290,6 +293,6 @@ def _cut(source: VideoSource, facts: VideoFacts, seconds: np.ndarray) -> tuple[n
     end = known[following] if following < len(known) else seconds[-1]
     seconds = facts.first_seconds + np.append(seconds[:-1], end if end > 0 else seconds[-1])
     origin = float(seconds[0] if frames.start else min(facts.origin_seconds, seconds[0]))
-    stops_early = following < len(known) or source.footage.is_cut
+    stops_early = following < len(known) or source.media.is_cut
     end = float(seconds[-1] - origin) if stops_early else math.inf
     return seconds - origin, Excerpt(source.path, origin, frames.start > 0, end)

@@ -12,7 +12,7 @@ import av
 import cv2
 import numpy as np
 
-from omni.io.video.levels import in_type, white_of
+from omni.io.images.levels import saturate_cast, white_level
 
 __all__ = ["BT709", "PixelFormat", "frame_to_image"]
 
@@ -114,16 +114,18 @@ class PixelFormat:
             cv2.resize(plane, None, fx=x, fy=y, interpolation=cv2.INTER_NEAREST)[:height, :width]
             for plane in colors[1:]
         ]
-        white = white_of(self.dtype)
+        white = white_level(self.dtype)
         inverse = np.linalg.inv(np.vstack([self._from_rgb(), [0, 0, 0, 1]]))[:3]
         image = cv2.transform(cv2.merge(colors), inverse * white)
         if not self.alpha:
             return image
-        return np.dstack([image, in_type(planes[3] * (white / (2**self.bits - 1)), self.dtype)])
+        return np.dstack(
+            [image, saturate_cast(planes[3] * (white / (2**self.bits - 1)), self.dtype)]
+        )
 
     def to_planes(self, image: np.ndarray) -> list[np.ndarray]:
         """Convert RGB(A) (H, W, 3 or 4) of any type to planes."""
-        values, top = image.astype(np.float32) / white_of(image.dtype), 2**self.bits - 1
+        values, top = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
         planes = list(cv2.split(cv2.transform(values[..., :3], self._from_rgb())))
         (height, width), (x, y) = image.shape[:2], self.chroma_steps
         for index in 1, 2:

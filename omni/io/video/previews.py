@@ -7,26 +7,27 @@ import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.io.video.numbering import numbered_name, warn_about_leftovers
+from omni.io.images.encoding import write_png
+from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.video.writing import write_video
-from omni.runtime.files import make_folder, replacing, unwritable
-from omni.runtime.progress import progress_bar, watched
+from omni.runtime.files import atomic_path, make_folder, make_write_error
+from omni.runtime.progress import progress_bar, with_progress
 
-__all__ = ["check_pictures", "write_pictures"]
+__all__ = ["check_preview_path", "write_preview"]
 
 
-def check_pictures(path: Path) -> None:
-    """Raise where `write_pictures` could not write a file of this name.
+def check_preview_path(path: Path) -> None:
+    """Raise where `write_preview` could not write a file of this name.
 
     Raises:
         OmniError: it has another extension, or a PNG no place for the number.
     """
-    numbered = path.suffix.lower() == ".png" and numbered_name(path, 0) != path
+    numbered = path.suffix.lower() == ".png" and format_frame_path(path, 0) != path
     if path.suffix.lower() not in (".mp4", ".gif", ".webp") and not numbered:
         raise OmniError(f"{path}: pictures are written as .mp4, .gif, .webp or NAME.####.png")
 
 
-def write_pictures(
+def write_preview(
     path: Path, pictures: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None = None
 ) -> None:
     """Write pictures (h, w, 3) uint8 RGB by the extension of a file.
@@ -40,10 +41,10 @@ def write_pictures(
     Raises:
         OmniError: another extension, or it cannot be written.
     """
-    check_pictures(path)
+    check_preview_path(path)
     make_folder(path.parent)
     with progress_bar(path.name, None if numbers is None else len(numbers), unit="frames") as bar:
-        _write(path, watched(pictures, bar.update), fps, numbers)
+        _write(path, with_progress(pictures, bar.update), fps, numbers)
 
 
 def _write(
@@ -58,15 +59,14 @@ def _write(
         ends = np.rint(np.arange(len(others) + 2) * 100 / fps)
         pause = (10 * np.diff(ends)).astype(int).tolist()
         try:
-            with replacing(path) as temporary:
+            with atomic_path(path) as temporary:
                 first.save(temporary, save_all=True, append_images=others, duration=pause, loop=0)
         except OSError as error:
-            raise unwritable(path, error) from None
+            raise make_write_error(path, error) from None
     else:
         written = []
         for index, picture in enumerate(pictures):
             number = index if numbers is None else numbers[index]
-            with replacing(numbered_name(path, number)) as temporary:
-                Image.fromarray(picture).save(temporary)
+            write_png(format_frame_path(path, number), picture)
             written.append(number)
         warn_about_leftovers(path, written)

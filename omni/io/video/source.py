@@ -20,23 +20,23 @@ import cv2
 import numpy as np
 
 from omni.config import DataConfig
+from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.geometry.coords import Region, processing_size
-from omni.io.video.decoding import VideoFacts, decode_images, probe
-from omni.io.video.display import opaque
-from omni.io.video.images import (
-    SUFFIXES,
-    image_rate,
-    image_size,
+from omni.geometry.coords import processing_size
+from omni.io.images.display import opaque
+from omni.io.images.levels import Levels, contrast_lut, reduce_to_8bit, white_level
+from omni.io.images.numbering import list_sequence_files, parse_frame_numbers
+from omni.io.images.reading import (
+    IMAGE_SUFFIXES,
     list_images,
-    one_sequence,
     read_image,
+    read_image_fps,
+    read_image_size,
     read_rgba,
+    require_single_sequence,
 )
-from omni.io.video.levels import Levels, full_range, legible, white_of
-from omni.io.video.numbering import frame_numbers, sequence_files
-from omni.io.video.stacks import (
+from omni.io.images.stacks import (
     animation_seconds,
     array_shape,
     read_animation,
@@ -45,8 +45,9 @@ from omni.io.video.stacks import (
     tiff_rate,
     tiff_shape,
 )
+from omni.io.video.decoding import VideoFacts, decode_images, probe
 
-__all__ = ["VideoSource", "check_size", "expand", "open_footage", "open_video"]
+__all__ = ["VideoSource", "check_size", "expand_video_glob", "open_configured_video", "open_video"]
 
 _ANIMATED = (".avif", ".png", ".webp")
 _LINEAR = {".exr", ".hdr"}
@@ -102,30 +103,30 @@ class VideoSource:
         fingerprint: hash of content and selection; survives moving and touching the file.
         levels: how more than 8 bits are shown; None where files have 8.
         curve: (256,) uint8 that frames go through, None without.
-        part: x, y, width and height of what is processed, pixels; None: the whole frames.
+        crop: x, y, width and height of what is processed, pixels; None: the whole frames.
     """
 
-    footage: _Footage
+    media: _Footage
     size: tuple[int, int]
     frames: range
     fingerprint: str
     levels: Levels | None
     curve: np.ndarray | None = None
-    part: tuple[int, int, int, int] | None = None
+    crop: tuple[int, int, int, int] | None = None
 
     def region(self, short_side: int) -> Region:
         """The part that is processed, at the size that `processing_size` gives it."""
-        x, y, width, height = self.part or (0, 0, *self.size[::-1])
+        x, y, width, height = self.crop or (0, 0, *self.size[::-1])
         size = processing_size((height, width), short_side)
         return Region(self.size, (x, y), (height, width), size)
 
     @property
     def path(self) -> Path:
         """The file, folder or pattern."""
-        return self.footage.path
+        return self.media.path
 
     @property
-    def place(self) -> str:
+    def path_hash(self) -> str:
         """Hash of where the footage lies: it tells two files of one name apart, and no secrets."""
         return hashlib.sha256(os.fsencode(self.path.absolute())).hexdigest()[:16]
 
@@ -137,7 +138,7 @@ class VideoSource:
     @property
     def timeline(self) -> Timeline:
         """How the footage counts the selected frames."""
-        return self.footage.timeline.read(self.frames)
+        return self.media.timeline.select_range(self.frames)
 
     def __len__(self) -> int:
         return len(self.frames)
@@ -150,36 +151,36 @@ class VideoSource:
         """
         count = 0
         numbers = self.timeline.numbers
-        for number, image in zip(numbers, self.footage.read(self.frames), strict=False):
+        for number, image in zip(numbers, self.media.read(self.frames), strict=False):
             check_size(f"{self.path}: frame {number:g}", image.shape[:2], self.size)
             count += 1
-            yield self.show(image)
+            yield self.to_uint8(image)
         if count != len(self):
             raise OmniError(f"{self.path} changed while it was read: run the command again")
 
     @property
     def files(self) -> list[Path | None]:
         """The file of each selected frame of a sequence; None for others."""
-        if not self.footage.is_sequence:
+        if not self.media.is_sequence:
             return [None] * len(self.frames)
-        return [self.footage.files[position] for position in self.frames]
+        return [self.media.files[position] for position in self.frames]
 
     @property
     def has_alpha(self) -> bool:
         """Whether the video file or the first selected image has an alpha channel."""
-        if self.footage.facts is not None:
-            return self.footage.facts.properties.pixels.alpha
+        if self.media.facts is not None:
+            return self.media.facts.properties.pixels.alpha
         first = self.files[0]
         return first is not None and read_rgba(first) is not None
 
-    def stored_rgba(self) -> Iterator[np.ndarray]:
+    def native_rgba_frames(self) -> Iterator[np.ndarray]:
         """Yield the frames (H, W, 4) of a source with alpha, including transparent colors."""
-        if self.footage.facts is not None:
+        if self.media.facts is not None:
             yield from decode_images(self.path, self.frames)
         for file in filter(None, self.files):
             if (image := read_rgba(file)) is None:
                 colors = read_image(file)
-                image = np.dstack([colors, np.full_like(colors[..., 0], white_of(colors.dtype))])
+                image = np.dstack([colors, np.full_like(colors[..., 0], white_level(colors.dtype))])
             yield image
 
     def split_alpha(self) -> tuple["VideoSource", "VideoSource"]:
@@ -187,31 +188,31 @@ class VideoSource:
 
         def select(channels: list[int]) -> VideoSource:
             def read(frames: range) -> Iterator[np.ndarray]:
-                images = replace(self, frames=frames).stored_rgba()
+                images = replace(self, frames=frames).native_rgba_frames()
                 return (image.take(channels, axis=2) for image in images)
 
-            return replace(self, footage=replace(self.footage, read=read))
+            return replace(self, media=replace(self.media, read=read))
 
         return select([0, 1, 2]), select([3, 3, 3])
 
-    def stored(self) -> Iterator[np.ndarray]:
+    def native_frames(self) -> Iterator[np.ndarray]:
         """The selected frames `(H, W, 3)` in the values of the files: uint8, uint16 or float32.
 
         Raises:
             OmniError: as by iteration.
         """
-        return self.footage.read(self.frames)
+        return self.media.read(self.frames)
 
-    def show(self, image: np.ndarray) -> np.ndarray:
+    def to_uint8(self, image: np.ndarray) -> np.ndarray:
         """A frame of `stored` as uint8, as iteration gives it."""
-        shown = full_range(image) if self.levels is None else self.levels.show(image)
+        shown = reduce_to_8bit(image) if self.levels is None else self.levels.show(image)
         return shown if self.curve is None else cv2.LUT(shown, self.curve)
 
-    def store(self, image: np.ndarray, like: np.ndarray) -> np.ndarray:
+    def to_native(self, image: np.ndarray, like: np.ndarray) -> np.ndarray:
         """A picture (H, W, 3) as float32 in the values of a frame `like` of `stored`."""
         if image.dtype == like.dtype:
             return image.astype(np.float32)
-        shown = full_range(image) if image.dtype == np.uint16 else image
+        shown = reduce_to_8bit(image) if image.dtype == np.uint16 else image
         if shown.dtype != np.uint8:
             shown = np.rint(shown.clip(0, 1) * 255).astype(np.uint8)
         if self.levels is not None:
@@ -220,12 +221,12 @@ class VideoSource:
 
     def with_all_frames(self) -> "VideoSource":
         """The same selection, with footage that also has the frames after `stop`."""
-        return replace(self, footage=_find(self.path, 0)) if self.footage.is_cut else self
+        return replace(self, media=_find(self.path, 0)) if self.media.is_cut else self
 
-    def legible(self) -> "VideoSource":
+    def contrast_enhanced(self) -> "VideoSource":
         """The same video, lightened or with more contrast where it needs that to be followed."""
         some = self.frames[:: -(-len(self.frames) // _LEVEL_FRAMES)]
-        curve = legible(map(self.show, self.footage.read(some)))
+        curve = contrast_lut(map(self.to_uint8, self.media.read(some)))
         if curve is not None:
             _log.info("%s is dark or dull: it is followed with more contrast", self.path)
         return replace(self, curve=curve)
@@ -283,7 +284,7 @@ def open_video(
     return replace(source, fingerprint=fingerprint, levels=levels)
 
 
-def open_footage(path: Path | str, data: DataConfig) -> VideoSource:
+def open_configured_video(path: Path | str, data: DataConfig) -> VideoSource:
     """Open a video as settings say that it is read; see `open_video`.
 
     Raises:
@@ -300,7 +301,7 @@ def open_footage(path: Path | str, data: DataConfig) -> VideoSource:
             f"the region {data.region} does not lie in the frames of {path}, which have "
             f"{source.size[1]}x{source.size[0]} pixels"
         )
-    return replace(source, part=part)
+    return replace(source, crop=part)
 
 
 def parse_region(text: str) -> tuple[int, int, int, int]:
@@ -319,13 +320,13 @@ def parse_region(text: str) -> tuple[int, int, int, int]:
     return left, top, width, height
 
 
-def expand(video: Path) -> list[Path]:
+def expand_video_glob(video: Path) -> list[Path]:
     """The videos that a pattern such as `*.mp4` names: `cmd.exe` leaves it to programs.
 
     Pictures are the frames of one video, whose pattern stays, as does anything that is no pattern.
     """
     found = [] if video.exists() else [Path(name) for name in sorted(glob.glob(str(video)))]
-    if all(path.suffix.lower() in SUFFIXES and path.is_file() for path in found):
+    if all(path.suffix.lower() in IMAGE_SUFFIXES and path.is_file() for path in found):
         return [video]
     return found
 
@@ -335,8 +336,8 @@ def _find(path: Path, stop: int) -> _Footage:
     if path.is_dir():
         return _sequence(path, list_images(path))
     if not path.exists():
-        if files := sequence_files(path):
-            return _sequence(path, one_sequence(files, path))
+        if files := list_sequence_files(path):
+            return _sequence(path, require_single_sequence(files, path))
         raise OmniError(
             f"{path} does not exist: give a video file, a folder of frames, or a pattern such as "
             "plate.####.exr"
@@ -350,7 +351,7 @@ def _find(path: Path, stop: int) -> _Footage:
         return _stack(path, *tiff_shape(path), tiff_rate(path), read_tiff)
     if suffix in _ANIMATED and len(seconds := animation_seconds(path)) > 1:
         return _animation(path, seconds)
-    if suffix in SUFFIXES:
+    if suffix in IMAGE_SUFFIXES:
         raise OmniError(
             f"{path} is a single image: give its folder, or a pattern such as "
             f"{path.with_name(path.stem.rstrip('0123456789') + '####' + path.suffix)}"
@@ -369,7 +370,7 @@ def _find(path: Path, stop: int) -> _Footage:
 
 
 def _sequence(path: Path, files: list[Path]) -> _Footage:
-    numbers = frame_numbers([file.stem for file in files])
+    numbers = parse_frame_numbers([file.stem for file in files])
     if numbers is None or len(set(numbers)) < len(numbers):
         numbers = list(range(len(files)))
     elif numbers[-1] - numbers[0] >= len(numbers):
@@ -383,8 +384,8 @@ def _sequence(path: Path, files: list[Path]) -> _Footage:
     def read(frames: range) -> Iterator[np.ndarray]:
         return (read_image(files[position]) for position in frames)
 
-    timeline = Timeline.of_files(numbers, [file.name for file in files])
-    return _Footage(path, None, timeline.with_rate(image_rate(files[0])), read, files)
+    timeline = Timeline.from_files(numbers, [file.name for file in files])
+    return _Footage(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
 
 
 def _stack(
@@ -394,13 +395,13 @@ def _stack(
     fps: float,
     read_from: Callable[[Path, range], Iterator[np.ndarray]],
 ) -> _Footage:
-    timeline = Timeline.counting(count, fps)
+    timeline = Timeline.uniform(count, fps)
     return _Footage(path, size, timeline, lambda frames: read_from(path, frames), [path])
 
 
 def _animation(path: Path, seconds: np.ndarray) -> _Footage:
     first = next(read_animation(path, [0]))
-    timeline = Timeline.counting(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
+    timeline = Timeline.uniform(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
     timeline = replace(timeline, seconds=seconds if seconds[-1] else timeline.seconds)
     size = first.shape[:2]
     return _Footage(path, size, timeline, lambda frames: read_animation(path, frames), [path])
@@ -451,10 +452,10 @@ def check_size(what: str, size: tuple[int, ...], expected: tuple[int, int]) -> N
 
 
 def _common_size(footage: _Footage, frames: range) -> tuple[int, int]:
-    size = image_size(footage.files[frames[0]])
+    size = read_image_size(footage.files[frames[0]])
     for position in frames:
         file = footage.files[position]
-        check_size(f"{footage.path}: frame {file.name}", image_size(file), size)
+        check_size(f"{footage.path}: frame {file.name}", read_image_size(file), size)
     return size
 
 
@@ -474,7 +475,7 @@ def _fingerprint(footage: _Footage, frames: range) -> str:
 
 def _levels(source: VideoSource, colorspace: str) -> Levels | None:
     """Levels of a clip whose first frame has more than 8 bits, from frames all over it."""
-    footage, frames = source.footage, source.frames
+    footage, frames = source.media, source.frames
     if (
         footage.facts
         and footage.facts.properties.pixels.layout != "gray"

@@ -21,7 +21,7 @@ from omni.io.video.audio import AudioTrack
 from omni.io.video.encoders import encoder_settings
 from omni.io.video.properties import StreamProperties
 from omni.io.video.source import check_size, open_video
-from omni.runtime.files import make_folder, replacing
+from omni.runtime.files import atomic_path, make_folder
 
 __all__ = ["VideoWriter", "check_codecs", "write_video"]
 
@@ -80,7 +80,7 @@ class VideoWriter:
             options = {"movflags": "+faststart", "movie_timescale": "48000"}
         try:
             with (
-                replacing(path) as file,
+                atomic_path(path) as file,
                 av.open(str(file.absolute()), "w", self.muxer, container_options=options) as output,
             ):
                 output.metadata.update(self.target.metadata)

@@ -14,10 +14,10 @@ from typing import Self
 
 import numpy as np
 
-from omni.core.records import Rows
-from omni.geometry.affine_motion import Camera
-from omni.geometry.coords import REFERENCE_SIDE, as_complex, turned
-from omni.geometry.frame_weights import frame_weights, frames_since
+from omni.core.records import ArrayRecord
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex, rotate_and_scale
+from omni.geometry.frame_weights import frame_weights, weighted_time_offsets
 from omni.tracking.chaining import LOOSE, STRICT, UNVERIFIED, Chains
 from omni.tracking.fusion import FieldEstimate, bridged_path
 from omni.tracking.gaps import frames_away
@@ -64,7 +64,7 @@ FAR = 20.0
 
 
 @dataclass
-class Tracked(Rows):
+class Tracked(ArrayRecord):
     """Tracks whose points may take others along.
 
     Attributes:
@@ -77,9 +77,11 @@ class Tracked(Rows):
     evidence: np.ndarray
 
     @classmethod
-    def of_chains(cls, chains: Chains, camera: Camera, field: FieldEstimate | None = None) -> Self:
+    def of_chains(
+        cls, chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
+    ) -> Self:
         """Chains of flows, whose gaps are bridged; the arguments are those of `bridged_path`."""
-        level, scale = chains.level.T, REFERENCE_SIDE / min(camera.size)
+        level, scale = chains.level.T, REFERENCE_SIDE_PX / min(camera.size)
         strict, known = level == STRICT, level >= LOOSE
         sigma, error = _log_length(
             np.where(known, [chains.sigma.T, chains.error.T], np.inf) * scale
@@ -90,11 +92,21 @@ class Tracked(Rows):
         return cls(bridged_path(chains, camera, field), evidence)
 
     @classmethod
-    def of_selected(cls, xy: np.ndarray, confidence: np.ndarray, size: tuple[int, int]) -> Self:
-        """Tracks (U, T, 2) and their `Selection.confidence`, in frames of `size` (h, w)."""
-        trust, visibility, sigma = confidence
-        error = _log_length(sigma * (REFERENCE_SIDE / min(size)))
-        values = trust, visibility, 1, error, error, _log_away(trust > 0.5), 1 - visibility, 0, 0
+    def of_selected(cls, xy: np.ndarray, quality: np.ndarray, size: tuple[int, int]) -> Self:
+        """Tracks (U, T, 2) and their `Selection.quality`, in frames of `size` (h, w)."""
+        confidence, visibility, sigma = quality
+        error = _log_length(sigma * (REFERENCE_SIDE_PX / min(size)))
+        values = (
+            confidence,
+            visibility,
+            1,
+            error,
+            error,
+            _log_away(confidence > 0.5),
+            1 - visibility,
+            0,
+            0,
+        )
         return cls(xy, np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32))
 
 
@@ -151,7 +163,7 @@ def gather_candidates(
             the offset to a neighbour turns and scales.
     """
     camera, shots = structures.motion, structures.shots
-    count, scale = len(frames), min(camera.size) / REFERENCE_SIDE
+    count, scale = len(frames), min(camera.size) / REFERENCE_SIDE_PX
     alone = [(OWN, own.xy, own.evidence)]
     if source == NODE:
         unknown = np.zeros_like(own.evidence)
@@ -166,10 +178,12 @@ def gather_candidates(
             alone.append((FIELD, field.xy, seen))
     sources, xy, evidence = zip(*alone, strict=True)
     places, about = (values[around.index].swapaxes(1, 2) for values in (nodes.xy, nodes.evidence))
-    offset = camera.offsets(around.offset, frames)
+    offset = camera.propagate_offsets(around.offset, frames)
     known = (about[..., 1] > 0.5) & around.valid[:, None]
     turn = common_turn(places, known, offset, scale)
-    every = np.concatenate([np.stack(xy, 2), places - turned(offset, turn)], 2, dtype=np.float32)
+    every = np.concatenate(
+        [np.stack(xy, 2), places - rotate_and_scale(offset, turn)], 2, dtype=np.float32
+    )
     weights = frame_weights(every, camera.size) * (shots == shots[frames, None])
     nothing = np.zeros((count, len(alone), 2), np.float32)
     return Candidates(
@@ -180,7 +194,7 @@ def gather_candidates(
         offset=np.concatenate([nothing, around.offset], 1),
         contrast=np.concatenate([nothing, around.contrast], 1),
         turn=turn,
-        weights=weights * (np.abs(frames_since(weights, frames)) <= HORIZON),
+        weights=weights * (np.abs(weighted_time_offsets(weights, frames)) <= HORIZON),
         frames=frames,
         scale=scale,
     )

@@ -13,7 +13,7 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import length
-from omni.geometry.frame_weights import frames_since
+from omni.geometry.frame_weights import weighted_time_offsets
 from omni.tracking.appearance import differences, distinctness
 from omni.tracking.selection.candidates import FAR, FIELD, OWN, SOURCES, Candidates
 
@@ -31,7 +31,7 @@ def candidate_features(candidates: Candidates, video: np.ndarray) -> torch.Tenso
     apart = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, FAR)
     known, share = trusted * weights, weights / weights.sum(1, keepdims=True)
     along = np.einsum("ntk,nt->nk", apart, known) / (known.sum(1)[:, None] + 1)
-    since = frames_since(weights, frames)
+    since = weighted_time_offsets(weights, frames)
     counted = np.where(weights > 0, since, np.inf)
     diverged = [
         np.maximum(*(apart[points, np.abs(counted - step).argmin(1)] for step in (-gap, gap)))

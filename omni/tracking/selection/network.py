@@ -5,7 +5,7 @@ candidate is encoded by the same layers. Then it hears the others: codes are ave
 candidates at nearby positions, each with a weight that the network gives it, and how much of that
 weight lies near is the support for a position. Then it sees the other frames of its track, above
 all those between the query and this one. At last it is scored in view of all. For the position
-selected the network predicts P(visible), the trust P(visible and within 6 px), and log sigma. The
+selected the network predicts P(visible), the confidence P(visible and within 6 px), and log sigma. The
 scores are of single frames; `omni.tracking.fusion.smoothed_path` joins the positions selected to
 tracks.
 
@@ -29,13 +29,13 @@ from safetensors.torch import load_file
 from scipy.ndimage import median_filter
 from torch import Tensor, nn
 
-from omni.core.records import Rows
+from omni.core.records import ArrayRecord
 from omni.geometry.coords import length
 from omni.geometry.robust import gaussian
 from omni.tracking.selection.candidates import OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 
-__all__ = ["WEIGHTS", "Selection", "SelectionNetwork", "trained_network"]
+__all__ = ["SELECTOR_WEIGHTS_PATH", "Selection", "SelectionNetwork", "trained_network"]
 
 AVERAGING_RADIUS = 4.0
 """Pixels, at a short side of 256, within which candidates are averaged with the best one: the mean
@@ -64,40 +64,40 @@ CHANNELS = 16
 WINDOW, SPACINGS = 5, (1, 4)
 """Frames that one convolution along time reads, and the frames between them."""
 
-WEIGHTS = Path(__file__).with_name("network.safetensors")
+SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
 
 
 @dataclass
-class Selection(Rows):
+class Selection(ArrayRecord):
     """The selected positions of N points in T frames and their predicted confidence.
 
     Attributes:
         xy: (N, T, 2) float32 processing pixels.
-        trust: (N, T) probability that the point is visible and the position within 6 px.
+        confidence: (N, T) probability that the point is visible and the position within 6 px.
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 numbers of the best and the second best candidate's SOURCES.
     """
 
     xy: np.ndarray
-    trust: np.ndarray
+    confidence: np.ndarray
     visibility: np.ndarray
     sigma: np.ndarray
     source: np.ndarray
 
     @property
-    def confidence(self) -> np.ndarray:
-        """(3, N, T) trust, visibility and sigma."""
-        return np.stack([self.trust, self.visibility, self.sigma])
+    def quality(self) -> np.ndarray:
+        """(3, N, T) confidence, visibility and sigma."""
+        return np.stack([self.confidence, self.visibility, self.sigma])
 
     @property
     def visible(self) -> np.ndarray:
-        """(N, T) bool, as users see it: the median over three frames of trust exceeds
+        """(N, T) bool, as users see it: the median over three frames of confidence exceeds
         TRUST_THRESHOLD, or that of visibility SURE.
         """
-        both = np.stack([self.trust, self.visibility])
-        trust, visibility = median_filter(both, (1, 1, FLICKER), mode="nearest")
-        return (trust > TRUST_THRESHOLD) | (visibility > SURE)
+        both = np.stack([self.confidence, self.visibility])
+        confidence, visibility = median_filter(both, (1, 1, FLICKER), mode="nearest")
+        return (confidence > TRUST_THRESHOLD) | (visibility > SURE)
 
     def update(self, rows: np.ndarray, where: np.ndarray, other: "Selection") -> None:
         """Take over what another selection of some points, `rows` (n,), says `where` (n, T)."""
@@ -167,7 +167,7 @@ class SelectionNetwork(nn.Module):
             weights: (N, T) of the frames, in means and sums over time.
 
         Returns:
-            (N, T, K) scores, -inf where not valid, and (N, T, 3): logits of trust and of
+            (N, T, K) scores, -inf where not valid, and (N, T, 3): logits of confidence and of
             visibility, and log sigma in pixels at a short side of 256.
         """
         # Normalising the features is part of the first layer.
@@ -206,9 +206,9 @@ class SelectionNetwork(nn.Module):
         best = np.take_along_axis(xy, weight.argmax(-1)[..., None, None], axis=2)
         weight = weight * (length(xy - best) < AVERAGING_RADIUS * scale)
         mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
-        trust, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
+        confidence, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
         sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
-        return Selection(mean, trust, visibility, sigma, source.astype(np.uint8))
+        return Selection(mean, confidence, visibility, sigma, source.astype(np.uint8))
 
     def _neighbourhood(self, code: Tensor, valid: Tensor, xy: Tensor) -> Tensor:
         """(N, T, K, R (C + 1)): the weighted mean of what the candidates around each one tell, and
@@ -262,4 +262,4 @@ def survival(breaks: Tensor, frames: Tensor) -> Tensor:
 @cache
 def trained_network(device: torch.device | str = "cpu") -> SelectionNetwork:
     """The shipped network for `candidate_features`."""
-    return SelectionNetwork.load(WEIGHTS).to(device)
+    return SelectionNetwork.load(SELECTOR_WEIGHTS_PATH).to(device)

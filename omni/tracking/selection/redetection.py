@@ -27,8 +27,8 @@ from omni.geometry.coords import length, normalize, pixel_centers, rescale
 from omni.geometry.robust import gaussian
 from omni.runtime.threads import run_in_slices
 from omni.storage.codec import decode_flow
-from omni.storage.store import UNKNOWN, Store
-from omni.tracking.flow_graph import Links
+from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.selection.candidates import SOURCES
 from omni.tracking.selection.network import TRUST_THRESHOLD, Selection
 
@@ -38,7 +38,7 @@ HIDDEN = 0.1
 """Probability of being visible below which it is not: what looks like a hidden point is another."""
 
 FOUND_AGAIN = 0.5
-"""Factor of the trust, which was predicted for another position. Without it tracks jump there and
+"""Factor of the confidence, which was predicted for another position. Without it tracks jump there and
 back while they are called visible."""
 
 EXACT = 1.0
@@ -82,7 +82,7 @@ class _Points:
     """
 
     xy: Tensor
-    trust: Tensor
+    confidence: Tensor
     frames: np.ndarray
     query: Tensor
     code: Tensor
@@ -99,7 +99,7 @@ class Redetection:
             megabyte of each.
     """
 
-    def __init__(self, store: Store, links: Links, device: torch.device):
+    def __init__(self, store: Store, links: FlowGraph, device: torch.device):
         assert store.descriptors is not None
         self._links, self._device = links, device
         self._descriptors = self._moved(store.descriptors)
@@ -114,40 +114,45 @@ class Redetection:
 
     def correct(self, selected: Selection, frames: np.ndarray, query: np.ndarray) -> None:
         """Replace the positions of points that may be visible, but are not trusted enough to be
-        called so, with their sigma, trust and source, in place.
+        called so, with their sigma, confidence and source, in place.
 
         Args:
             selected: of N points, processing pixels.
             frames: (N,) query frames.
             query: (N, 2) query positions.
         """
-        xy, sigma, trust, source = selected.xy, selected.sigma, selected.trust, selected.source
-        replaced = (trust < TRUST_THRESHOLD) & (selected.visibility > HIDDEN)
+        xy, sigma, confidence, source = (
+            selected.xy,
+            selected.sigma,
+            selected.confidence,
+            selected.source,
+        )
+        replaced = (confidence < TRUST_THRESHOLD) & (selected.visibility > HIDDEN)
         points = np.flatnonzero(replaced.any(1))
         if len(points) == 0:
             return
 
         def find(rows: slice) -> tuple[np.ndarray, np.ndarray]:
             some = points[rows]
-            return self._find(xy[some], trust[some], frames[some], query[some])
+            return self._find(xy[some], confidence[some], frames[some], query[some])
 
         at_once = max(1, AT_ONCE // (min(xy.shape[1], BLOCK) * math.prod(self._grid)))
         parts = run_in_slices(find, len(points), at_once, THREAD_BYTES)
         found, deviation = (np.concatenate(each) for each in zip(*parts, strict=True))
         replaced[points] &= length((found - xy[points]) / self._patch) > EXACT
         xy[replaced], sigma[replaced] = found[replaced[points]], deviation[replaced[points]]
-        trust[replaced] *= FOUND_AGAIN
+        confidence[replaced] *= FOUND_AGAIN
         source[replaced, 1], source[replaced, 0] = source[replaced, 0], len(SOURCES)
 
     @torch.inference_mode()
     def _find(
-        self, xy: np.ndarray, trust: np.ndarray, frames: np.ndarray, query: np.ndarray
+        self, xy: np.ndarray, confidence: np.ndarray, frames: np.ndarray, query: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         """Positions (N, T, 2) by all evidence, and their standard deviations (N, T), pixels."""
         code, count = self._at(frames, query), xy.shape[1]
-        labels = self._moved(self._links.labels(frames, query))
+        labels = self._moved(self._links.lookup_labels(frames, query))
         places = self._moved(xy / self._patch), self._moved(query / self._patch)
-        points = _Points(places[0], self._moved(trust), frames, places[1], code, labels)
+        points = _Points(places[0], self._moved(confidence), frames, places[1], code, labels)
         uniform = torch.full((len(xy), *self._grid), 1 / math.prod(self._grid), device=code.device)
         blocks = [range(t, min(t + BLOCK, count)) for t in range(0, count, BLOCK)]
         entries = [uniform]
@@ -171,8 +176,8 @@ class Redetection:
         evidence = {}
         for t in times:
             like = torch.einsum("nd,drc->nrc", points.code, self._described(t))
-            trust = points.trust[:, t, None, None]
-            tracked = 1 + trust * (self._around(points.xy[:, t], TRACKED) - 1)
+            confidence = points.confidence[:, t, None, None]
+            tracked = 1 + confidence * (self._around(points.xy[:, t], TRACKED) - 1)
             evidence[t] = ((like - 1) / CONTRAST).exp() * tracked * self._possible(t, points.labels)
             queried = np.flatnonzero(points.frames == t)
             if len(queried):
@@ -241,7 +246,7 @@ class Redetection:
         if self._masks is None:
             return 1.0
         mask, wanted = self._masks[t], labels[:, None, None]
-        shown = (mask == wanted) | (mask == UNKNOWN) | (wanted == UNKNOWN)
+        shown = (mask == wanted) | (mask == UNKNOWN_LABEL) | (wanted == UNKNOWN_LABEL)
         return F.adaptive_max_pool2d(shown.float(), self._grid)
 
     def _moved(self, array: np.ndarray) -> Tensor:
@@ -250,14 +255,14 @@ class Redetection:
 
 
 def _source(
-    links: Links, grid: tuple[int, int], device: torch.device, t: int, before: int
+    links: FlowGraph, grid: tuple[int, int], device: torch.device, t: int, before: int
 ) -> Tensor | None:
     """Where the patches (r, c) of a frame were in an adjacent one, by flow, as `grid_sample` asks;
     None where no flow is stored, as across a cut.
     """
-    if not links.stored(t, before):
+    if not links.has_pair(t, before):
         return None
-    flow = torch.from_numpy(decode_flow(links.fields(t, before)[0]))
+    flow = torch.from_numpy(decode_flow(links.load_pair(t, before)[0]))
     links.release()
     motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0), grid).movedim(0, -1).numpy()
     source = normalize(pixel_centers(grid) + rescale(motion, links.size, grid), grid)

@@ -13,7 +13,7 @@ from test_inputs import OMNI, QUICK, write_clip
 from omni.batch.engines import run_batch
 from omni.batch.jobs import outcomes, plan, read_batch
 from omni.errors import OmniError
-from omni.storage.lock import locked
+from omni.storage.lock import lock_run
 
 BROKEN = (3, 7)
 
@@ -183,7 +183,7 @@ def test_a_run_folder_that_cannot_be_written_stops_no_other_clip(tmp_path, video
 def test_a_clip_whose_process_was_killed_is_not_running(tmp_path, videos):
     batch = plan(videos[:1], tmp_path / "runs")
     clip = batch.clips[0]
-    with locked(Path(clip.run)):
+    with lock_run(Path(clip.run)):
         record = {"key": batch.key_of(clip), "token": batch.token, "state": "started", "tries": 1}
         (Path(clip.run) / "outcome.json").write_text(json.dumps(record))
         assert outcomes(batch)[0].state == "running"

@@ -123,7 +123,7 @@ def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):
 def test_means_weight_clips_equally_and_exclude_failures(measure, clip, tmp_path):
     for name in ("other", "bad"):
         clip.save_clip(tmp_path / "data" / f"{name}.npz", points=30)
-    Store(tmp_path / "bad").note()
+    Store(tmp_path / "bad").update_manifest()
     (tmp_path / "bad" / "matches.npz").touch()
     record = measure()
     first, second = record["results"]

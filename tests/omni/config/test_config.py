@@ -4,8 +4,9 @@ import pytest
 import yaml
 
 from omni.config import Config, Term, load_config, presets, to_yaml
-from omni.config.merging import apply_settings, digest, to_dict
+from omni.config.merging import apply_settings, to_dict
 from omni.errors import OmniError
+from omni.runtime.hashing import digest
 
 
 def test_resolved_yaml_loads_back_to_an_equal_config(tmp_path):

@@ -1,18 +1,19 @@
 """Exact anchors of known motions, on two frames between which no flow leads."""
 
 from copy import copy
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from omni.editing.consensus import Consensus
+from omni.editing.consensus import MotionConsensus
 from omni.geometry.coords import length, pixel_centers
 from omni.tracking.anchors import Anchors
 from omni.tracking.selection.network import Selection
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.selection.nodes import make_node_grid
 
 SIZE, MIDDLE = (96, 128), np.float32([64, 48])
-NODES, PIXELS = node_grid(SIZE)[0].reshape(-1, 2), pixel_centers(SIZE).reshape(-1, 2)
+NODES, PIXELS = make_node_grid(SIZE)[0].reshape(-1, 2), pixel_centers(SIZE).reshape(-1, 2)
 GREY = np.full((2, *SIZE, 3), 128, np.uint8)
 
 
@@ -20,15 +21,15 @@ GREY = np.full((2, *SIZE, 3), 128, np.uint8)
 def corrected(plate_run):
     """Where pixels of frame 1 are in frame 0, whose nodes have `moved`; the field knows nothing."""
 
-    def correct(moved, frames=GREY, trust=1.0):
-        reader = copy(plate_run.reader)
-        reader.frames, reader.links = frames, copy(reader.links)
-        reader.links.gaps = []
+    def correct(moved, frames=GREY, confidence=1.0):
+        flow_graph = copy(plate_run.predictor.flow_graph)
+        flow_graph.gaps = []
+        predictor = SimpleNamespace(size=SIZE, frames=frames, flow_graph=flow_graph)
         xy = np.stack([NODES, moved], 1, dtype=np.float32)
         sure = np.ones(xy.shape[:2], np.float32)
-        sure[:, 1] = trust
+        sure[:, 1] = confidence
         anchors = Anchors(0, Selection(xy, sure, sure, sure, np.zeros(xy.shape, np.uint8)))
-        return Consensus(reader, anchors, 1, 0).correct(
+        return MotionConsensus(predictor, anchors, 1, 0).correct(
             PIXELS, PIXELS + 500, np.full(len(PIXELS), 0.5)
         )
 
@@ -61,6 +62,6 @@ def test_a_thin_bar_keeps_its_motion_among_more_tracks_of_the_wall(corrected):
 
 @pytest.mark.parametrize("count", [0, 1, 5])
 def test_the_field_answers_where_tracks_are_lost(corrected, count):
-    there, odds = corrected(NODES, trust=np.arange(len(NODES)) < count)
+    there, odds = corrected(NODES, confidence=np.arange(len(NODES)) < count)
     assert np.isfinite(there).all() and np.isfinite(odds).all()
     np.testing.assert_allclose(there[-1], PIXELS[-1] + 500)

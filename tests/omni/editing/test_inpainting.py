@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.editing.inpainting import blurred_alike, find_extra_sources
+from omni.editing.inpainting import find_extra_sources, match_blur
 from omni.editing.logos import covers_static_logo
 from tests.footage import pan
 
@@ -15,11 +15,11 @@ def test_a_sharp_source_is_blurred_as_the_camera_moved():
     moved = cv2.filter2D(sharp, -1, falling)
     around = np.ones(sharp.shape[:2], bool)
     around[30:60, 40:80] = False
-    found = blurred_alike(sharp, moved, around)
+    found = match_blur(sharp, moved, around)
     inner = np.s_[30:60, 40:80]
     assert np.abs(found - moved)[inner].mean() < 0.25 * np.abs(sharp - moved)[inner].mean()
-    assert blurred_alike(sharp, sharp, around) is sharp
-    assert blurred_alike(moved, sharp, around) is moved  # nothing makes it sharper
+    assert match_blur(sharp, sharp, around) is sharp
+    assert match_blur(moved, sharp, around) is moved  # nothing makes it sharper
 
 
 @pytest.mark.parametrize("count, revealing", [(16, 15), (16, 11), (300, 203)])

@@ -5,11 +5,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from omni.editing.mask_refinement import refined, soft_mask
-from omni.editing.propagation import Propagation
+from omni.editing.mask_refinement import estimate_matte, refine_logits
+from omni.editing.propagation import MaskPropagator
 from omni.errors import OmniError
 from omni.io.masks import write_labels
-from omni.tasks.editing import propagate_masks
+from omni.tasks.propagate import propagate_masks
 from omni.tracking.pins import ControlPoints
 
 NAMES = [f"shot.{number}.png" for number in range(1001, 1009)]
@@ -80,7 +80,7 @@ def test_a_pin_leads_labels_on_where_flow_has_lost_them():
     for count in (0, 1):
         pinned = ControlPoints(path, path[:, [0, 0]], path[..., 0] > 0, 6.0)
         some = ControlPoints(*(value[:count] for value in list(vars(pinned).values())[:3]), 6.0)
-        found = Propagation({0: labels}, Lost(), some)
+        found = MaskPropagator({0: labels}, Lost(), some)
         assert (iou(found.labels(1, frames[1]) > 0, true) > 0.9) == count
 
 
@@ -93,7 +93,7 @@ def test_borders_are_drawn_to_the_edges_of_the_picture():
     coarse = np.where((y // 12 - 4.5) ** 2 + (x // 12 - 7) ** 2 < 2.6**2, 2.0, -2.0)
     coarse = cv2.GaussianBlur(coarse, (0, 0), 6)
     assert iou(coarse > 0, disc) < 0.7
-    found = refined(picture.clip(0, 255).astype(np.uint8), coarse.astype(np.float32)) > 0
+    found = refine_logits(picture.clip(0, 255).astype(np.uint8), coarse.astype(np.float32)) > 0
     assert iou(found, disc) > 0.87
 
 
@@ -104,5 +104,5 @@ def test_soft_masks_hold_how_much_of_a_pixel_is_covered(monkeypatch):
     disc = ((y - 120) ** 2 + (x - 35) ** 2 < 20**2).astype(np.float32)
     covered = cv2.GaussianBlur(disc, (0, 0), 1)
     picture = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
-    found = soft_mask(picture.astype(np.uint8), covered > 0.5)
+    found = estimate_matte(picture.astype(np.uint8), covered > 0.5)
     assert np.abs(found - covered).max() < 0.03

@@ -12,16 +12,18 @@ from PIL import Image
 
 from omni.cli.main import main
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
+from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.dominant_motion import weigh_dominant_motion
-from omni.editing.stabilization import Transforms, hold_still, still_picture
+from omni.editing.stabilization import estimate_stabilization
+from omni.editing.transforms import Transforms
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
-from omni.geometry.coords import length, mapped
+from omni.geometry.coords import length, transform_points
+from omni.io.tracks.api import Tracks
+from omni.pipeline.loading import load
 from omni.pipeline.queries import object_queries
-from omni.pipeline.run import load
 from omni.pipeline.stages import preprocess_video
-from omni.tasks.editing import stabilise_video
+from omni.tasks.stabilize import stabilize_video
 
 COUNT, FRAME = 12, 4
 
@@ -48,14 +50,14 @@ def test_a_third_of_the_points_may_move_on_its_own(model):
     rest = rng.uniform((0, 0), (640, 480), (120, 2))
     own = np.where(np.arange(120)[:, None] < 40, rng.normal(size=(120, 2)) * 5, 0)
     moved = rest[:, None] + own[:, None] * (np.arange(COUNT) - FRAME)[:, None]
-    paths = mapped(maps, moved)
+    paths = transform_points(maps, moved)
     shown = rng.random(paths.shape[:2]) < 0.8
     noisy = paths + 0.1 * rng.normal(size=paths.shape)
-    found = hold_still(noisy, shown, np.full(shown.shape, 0.1), FRAME, model)
-    still = found.apply(mapped(maps, np.repeat(rest[:, None], COUNT, 1)))
+    found = estimate_stabilization(noisy, shown, np.full(shown.shape, 0.1), FRAME, model)
+    still = found.apply(transform_points(maps, np.repeat(rest[:, None], COUNT, 1)))
     assert np.abs(still - rest[:, None]).max() < 0.25
     np.testing.assert_allclose(found.matrices[FRAME], np.eye(3), atol=1e-9)
-    between = found.apply(mapped(maps[5:6], rest[:, None]), np.array([5.0]))
+    between = found.apply(transform_points(maps[5:6], rest[:, None]), np.array([5.0]))
     np.testing.assert_allclose(between[:, 0], still[:, 5], atol=1e-9)
 
 
@@ -74,11 +76,11 @@ def bent(points):
 def test_a_warp_holds_what_bends():
     rest = lattice(40)
     shown = np.ones((len(rest), COUNT), bool)
-    found = hold_still(bent(rest), shown, np.full(shown.shape, 0.05), FRAME, "warp")
+    found = estimate_stabilization(bent(rest), shown, np.full(shown.shape, 0.05), FRAME, "warp")
     others = rest[(rest < (540, 420)).all(1)] + 17
     away = found.apply(bent(others)) - others[:, None]
     assert np.abs(away).max() < 0.25
-    places = found.places(9, (480, 640))
+    places = found.compute_source_xy(9, (480, 640))
     column, row = others.astype(int).T
     np.testing.assert_allclose(places[row, column], bent(np.floor(others) + 0.5)[:, 9], atol=0.3)
 
@@ -88,7 +90,9 @@ def test_a_warp_does_not_follow_wrong_tracks(sigma):
     rest, rng = lattice(20), np.random.default_rng(0)
     wrong = (rng.random((len(rest), 1)) < 0.1) & (np.arange(COUNT) != FRAME)
     paths = bent(rest) + wrong[..., None] * rng.normal(size=(len(rest), COUNT, 2)) * 3
-    found = hold_still(paths, np.ones_like(wrong), np.where(wrong, sigma, 0.1), FRAME, "warp")
+    found = estimate_stabilization(
+        paths, np.ones_like(wrong), np.where(wrong, sigma, 0.1), FRAME, "warp"
+    )
     away = np.linalg.norm(found.apply(bent(rest)) - rest[:, None], axis=-1)
     assert np.quantile(away[wrong], 0.9) < 0.5
 
@@ -97,10 +101,10 @@ def test_a_warp_does_not_follow_wrong_tracks(sigma):
 def test_a_warp_goes_by_hidden_points_where_few_are_seen(width):
     rest = lattice(40)
     shown = (rest[:, :1] > width) | (np.arange(COUNT) < 8)
-    found = hold_still(bent(rest), shown, np.where(shown, 0.1, 0.5), FRAME, "warp")
+    found = estimate_stabilization(bent(rest), shown, np.where(shown, 0.1, 0.5), FRAME, "warp")
     assert np.abs(found.apply(bent(rest)) - rest[:, None]).max() < 0.25
     lost = np.where(shown[..., None], bent(rest), 1e4)
-    found = hold_still(lost, shown, np.where(shown, 0.1, np.inf), FRAME, "warp")
+    found = estimate_stabilization(lost, shown, np.where(shown, 0.1, np.inf), FRAME, "warp")
     assert np.abs(found.apply(bent(rest)) - rest[:, None])[shown].max() < 0.25
 
 
@@ -112,8 +116,8 @@ def test_a_limb_that_swings_far_does_not_fold_the_picture(shift):
     swing = np.clip((rest[:, 1:] - 200) / 60, 0, 1) * shift
     paths = np.stack([rest, rest + swing], 1)
     shown = np.ones(paths.shape[:2], bool)
-    found = hold_still(paths, shown, np.full(shown.shape, 0.5), 0, "warp")
-    down, across = np.gradient(found.places(1, (480, 640)), axis=(0, 1))
+    found = estimate_stabilization(paths, shown, np.full(shown.shape, 0.5), 0, "warp")
+    down, across = np.gradient(found.compute_source_xy(1, (480, 640)), axis=(0, 1))
     assert np.linalg.det(np.stack([across, down], -1)).min() > 0
     upper = body[:, 1] < 180
     assert np.abs(found.apply(paths)[: len(body)][upper, 1] - body[upper]).max() < 1
@@ -132,18 +136,18 @@ ROD = np.linspace((100.0, 100), (300, 200), 12)
     ],
 )
 def test_points_that_do_not_determine_a_model_are_refused(model, rest):
-    paths = mapped(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
+    paths = transform_points(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
     shown = np.ones(paths.shape[:2], bool)
     with pytest.raises(OmniError, match="one place or on one line"):
-        hold_still(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
+        estimate_stabilization(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
 
 
 @pytest.mark.parametrize("model", ["similarity", "affine", "perspective", "warp"])
 def test_a_frame_may_show_nothing_but_points_on_a_line(model):
     rest = np.vstack([ROD, [(100, 300), (400, 50), (350, 400)]])
-    paths = mapped(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
+    paths = transform_points(motion("similarity"), np.repeat(rest[:, None], COUNT, 1))
     shown = (np.arange(len(rest))[:, None] < len(ROD)) | (np.arange(COUNT) != 8)
-    found = hold_still(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
+    found = estimate_stabilization(paths, shown, np.full(shown.shape, 0.1), FRAME, model)
     assert np.abs(found.apply(paths) - rest[:, None]).max() < 0.5
 
 
@@ -152,8 +156,8 @@ def test_points_that_come_later_carry_on_where_the_first_are_gone():
     maps, begin = motion("similarity"), np.arange(90) % COUNT
     rest = np.random.default_rng(1).uniform((0, 0), (640, 480), (90, 2))
     shown = np.abs(np.arange(COUNT) - begin[:, None]) < 3
-    paths = mapped(maps, np.repeat(rest[:, None], COUNT, 1))
-    found = hold_still(paths, shown, np.full(shown.shape, 0.1), FRAME, "similarity")
+    paths = transform_points(maps, np.repeat(rest[:, None], COUNT, 1))
+    found = estimate_stabilization(paths, shown, np.full(shown.shape, 0.1), FRAME, "similarity")
     assert np.abs(found.apply(paths) - rest[:, None]).max() < 0.01
 
 
@@ -162,13 +166,13 @@ def test_a_calm_camera_keeps_the_pan_and_loses_the_shaking():
     shaking = np.random.default_rng(2).normal(size=60) * 4
     matrices = np.tile(np.eye(3), (60, 1, 1))
     matrices[:, 0, 2] = 3 * t + shaking
-    calm = from_matrices(matrices).smoothed(12, SIZE)
-    seen = 3 * t + shaking - calm.whole[:, 0, 2]  # where the calm camera looks
+    calm = from_matrices(matrices).smooth(12, SIZE)
+    seen = 3 * t + shaking - calm.output_matrices[:, 0, 2]  # where the calm camera looks
     assert np.std(seen - 3 * t) < 0.35 * np.std(shaking)
 
 
 def from_matrices(matrices):
-    return replace(Transforms.none(len(matrices)), matrices=matrices)
+    return replace(Transforms.identity(len(matrices)), matrices=matrices)
 
 
 def from_shifts(shifts):
@@ -187,15 +191,15 @@ def test_smoothing_preserves_steady_motion_despite_dropped_frames(degrees, zoom)
     tilt = np.array([[1.1, 0.1, 0], [0, 1, 0], [2e-4, -1e-4, 1]])
     to_center, back = from_shifts([(-320, -240), (320, 240)]).matrices
     path = from_shifts(np.outer(times, (3, -1))).matrices @ make_roll(times, degrees, zoom)
-    smooth = from_matrices(path @ back @ tilt @ to_center).smoothed(24, (480, 640), times)
-    assert np.abs(smooth.whole - np.eye(3)).max() < 1e-6
+    smooth = from_matrices(path @ back @ tilt @ to_center).smooth(24, (480, 640), times)
+    assert np.abs(smooth.output_matrices - np.eye(3)).max() < 1e-6
 
 
 def test_a_roll_keeps_its_scale_while_the_target_is_occluded():
     rest = np.array([[300.0, 240], [340, 240]])
-    paths = mapped(make_roll(range(COUNT), 15), np.repeat(rest[:, None], COUNT, 1))
+    paths = transform_points(make_roll(range(COUNT), 15), np.repeat(rest[:, None], COUNT, 1))
     shown = np.tile(np.abs(np.arange(COUNT) - 6) > 3, (2, 1))
-    transforms = hold_still(paths, shown, np.full(shown.shape, 0.1), 0, "similarity")
+    transforms = estimate_stabilization(paths, shown, np.full(shown.shape, 0.1), 0, "similarity")
     assert np.abs(transforms.apply(paths) - rest[:, None]).max() < 1e-6
 
 
@@ -203,7 +207,7 @@ def measure_background_drift(paths, shown, shake, model):
     """Return the largest motion of a static corner point after locking onto the dominant motion."""
     paths = paths + shake + np.random.default_rng(1).normal(0, 0.1, paths.shape)
     weights = weigh_dominant_motion(paths, shown, 0.25)
-    transforms = hold_still(paths, shown, np.full(shown.shape, 0.25), 0, model, weights)
+    transforms = estimate_stabilization(paths, shown, np.full(shown.shape, 0.25), 0, model, weights)
     return np.abs(transforms.apply(60 + shake) - 60 - shake[0]).max()
 
 
@@ -233,14 +237,18 @@ def test_flickering_tracks_with_parallax_add_no_jitter():
     speed = np.linspace(0, 0.4, len(grid))[:, None]
     paths = grid[:, None] + (speed * t)[..., None]
     shown = (speed < 0.25) | (t % 2 == 0)
-    transforms = hold_still(paths, shown, 0.25 * shown, 0, "translation", np.ones(len(grid)))
+    transforms = estimate_stabilization(
+        paths, shown, 0.25 * shown, 0, "translation", np.ones(len(grid))
+    )
     assert np.abs(np.diff(transforms.apply(paths), 2, axis=1)).max() < 0.05
 
 
 def test_the_background_lock_restarts_after_all_tracks_break():
     paths = lattice(40)[:, None] + np.random.default_rng(0).uniform(-3, 3, (COUNT, 2))
     shown = np.arange(len(paths))[:, None] % 2 == np.arange(COUNT) // 6
-    transforms = hold_still(paths, shown, 0.1 * shown, 0, "similarity", np.ones(len(paths)))
+    transforms = estimate_stabilization(
+        paths, shown, 0.1 * shown, 0, "similarity", np.ones(len(paths))
+    )
     assert np.ptp(transforms.apply(paths)[:, 6:], axis=1).max() < 1e-6
 
 
@@ -250,23 +258,27 @@ def test_every_border_is_filled_from_a_distant_reference_frame(side, width):
     scene = np.random.default_rng(0).integers(1, 256, (60, 80, 3), np.uint8)
     shifts = np.outer(np.arange(200) != 3, side) * width
     plates = [scene[6 + y : 54 + y, 6 + x : 70 + x] for x, y in shifts]
-    frame, missing = still_picture(150, plates, from_shifts(shifts), from_shifts(shifts))
+    frame, missing = render_stabilized_frame(150, plates, from_shifts(shifts), from_shifts(shifts))
     assert not missing.any()
     np.testing.assert_array_equal(frame, plates[3])
 
 
 def test_a_narrow_border_that_no_frame_covers_is_inpainted():
     shifted = from_shifts([(-3, 3)] * 2)
-    frame, missing = still_picture(0, np.full((2, 96, 128, 3), 90, np.uint8), shifted, shifted)
+    frame, missing = render_stabilized_frame(
+        0, np.full((2, 96, 128, 3), 90, np.uint8), shifted, shifted
+    )
     assert (frame == 90).all() and not missing.any()
 
 
 def test_smoothing_cropping_filling_and_interpolation_stop_at_cuts():
     parts = {0: from_shifts([(0, 0)] * 3), 1: from_shifts([(8, 0)] * 3)}
     both = Transforms.join(parts, np.repeat([0, 1], 3))
-    assert np.abs(both.smoothed(6, (48, 64)).whole - np.eye(3)).max() < 1e-9
-    np.testing.assert_allclose(both.cropped((48, 64)).whole[2:4, 0, 0], [1, 4 / 3], rtol=0.03)
-    assert still_picture(3, np.ones((6, 48, 64, 3), np.uint8), both, both)[1][:, :8].all()
+    assert np.abs(both.smooth(6, (48, 64)).output_matrices - np.eye(3)).max() < 1e-9
+    np.testing.assert_allclose(
+        both.crop((48, 64)).output_matrices[2:4, 0, 0], [1, 4 / 3], rtol=0.03
+    )
+    assert render_stabilized_frame(3, np.ones((6, 48, 64, 3), np.uint8), both, both)[1][:, :8].all()
     assert both.apply(np.zeros((2, 2)), np.array([2.25, 2.75]))[:, 0].tolist() == [0, 8]
 
 
@@ -293,23 +305,23 @@ def test_borders_are_filled_or_cut_away():
     matrices = np.tile(np.eye(3), (8, 1, 1))
     matrices[:, 0, 2] = 10 * np.arange(8)
     still = from_matrices(matrices)
-    black, missing = still_picture(5, plates, still, None)
+    black, missing = render_stabilized_frame(5, plates, still, None)
     assert missing[:, :50].all() and not missing[:, 51:].any() and not black[:, :50].any()
-    filled, missing = still_picture(5, plates, still, still)
+    filled, missing = render_stabilized_frame(5, plates, still, still)
     assert not missing.any()
     assert np.abs(filled.astype(int) - plates[0]).max() <= 3
-    cropped = still.cropped((200, 300))
+    cropped = still.crop((200, 300))
     for t in range(8):
-        assert cropped.picture(t, plates[t])[1].all()
+        assert cropped.warp_frame(t, plates[t])[1].all()
     with pytest.raises(OmniError, match="hardly overlap"):
-        from_matrices(matrices * [[1, 1, 9], [1, 1, 1], [1, 1, 1]]).cropped((200, 300))
+        from_matrices(matrices * [[1, 1, 9], [1, 1, 1], [1, 1, 1]]).crop((200, 300))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("options", "still"), [([], "ground"), (["--label", "1"], "square")])
 def test_a_run_holds_its_ground_or_a_thing_still(plate_run, tmp_path, options, still):
     """The picture pans by (-2, -1) pixels a frame, the square over it moves by (3, 1)."""
-    main(["stabilise", str(plate_run.folder), "-o", str(tmp_path / "s.####.png"), *options])
+    main(["stabilize", str(plate_run.folder), "-o", str(tmp_path / "s.####.png"), *options])
     made = [np.array(Image.open(path)).astype(int) for path in sorted(tmp_path.iterdir())]
     assert len(made) == 8 and made[0].shape == (*SIZE, 3)
     inner = np.s_[26:44, 46:64] if still == "square" else np.s_[60:90, 8:30]
@@ -322,7 +334,7 @@ def test_a_run_holds_its_ground_or_a_thing_still(plate_run, tmp_path, options, s
 @pytest.mark.slow
 def test_transforms_are_written_for_tables_and_for_nuke(plate_run, tmp_path):
     for name in ("t.csv", "t.nk"):
-        command = ["stabilise", str(plate_run.folder), "-o", str(tmp_path / name)]
+        command = ["stabilize", str(plate_run.folder), "-o", str(tmp_path / name)]
         main([*command, "--model", "translation", "--frame", "1003"])
     header, *rows = csv.reader((tmp_path / "t.csv").read_text().splitlines()[1:])
     table = np.array([[float(value or "nan") for value in row] for row in rows])
@@ -333,7 +345,7 @@ def test_transforms_are_written_for_tables_and_for_nuke(plate_run, tmp_path):
     with pytest.raises(SystemExit):
         main([*command, "--model", "warp"])
     with pytest.raises(OmniError, match="is no span of time"):
-        stabilise_video(plate_run.folder, tmp_path / "x.mp4", smooth="soon")
+        stabilize_video(plate_run.folder, tmp_path / "x.mp4", smooth="soon")
 
 
 @pytest.mark.slow
@@ -361,9 +373,9 @@ def test_a_thing_that_is_lost_is_told_of_and_pins_hold_it(plate_run, tmp_path, c
 
 def test_error_ellipses_turn_and_grow_with_the_picture_as_drawn_errors_do():
     matrices = np.array([np.eye(3), [[1.2, -1.6, 5], [1.6, 1.2, 9], [1e-3, 0, 1]]])
-    hold, one = replace(Transforms.none(2), matrices=matrices), np.ones((1, 2), np.float32)
-    xy, about = np.full((1, 2, 2), 40.0), (np.zeros((1, 3)), SIZE, Timeline.counting(2, 24.0))
+    hold, one = replace(Transforms.identity(2), matrices=matrices), np.ones((1, 2), np.float32)
+    xy, about = np.full((1, 2, 2), 40.0), (np.zeros((1, 3)), SIZE, Timeline.uniform(2, 24.0))
     tracks = Tracks(xy, one > 0, one, one, one / 2, *about, aspect=3 * one, correlation=-0.4 * one)
     drawn = np.random.default_rng(0).multivariate_normal(xy[0, 0], tracks.covariance[0, 0], 10**5)
     expected = [np.cov(cv2.perspectiveTransform(drawn[None], each)[0].T) for each in matrices]
-    np.testing.assert_allclose(hold.held(tracks).covariance[0], expected, rtol=0.03)
+    np.testing.assert_allclose(hold.apply_to_tracks(tracks).covariance[0], expected, rtol=0.03)

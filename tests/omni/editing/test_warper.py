@@ -8,7 +8,8 @@ from PIL import Image
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
 from omni.io.video.source import open_video
-from omni.tasks.editing import inpaint_video, paint_video
+from omni.tasks.inpaint import inpaint_video
+from omni.tasks.paint import paint_video
 from tests.footage import pan
 
 HEIGHT, WIDTH = 96, 128
@@ -16,7 +17,7 @@ HEIGHT, WIDTH = 96, 128
 
 @pytest.fixture(scope="module")
 def plates(plate_run):
-    return list(open_video(plate_run.folder.parent / "plate").stored())
+    return list(open_video(plate_run.folder.parent / "plate").native_frames())
 
 
 @pytest.mark.parametrize("anchored", [[], [0], [7], [4]])
@@ -32,7 +33,7 @@ def test_a_warp_follows_a_surface_and_knows_what_it_hid(plate_run, anchored):
 def test_only_what_matters_is_followed_and_alike(plate_run):
     warper, part = plate_run.warper([0]), np.zeros((HEIGHT, WIDTH), bool)
     part[25:45, 45:65] = True
-    where = warper.reached(7, 0, part)
+    where = warper.find_target_region(7, 0, part)
     assert where[37:47, 71:81].all() and where.mean() < 0.6
     whole, some = warper.warp(7, 0), warper.warp(7, 0, where)
     inner = np.s_[32:52, 66:86]

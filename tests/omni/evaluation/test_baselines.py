@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from omni.errors import OmniError
-from omni.evaluation.baselines import baseline
+from omni.evaluation.baselines import predict_baseline
 from omni.geometry.coords import pixel_centers, sample_image
 from omni.storage.codec import encode_flow
 from omni.storage.store import Store
@@ -37,7 +37,7 @@ def make_store(folder, flow_of, pairs=None, frames=FRAMES, video_size=SIZE):
         gaps = {abs(target - source) for source, target in pairs}
         sigma = {str(gap): [0.25, 0.6] for gap in gaps}
         stage.meta.update(threshold=1.5, sigma=sigma)
-    store.note(video={"size": list(video_size), "fps": 10.0, "num_frames": frames})
+    store.update_manifest(video={"size": list(video_size), "fps": 10.0, "num_frames": frames})
     return Store.open(folder)
 
 
@@ -81,7 +81,7 @@ def test_a_flow_of_one_row_or_column_can_be_sampled(size):
 def test_constant_motion_is_followed_forward_and_backward_from_any_frame(tmp_path, method):
     store = make_store(tmp_path, translation([1.5, -0.5]))
     points = np.array([[7, 20.25, 30.75], [0, 30, 10.5], [11, 10, 40], [3.4, 20, 20]], np.float32)
-    tracks = baseline(store, points, method)
+    tracks = predict_baseline(store, points, method)
     elapsed = np.arange(FRAMES) - np.rint(points[:, :1])
     expected = points[:, None, :0:-1] + elapsed[..., None] * [1.5, -0.5]
     np.testing.assert_allclose(tracks.tracks, expected, atol=1e-4)
@@ -97,7 +97,7 @@ def test_a_rotation_is_followed_within_the_resolution_of_the_stored_flow(tmp_pat
     xy = rng.uniform([22, 12], [38, 28], (20, 2))
     frames = rng.integers(0, FRAMES, 20)
     points = np.column_stack([frames, xy[:, ::-1]]).astype(np.float32)
-    tracks = baseline(store, points, method)
+    tracks = predict_baseline(store, points, method)
     expected = [[move(p, f, t) for t in range(FRAMES)] for p, f in zip(xy, frames, strict=True)]
     # A link is off by at most half a step of 1/32 pixel per axis; chains add up to 11 of them.
     limit = 11 * np.sqrt(2) / 64 if method == "chain" else 4 * np.sqrt(2) / 64
@@ -110,8 +110,8 @@ def test_positions_and_sigma_come_in_pixels_of_the_original_video(tmp_path, meth
     same = make_store(tmp_path / "a", translation([1, 0.5]))
     large = make_store(tmp_path / "b", translation([1, 0.5]), video_size=(120, 180))
     points = np.array([[2, 10, 20]], np.float32)
-    small_tracks = baseline(same, points, method)
-    large_tracks = baseline(large, points * [1, 3, 3], method)
+    small_tracks = predict_baseline(same, points, method)
+    large_tracks = predict_baseline(large, points * [1, 3, 3], method)
     np.testing.assert_allclose(large_tracks.tracks, 3 * small_tracks.tracks, rtol=1e-5)
     np.testing.assert_allclose(large_tracks.sigma, 3 * small_tracks.sigma, rtol=1e-5)
 
@@ -119,7 +119,7 @@ def test_positions_and_sigma_come_in_pixels_of_the_original_video(tmp_path, meth
 @pytest.mark.parametrize("method", METHODS)
 def test_a_point_that_leaves_the_frame_is_hidden_outside(tmp_path, method):
     store = make_store(tmp_path, translation([4, 0]))
-    tracks = baseline(store, np.array([[0, 20, 41.5]], np.float32), method)
+    tracks = predict_baseline(store, np.array([[0, 20, 41.5]], np.float32), method)
     assert tracks.visible[0].tolist() == [True] * 5 + [False] * 7  # 57.5 inside, 61.5 outside
     assert np.isfinite(tracks.tracks).all() and np.isfinite(tracks.sigma).all()
 
@@ -131,7 +131,7 @@ def test_mft_jumps_an_occlusion_that_ends_a_chain(tmp_path):
 
     store = make_store(tmp_path, occluded_at_five)
     points = np.array([[0, 20, 20]], np.float32)
-    chain, mft = (baseline(store, points, method) for method in ("chain", "mft"))
+    chain, mft = (predict_baseline(store, points, method) for method in ("chain", "mft"))
     assert chain.visible[0].tolist() == [True] * 5 + [False] * 7
     assert mft.visible[0].tolist() == [True] * 5 + [False] + [True] * 6
     np.testing.assert_allclose(mft.tracks[0, 6:, 0], 20 + np.arange(6, FRAMES), atol=1e-4)
@@ -141,19 +141,19 @@ def test_mft_jumps_an_occlusion_that_ends_a_chain(tmp_path):
 def test_the_threshold_decides_which_link_is_occluded(tmp_path):
     store = make_store(tmp_path, lambda s, t: np.float32([t - s + 0.5, 0]))  # error 1 px
     points = np.array([[0, 20, 20]], np.float32)
-    assert baseline(store, points, "chain").visible.all()
-    assert baseline(store, points, "chain", threshold=0.9).visible.sum() == 1
+    assert predict_baseline(store, points, "chain").visible.all()
+    assert predict_baseline(store, points, "chain", threshold=0.9).visible.sum() == 1
 
 
 def test_direct_uses_the_stored_flow_of_the_pair_and_else_the_fewest(tmp_path):
     # Each link adds 1 px in y, so that y counts the links.
     store = make_store(tmp_path, lambda s, t: np.float32([t - s, 1 if t > s else -1]))
-    tracks = baseline(store, np.array([[0, 10, 10]], np.float32), "direct")
+    tracks = predict_baseline(store, np.array([[0, 10, 10]], np.float32), "direct")
     links = tracks.tracks[0, :, 1] - 10
     assert links.tolist() == [0, 1, 1, 2, 1, 2, 2, 3, 1, 2, 2, 3]
     exhaustive = [(s, t) for s in range(FRAMES) for t in range(FRAMES) if s != t]
     store = make_store(tmp_path / "all", lambda s, t: np.float32([t - s, t > s]), exhaustive)
-    tracks = baseline(store, np.array([[0, 10, 10]], np.float32), "direct")
+    tracks = predict_baseline(store, np.array([[0, 10, 10]], np.float32), "direct")
     assert (tracks.tracks[0, 1:, 1] == 11).all()
 
 
@@ -166,7 +166,7 @@ def test_missing_direct_flows_are_computed_once_per_pair_and_sweep(tmp_path):
 
     store = make_store(tmp_path, translation([1, 0]))
     points = np.array([[0, 20, 10], [0, 10, 12]], np.float32)
-    tracks = baseline(store, points, "direct", direct_flow)
+    tracks = predict_baseline(store, points, "direct", direct_flow)
     moved = tracks.tracks[1, :, 0] - 12
     assert moved.tolist() == [0, 1, 2, 6, 4, 10, 12, 14, 8, 18, 20, 22]
     assert sorted(requested) == sorted(
@@ -181,8 +181,10 @@ def test_mft_takes_the_direct_flow_where_every_stored_link_is_occluded(tmp_path)
 
     store = make_store(tmp_path, blocked)
     points = np.array([[0, 20, 20]], np.float32)
-    assert not baseline(store, points, "mft").visible[0, 6:].any()
-    direct = baseline(store, points, "mft", lambda s, t: np.full((*SIZE, 2), t - s) * [1, 0])
+    assert not predict_baseline(store, points, "mft").visible[0, 6:].any()
+    direct = predict_baseline(
+        store, points, "mft", lambda s, t: np.full((*SIZE, 2), t - s) * [1, 0]
+    )
     assert direct.visible[0, [6, 7, 9, 10, 11]].all()  # 8 can also be linked, from 7
     np.testing.assert_allclose(direct.tracks[0, 6:, 0], 20 + np.arange(6, FRAMES), atol=1e-4)
 
@@ -197,7 +199,7 @@ def test_no_track_crosses_a_cut(tmp_path, method):
 
     points = np.array([[2, 20, 20], [8, 20, 20]], np.float32)
     for given in (None, direct_flow):
-        tracks = baseline(store, points, method, given)
+        tracks = predict_baseline(store, points, method, given)
         assert tracks.visible[0].tolist() == [True] * 6 + [False] * 6
         assert tracks.visible[1].tolist() == [False] * 6 + [True] * 6
         np.testing.assert_allclose(tracks.tracks[0, 6:, 0], 23)
@@ -211,9 +213,9 @@ def test_a_track_does_not_depend_on_the_other_queries(tmp_path, method):
     points = np.column_stack(
         [rng.integers(0, FRAMES, 30), rng.uniform(0, SIZE[0], 30), rng.uniform(0, SIZE[1], 30)]
     ).astype(np.float32)
-    together = baseline(store, points, method)
+    together = predict_baseline(store, points, method)
     for n in (0, 13, 29):
-        alone = baseline(store, points[n : n + 1], method)
+        alone = predict_baseline(store, points[n : n + 1], method)
         for name in ("tracks", "visible", "sigma"):
             np.testing.assert_array_equal(getattr(together, name)[n], getattr(alone, name)[0])
 
@@ -222,10 +224,10 @@ def test_bad_queries_and_methods_are_one_clear_error(tmp_path):
     store = make_store(tmp_path, translation([1, 0]))
     for bad in ([12, 5, 5], [-1, 5, 5], [0, 41, 5]):
         with pytest.raises(OmniError, match=r"query 1 .* outside .* frames 0 to 11 of 60x40"):
-            baseline(store, np.array([[0, 1, 1], bad]), "chain")
+            predict_baseline(store, np.array([[0, 1, 1], bad]), "chain")
     for malformed in (np.zeros((3, 2)), np.array([[0, 5, np.nan]])):
         with pytest.raises(OmniError, match=r"finite numbers \(N, 3\)"):
-            baseline(store, malformed, "chain")
+            predict_baseline(store, malformed, "chain")
     with pytest.raises(OmniError, match="unknown: use one of direct, chain, mft"):
-        baseline(store, np.zeros((1, 3)), "raft")
-    assert baseline(store, np.zeros((0, 3)), "mft").tracks.shape == (0, FRAMES, 2)
+        predict_baseline(store, np.zeros((1, 3)), "raft")
+    assert predict_baseline(store, np.zeros((0, 3)), "mft").tracks.shape == (0, FRAMES, 2)

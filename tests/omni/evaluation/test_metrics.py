@@ -7,19 +7,19 @@ import numpy as np
 import pytest
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation import metrics
-from omni.evaluation.metrics import evaluate, queries, scored_frames, tap_vid
+from omni.evaluation.metrics import evaluate, sample_queries, scored_frames, tap_vid
 from omni.evaluation.truth import Truth
+from omni.io.tracks.api import Tracks
 
 DATA = Path(__file__).resolve().parents[3].parent / "shared" / "data"
 NAMES = {
     "AJ": "average_jaccard",
     "delta_avg": "average_pts_within_thresh",
     "OA": "occlusion_accuracy",
-    **{f"delta_{d}": f"pts_within_{d}" for d in metrics.DISTANCES},
-    **{f"jaccard_{d}": f"jaccard_{d}" for d in metrics.DISTANCES},
+    **{f"delta_{d}": f"pts_within_{d}" for d in metrics.THRESHOLDS_PX},
+    **{f"jaccard_{d}": f"jaccard_{d}" for d in metrics.THRESHOLDS_PX},
 }
 
 
@@ -47,11 +47,11 @@ def perfect(truth, **changes):
         "tracks": np.nan_to_num(truth.tracks),
         "visible": truth.visible,
         "visibility": truth.visible.astype(np.float32),
-        "trust": truth.visible.astype(np.float32),
+        "confidence": truth.visible.astype(np.float32),
         "sigma": np.ones(truth.visible.shape, np.float32),
         "query_points": truth.query_points,
         "size": truth.size,
-        "timeline": Timeline.counting(truth.visible.shape[1], 24.0),
+        "timeline": Timeline.uniform(truth.visible.shape[1], 24.0),
     }
     return Tracks(**fields | changes)
 
@@ -59,7 +59,7 @@ def perfect(truth, **changes):
 def slow_scores(prediction, truth, mode):
     """AJ, delta_avg and OA entry by entry, as their definition reads. 256 x 256 pixels only."""
     agree = total = visible = 0
-    hit = dict.fromkeys(metrics.DISTANCES, 0)
+    hit = dict.fromkeys(metrics.THRESHOLDS_PX, 0)
     true_positive, false_positive = dict(hit), dict(hit)
     for n in range(len(truth.tracks)):
         query = int(np.rint(truth.query_points[n, 0]))
@@ -69,7 +69,7 @@ def slow_scores(prediction, truth, mode):
             seen, claimed = bool(truth.visible[n, t]), bool(prediction.visible[n, t])
             total, agree, visible = total + 1, agree + (seen == claimed), visible + seen
             x, y = prediction.tracks[n, t] - truth.tracks[n, t]
-            for d in metrics.DISTANCES:
+            for d in metrics.THRESHOLDS_PX:
                 near = float(x) ** 2 + float(y) ** 2 < d * d
                 hit[d] += seen and near
                 true_positive[d] += seen and near and claimed
@@ -105,7 +105,7 @@ def test_tap_vid_equals_the_reference_implementation(case, mode):
 def test_scores_equal_a_transparent_loop(mode):
     rng = np.random.default_rng(1)
     source = make_truth(seed=2, annotated=rng.random((9, 13)) > 0.1)
-    truth = queries(source, mode)
+    truth = sample_queries(source, mode)
     prediction = perfect(
         truth,
         tracks=truth.tracks + rng.normal(0, 4, truth.tracks.shape).astype(np.float32),
@@ -119,7 +119,7 @@ def test_scores_equal_a_transparent_loop(mode):
 def test_perfect_tracks_score_one_in_every_mode():
     truth = make_truth()
     for mode in ("first", "strided", "given"):
-        scores = evaluate(perfect(queries(truth, mode)), truth, mode)
+        scores = evaluate(perfect(sample_queries(truth, mode)), truth, mode)
         assert [scores[name] for name in ("AJ", "delta_avg", "OA")] == [1, 1, 1]
         assert scores["TC"] == 0
 
@@ -141,7 +141,7 @@ def test_swapped_axes_are_wrong_by_the_distance_to_the_diagonal():
     points = np.array([[0, 102, 100], [0, 200, 10]], np.float32)
     truth = Truth(truth.tracks, truth.visible, truth.annotated, points, truth.size)
     scores = evaluate(perfect(truth, tracks=truth.tracks[..., ::-1]), truth, "given")
-    assert [scores[f"delta_{d}"] for d in metrics.DISTANCES] == [0, 0, 0.5, 0.5, 0.5]
+    assert [scores[f"delta_{d}"] for d in metrics.THRESHOLDS_PX] == [0, 0, 0.5, 0.5, 0.5]
     # Half of the claims are right: 2 of 4 visible entries, plus 2 false positives.
     assert scores["jaccard_4"] == pytest.approx(2 / (4 + 2))
 
@@ -153,7 +153,7 @@ def test_tracks_one_frame_late_are_off_by_one_step_of_motion():
     truth.query_points[0] = [0, 50, 50]
     late = np.concatenate([truth.tracks[:, :1], truth.tracks[:, :-1]], axis=1)
     scores = evaluate(perfect(truth, tracks=late), truth, "given")
-    assert [scores[f"delta_{d}"] for d in metrics.DISTANCES] == [0, 0, 1, 1, 1]
+    assert [scores[f"delta_{d}"] for d in metrics.THRESHOLDS_PX] == [0, 0, 1, 1, 1]
     assert scores["TC"] == pytest.approx(3 / 4)  # one kink of 3 px in four triples
 
 
@@ -173,7 +173,7 @@ def test_first_and_strided_queries_are_those_of_tap_vid():
     truth.visible[:] = False
     truth.visible[0, 3:] = True
     truth.visible[2, [0, 5, 11]] = True
-    first, strided = queries(truth, "first"), queries(truth, "strided")
+    first, strided = sample_queries(truth, "first"), sample_queries(truth, "strided")
     assert first.query_points[:, 0].tolist() == [3, 0]  # the second is never visible
     np.testing.assert_array_equal(first.query_points[:, :0:-1], truth.tracks[[0, 2], [3, 0]])
     assert strided.query_points[:, 0].tolist() == [0, 5, 5, 10]
@@ -305,7 +305,7 @@ def test_reappeared_and_occluded_points_are_scored_separately():
     points = np.array([[2, 100, 100]], np.float32)
     truth = Truth(true, visible, np.ones_like(visible), points, (256, 256))
     arrays = {"tracks": predicted, "visible": visible, "query_points": points}
-    prediction = Tracks.of_arrays("test", arrays | {"size": np.array(truth.size)})
+    prediction = Tracks.from_arrays("test", arrays | {"size": np.array(truth.size)})
     scores = evaluate(prediction, truth, "given")
     assert scores["delta_reappeared"] == pytest.approx((3 / 5 + 1) / 2)  # frames 0 and 6
     assert scores["delta_occluded"] == pytest.approx(1 / 5)  # frame 1

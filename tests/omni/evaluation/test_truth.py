@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation.truth import load_prediction, load_truth
+from omni.io.tracks.api import Tracks
 
 DATA = Path(__file__).resolve().parents[3].parent / "shared" / "data"
 
@@ -230,7 +230,7 @@ def test_tracks_as_cotracker_and_tapir_return_them_are_taken_at_once(tmp_path):
 
 def test_our_own_tracks_are_predictions_too(tmp_path):
     ones = np.ones((2, 3), np.float32)
-    points, moments = np.ones((2, 3), np.float32), Timeline.counting(3, 9)
+    points, moments = np.ones((2, 3), np.float32), Timeline.uniform(3, 9)
     tracks = Tracks(
         ones[..., None] * ones[0, :2], ones > 0, ones, ones, ones, points, (4, 5), moments
     )

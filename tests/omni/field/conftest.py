@@ -8,7 +8,7 @@ import pytest
 @pytest.fixture(scope="package", autouse=True)
 def summaries_of_every_step():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.trainer.LOG_EVERY", 1)
+        patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 1)
         yield
 
 

@@ -39,7 +39,7 @@ def test_a_prediction_far_outside_the_frame_still_has_a_gradient():
     with torch.no_grad():
         field.motion.matrices[0, 0, 2] = 6.0
     xy = torch.rand(1, 20, 2) - 0.5
-    reached, _ = field.follow(field.cast(torch.zeros(1), xy), torch.ones(1))
+    reached, _ = field.map_rays(field.cast(torch.zeros(1), xy), torch.ones(1))
     assert reached[..., 0].min() > 1
     residual, ones = denormalize(reached[..., :2] - xy, (24, 32)), torch.ones(1, 20)
     losses.flow_robust(residual, ones, ones).backward()

@@ -6,7 +6,7 @@ from omni.field.motion_layers import find_layers
 from omni.field.sampling import LongTracks
 from omni.geometry.coords import normalize, pixel_centers
 from omni.runtime.threads import torch_threads
-from omni.storage.codec import Evidence
+from omni.storage.codec import Consistency
 
 SIZE, FRAMES, LAYERS, CELLS = (48, 64), 8, 3, 16
 PATCH = slice(10, 26), slice(8, 24)
@@ -28,7 +28,7 @@ def shows_patch(t, xy):
 def store(write_store, tmp_path):
     pairs = [(i, j) for i in range(FRAMES) for j in (i - 4, i - 1, i + 1, i + 4) if 0 <= j < FRAMES]
     yes, no = np.ones(SIZE, bool), np.zeros(SIZE, bool)
-    evidence = {pair: Evidence(np.zeros(SIZE), no, yes) for pair in pairs}
+    evidence = {pair: Consistency(np.zeros(SIZE), no, yes) for pair in pairs}
     on = [shows_patch(t, pixel_centers(SIZE))[..., None] for t in range(FRAMES)]
     flows = {(i, j): np.where(on[i], moved(j) - moved(i), 0.0) for i, j in pairs}
     frames = np.zeros((FRAMES, *SIZE, 3), np.uint8)
@@ -75,7 +75,7 @@ def test_too_few_tracks_leave_everything_in_the_farthest_layer_at_rest(store):
 
 def test_frames_that_share_no_track_leave_layers_where_they_are(store):
     none = tracks()
-    none.seen[:, 3:5] = 0
+    none.visible[:, 3:5] = 0
     maps, shown = find_layers(store, STILL, none, LAYERS, CELLS)
     assert np.isfinite(maps).all() and shown.max() < LAYERS
 
@@ -102,7 +102,7 @@ def test_layers_do_not_depend_on_the_number_of_threads(store, monkeypatch):
 
 def test_where_tracks_lie_while_they_are_not_seen_does_not_matter(store):
     astray = noisy_tracks()
-    astray.xy[astray.seen == 0] = 1e4
+    astray.xy[astray.visible == 0] = 1e4
     expected, found = (
         find_layers(store, STILL, t, LAYERS, CELLS) for t in (noisy_tracks(), astray)
     )

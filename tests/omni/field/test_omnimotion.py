@@ -40,8 +40,8 @@ QUERIES = np.array([[0, 20.5, 44.5], [2, 30.5, 12.5], [1.5, 9.0, 30.0]], np.floa
 @pytest.fixture(scope="module", autouse=True)
 def small_evaluations():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.trainer.HELD_OUT", 64)
-        patch.setattr("omni.viz.summaries.SIDE", 16)
+        patch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
+        patch.setattr("omni.viz.summaries.RENDER_SIDE_PX", 16)
         yield
 
 
@@ -167,16 +167,16 @@ def test_the_preset_runs_end_to_end_with_random_weights(scene, tmp_path, caplog)
     tags = EventAccumulator(str(run.folder / "tensorboard")).Reload().Tags()
     assert {f"loss/{name}" for name in LOSSES} <= {*tags["scalars"], *tags["tensors"]}
     exported = omni.Tracks.load(run.folder / "tracks.npz")
-    expected = run.reader.follow(exported.query_points, np.arange(5)).xy
+    expected = run.predictor.field_predictor.predict(exported.query_points, np.arange(5)).xy
     np.testing.assert_allclose(exported.tracks, expected, atol=1e-3)
-    assert set(run.explain((0, 20, 20)).followed) == {"field"}
+    assert set(run.explain((0, 20, 20)).source) == {"field"}
 
 
 def test_any_fitted_run_exports_field_only_tracks(plate_run, tmp_path):
     path = tmp_path / "field.npz"
     main(["export", str(plate_run.folder), "-o", str(path), "--source", "field"])
     exported = omni.Tracks.load(path)
-    expected = plate_run.reader.follow(exported.query_points, np.arange(8)).xy
+    expected = plate_run.predictor.field_predictor.predict(exported.query_points, np.arange(8)).xy
     np.testing.assert_allclose(exported.tracks, expected, atol=1e-3)
     assert np.abs(plate_run.tracks(exported.query_points).tracks - expected).max() > 0.01
 

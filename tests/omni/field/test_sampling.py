@@ -182,11 +182,11 @@ def test_state_dict_continues_mining_and_draws(small_store):
 
 
 def test_a_store_without_one_reliable_pixel_still_gives_batches(write_store, scene, tmp_path):
-    from omni.storage.codec import Evidence
+    from omni.storage.codec import Consistency
 
     pairs = [(0, 1), (1, 0)]
     no = np.zeros(scene.size, bool)
-    nothing = {pair: Evidence(np.full(scene.size, 9.0), no, no) for pair in pairs}
+    nothing = {pair: Consistency(np.full(scene.size, 9.0), no, no) for pair in pairs}
     frames = np.stack([scene.frame(t) for t in range(2)])
     flows = {pair: scene.flow(*pair) for pair in pairs}
     draws = sampler(write_store(tmp_path, frames, pairs, flows, nothing), held_out=0.05)
@@ -222,7 +222,7 @@ def test_long_tracks_are_drawn_where_both_ends_are_seen_at_any_distance_in_time(
         which = away.argmin(1)
         assert away.min(1).values.max() == 0, "each is one of the tracks"
         assert torch.equal(batch.target_xy[k], tracks.xy[which, target])
-        assert tracks.seen[which, source].all() and tracks.seen[which, target].all()
+        assert tracks.visible[which, source].all() and tracks.visible[which, target].all()
         assert (batch.visible[k] == float(source != target)).all() and not batch.hidden[k].any()
         sigma = torch.hypot(tracks.sigma[which, source], tracks.sigma[which, target])
         assert torch.allclose(batch.sigma[k], sigma)
@@ -235,8 +235,8 @@ def test_long_tracks_are_drawn_where_both_ends_are_seen_at_any_distance_in_time(
 
 def test_a_track_seen_in_one_frame_alone_never_counts(small_store, scene):
     tracks = true_tracks(scene, 40)
-    tracks.seen.zero_()
-    tracks.seen[:, 2] = 1
+    tracks.visible.zero_()
+    tracks.visible[:, 2] = 1
     batch = with_tracks(small_store, tracks, tracks=0.5).draw()
     assert batch.visible[32:].sum() == 0
 
@@ -263,8 +263,8 @@ def test_residuals_of_tracks_are_mined_like_those_of_flows(small_store, scene):
 
 def test_joined_tracks_hold_both_sets(small_store, scene):
     first, second = true_tracks(scene, 7), true_tracks(scene, 5, seed=1)
-    both = LongTracks.joined([first, second])
-    assert both.xy.shape == (12, 6, 2) and both.sigma.shape == both.seen.shape == (12, 6)
+    both = LongTracks.concatenate([first, second])
+    assert both.xy.shape == (12, 6, 2) and both.sigma.shape == both.visible.shape == (12, 6)
     for name, value in vars(both).items():
         assert torch.equal(value[:7], getattr(first, name))
         assert torch.equal(value[7:], getattr(second, name))

@@ -13,11 +13,12 @@ from fits import at_step, differences, trainer
 from omni.config import Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.held_out import LARGEST_IN_FRONT
-from omni.field.trainer import MAX_ROLLBACKS, fit_progress
+from omni.field.trainer import MAX_ROLLBACKS, read_fit_progress
 from omni.geometry.coords import grid_queries, inside, pixel_centers
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
-from omni.tracking.predictor import Reader
+from omni.tracking.field_predictor import FieldPredictor
+from omni.tracking.predictor import TrackPredictor
 
 
 @pytest.fixture(scope="module")
@@ -101,9 +102,9 @@ def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
 ):
     """Moving surfaces are initialised near; here they are not, and every rate is zero."""
     # The square is so small that most of it would lie near a border between the pixels kept.
-    monkeypatch.setattr("omni.storage.codec.SPACING", 1)
+    monkeypatch.setattr("omni.storage.codec.COARSE_SPACING_PX", 1)
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
-    pairs = [tuple(pair) for pair in schedule(scene.num_frames, "log", 4).tolist()]
+    pairs = [tuple(pair) for pair in schedule_pairs(scene.num_frames, "log", 4).tolist()]
     flows = {pair: scene.flow(*pair) for pair in pairs}
     store = write_store(tmp_path / "run", frames, pairs, flows)
 
@@ -202,14 +203,14 @@ def test_a_fit_is_known_again_by_what_decides_its_result(small_store, tiny_confi
     trainer(small_store, tiny_config, path, steps=3).run()
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     same = replace(config, threads=3, optim=replace(config.optim, checkpoint_seconds=7.0))
-    assert fit_progress(path, small_store, same) == (3, True)
+    assert read_fit_progress(path, small_store, same) == (3, True)
     for other in (
         replace(config, seed=1),
         replace(config, model=replace(config.model, hidden=33)),
         replace(config, flow=replace(config.flow, cycle_threshold=2.0)),
     ):
-        assert fit_progress(path, small_store, other) == (0, False)
-    assert fit_progress(path, small_store, config, "other tracks") == (0, False)
+        assert read_fit_progress(path, small_store, other) == (0, False)
+    assert read_fit_progress(path, small_store, config, "other tracks") == (0, False)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +222,7 @@ def test_a_crafted_checkpoint_gives_no_progress(small_store, tiny_config, tmp_pa
     trainer(small_store, tiny_config, path, steps=3).run()
     save_checkpoint(path, load_checkpoint(path) | changes)
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
-    assert fit_progress(path, small_store, config) == (0, False)
+    assert read_fit_progress(path, small_store, config) == (0, False)
 
 
 def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config, tmp_path, caplog):
@@ -333,7 +334,7 @@ def test_pictures_place_points_more_exactly_than_drifting_flow(
 ):
     """Every flow is off by .1 pixel per frame, consistently, so that no cycle shows it."""
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
-    pairs = [tuple(map(int, pair)) for pair in schedule(scene.num_frames, "log", 4)]
+    pairs = [tuple(map(int, pair)) for pair in schedule_pairs(scene.num_frames, "log", 4)]
     drift = np.array([0.1, -0.1], np.float32)
     flows = {(i, j): scene.flow(i, j) + (j - i) * drift for i, j in pairs}
     store = write_store(tmp_path, frames, pairs, flows)
@@ -346,7 +347,7 @@ def test_pictures_place_points_more_exactly_than_drifting_flow(
         loss = replace(small_config.loss, constancy=Term(weight, 0.2, 0.3))
         run = trainer(store, replace(small_config, loss=loss), tmp_path / f"{weight}.pt")
         run.run()
-        estimate = Reader(store, run.field.eval(), 512).follow(queries, times).xy
+        estimate = FieldPredictor(store, run.field.eval(), 512).predict(queries, times).xy
         medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[seen][:, -1]))
     assert medians[0] > 0.4 and medians[1] < 0.6 * medians[0], medians
 
@@ -357,5 +358,5 @@ def test_a_video_of_two_frames_can_be_fitted_and_read(write_store, tiny_config, 
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
     run = trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
     run.run()
-    tracks = Reader(store, run.field, 64).tracks([[0, 10, 10], [1, 20, 30]])
+    tracks = TrackPredictor(store, run.field, 64).tracks([[0, 10, 10], [1, 20, 30]])
     assert run.rollbacks == 0 and np.isfinite(tracks.tracks).all()

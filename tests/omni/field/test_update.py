@@ -60,7 +60,7 @@ def test_captured_updates_are_those_of_the_operations(pair):
         for name, value in expected[0].items():
             torch.testing.assert_close(found[0][name].cpu(), value.cpu(), rtol=1e-4, atol=1e-6)
         torch.testing.assert_close(found[1].cpu(), expected[1].cpu(), rtol=1e-4, atol=1e-4)
-    assert not second.update.refused
+    assert not second.update.capture_failed
     assert_same_fields(first, second)
 
 
@@ -95,7 +95,7 @@ def test_without_a_graph_that_agrees_the_operations_are_used(pair, monkeypatch, 
         for run, update in ((first, first.update.update), (second, second.update)):
             *inputs, _ = arguments(run, step)
             update(*inputs, 1e-6)
-    assert second.update.refused and caplog.text.count("CUDA graph") == 1
+    assert second.update.capture_failed and caplog.text.count("CUDA graph") == 1
     assert_same_fields(first, second)
 
 
@@ -109,7 +109,7 @@ def test_a_capture_without_enough_memory_is_tried_again_with_smaller_batches(pai
 
     monkeypatch.setattr(torch.cuda, "graph", fail)
     assert run.train_step() is None and run.sampler.halvings == 1
-    assert run.train_step() and not run.update.refused
+    assert run.train_step() and not run.update.capture_failed
 
 
 @pytest.mark.gpu
@@ -120,9 +120,9 @@ def test_a_fit_by_a_graph_is_that_by_operations(small_store, tiny_config, tmp_pa
         config = replace(tiny_config, optim=replace(tiny_config.optim, steps=60, evaluate_every=60))
         run = make_trainer(small_store, config, tmp_path / f"{captured}.pt", device)
         assert isinstance(run.update, CapturedUpdate)
-        run.update.refused = not captured
+        run.update.capture_failed = not captured
         run.run()
-        assert run.update.refused is not captured
+        assert run.update.capture_failed is not captured
         errors.append(run.history[-1]["mean"])
     assert errors[0] == pytest.approx(errors[1], rel=0.05)
 
@@ -134,7 +134,7 @@ def test_a_fit_of_one_device_goes_on_on_the_other(small_store, tiny_config, tmp_
     for steps, device in ((4, torch.device("cuda")), (8, CPU)):
         config = replace(tiny_config, optim=replace(tiny_config.optim, steps=8))
         run = make_trainer(small_store, config, path, device)
-        run._good = run._resume() or run.state()
+        run._last_good_state = run._resume() or run.state()
         while run.step < steps:
             assert run.train_step() is not None
             run.step += 1

@@ -1,11 +1,16 @@
 import pytest
 import torch
 
-from omni.geometry.splines import bspline_weights, catmull_rom_weights, num_control_points, table_at
+from omni.geometry.splines import (
+    bspline_weights,
+    catmull_rom_weights,
+    evaluate_spline,
+    num_control_points,
+)
 
 
 def curve(weights, table):
-    return lambda times: table_at(table, *weights(times))
+    return lambda times: evaluate_spline(table, *weights(times))
 
 
 def second_difference_jump(function, end):
@@ -25,7 +30,7 @@ def test_bspline_reproduces_a_line_over_every_frame(num_frames, spacing):
     index, weights = bspline_weights(times, spacing, count)
     assert 0 <= index.min() and index.max() < count
     assert (weights >= 0).all() and torch.allclose(weights.sum(1), torch.ones(41).double())
-    line = table_at(torch.arange(count, dtype=torch.float64), index, weights)
+    line = evaluate_spline(torch.arange(count, dtype=torch.float64), index, weights)
     assert torch.allclose(line, times / spacing + 1)
 
 
@@ -49,7 +54,7 @@ def test_catmull_rom_meets_every_frame_exactly_and_is_c1():
 def test_catmull_rom_reproduces_a_line_up_to_the_ends(num_frames):
     times = torch.linspace(0, num_frames - 1, 43, dtype=torch.float64)
     index, weights = catmull_rom_weights(times, num_frames)
-    line = table_at(torch.arange(num_frames, dtype=torch.float64), index, weights)
+    line = evaluate_spline(torch.arange(num_frames, dtype=torch.float64), index, weights)
     assert torch.allclose(line, times)
 
 

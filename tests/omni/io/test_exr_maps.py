@@ -6,11 +6,13 @@ import resource
 import numpy as np
 import pytest
 
+from omni.core.region import Region
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
+from omni.editing.motion_maps import compute_dense_maps
 from omni.errors import OmniError
-from omni.geometry.coords import Region, grid_queries, pixel_centers
-from omni.io.exr_maps import dense_maps, write_maps
+from omni.geometry.coords import grid_queries, pixel_centers
+from omni.io.exr_maps import write_maps
+from omni.io.tracks.api import Tracks
 
 
 @pytest.mark.parametrize("size, stride", [((100, 150), 16), ((101, 157), 7), ((96, 128), 16)])
@@ -18,8 +20,8 @@ def test_maps_lie_on_the_grid_also_where_its_stride_does_not_divide_the_frame(si
     queries = grid_queries(size, 0, stride)
     zoomed = 0.9 * queries[:, None, :0:-1]
     ones = np.ones(zoomed.shape[:2], np.float32)
-    tracks = Tracks(zoomed, ones > 0, ones, ones, ones, queries, size, Timeline.counting(1, 24.0))
-    (maps,) = dense_maps(tracks, stride, "stmap", Region(size, (0, 0), size, size))
+    tracks = Tracks(zoomed, ones > 0, ones, ones, ones, queries, size, Timeline.uniform(1, 24.0))
+    (maps,) = compute_dense_maps(tracks, stride, "stmap", Region(size, (0, 0), size, size))
     found = np.stack([maps["R"] * size[1], (1 - maps["G"]) * size[0]], -1)
     pixels, points = pixel_centers(size), pixel_centers(size, stride)
     between = ((pixels >= points[0, 0]) & (pixels <= points[-1, -1])).all(-1)

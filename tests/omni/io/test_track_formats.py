@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from PIL import Image
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.evaluation.truth import load_prediction
-from omni.io.tracks.registry import FORMATS, chosen_format, save_tracks
+from omni.io.tracks.api import Tracks
+from omni.io.tracks.registry import FORMATS, find_format, save_tracks
 
 EXACT = 1e-3
 """Pixels between what is written and what is read."""
@@ -38,12 +38,12 @@ def make_tracks(points=7, times=9, first=1001, size=(120, 200), fps=24.0, seed=0
         tracks=xy,
         visible=visible,
         visibility=rng.random((points, times)).astype(np.float32),
-        trust=rng.random((points, times)).astype(np.float32),
+        confidence=rng.random((points, times)).astype(np.float32),
         sigma=rng.uniform(0.1, 5, (points, times)).astype(np.float32),
         query_points=query.astype(np.float32),
         size=size,
         timeline=replace(
-            Timeline.counting(times, fps), numbers=counted + first, names=names, first=first
+            Timeline.uniform(times, fps), numbers=counted + first, names=names, first=first
         ),
     )
 
@@ -314,7 +314,7 @@ def test_any_tracks_come_back(
     tracks.save(
         path,
         format=name,
-        names=names[:points] if chosen_format(path, name).supports("names") else None,
+        names=names[:points] if find_format(path, name).supports("names") else None,
     )
     if name == "deeplabcut" and not points:
         return  # pandas reads no table without columns
@@ -329,14 +329,14 @@ def test_names_that_are_no_unicode_can_be_written(tmp_path):
     tracks = replace(tracks, timeline=replace(tracks.timeline, names=files))
     for name in ("csv", "colmap", "parquet", "zarr", "usd", "nuke"):
         path = tmp_path / f"t{SUFFIX[name]}"
-        tracks.save(path, names=["\udce9", "b"] if chosen_format(path).supports("names") else None)
+        tracks.save(path, names=["\udce9", "b"] if find_format(path).supports("names") else None)
     assert "é.0.png" in (tmp_path / "t.csv").read_text(encoding="utf-8")
 
 
 def test_colmap_gets_the_names_of_the_pictures_that_are_there(tmp_path, caplog):
     """FFmpeg calls the first frame of a video 000001."""
     tracks = make_tracks(20, 4)
-    tracks = replace(tracks, timeline=Timeline.counting(6, 24.0).read(range(2, 6)))
+    tracks = replace(tracks, timeline=Timeline.uniform(6, 24.0).select_range(range(2, 6)))
     tracks.save(tmp_path / "guess.db")
     assert "--images" in caplog.text
     (tmp_path / "pictures").mkdir()

@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 from scipy.ndimage import map_coordinates, spline_filter
 
-from omni.measurement.correlation import Correlation
-from omni.measurement.deformation import strain
+from omni.measurement.correlation import SubsetMatcher
+from omni.measurement.deformation import compute_strain
 
 SIZE, MIDDLE, STEP = (280, 300), np.array([150.0, 140.0]), 8
 
@@ -41,13 +41,13 @@ def test_a_sheet_is_strained_as_it_was_stretched_and_sheared(amount, tensor):
     truth = (points - MIDDLE) @ matrix.T + MIDDLE + shift
     start = truth + np.random.default_rng(1).normal(size=truth.shape) * 0.4
     gradient = np.broadcast_to(matrix, (points[..., 0].size, 2, 2))
-    places, alike = Correlation(reference, points.reshape(-1, 2), 33).find(
+    places, alike = SubsetMatcher(reference, points.reshape(-1, 2), 33).find(
         deformed(reference, matrix, shift), start.reshape(-1, 2).astype(np.float32), gradient
     )
     assert alike.min() > 0.98
     assert np.abs(places.reshape(truth.shape) - truth).max() < 0.01
     moved = (places.reshape(points.shape) - points) * (1, -1)
-    found = strain(moved, np.ones(points.shape[:2], bool), STEP, 40, tensor)
+    found = compute_strain(moved, np.ones(points.shape[:2], bool), STEP, 40, tensor)
     upright = matrix * [[1, -1], [-1, 1]]  # y points up
     square = upright.T @ upright if tensor == "green-lagrange" else upright + upright.T
     expected = (square - (1 if tensor == "green-lagrange" else 2) * np.eye(2)) / 2
@@ -64,11 +64,11 @@ def test_a_part_that_is_not_there_is_lost_and_leaves_a_gap_in_the_strain():
     other[110:170, 120:180] = speckled().T[:60, :60]
     flat = points.reshape(-1, 2).astype(np.float32)
     gradient = np.broadcast_to(np.eye(2), (len(flat), 2, 2))
-    _, alike = Correlation(reference, flat, 33).find(other, flat, gradient)
+    _, alike = SubsetMatcher(reference, flat, 33).find(other, flat, gradient)
     known = alike.reshape(points.shape[:2]) > 0.8
     inner = (np.abs(points - MIDDLE) < 14).all(-1)
     assert not known[inner].any() and known[:3].all()
-    still = strain(np.zeros(points.shape), known, STEP, 24, "small")
+    still = compute_strain(np.zeros(points.shape), known, STEP, 24, "small")
     assert np.isnan(still.xx[inner]).any() and np.nanmax(np.abs(still.xx)) == 0
 
 
@@ -77,11 +77,11 @@ def test_strain_is_empty_exactly_where_a_subset_leaves_the_image(shift):
     surface, crop = speckled(), np.s_[100:173, 100:189]
     points = np.stack(np.meshgrid(np.arange(16.5, 73, STEP), np.arange(16.5, 57, STEP)), -1)
     flat, shifted = points.reshape(-1, 2), deformed(surface, np.eye(2), shift)
-    positions, score = Correlation(surface[crop], flat, 33).find(
+    positions, score = SubsetMatcher(surface[crop], flat, 33).find(
         shifted[crop], flat + shift, np.tile(np.eye(2), (len(flat), 1, 1))
     )
     displacement = (positions.reshape(points.shape) - points) * (1, -1)
-    result = strain(displacement, score.reshape(points.shape[:2]) > 0.8, STEP, 40, "small")
+    result = compute_strain(displacement, score.reshape(points.shape[:2]) > 0.8, STEP, 40, "small")
     inside = ((points + shift >= 16.5) & (points + shift <= (72.5, 56.5))).all(-1)
     np.testing.assert_array_equal(np.isfinite(result.largest), inside)
     assert np.nanmax(np.abs(result.largest)) < 5e-4

@@ -6,19 +6,20 @@ import numpy as np
 import pytest
 
 from omni.errors import OmniError
-from omni.measurement.kinematics import LASTING, Points, measure
+from omni.measurement.kinematics import NamedTracks, measure_kinematics
 from omni.measurement.plane import Plane
+from omni.measurement.uncertainty import CORRELATION_TIME_FRAMES
 
 SIZE = (480, 640)
 SIGMA = 0.1
-GROUND = Plane.of_picture(SIZE).scaled(np.array([[100.0, 50], [300, 50]]), 50, "mm")
+GROUND = Plane.from_image_size(SIZE).with_scale(np.array([[100.0, 50], [300, 50]]), 50, "mm")
 """A quarter of a millimetre is a pixel."""
 
 
 def errors_of(shape, rng):
     """Errors (N, T, 2) that hang together over time as those of tracks do, with sigma 1."""
     lags = np.abs(np.subtract.outer(np.arange(shape[1]), np.arange(shape[1])))
-    together = np.exp(-lags / LASTING)
+    together = np.exp(-lags / CORRELATION_TIME_FRAMES)
     return np.linalg.cholesky(together) @ rng.normal(size=shape)
 
 
@@ -27,7 +28,7 @@ def seen(paths, rate, rng=None, names="abc"):
     errors = errors_of(paths.shape, rng) * SIGMA if rng else 0
     shown = np.ones(paths.shape[:2], bool)
     times = np.arange(paths.shape[1]) / rate
-    return Points(list(names[: len(paths)]), paths + errors, shown, SIGMA * shown, times)
+    return NamedTracks(list(names[: len(paths)]), paths + errors, shown, SIGMA * shown, times)
 
 
 def swing(rate, frequency, seconds):
@@ -46,7 +47,7 @@ def swing(rate, frequency, seconds):
 def test_a_pendulum_has_its_speed_angle_acceleration_and_frequency(rate):
     t, angle, paths = swing(rate, 1.0, 3)
     points = seen(paths, rate, np.random.default_rng(0))
-    found, cutoff = measure(points, GROUND, None, [["a", "b"]], [["a", "b", "c"]], ["a"])
+    found, cutoff = measure_kinematics(points, GROUND, None, [["a", "b"]], [["a", "b", "c"]], ["a"])
     inner, omega = slice(rate // 6, -rate // 6), 2 * np.pi
     turning = np.radians(30) * omega * np.cos(omega * t)
     speed = np.abs(turning) * 150 / 4
@@ -65,7 +66,7 @@ def test_a_pendulum_has_its_speed_angle_acceleration_and_frequency(rate):
 
 def test_speed_is_what_a_spreadsheet_makes_of_the_positions():
     _, _, paths = swing(30, 1.0, 2)
-    found, _ = measure(seen(paths, 30, np.random.default_rng(1)), GROUND, 6.0)
+    found, _ = measure_kinematics(seen(paths, 30, np.random.default_rng(1)), GROUND, 6.0)
     x, y = found["a_x_mm"], found["a_y_mm"]
     expected = np.hypot(x[2:] - x[:-2], y[2:] - y[:-2]) * 15
     np.testing.assert_allclose(found["a_speed_mm_per_s"][1:-1], expected)
@@ -76,7 +77,7 @@ def test_nothing_reaches_across_hidden_frames():
     points = seen(paths, 10)
     points.visible[0, 12] = False
     paths[0, 12] = 1e6  # wherever a hidden point is said to be
-    found, _ = measure(points, Plane.of_picture(SIZE), 0.0)
+    found, _ = measure_kinematics(points, Plane.from_image_size(SIZE), 0.0)
     empty = np.flatnonzero(np.isnan(found["a_speed_px_per_s"]))
     assert empty.tolist() == [0, 11, 12, 13, 29]
     np.testing.assert_allclose(found["a_velocity_y_px_per_s"][1:11], -10)
@@ -88,7 +89,7 @@ def test_noise_does_not_decide_to_which_side_a_straight_limb_bends(start, noise)
     degrees = np.linspace(start + noise, 90, 30)
     end = 200 + 50 * np.stack([np.cos(np.radians(degrees)), np.sin(np.radians(degrees))], -1)
     paths = np.stack([end, np.full_like(end, 200), np.broadcast_to([250.0, 200], end.shape)])
-    found, _ = measure(seen(paths, 30), GROUND, 0.0, angles=[["a", "b", "c"]])
+    found, _ = measure_kinematics(seen(paths, 30), GROUND, 0.0, angles=[["a", "b", "c"]])
     np.testing.assert_allclose(found["a_b_c_angle_deg"], degrees, atol=1e-6)
 
 
@@ -97,7 +98,7 @@ def test_angles_go_on_beyond_half_a_turn_and_begin_between_0_and_180():
     for direction in (1, -1):
         end = 200 + 50 * np.stack([np.cos(turn), direction * np.sin(turn)], -1)
         paths = np.stack([end, np.full_like(end, 200), np.broadcast_to([250.0, 200], end.shape)])
-        found, _ = measure(seen(paths, 30), GROUND, 0.0, angles=[["a", "b", "c"]])
+        found, _ = measure_kinematics(seen(paths, 30), GROUND, 0.0, angles=[["a", "b", "c"]])
         angles = found["a_b_c_angle_deg"]
         assert angles[0] == pytest.approx(30) and angles[-1] == pytest.approx(-690)
 
@@ -109,7 +110,7 @@ def test_errors_follow_from_those_of_the_tracks():
     paths = 100 + 3.0 * np.arange(60)[None, :, None] + SIGMA * errors
     names = [f"p{k}" for k in range(count)]
     points = seen(paths, 10, names=names)
-    found, _ = measure(points, Plane.of_picture(SIZE), 2.0, [["p0", "p1"]])
+    found, _ = measure_kinematics(points, Plane.from_image_size(SIZE), 2.0, [["p0", "p1"]])
     for column, truth in (("speed", 30 * np.sqrt(2)), ("velocity_x", 30.0), ("x", 190.0)):
         unit = "px_per_s" if column != "x" else "px"
         values = np.array([found[f"{name}_{column}_{unit}"][30] for name in names])
@@ -128,26 +129,28 @@ def test_a_plane_at_an_angle_is_measured_by_a_rectangle_in_it():
         return moved[:, :2] / moved[:, 2:]
 
     corners = np.array([[0.0, 0], [210, 0], [210, 297], [0, 297]])
-    ground = Plane.of_rectangle(look(corners), (210, 297), "mm")
+    ground = Plane.from_rectangle(look(corners), (210, 297), "mm")
     inner = np.array([[50.0, 100], [150, 220]])
     np.testing.assert_allclose(ground.locate(look(inner)), [[50, 197], [150, 77]], atol=0.01)
-    turned = ground.turned(*look(np.array([[0.0, 297], [0, 0]])))
+    turned = ground.with_axis(*look(np.array([[0.0, 297], [0, 0]])))
     np.testing.assert_allclose(turned.locate(look(inner)), [[197, -50], [77, -150]], atol=0.01)
 
 
 @pytest.mark.parametrize(
     ("call", "told"),
     [
-        (lambda p: GROUND.scaled(np.ones((2, 2)), 5, "mm"), "the scale has no length"),
-        (lambda p: GROUND.turned(np.ones(2), np.ones(2)), "the axis has no direction"),
+        (lambda p: GROUND.with_scale(np.ones((2, 2)), 5, "mm"), "the scale has no length"),
+        (lambda p: GROUND.with_axis(np.ones(2), np.ones(2)), "the axis has no direction"),
         (
-            lambda p: Plane.of_rectangle(np.arange(8.0).reshape(4, 2), (2, 3), "mm"),
+            lambda p: Plane.from_rectangle(np.arange(8.0).reshape(4, 2), (2, 3), "mm"),
             "four corners of a rectangle",
         ),
-        (lambda p: measure(p, GROUND, angles=[["a", "b", "knee"]]), "no point knee"),
-        (lambda p: measure(p, GROUND, distances=[["a"]]), "1 points, not 2"),
+        (lambda p: measure_kinematics(p, GROUND, angles=[["a", "b", "knee"]]), "no point knee"),
+        (lambda p: measure_kinematics(p, GROUND, distances=[["a"]]), "1 points, not 2"),
         (
-            lambda p: measure(Points(p.names, p.xy, ~p.visible, p.sigma, p.times), GROUND),
+            lambda p: measure_kinematics(
+                NamedTracks(p.names, p.xy, ~p.visible, p.sigma, p.times), GROUND
+            ),
             "a is hidden in every frame",
         ),
     ],
@@ -160,7 +163,7 @@ def test_what_cannot_be_measured_is_told(call, told):
 def test_a_track_that_jumps_has_larger_errors_where_it_does():
     xy = np.zeros((2, 30, 2)) + np.arange(30)[:, None]
     xy[1, 15] += 4
-    found, _ = measure(seen(xy, 30), GROUND, 0)
+    found, _ = measure_kinematics(seen(xy, 30), GROUND, 0)
     calm, jumping = found["a_speed_se_mm_per_s"], found["b_speed_se_mm_per_s"]
     assert np.allclose(calm[1:-1], calm[1])
     assert np.isclose(jumping[5], calm[5])
@@ -179,8 +182,8 @@ def test_slanted_ellipses_that_grow_give_the_errors_of_a_simulation():
     names = list(map(str, points.names))
     points = replace(points, names=names, sigma=sigma, aspect=0.3 / y, correlation=0.15 / y)
     groups = np.reshape(names, (-1, 3))
-    plane = GROUND.turned(np.zeros(2), np.array([2.0, 1]))
-    found, _ = measure(points, plane, 0, groups[:, :2], groups)
+    plane = GROUND.with_axis(np.zeros(2), np.array([2.0, 1]))
+    found, _ = measure_kinematics(points, plane, 0, groups[:, :2], groups)
     for what, t in (("x", 20), ("y", 20), ("distance", 20), ("angle", 20), ("speed", 10)):
         columns = [name for name in found if f"_{what}_se_" in name][::3]
         spread = np.std([found[name.replace("_se_", "_")][t] for name in columns])
@@ -191,16 +194,18 @@ def test_the_large_errors_of_hidden_places_do_not_reach_those_beside_them():
     points = seen(swing(30, 1.0, 1)[2], 30)
     points.visible[:, 12:16] = False
     lost = replace(points, sigma=np.where(points.visible, SIGMA, 50))
-    usual, found = (measure(each, GROUND, 3.0)[0]["a_x_se_mm"] for each in (points, lost))
+    usual, found = (
+        measure_kinematics(each, GROUND, 3.0)[0]["a_x_se_mm"] for each in (points, lost)
+    )
     np.testing.assert_array_equal(found, usual)
     assert np.isnan(found[12:16]).all() and np.isfinite(found[:12]).all()
 
 
 def test_an_exact_query_does_not_switch_the_filter_off():
     points = seen(swing(240, 1.0, 1)[2], 240, np.random.default_rng(0))
-    _, usual = measure(points, GROUND)
+    _, usual = measure_kinematics(points, GROUND)
     points.sigma[:, 100] = 1e-4
-    assert measure(points, GROUND)[1] == usual > 0
+    assert measure_kinematics(points, GROUND)[1] == usual > 0
 
 
 UNEVEN_TIMES = {
@@ -213,7 +218,7 @@ UNEVEN_TIMES = {
 
 def measure_line(x, times, cutoff):
     points = replace(seen(np.stack([x, 0 * x], -1)[None], 1), times=times)
-    return measure(points, Plane.of_picture(SIZE), cutoff)
+    return measure_kinematics(points, Plane.from_image_size(SIZE), cutoff)
 
 
 @pytest.mark.parametrize("cutoff", [0, None, 6])
@@ -240,18 +245,21 @@ def test_the_cutoff_and_errors_hold_on_both_sides_of_a_rate_change():
 @pytest.mark.parametrize("cutoff", [13, 100, -1, 1e-9, np.nan, np.inf])
 def test_a_cutoff_that_cannot_be_applied_is_rejected(cutoff):
     with pytest.raises(OmniError, match="invalid --cutoff .* 12.03 Hz"):
-        measure(seen(swing(30, 1.0, 1)[2], 30), GROUND, cutoff)
+        measure_kinematics(seen(swing(30, 1.0, 1)[2], 30), GROUND, cutoff)
 
 
 def test_short_segments_are_reported_as_unfiltered():
     points = seen(swing(30, 1.0, 1)[2], 30)
     points.visible[:, 5] = False
-    (columns, cutoff), (raw, _) = measure(points, GROUND, 3), measure(points, GROUND, 0)
+    (columns, cutoff), (raw, _) = (
+        measure_kinematics(points, GROUND, 3),
+        measure_kinematics(points, GROUND, 0),
+    )
     assert cutoff == 3 and columns["a_filtered"].tolist() == [0] * 6 + [1] * 24
     for name in ("a_x_mm", "a_speed_se_mm_per_s"):
         np.testing.assert_array_equal(columns[name][:5], raw[name][:5])
     points.visible[:, ::5] = False
-    assert measure(points, GROUND, 3)[1] == measure(points, GROUND)[1] == 0
+    assert measure_kinematics(points, GROUND, 3)[1] == measure_kinematics(points, GROUND)[1] == 0
 
 
 @pytest.mark.parametrize(
@@ -265,4 +273,4 @@ def test_short_segments_are_reported_as_unfiltered():
 )
 def test_names_cannot_overwrite_columns(names, distances, message):
     with pytest.raises(OmniError, match=message):
-        measure(seen(np.ones((len(names), 9, 2)), 30, names=names), GROUND, 0, distances)
+        measure_kinematics(seen(np.ones((len(names), 9, 2)), 30, names=names), GROUND, 0, distances)

@@ -11,13 +11,13 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import omni
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.geometry.coords import length
-from omni.pipeline.edit_log import Edits, parse_edit
+from omni.io.tracks.api import Tracks
+from omni.pipeline.edit_log import EditLog, parse_edit
 from omni.pipeline.exports import export
 from omni.pipeline.stages import fit
-from omni.storage.lock import locked
+from omni.storage.lock import lock_run
 from omni.tracking.corrections import Edit
 
 ON_SQUARE, BESIDE_IT, ELSEWHERE = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0, 80.0, 100.0)
@@ -70,7 +70,7 @@ def test_tracks_are_rejected_hidden_shown_and_split(copied, tmp_path):
     copied.edits.add(Edit("hide", ON_SQUARE, 2, 4), Edit("show", ON_SQUARE, 3, 3))
     shown = tracks_of(copied, ON_SQUARE, ELSEWHERE)
     assert np.flatnonzero(~shown.visible[0]).tolist() == [2, 4] and shown.visible[1].all()
-    assert not shown.visibility[0, 2] and not shown.trust[0, 2]
+    assert not shown.visibility[0, 2] and not shown.confidence[0, 2]
     copied.edits.undo()
 
     x, y = at(first, 0, 5).tolist()
@@ -127,11 +127,11 @@ def test_whatever_is_read_heeds_corrections_and_is_as_before_without_them(copied
 
 @pytest.mark.slow
 def test_what_is_painted_makes_nothing_be_read_anew(copied):
-    reader = copied.reader
-    copied.edits.add_picture("paint", 0, np.full((96, 128, 4), 255, np.uint8))
-    assert copied.reader is reader and not reader.corrections.edits
+    predictor = copied.predictor
+    copied.edits.add_image("paint", 0, np.full((96, 128, 4), 255, np.uint8))
+    assert copied.predictor is predictor and not predictor.corrections.edits
     copied.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
-    assert copied.warper().reader.corrections.edits
+    assert copied.warper().predictor.corrections.edits
 
 
 @pytest.mark.slow
@@ -189,7 +189,7 @@ def test_a_refit_answers_as_long_as_its_pins_hold(plate_run, tmp_path):
 
 
 def test_changes_are_undone_and_made_again_in_order(small_store, tmp_path):
-    edits = Edits(shutil.copytree(small_store.run, tmp_path / "run"))
+    edits = EditLog(shutil.copytree(small_store.run, tmp_path / "run"))
     one, two, three = (Edit("hide", (0.0, 1.5, 2.5), first, 3) for first in range(3))
     assert edits.active == [] and not edits.undo() and not edits.redo()
     edits.add(one, two)
@@ -219,7 +219,7 @@ def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
         (folder / "edits.json").unlink(missing_ok=True)
         done, undone = [], []
         for step, action in enumerate(actions):
-            edits = Edits(folder)
+            edits = EditLog(folder)
             if action.startswith("add"):
                 change = [Edit("name", (0, 1, 2), text=f"{word}{step}") for word in action.split()]
                 edits.add(*change)
@@ -237,15 +237,15 @@ def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
 def test_corrections_are_made_while_another_process_works_in_the_run(small_store, tmp_path):
     folder = shutil.copytree(small_store.run, tmp_path / "run")
     command = [sys.executable, "-m", "omni.cli", "edit", str(folder), "--reject", "0,1.5,2.5"]
-    with locked(folder):
+    with lock_run(folder):
         subprocess.run(command, check=True)
-    assert Edits(folder).active == [Edit("reject", (0.0, 1.5, 2.5))]
+    assert EditLog(folder).active == [Edit("reject", (0.0, 1.5, 2.5))]
 
 
 @pytest.mark.slow
 def test_corrections_of_another_video_are_refused(copied):
     for edit in (Edit("pin", ON_SQUARE, 90, x=5, y=5), Edit("reject", (0.0, 500.0, 5.0))):
-        copied.edits.keep([edit])
+        copied.edits.overwrite([edit])
         with pytest.raises(OmniError, match="lies outside"):
             tracks_of(copied, ON_SQUARE)
 
@@ -270,13 +270,13 @@ def test_what_is_no_edit_is_refused(broken, tmp_path):
     for version, changes in ((1, {"edits": [broken]}), (2, {"changes": [change]})):
         (tmp_path / "edits.json").write_text(json.dumps({"version": version} | changes))
         with pytest.raises(OmniError, match="is damaged or of another version"):
-            print(Edits(tmp_path).history)
+            print(EditLog(tmp_path).history)
 
 
 def test_edits_of_version_1_are_read(tmp_path):
     pin = {"kind": "pin", "query": [0, 1.5, 2.5], "first": 3, "last": 0, "x": 4.25, "y": 5}
     split = {"kind": "split", "query": [0, 1.5, 2.5], "first": 3}
     (tmp_path / "edits.json").write_text(json.dumps({"version": 1, "edits": [pin, split]}))
-    first, second = Edits(tmp_path).active
+    first, second = EditLog(tmp_path).active
     assert first == Edit("pin", (0.0, 1.5, 2.5), 3, 0, 4.25, 5.0)
     assert (second.kind, second.first) == ("hide", 3) and second.last > 1e9

@@ -11,12 +11,12 @@ from footage import SIZE
 from PIL import Image
 
 import omni
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
+from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.pipeline.exports import export, export_maps
 from omni.pipeline.previews import draw
-from omni.pipeline.queries import cover, parse_points
+from omni.pipeline.queries import cover_video, parse_points
 
 pytestmark = pytest.mark.slow
 
@@ -100,7 +100,7 @@ def test_points_are_given_as_text_table_object_or_cover(plate_run, tmp_path):
     assert len(on_object.tracks) == 25 and np.abs(np.median(motion, 0) - [21, 7]).max() < 1
     with pytest.raises(OmniError, match="has label 9: it holds 0, 1"):
         export(plate_run.folder, tmp_path / "no.npz", label=9)
-    covering = cover(plate_run, 12)
+    covering = cover_video(plate_run, 12)
     points = np.stack(np.meshgrid(np.arange(6, 128, 12), np.arange(6, 96, 12)), -1)
     points = points.reshape(-1, 1, 2)
     for t in range(8):
@@ -112,7 +112,7 @@ def test_positions_without_the_camera_are_those_of_things_alone(plate_run, tmp_p
     """The picture pans by (-2, -1) pixels a frame, the square over it moves by (3, 1)."""
     motions = {}
     for name, label in (("ground", 0), ("square", 1)):
-        for options in ({}, {"stabilise": True}):
+        for options in ({}, {"stabilize": True}):
             path = tmp_path / f"{name}.npz"
             export(plate_run.folder, path, label=label, grid=8, **options)
             found = Tracks.load(path)
@@ -142,7 +142,7 @@ def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
     "name, options",
     [
         ("o.mp4", {"color": "speed", "compare": "tracks"}),
-        ("o.gif", {"stabilise": True}),
+        ("o.gif", {"stabilize": True}),
         ("o.webp", {"color": "sigma", "numbered": True}),
         ("o.####.png", {"video": "plate", "trail": 0}),
     ],

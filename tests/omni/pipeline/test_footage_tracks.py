@@ -7,7 +7,7 @@ import tifffile
 from footage import SIZE, ffmpeg, linear, pan, write_plate
 
 import omni
-from omni.core.tracks import Tracks
+from omni.io.tracks.api import Tracks
 from omni.tracking.corrections import Edit
 
 SETTINGS = ["data.resolution=0", "threads=1", "flow.workers=1"]

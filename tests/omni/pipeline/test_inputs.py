@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from omni.cli import main
-from omni.core.tracks import Tracks
+from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
 from omni.pipeline.inputs import default_folder
 

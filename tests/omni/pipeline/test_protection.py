@@ -14,10 +14,11 @@ from PIL import Image
 import omni
 from omni import OmniError
 from omni.cli.main import COMMANDS, main
-from omni.io.deeplabcut_labels import check_labels_unedited, write_labelled
+from omni.io.deeplabcut_labels import check_labels_unedited, write_labeled_frames
 from omni.io.video.writing import write_video
-from omni.pipeline.opening import footage_of
-from omni.pipeline.protection import RUN_ENTRIES, ProtectedInputs
+from omni.pipeline.opening import locate_run
+from omni.pipeline.protection import ProtectedInputs
+from omni.storage.layout import RUN_ENTRIES
 
 REFUSAL = "the input|an input|internal to a run|not part of a run"
 
@@ -212,11 +213,11 @@ def test_renamed_footage_is_recognized_by_content():
 def test_video_warns_about_an_inherited_selection(setting, limit, caplog):
     Path("runs/in").mkdir(parents=True)
     Path("runs/in/config.yaml").write_text(f"data:\n  {setting}\n")
-    footage_of("in.mp4", None)
+    locate_run("in.mp4", None)
     assert (f"using only {limit}" in caplog.text) == bool(limit)
 
 
-@pytest.mark.parametrize("line", ["export run", "stabilise in.mp4"])
+@pytest.mark.parametrize("line", ["export run", "stabilize in.mp4"])
 def test_missing_gpu_suggests_an_option_of_the_command(line, monkeypatch, capsys):
     monkeypatch.setattr("torch.cuda.is_available", lambda: False)
     with pytest.raises(SystemExit, match="2"):
@@ -242,7 +243,7 @@ def test_zarr_replaces_only_its_own_contents(name):
 
 def test_edited_deeplabcut_labels_are_kept():
     images = {0: np.zeros((8, 8, 3), np.uint8)}
-    folder = write_labelled(Path("project"), "run", images, ["nose"], np.ones((1, 1, 2)))
+    folder = write_labeled_frames(Path("project"), "run", images, ["nose"], np.ones((1, 1, 2)))
     check_labels_unedited(Path("project"), "run")
     (folder / "CollectedData_omni.csv").write_text("corrected")
     with pytest.raises(OmniError, match="labels that omni did not write"):

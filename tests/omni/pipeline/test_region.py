@@ -3,12 +3,13 @@
 import numpy as np
 import pytest
 
+from omni.core.region import Region
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
-from omni.geometry.coords import Region, grid_queries
+from omni.geometry.coords import grid_queries
 from omni.io.video.writing import write_video
 from omni.pipeline.exports import export
-from omni.pipeline.run import load
+from omni.pipeline.loading import load
 from omni.pipeline.stages import preprocess_video
 
 SIZE, PART = (96, 128), (40, 24, 64, 48)
@@ -32,10 +33,10 @@ def run(clip, tmp_path_factory):
 def test_positions_go_to_the_part_and_back():
     region = Region(SIZE, PART[:2], (48, 64), (24, 32))
     xy = np.array([[40, 24], [104, 72], [72, 48]], np.float32)
-    np.testing.assert_allclose(region.processed(xy), [[0, 0], [32, 24], [16, 12]])
-    np.testing.assert_allclose(region.original(region.processed(xy)), xy)
+    np.testing.assert_allclose(region.to_processing(xy), [[0, 0], [32, 24], [16, 12]])
+    np.testing.assert_allclose(region.to_original(region.to_processing(xy)), xy)
     picture = np.arange(96 * 128).reshape(SIZE)
-    laid = region.laid(region.cut(picture), -1)
+    laid = region.paste(region.crop(picture), -1)
     assert laid[24, 40] == picture[24, 40] and laid[23, 40] == laid[72, 104] == -1
 
 
@@ -60,7 +61,7 @@ def test_pictures_keep_their_size_and_what_lies_outside(run, clip):
     painted[40:56, 60:80] = 255, 0, 0
     frames = list(run.paint({0: painted}))
     assert frames[-1].shape == (*SIZE, 3)
-    plates = list(run.video.stored())
+    plates = list(run.video.native_frames())
     np.testing.assert_array_equal(frames[-1][:, :36], plates[-1][:, :36])
     assert (np.abs(frames[-1].astype(int) - plates[-1]) > 60).any()
     warp = run.warper([0]).warp(1, 0)

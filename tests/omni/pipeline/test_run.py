@@ -18,17 +18,17 @@ import omni.pipeline.stages
 from omni.cli import main
 from omni.config import load_config, to_yaml
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
 from omni.field.trainer import Trainer
 from omni.geometry.coords import grid_queries
+from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.exports import export
-from omni.pipeline.run import load, preprocessed_run
+from omni.pipeline.loading import load, open_preprocessed
 from omni.pipeline.stages import fit, import_matches, track, track_baseline
 from omni.storage import lock
 from omni.storage.store import Store
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 
 def exact_tracks(scene, size=None, frames=None):
@@ -51,11 +51,11 @@ def exact_tracks(scene, size=None, frames=None):
         tracks=(scale * tracks).astype(np.float32),
         visible=visible,
         visibility=visible.astype(np.float32),
-        trust=visible.astype(np.float32),
+        confidence=visible.astype(np.float32),
         sigma=np.full(visible.shape, 0.3 * scale, np.float32),
         query_points=queries,
         size=size,
-        timeline=Timeline.counting(visible.shape[1], 25.0),
+        timeline=Timeline.uniform(visible.shape[1], 25.0),
     )
 
 
@@ -138,7 +138,7 @@ def fit_error(run, scene, config):
     """Mean distance in original pixels of the fitted field from the truth, where visible."""
     fit(run, config)
     truth = exact_tracks(scene)
-    followed = load(run, "cpu").reader.follow(truth.query_points, np.arange(6))
+    followed = load(run, "cpu").predictor.field_predictor.predict(truth.query_points, np.arange(6))
     return np.linalg.norm(2 * followed.xy - truth.tracks, axis=-1)[truth.visible].mean()
 
 
@@ -392,7 +392,7 @@ def test_a_command_on_a_run_it_cannot_use_prints_one_sentence_and_makes_no_folde
 def test_the_overlay_is_the_same_whatever_was_answered_before(run):
     opened, overlays = omni.load(run, "cpu"), set()
     for answered in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):
-        omni.visualize(opened, answered=answered)
+        omni.visualize(opened, precomputed=answered)
         overlays.add((run / "overlay.mp4").read_bytes())
     assert len(overlays) == 1
 
@@ -402,7 +402,7 @@ def test_a_run_without_a_fit_follows_its_flows(run, tmp_path, caplog):
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
     assert "has no fit: only tracks from optical flow" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
-    expected = Reader(Store.open(run), None, 8192).tracks(points)
+    expected = TrackPredictor(Store.open(run), None, 8192).tracks(points)
     np.testing.assert_array_equal(Tracks.load(tmp_path / "t.npz").tracks, expected.tracks)
     main(["export", str(run), "-o", str(tmp_path / "m.####.exr"), "--map", "stmap", "--grid", "8"])
     main(["visualize", str(run), "-o", str(tmp_path / "v.mp4")])
@@ -419,19 +419,23 @@ def fitted_run(run, small_config):
 
 def test_what_is_painted_after_a_fit_follows_its_field(run, small_config):
     short = replace(small_config, optim=replace(small_config.optim, steps=30))
-    opened = preprocessed_run(run, short)
-    assert opened.warper([0]).reader.field is None
+    opened = open_preprocessed(run, short)
+    assert opened.warper([0]).predictor.field_predictor is None
     fit(opened)
     warper = opened.warper([1])
-    assert warper.reader.field is not None and [one.frame for one in warper.anchors] == [1]
+    assert warper.predictor.field_predictor is not None and [
+        one.frame for one in warper.anchors
+    ] == [1]
 
 
 def test_anchors_are_answered_once_until_what_they_come_from_changes(
     fitted_run, scene, tmp_path, monkeypatch
 ):
-    answered, select = [], Reader.select
+    answered, select = [], TrackPredictor.select
     monkeypatch.setattr(
-        Reader, "select", lambda self, q, *rest: answered.append(q[0, 0]) or select(self, q, *rest)
+        TrackPredictor,
+        "select",
+        lambda self, q, *rest: answered.append(q[0, 0]) or select(self, q, *rest),
     )
     first = fitted_run.dense(0)
     assert first.tracks.shape == (48 * 64, 6, 2)
@@ -444,7 +448,7 @@ def test_anchors_are_answered_once_until_what_they_come_from_changes(
     import_matches(fitted_run, tmp_path / "matches.npz")
     fitted_run.dense(0)
     assert answered == [0, 3, 0]
-    fitted_run.store.note(video=fitted_run.store.manifest["video"] | {"fps": 50.0})
+    fitted_run.store.update_manifest(video=fitted_run.store.manifest["video"] | {"fps": 50.0})
     fitted_run.dense(0)
     assert answered == [0, 3, 0], "the frame rate moves no point"
     (tmp_path / "network").write_bytes(b"another training")
@@ -460,7 +464,7 @@ def test_a_run_that_cannot_be_written_is_answered_all_the_same(fitted_run, caplo
 
 
 def test_pixels_are_answered_from_coarse_to_fine_only_where_that_is_faster(fitted_run):
-    assert fitted_run.pixel_reader(0, 10**6) is not fitted_run.reader
-    assert fitted_run.pixel_reader(0, 10**6, exact=True) is fitted_run.reader
-    assert fitted_run.pixel_reader(0, 20) is fitted_run.reader, "fewer than anchors"
-    assert fitted_run.pixel_reader(0.5, 10**6) is fitted_run.reader, "between frames"
+    assert fitted_run.pixel_predictor(0, 10**6) is not fitted_run.predictor
+    assert fitted_run.pixel_predictor(0, 10**6, exact=True) is fitted_run.predictor
+    assert fitted_run.pixel_predictor(0, 20) is fitted_run.predictor, "fewer than anchors"
+    assert fitted_run.pixel_predictor(0.5, 10**6) is fitted_run.predictor, "between frames"

@@ -2,17 +2,17 @@
 
 import numpy as np
 
-from omni.core.tracks import Tracks
 from omni.evaluation.synthetic.clip import make_clip
+from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
-from omni.pipeline.run import LASTING
+from omni.pipeline.run import MIN_SHOT_FRAMES
 from omni.pipeline.stages import track
 
 SETTINGS = "data.resolution=0 threads=1 flow.workers=1 flow.max_gap=1 output.grid=8"
 
 
 def test_points_are_followed_in_each_shot_that_lasts(tmp_path):
-    size, counts = (48, 64), (LASTING, LASTING + 2)
+    size, counts = (48, 64), (MIN_SHOT_FRAMES, MIN_SHOT_FRAMES + 2)
     scenes = zip(("demo", "cloth"), counts, strict=True)
     shots = [make_clip(scene, count, size, 1).video for scene, count in scenes]
     write_video(tmp_path / "clip.mp4", np.concatenate(shots), 24.0, 10)

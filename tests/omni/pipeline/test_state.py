@@ -21,8 +21,9 @@ from omni.errors import OmniError
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.arrays import convert_frames
-from omni.pipeline.opening import footage_of, open_run
-from omni.pipeline.run import Run, settings_of
+from omni.pipeline.opening import locate_run, open_run
+from omni.pipeline.run import Run
+from omni.pipeline.settings import resolve_settings
 from omni.pipeline.stages import preprocess_video
 from omni.pipeline.state import RunStage
 
@@ -44,10 +45,10 @@ COMMANDS = {
     ],
     "track": [*PREPROCESSING, CHAINS, "plate.mp4"],
     "optimize": [*PREPROCESSING, CHAINS, "fit", "export", "plate.mp4"],
-    "paint --picture layer.png -o out/####.png": [*PREPROCESSING, "fit", "anchors", "painting"],
+    "paint --image layer.png -o out/####.png": [*PREPROCESSING, "fit", "anchors", "painting"],
     "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "fit", "inpainting"],
     "propagate --masks mask.png -o out": [*PREPROCESSING, "masks"],
-    "stabilise -o out/####.png": [*PREPROCESSING, "stabilising"],
+    "stabilize -o out/####.png": [*PREPROCESSING, "stabilising"],
     "measure --points 0,16,24 -o out/points.csv": [*PREPROCESSING, "fit"],
 }
 """Long commands and their stages, named by their progress bars."""
@@ -109,7 +110,7 @@ def read_results():
 
 
 def read_status():
-    state = Run(RUN, settings_of(RUN), video=open_video("clip")).state
+    state = Run(RUN, resolve_settings(RUN), video=open_video("clip")).state
     return state.status(RunStage.PREPROCESS), state.status(RunStage.FIT)
 
 
@@ -151,7 +152,7 @@ def test_status_and_warnings_follow_the_life_of_a_run(caplog):
 
     save_frames(FRAMES[1:])
     assert read_status() == ("stale", "stale")
-    run_command("stabilise -o out/transforms.csv", "clip")
+    run_command("stabilize -o out/transforms.csv", "clip")
     assert omni.load(RUN).fitted is None and "belongs to other frames" in caplog.text
     run_command(measure, "clip")
     assert read_status() == ("complete", "complete")
@@ -161,7 +162,7 @@ def test_status_and_warnings_follow_the_life_of_a_run(caplog):
 def test_run_folder_resumes_the_preprocessing_of_another_command(stage):
     interrupt("track --set flow.chain=true", "clip", stage)
     assert read_status() == ("partial", "missing")
-    assert open_run(*footage_of(RUN, None)).store.chained is not None
+    assert open_run(*locate_run(RUN, None)).store.chained is not None
     assert read_status() == ("complete", "missing")
 
 
@@ -178,7 +179,7 @@ def test_pattern_picks_up_new_frames_and_masks():
 
 def test_unrelated_manifest_does_not_make_frames_a_run():
     Path("clip/manifest.json").write_text("{}")
-    assert footage_of("clip", None)[0] == RUN
+    assert locate_run("clip", None)[0] == RUN
 
 
 def test_lack_of_disk_space_keeps_finished_stages_and_settings(monkeypatch):
@@ -195,13 +196,13 @@ def test_run_is_read_on_its_own_device(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "current_device", lambda: 0)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
-    assert omni.load(RUN).device.type == open_run(*footage_of(RUN, None)).device.type == "cpu"
+    assert omni.load(RUN).device.type == open_run(*locate_run(RUN, None)).device.type == "cpu"
     assert omni.load(RUN, "auto").device.type == "cuda"
 
 
 def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
     preprocess_video("clip", RUN)
-    (RUN / "config.yaml").write_text(to_yaml(settings_of(RUN, None, ["device=cuda:99"])))
+    (RUN / "config.yaml").write_text(to_yaml(resolve_settings(RUN, None, ["device=cuda:99"])))
     run_command("export -o out/tracks.npz --device cpu", RUN)
     assert "cuda:99" not in caplog.text
     omni.load(RUN)

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from omni import OmniError
-from omni.pretrained.sam2 import follow_things
+from omni.pretrained.sam2 import propagate_object_masks
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,9 @@ def found(weights_of_the_user):
         frames.append(frame.clip(0, 255).astype(np.uint8))
         own[t][:, 112:132] = False
     masks = {2: own[2][None]}
-    return own, dict(follow_things(weights.path, torch.device("cpu"), frames, COUNT, masks))
+    return own, dict(
+        propagate_object_masks(weights.path, torch.device("cpu"), frames, COUNT, masks)
+    )
 
 
 def test_a_thing_is_told_from_another_of_its_kind_before_and_after_it_is_covered(found):
@@ -51,4 +53,8 @@ def test_a_thing_is_told_from_another_of_its_kind_before_and_after_it_is_covered
 def test_damaged_weights_give_complete_advice(tmp_path):
     frames, masks = [np.zeros((*SIZE, 3), np.uint8)], {0: ball(40, 60)[None]}
     with pytest.raises(OmniError, match=r"\): delete the file and run `omni weights get sam2`$"):
-        list(follow_things(tmp_path / "model.safetensors", torch.device("cpu"), frames, 1, masks))
+        list(
+            propagate_object_masks(
+                tmp_path / "model.safetensors", torch.device("cpu"), frames, 1, masks
+            )
+        )

@@ -4,7 +4,7 @@ import sys
 import pytest
 import torch
 
-from omni.runtime.device import has_idle_gpu
+from omni.runtime.device import has_unusable_gpu
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="this torch uses the GPU")
@@ -15,4 +15,4 @@ def test_a_gpu_that_torch_cannot_use_is_noticed(tmp_path, monkeypatch, answer, i
     program.write_text(f"#!{sys.executable}\nprint({answer!r})\n", encoding="utf-8")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
-    assert has_idle_gpu() == idle
+    assert has_unusable_gpu() == idle

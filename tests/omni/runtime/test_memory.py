@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from omni.runtime import memory
-from omni.runtime.memory import available_memory, out_of_memory
+from omni.runtime.memory import available_memory, is_out_of_memory
 
 GIB = 1 << 30
 NESTED = "/sys/fs/cgroup/jobs.slice/job7"
@@ -83,7 +83,7 @@ def test_available_memory_is_the_least_that_machine_and_groups_leave(monkeypatch
 def test_running_out_of_memory_is_distinguished_from_other_errors(allocate):
     with pytest.raises(Exception) as caught:
         allocate()
-    assert out_of_memory(caught.value), caught.value
+    assert is_out_of_memory(caught.value), caught.value
 
 
 @pytest.mark.parametrize(
@@ -99,4 +99,4 @@ def test_running_out_of_memory_is_distinguished_from_other_errors(allocate):
     ],
 )
 def test_errors_of_a_gpu_and_of_onednn(error, expected):
-    assert out_of_memory(error) == expected
+    assert is_out_of_memory(error) == expected

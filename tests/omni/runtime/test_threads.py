@@ -4,7 +4,7 @@ import cv2
 import pytest
 import torch
 
-from omni.runtime.threads import SMALLEST_PART, map_in_order, run_in_slices
+from omni.runtime.threads import MIN_ITEMS_PER_THREAD, map_in_order, run_in_slices
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +29,7 @@ def test_parts_run_side_by_side_and_use_one_core_each():
         seen.add((torch.get_num_threads(), cv2.getNumThreads()))
         return together.wait()
 
-    assert len(run_in_slices(work, 3 * SMALLEST_PART, 1000, 1)) == 3
+    assert len(run_in_slices(work, 3 * MIN_ITEMS_PER_THREAD, 1000, 1)) == 3
     assert seen == {(1, 1)}
 
 

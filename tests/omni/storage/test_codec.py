@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from omni.geometry.coords import pixel_centers
-from omni.storage.codec import PairMaps, interpolated
+from omni.storage.codec import PairMaps, upsample_map
 
 PAIRS = np.array([[0, 1], [1, 0], [0, 4], [4, 0]])
 
@@ -27,6 +27,6 @@ def test_arrays_of_earlier_versions_have_values_for_every_pixel():
 def test_between_the_pixels_kept_a_map_is_linear_and_beyond_the_last_one_constant():
     size = 7, 10
     plane = pixel_centers(size) @ np.array([[0.3, -0.2], [0.1, 0.5]], np.float32)
-    found = interpolated(plane[::2, ::2], size)
+    found = upsample_map(plane[::2, ::2], size)
     np.testing.assert_allclose(found[:, :9], plane[:, :9], atol=1e-5)
     np.testing.assert_allclose(found[:, 9], found[:, 8], atol=1e-5)

@@ -3,8 +3,8 @@
 import subprocess
 
 import omni
+from omni.runtime.provenance import code_revision
 from omni.storage import report
-from omni.storage.report import commit
 
 
 def test_commit_ignores_a_repository_around_the_environment(tmp_path, monkeypatch):
@@ -15,4 +15,4 @@ def test_commit_ignores_a_repository_around_the_environment(tmp_path, monkeypatc
         folder = tmp_path / root / "omni" / "system"
         folder.mkdir(parents=True)
         monkeypatch.setattr(report, "__file__", str(folder / "report.py"))
-        assert commit() == expected
+        assert code_revision() == expected

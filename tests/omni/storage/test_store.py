@@ -9,7 +9,13 @@ import pytest
 import torch
 
 from omni.errors import DamagedError, OmniError
-from omni.storage.codec import Evidence, decode_flow, encode_flow, pack_evidence, unpack_evidence
+from omni.storage.codec import (
+    Consistency,
+    decode_flow,
+    encode_flow,
+    pack_consistency,
+    unpack_consistency,
+)
 from omni.storage.store import FORMAT_VERSION, Store
 
 ARRAYS = {"a": ((4, 3), np.float32), "b": ((4,), np.uint8)}
@@ -27,7 +33,7 @@ def write_items(run, key, items, arrays=ARRAYS, stop=False):
             for item in items:
                 for array in stage.arrays.values():
                     array[item] = item + 1
-                stage.mark(item)
+                stage.mark_done(item)
             if stop:
                 raise Stopped
     except Stopped:
@@ -126,7 +132,7 @@ def test_what_a_crafted_manifest_notes_is_checked(small_store, tmp_path, stage, 
     run = shutil.copytree(small_store.run, tmp_path / "run")
     store = Store(run)
     (store.manifest[stage] if stage == "video" else store.meta(stage)).update(changes)
-    store.note()
+    store.update_manifest()
     with pytest.raises(DamagedError, match="manifest.json"):
         Store.open(run)
     if stage != "video":
@@ -137,14 +143,14 @@ def test_a_file_of_a_stage_that_only_older_versions_wrote_is_no_obstacle(small_s
     """A flow stage had one more array where the flow provider predicted its own errors."""
     run = shutil.copytree(small_store.run, tmp_path / "run")
     path = run / "store" / "doubt.npy"
-    np.save(path, np.zeros(small_store.evidence.values.shape, np.uint8))
+    np.save(path, np.zeros(small_store.consistency.values.shape, np.uint8))
     store, data = Store(run), path.read_bytes()
     files = store.manifest["stages"]["flow"]["files"]
     files[path.name] = {"bytes": len(data), "crc32": zlib.crc32(data)}
-    store.note()
+    store.update_manifest()
     opened = Store.open(run)
     np.testing.assert_array_equal(opened.flow.values, small_store.flow.values)
-    np.testing.assert_array_equal(opened.evidence.values, small_store.evidence.values)
+    np.testing.assert_array_equal(opened.consistency.values, small_store.consistency.values)
 
 
 def outside(tmp_path):
@@ -176,7 +182,7 @@ def test_an_interrupted_stage_goes_on_after_another_one(tmp_path):
     write_items(tmp_path, "k", [0, 2], stop=True)
     with Store(tmp_path).stage("two", "k", {"other": ((3,), np.uint8)}, 3) as stage:
         for item in range(3):
-            stage.mark(item)
+            stage.mark_done(item)
     assert write_items(tmp_path, "k", [1, 3]) == [0, 2]
 
 
@@ -184,7 +190,7 @@ def test_an_item_that_changes_before_its_stage_is_closed_is_not_blessed(tmp_path
     with pytest.raises(DamagedError, match="was changed while it was written"):
         with Store(tmp_path).stage("one", "k", ARRAYS, 4) as stage:
             for item in range(4):
-                stage.mark(item)
+                stage.mark_done(item)
             stage.arrays["a"][2] = 7
     assert not Store(tmp_path).has("one")
     assert write_items(tmp_path, "k", [2]) == [0, 1, 3]
@@ -244,8 +250,8 @@ def test_flow_is_coded_within_half_a_step_and_saturates():
 def test_evidence_keeps_flags_and_a_monotone_error_within_a_logarithmic_step():
     error = np.linspace(0, 9, 2001)
     flags = np.arange(2001)
-    packed = pack_evidence(Evidence(error, flags % 2 > 0, flags % 3 > 0))
-    back = unpack_evidence(packed)
+    packed = pack_consistency(Consistency(error, flags % 2 > 0, flags % 3 > 0))
+    back = unpack_consistency(packed)
     assert packed.dtype == np.uint8
     assert (back.occluded == (flags % 2 > 0)).all() and (back.valid == (flags % 3 > 0)).all()
     assert (np.diff(back.error) >= 0).all()
@@ -254,13 +260,13 @@ def test_evidence_keeps_flags_and_a_monotone_error_within_a_logarithmic_step():
 
 def test_errors_that_are_huge_or_missing_saturate():
     error = np.array([50.0, np.inf, np.nan, -1.0])
-    back = unpack_evidence(pack_evidence(Evidence(error, error > 0, error > 0))).error
+    back = unpack_consistency(pack_consistency(Consistency(error, error > 0, error > 0))).error
     assert back[:3] == pytest.approx(9.26, abs=0.01) and back[3] == 0
 
 
 def test_evidence_unpacks_equally_from_numpy_and_torch():
     codes = np.arange(256, dtype=np.uint8)
-    ours, theirs = unpack_evidence(codes), unpack_evidence(torch.from_numpy(codes))
+    ours, theirs = unpack_consistency(codes), unpack_consistency(torch.from_numpy(codes))
     for name in ("error", "occluded", "valid"):
         np.testing.assert_allclose(
             getattr(ours, name), getattr(theirs, name).numpy(), rtol=1e-5, err_msg=name

@@ -9,8 +9,8 @@ from PIL import Image
 
 import omni
 from omni.errors import OmniError
-from omni.io.deeplabcut_labels import best_labels
-from omni.pipeline.edit_log import Edits
+from omni.io.deeplabcut_labels import read_best_labeled_frame
+from omni.pipeline.edit_log import EditLog
 from omni.pipeline.stages import preprocess_video
 from omni.tasks.keypoints import find_points, label_frames, save_points
 from omni.tracking.corrections import Edit
@@ -49,7 +49,7 @@ def test_labels_are_written_as_deeplabcut_reads_them(named, tmp_path):
     assert labels.loc["nose"].isna().all()
     np.testing.assert_allclose(labels.loc["floor", ["x", "y"]], [8.5, 69.5], atol=0.5)
 
-    names, xy, picture = best_labels(project)
+    names, xy, picture = read_best_labeled_frame(project)
     assert names == tuple(PLACES) and picture.shape == (96, 128, 3)
     np.testing.assert_allclose(xy[0], [50, 35], atol=0.01)
 
@@ -61,10 +61,10 @@ def test_points_are_found_in_another_run_and_named_there(named, weights_of_the_u
     settings.append(f"descriptors.weights={weights_of_the_user['dinov2'].path}")
     for name in ("one", "other"):
         preprocess_video(tmp_path / "plate", tmp_path / name, "cpu", settings)
-    Edits(tmp_path / "one").add(*named.edits.active)
+    EditLog(tmp_path / "one").add(*named.edits.active)
     save_points(tmp_path / "one", tmp_path / "points.json")
     label_frames(tmp_path / "one", tmp_path / "project", 3)
-    edits = Edits(tmp_path / "other")
+    edits = EditLog(tmp_path / "other")
     for like in (tmp_path / "one", tmp_path / "points.json", tmp_path / "project"):
         found = find_points(tmp_path / "other", like, [0])
         assert [edit.text for edit, _ in found] == list(PLACES)
@@ -72,7 +72,7 @@ def test_points_are_found_in_another_run_and_named_there(named, weights_of_the_u
         away = np.linalg.norm(places - list(PLACES.values()), axis=1)
         assert np.median(away) < 10, like
         assert len(edits.active) == 8 and edits.undo() and not edits.active
-    Edits(tmp_path / "one").add(*(Edit("reject", (0.0, *PLACES[n])) for n in ("nose", "ear")))
+    EditLog(tmp_path / "one").add(*(Edit("reject", (0.0, *PLACES[n])) for n in ("nose", "ear")))
     (tmp_path / "empty" / "labeled-data").mkdir(parents=True)
     for like, message in ((tmp_path / "one", "2 named points"), (tmp_path / "empty", "no labels")):
         with pytest.raises(OmniError, match=message):

@@ -13,7 +13,8 @@ from omni.cli.main import main
 from omni.errors import OmniError
 from omni.pipeline.exports import export_maps
 from omni.pipeline.stages import track
-from omni.tasks.measuring import measure_points, measure_strain
+from omni.tasks.measure import measure_points
+from omni.tasks.strain import measure_strain
 
 pytestmark = pytest.mark.slow
 

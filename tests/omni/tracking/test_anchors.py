@@ -1,12 +1,12 @@
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import normalize, pixel_centers
-from omni.storage.store import UNKNOWN
+from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.anchors import Anchors, interpolated
 from omni.tracking.selection.network import Selection
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.selection.nodes import make_node_grid
 
 SIZE, FRAMES, FRAME = (256, 384), 5, 1
 PITCH = 4
@@ -19,7 +19,7 @@ class Links:
         self.size, self.labelled = SIZE, labelled
 
     def labels(self, frames, xy):
-        return np.where(self.labelled & (xy[..., 0] > 192), 1, UNKNOWN).astype(np.uint8)
+        return np.where(self.labelled & (xy[..., 0] > 192), 1, UNKNOWN_LABEL).astype(np.uint8)
 
 
 def turned(xy, frames):
@@ -43,17 +43,17 @@ def camera_of(move):
     for t in range(FRAMES):
         here = np.concatenate([normalize(moved[:, t], SIZE), np.ones((3, 1))], 1)
         maps.append((np.linalg.inv(here) @ there).T[:2])
-    return Camera(np.array(maps), SIZE)
+    return GlobalAffineMotion(np.array(maps), SIZE)
 
 
 def still(xy, frames):
     return np.repeat(np.asarray(xy, np.float64)[:, None], len(frames), 1)
 
 
-def anchors_of(move, trust=1.0):
-    xy = node_grid(SIZE)[0].reshape(-1, 2)
+def anchors_of(move, confidence=1.0):
+    xy = make_node_grid(SIZE)[0].reshape(-1, 2)
     shape = (len(xy), FRAMES)
-    values = [np.full(shape, value, np.float32) for value in (trust, 0.8, 0.5)]
+    values = [np.full(shape, value, np.float32) for value in (confidence, 0.8, 0.5)]
     places = move(xy, np.arange(FRAMES)).astype(np.float32)
     return Anchors(FRAME, Selection(places, *values, np.zeros((*shape, 2), np.uint8)))
 
@@ -82,7 +82,7 @@ def test_anchors_on_both_sides_of_a_motion_border_are_not_enough():
 
 
 def test_where_no_anchor_is_likely_to_be_visible_their_mean_is_enough():
-    anchors = anchors_of(apart, trust=0.05)
+    anchors = anchors_of(apart, confidence=0.05)
     assert interpolated(anchors, PIXELS, camera_of(still), Links(False))[1].all()
 
 

@@ -13,7 +13,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
+from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 
 SIZE = (48, 64)
@@ -125,7 +125,7 @@ def test_numbers_and_seconds_in_every_format_are_those_of_the_footage(
 
 def test_a_phone_s_frames_keep_their_own_times(tmp_path):
     seconds = np.array([0, 0.033, 0.066, 0.117, 0.15, 0.167, 0.2, 0.233, 0.284, 0.317])
-    timeline = replace(Timeline.counting(10, 30.0), seconds=seconds)
+    timeline = replace(Timeline.uniform(10, 30.0), seconds=seconds)
     found = numbers_and_seconds(still(timeline), tmp_path)
     np.testing.assert_allclose(found["aftereffects"][1], seconds, atol=1e-5)
     assert found["csv"][0] == list(range(10)) and found["blender"][0] == [
@@ -142,7 +142,7 @@ def test_a_phone_s_frames_keep_their_own_times(tmp_path):
 
 
 def test_where_the_rate_is_unknown_no_file_invents_seconds(tmp_path, caplog):
-    tracks = still(Timeline.of_files([1001, 1002, 1003], ["a", "b", "c"]))
+    tracks = still(Timeline.from_files([1001, 1002, 1003], ["a", "b", "c"]))
     for format in ("csv", "npz"):
         tracks.save(tmp_path / format, format=format)
     facts, _, row, *_ = (tmp_path / "csv").read_text().splitlines()

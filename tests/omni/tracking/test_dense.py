@@ -5,30 +5,30 @@ import pytest
 
 from omni.geometry.coords import grid_queries
 from omni.runtime.threads import torch_threads
-from omni.tracking.dense import anchor_stage, answer_anchors
-from omni.tracking.predictor import Reader
-from omni.tracking.selection.nodes import node_grid
+from omni.tracking.dense import open_anchor_stage, track_anchors
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.nodes import make_node_grid
 
 TIMES = np.arange(6)
 FRAME = 2
 
 
 @pytest.fixture
-def reader(fitted, monkeypatch):
+def predictor(fitted, monkeypatch):
     """Answers its anchors row by row, on one thread: two round differently, by 1e-5 pixels."""
     monkeypatch.setattr("omni.tracking.dense.AT_ONCE", 1)
     gc.collect()  # what earlier tests left open would else give its threads back in between
     with torch_threads(1):
-        yield Reader(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
+        yield TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
 
 
-def test_interrupted_anchors_are_continued_and_finished_ones_read(reader, tmp_path, monkeypatch):
+def test_interrupted_anchors_are_continued_and_finished_ones_read(predictor, tmp_path, monkeypatch):
     def stage(key="key", folder=tmp_path):
-        return anchor_stage(folder, key, reader.size, reader.num_frames)
+        return open_anchor_stage(folder, key, predictor.size, predictor.num_frames)
 
     (tmp_path / "whole").mkdir()
-    whole = answer_anchors(reader, 1, stage(folder=tmp_path / "whole"))
-    rows, calls, select = len(node_grid(reader.size)[0]), [], reader.select
+    whole = track_anchors(predictor, 1, stage(folder=tmp_path / "whole"))
+    rows, calls, select = len(make_node_grid(predictor.size)[0]), [], predictor.select
     assert rows >= 4
 
     def interrupted(queries, progress):
@@ -37,14 +37,14 @@ def test_interrupted_anchors_are_continued_and_finished_ones_read(reader, tmp_pa
             raise KeyboardInterrupt
         return select(queries, progress)
 
-    monkeypatch.setattr(reader, "select", interrupted)
+    monkeypatch.setattr(predictor, "select", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        answer_anchors(reader, 1, stage())
+        track_anchors(predictor, 1, stage())
     assert stage().done.tolist() == [True] * 2 + [False] * (rows - 2)
     finished = []
-    continued = answer_anchors(reader, 1, stage(), finished.append)
+    continued = track_anchors(predictor, 1, stage(), finished.append)
     assert len(calls) == 3 + rows - 2 and sum(finished) == len(whole.selected.xy)
-    again = answer_anchors(reader, 1, stage())
+    again = track_anchors(predictor, 1, stage())
     assert len(calls) == 3 + rows - 2, "nothing is left to answer"
     for anchors in (continued, again):
         for name, value in vars(whole.selected).items():
@@ -52,17 +52,17 @@ def test_interrupted_anchors_are_continued_and_finished_ones_read(reader, tmp_pa
     assert not stage("another key").done.any()
 
 
-def test_anchors_damaged_on_disk_are_answered_again(reader, tmp_path):
+def test_anchors_damaged_on_disk_are_answered_again(predictor, tmp_path):
     def stage():
-        return anchor_stage(tmp_path, "key", reader.size, reader.num_frames)
+        return open_anchor_stage(tmp_path, "key", predictor.size, predictor.num_frames)
 
-    first = answer_anchors(reader, 1, stage())
+    first = track_anchors(predictor, 1, stage())
     (file,) = tmp_path.glob("*.npy")
     data = bytearray(file.read_bytes())
     data[-3] ^= 255
     file.write_bytes(data)
     assert stage().done.tolist() == [True] * (len(stage().done) - 1) + [False]
-    second = answer_anchors(reader, 1, stage())
+    second = track_anchors(predictor, 1, stage())
     np.testing.assert_array_equal(second.selected.source, first.selected.source)
 
 
@@ -70,9 +70,11 @@ def test_anchors_damaged_on_disk_are_answered_again(reader, tmp_path):
 def dense(fitted, tmp_path_factory):
     """Answers pixels of FRAME from its anchors."""
     store, field = fitted.trainer.store, fitted.trainer.field.eval()
-    stage = anchor_stage(tmp_path_factory.mktemp("anchors"), "key", store.size, store.num_frames)
-    anchors = answer_anchors(Reader(store, field, chunk=4096), FRAME, stage)
-    return Reader(store, field, 4096, anchors=anchors)
+    stage = open_anchor_stage(
+        tmp_path_factory.mktemp("anchors"), "key", store.size, store.num_frames
+    )
+    anchors = track_anchors(TrackPredictor(store, field, chunk=4096), FRAME, stage)
+    return TrackPredictor(store, field, 4096, anchors=anchors)
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +124,7 @@ def test_one_time_is_answered_as_among_all(dense, pixels, time):
 def test_chunks_and_threads_do_not_change_results(dense, pixels, monkeypatch):
     monkeypatch.setattr("omni.tracking.predictor.SCORED", 600)
     monkeypatch.setattr(dense, "chunk", 700)
-    monkeypatch.setattr("omni.runtime.threads.SMALLEST_PART", 1)
+    monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
     with torch_threads(3):
         parts = dense.tracks(pixels.query_points)
     np.testing.assert_allclose(parts.tracks, pixels.tracks, atol=1e-3)
@@ -133,6 +135,6 @@ def test_points_of_other_frames_are_answered_without_anchors(dense, fitted, pixe
     others = np.array([[3, 10.5, 20.5], [FRAME + 0.5, 30, 40], [0, 40, 9]], np.float32)
     mixed = np.concatenate([pixels.query_points[:2], others, pixels.query_points[2:3]])
     found = dense.tracks(mixed)
-    alone = Reader(fitted.trainer.store, dense.field, 4096).tracks(others)
+    alone = TrackPredictor(fitted.trainer.store, dense.field, 4096).tracks(others)
     np.testing.assert_allclose(found.tracks[2:5], alone.tracks, atol=1e-3)
     np.testing.assert_allclose(found.tracks[[0, 1, 5]], pixels.tracks[:3], atol=1e-3)

@@ -24,11 +24,11 @@ def copied(plate_run, tmp_path):
 
 def test_each_frame_says_what_is_followed_and_why_it_is_hidden(copied):
     found = copied.explain(ON_SQUARE)
-    assert not found.hidden.any() and not found.pins.any() and not found.jumps.any()
-    assert found.followed[0] == "flow chain" and found.moments(9)[0] == 0
+    assert not found.invisible_reason.any() and not found.pins.any() and not found.jumps.any()
+    assert found.source[0] == "flow chain" and found.select_key_frames(9)[0] == 0
     np.testing.assert_array_equal(found.track.tracks, copied.tracks(np.array([ON_SQUARE])).tracks)
     leaves = copied.explain((0.0, 60.0, 1.0))
-    assert "outside the picture" in leaves.hidden.tolist()
+    assert "outside the picture" in leaves.invisible_reason.tolist()
     assert str(leaves).splitlines()[-1].endswith("hidden: outside the picture")
 
 
@@ -37,8 +37,8 @@ def test_pins_and_what_was_hidden_by_hand_are_told(copied, tmp_path):
     copied.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y), Edit("hide", ON_SQUARE, 2, 3))
     found = explain(copied, ON_SQUARE, tmp_path / "why.png")
     assert np.flatnonzero(found.pins).tolist() == [5]
-    assert found.hidden.tolist() == ["", "", "by hand", "by hand", "", "", "", ""]
-    assert found.jumps.any() and {0, 5} <= set(found.moments(9))
+    assert found.invisible_reason.tolist() == ["", "", "by hand", "by hand", "", "", "", ""]
+    assert found.jumps.any() and {0, 5} <= set(found.select_key_frames(9))
     assert len(str(found).splitlines()) >= 4
     with Image.open(tmp_path / "why.png") as picture:
         assert picture.width % 256 == picture.height % 256 == 0
@@ -52,6 +52,6 @@ def test_a_track_that_the_pin_of_another_one_moved_says_so(copied):
     after = copied.explain(beside)
     moved = (after.track.tracks != before.track.tracks)[0].any(1)
     assert moved[5] and not moved[0]
-    assert set(after.followed[moved]) == {"pinned neighbour"}
-    assert after.second[moved].tolist() == before.followed[moved].tolist()
-    assert after.followed[~moved].tolist() == before.followed[~moved].tolist()
+    assert set(after.source[moved]) == {"pinned neighbour"}
+    assert after.runner_up[moved].tolist() == before.source[moved].tolist()
+    assert after.source[~moved].tolist() == before.source[~moved].tolist()

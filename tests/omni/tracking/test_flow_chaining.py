@@ -3,7 +3,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from omni.preprocess.flow.pairs import schedule
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.tracking.chaining import (
     LOOSE,
     LOST,
@@ -14,13 +14,13 @@ from omni.tracking.chaining import (
     fuse,
     integrate,
 )
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 
 CORRELATIONS = [0.0, 0.1, 0.25, 0.6, 0.9]
 
 
 def log_pairs(num_frames, max_gap):
-    return [tuple(map(int, pair)) for pair in schedule(num_frames, "log", max_gap)]
+    return [tuple(map(int, pair)) for pair in schedule_pairs(num_frames, "log", max_gap)]
 
 
 @pytest.fixture(scope="module")
@@ -31,14 +31,14 @@ def links_of(write_store, tmp_path_factory):
         moment = (lambda t: scene.num_frames - 1 - t) if reverse else (lambda t: t)
         frames = np.stack([scene.frame(moment(t)) for t in range(scene.num_frames)])
         flows = {(i, j): scene.flow(moment(i), moment(j)) for i, j in pairs}
-        return Links(write_store(tmp_path_factory.mktemp("store"), frames, pairs, flows))
+        return FlowGraph(write_store(tmp_path_factory.mktemp("store"), frames, pairs, flows))
 
     return make
 
 
 @pytest.fixture(scope="module")
 def small_links(small_store):
-    return Links(small_store)
+    return FlowGraph(small_store)
 
 
 @pytest.fixture(scope="module")
@@ -257,7 +257,7 @@ def test_a_strict_candidate_is_not_mixed_with_a_loose_one(write_store, tmp_path)
     motion |= {(0, 2): 5.0, (2, 0): not_quite - 5}
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in motion.items()}
     frames = np.zeros((3, *size, 3), np.uint8)
-    links = Links(write_store(tmp_path, frames, list(motion), flows))
+    links = FlowGraph(write_store(tmp_path, frames, list(motion), flows))
     chains = integrate(links, np.zeros(1, int), xy)
     assert (chains.level[:, 0] == STRICT).all()
     np.testing.assert_allclose(chains.xy[2], [[9, 8]], atol=1e-3)
@@ -272,7 +272,7 @@ def test_what_repeats_is_not_taken_for_its_neighbour(slack, frames, write_store,
     flows = {(i, j): j - i + np.sign(j - i) * period * (abs(j - i) == 4) for i, j in pairs}
     flows |= {(i, j): x + slack for (i, j), x in flows.items() if i > j and i - j < 4}
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in flows.items()}
-    links = Links(write_store(tmp_path, np.zeros((9, *size, 3), np.uint8), pairs, flows))
+    links = FlowGraph(write_store(tmp_path, np.zeros((9, *size, 3), np.uint8), pairs, flows))
     chains = integrate(links, np.zeros(1, int), xy)
     np.testing.assert_allclose(chains.xy[:frames, 0, 0], 5 + np.arange(frames), atol=1e-3)
 
@@ -285,7 +285,7 @@ def test_where_no_link_is_consistent_the_adjacent_flow_gives_an_unverified_state
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in motion.items()}
     frames = np.zeros((4, *size, 3), np.uint8)
     chains = integrate(
-        Links(write_store(tmp_path, frames, list(motion), flows)), np.zeros(1, int), xy
+        FlowGraph(write_store(tmp_path, frames, list(motion), flows)), np.zeros(1, int), xy
     )
     assert chains.level[:, 0].tolist() == [STRICT, STRICT, UNVERIFIED, UNVERIFIED]
     np.testing.assert_allclose(chains.xy[2:, 0], [[10, 8], [11, 8]], atol=1e-3)
@@ -359,7 +359,7 @@ def test_a_thing_that_leaves_is_not_found_again_on_the_ground(order, slack, writ
             flows[i, j][:, left : left + 8, 0] = 6 * (frames[j] - frames[i])
         else:
             flows[i, j][..., 1] = slack / 2
-    links = Links(write_store(tmp_path, np.zeros((12, *size, 3), np.uint8), pairs, flows))
+    links = FlowGraph(write_store(tmp_path, np.zeros((12, *size, 3), np.uint8), pairs, flows))
     chains = integrate(links, np.array([frames[0]]), np.array([[26, 8]], np.float32))
     assert chains.level[frames, 0].tolist() == [STRICT] * 4 + [LOST] * 8
 
@@ -371,7 +371,7 @@ def test_what_a_swinging_camera_brings_back_is_found_by_a_strict_link(
     size, swing, pairs = (16, 48), np.array([0, 0, 8, 16, 24, 4, -4]), log_pairs(7, 4)
     motion = {(i, j): (swing[j] - swing[i], slack / 2 * (abs(i - j) > 1)) for i, j in pairs}
     flows = {pair: np.full((*size, 2), each, float) for pair, each in motion.items()}
-    links = Links(write_store(tmp_path, np.zeros((7, *size, 3), np.uint8), pairs, flows))
+    links = FlowGraph(write_store(tmp_path, np.zeros((7, *size, 3), np.uint8), pairs, flows))
     chains = integrate(links, np.zeros(1, int), np.array([[36, 8]], np.float32))
     assert chains.level[:, 0].tolist() == [STRICT] * 3 + [LOST] * 2 + [level] * 2
     if level:
@@ -393,11 +393,11 @@ def test_no_flow_puts_a_point_on_another_label(scene, write_store, tmp_path):
     with store.stage("masks", "k", {"masks": (masks.shape, np.uint8)}, 1) as stage:
         stage.arrays["masks"][:] = masks
     xy = np.array([[6.0, 20.0], [27.0, 20.0]], np.float32)
-    chains = integrate(Links(store), np.zeros(2, int), xy)
+    chains = integrate(FlowGraph(store), np.zeros(2, int), xy)
     assert (chains.level[:, 0] == STRICT).all()
     assert (chains.level[:3, 1] == STRICT).all() and (chains.level[3:, 1] == LOST).all()
     masks[3:, :, 16:] = 255
     store = write_store(tmp_path / "unknown", frames, pairs, {p: scene.flow(*p) for p in pairs})
     with store.stage("masks", "k", {"masks": (masks.shape, np.uint8)}, 1) as stage:
         stage.arrays["masks"][:] = masks
-    assert (integrate(Links(store), np.zeros(2, int), xy).level == STRICT).all()
+    assert (integrate(FlowGraph(store), np.zeros(2, int), xy).level == STRICT).all()

@@ -3,8 +3,8 @@ import pytest
 import torch
 
 from omni.geometry.coords import pixel_centers, sample_image
-from omni.storage.codec import SPACING, decode_flow, encode_flow, unpack_evidence
-from omni.tracking.flow_graph import Links, sample_flow
+from omni.storage.codec import COARSE_SPACING_PX, decode_flow, encode_flow, unpack_consistency
+from omni.tracking.flow_graph import FlowGraph, sample_flow
 
 ENCODING = 1 / 64
 """Largest rounding error of a stored flow along one axis, pixels."""
@@ -16,7 +16,7 @@ sampling mixes nothing."""
 
 @pytest.fixture(scope="module")
 def links(small_store):
-    return Links(small_store)
+    return FlowGraph(small_store)
 
 
 def inner_points(scene, frame, target, square):
@@ -24,7 +24,7 @@ def inner_points(scene, frame, target, square):
     rng = np.random.default_rng(0)
     xy = rng.uniform([2, 2], [30, 22], (4000, 2)).astype(np.float32)
     moved = scene.move(xy, frame, target, square)
-    corners = CORNERS * (1 if abs(target - frame) == 1 else SPACING)
+    corners = CORNERS * (1 if abs(target - frame) == 1 else COARSE_SPACING_PX)
     own = [scene.on_square(xy + corner, frame) == square for corner in corners]
     there = [scene.on_square(moved + corner, target) == square for corner in corners]
     inside = ((moved > 1) & (moved < [31, 23])).all(1)
@@ -38,7 +38,7 @@ def test_a_link_follows_the_true_motion_between_pixels_and_is_cycle_consistent(
 ):
     xy = inner_points(scene, source, target, square)
     assert len(xy) > 50
-    arrived, error = links.follow(source, target, xy)
+    arrived, error = links.advect(source, target, xy)
     expected = scene.move(xy, source, target, square)
     np.testing.assert_allclose(arrived, expected, atol=1.5 * ENCODING)
     assert np.linalg.norm(expected - xy, axis=1).max() > 0.5
@@ -48,10 +48,10 @@ def test_a_link_follows_the_true_motion_between_pixels_and_is_cycle_consistent(
 def test_the_error_of_a_link_onto_an_occluder_is_the_motion_between_the_layers(links, scene):
     xy = np.random.default_rng(1).uniform([1, 1], [31, 23], (4000, 2)).astype(np.float32)
     arrived = scene.move(xy, 0, 4, False)
-    own = [~scene.on_square(xy + corner, 0) for corner in SPACING * CORNERS]
-    there = [scene.on_square(arrived + corner, 4) for corner in SPACING * CORNERS]
+    own = [~scene.on_square(xy + corner, 0) for corner in COARSE_SPACING_PX * CORNERS]
+    there = [scene.on_square(arrived + corner, 4) for corner in COARSE_SPACING_PX * CORNERS]
     xy, arrived = (points[np.all(own + there, axis=0)] for points in (xy, arrived))
-    _, error = links.follow(0, 4, xy)
+    _, error = links.advect(0, 4, xy)
     apart = np.linalg.norm(scene.move(arrived, 4, 0, True) - xy, axis=1)
     assert len(xy) > 20 and apart.min() > 5
     np.testing.assert_allclose(error, apart, atol=4 * ENCODING)
@@ -59,7 +59,7 @@ def test_the_error_of_a_link_onto_an_occluder_is_the_motion_between_the_layers(l
 
 def test_the_fields_of_a_pair_are_its_flow_and_the_reverse(links, small_store):
     index = {tuple(pair): k for k, pair in enumerate(small_store.pairs.tolist())}
-    for field, pair in zip(links.fields(4, 2), ((4, 2), (2, 4)), strict=True):
+    for field, pair in zip(links.load_pair(4, 2), ((4, 2), (2, 4)), strict=True):
         assert np.array_equal(field, small_store.flow[index[pair]])
 
 
@@ -68,17 +68,17 @@ def test_only_pairs_stored_both_ways_are_links(write_store, scene, tmp_path):
     frames = np.stack([scene.frame(t) for t in range(3)])
     flows = {pair: scene.flow(*pair) for pair in [*pairs, (2, 1)]}
     store = write_store(tmp_path, frames, pairs, flows, evidence_of(pairs, scene.size))
-    links = Links(store)
+    links = FlowGraph(store)
     assert links.gaps == [1, 2] and links.num_frames == 3 and links.size == scene.size
-    known = {(i, j) for i in range(-1, 4) for j in range(-1, 4) if links.stored(i, j)}
+    known = {(i, j) for i in range(-1, 4) for j in range(-1, 4) if links.has_pair(i, j)}
     assert known == {(0, 1), (1, 0), (0, 2), (2, 0)}
 
 
 def evidence_of(pairs, size):
-    from omni.storage.codec import Evidence
+    from omni.storage.codec import Consistency
 
     yes, no = np.ones(size, bool), np.zeros(size, bool)
-    return {pair: Evidence(np.zeros(size), no, yes) for pair in pairs}
+    return {pair: Consistency(np.zeros(size), no, yes) for pair in pairs}
 
 
 def test_sigma_grows_with_the_cycle_error_by_the_line_in_the_store(links, small_store):
@@ -101,7 +101,7 @@ def test_links_from_several_frames_at_once_are_those_from_each(write_store, tmp_
     flows = {pair: rng.uniform(-6, 6, (*size, 2)).astype(np.float32) for pair in pairs}
     store = write_store(tmp_path, np.zeros((5, *size, 3), np.uint8), pairs, flows)
     xy = rng.uniform(-3, 29, (3, 500, 2)).astype(np.float32)
-    found = Links(store).into([3, 0, 2], 4, xy)
+    found = FlowGraph(store).into([3, 0, 2], 4, xy)
 
     def motion(k, at):
         spacing, kept = store.flow.spacing[k], decode_flow(store.flow[k])
@@ -114,7 +114,7 @@ def test_links_from_several_frames_at_once_are_those_from_each(write_store, tmp_
         back = arrived + motion(2 * k + 1, arrived)
         np.testing.assert_allclose(found.error[k], np.hypot(*(back - start).T), atol=1e-2)
         column, row = start.clip(0, (25, 20)).astype(int).T // store.flow.spacing[2 * k]
-        occluded = unpack_evidence(store.evidence[2 * k]).occluded[row, column]
+        occluded = unpack_consistency(store.consistency[2 * k]).occluded[row, column]
         assert occluded.any() and np.array_equal(found.occluded[k], occluded)
 
 
@@ -125,7 +125,7 @@ def test_a_rotation_does_not_stretch_an_error_and_a_zoom_does(write_store, tmp_p
     flows = {(0, 1): xy @ turn.T - xy, (1, 2): 0.5 * xy}
     flows |= {(1, 0): -flows[0, 1], (2, 1): -flows[1, 2]}
     frames = np.zeros((3, *size, 3), np.uint8)
-    links = Links(write_store(tmp_path, frames, list(flows), flows))
+    links = FlowGraph(write_store(tmp_path, frames, list(flows), flows))
     points = np.random.default_rng(4).uniform(12, 28, (1, 50, 2)).astype(np.float32)
     np.testing.assert_allclose(links.into([0], 1, points).stretch, 1, atol=0.03)
     np.testing.assert_allclose(links.into([1], 2, points).stretch, 1.5, atol=0.03)
@@ -154,7 +154,7 @@ def test_sampling_reads_views_that_are_not_contiguous(stored):
 
 
 def test_no_points_give_no_motion(links):
-    arrived, error = links.follow(0, 1, np.zeros((0, 2), np.float32))
+    arrived, error = links.advect(0, 1, np.zeros((0, 2), np.float32))
     assert arrived.shape == (0, 2) and error.shape == (0,)
 
 
@@ -179,6 +179,6 @@ def test_frames_are_connected_over_a_few_that_show_something_else(
         hidden = 1 in gaps and set(pair) & set(unseen)
         evidence[pair].valid[:] = abs(pair[1] - pair[0]) in gaps and not hidden
     store = write_store(tmp_path, np.zeros((12, 8, 8, 3), np.uint8), pairs, flows, evidence)
-    found = Links(store).connected(np.zeros(12, bool))
+    found = FlowGraph(store).connected(np.zeros(12, bool))
     together = [np.flatnonzero(found == group).tolist() for group in np.unique(found)]
     assert [group for group in together if len(group) > 1] == list(map(list, groups))

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import LOST, STRICT, UNVERIFIED, Chains
 from omni.tracking.fusion import FieldEstimate, bridge, bridged_path, smoothed_path
 
@@ -9,7 +9,7 @@ FRAMES = 20
 TIMES = np.arange(FRAMES)
 GAP = slice(7, 13)
 SIZE = (48, 64)
-STILL = Camera(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE)
+STILL = GlobalAffineMotion(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE)
 
 
 def path(count=4):
@@ -145,7 +145,7 @@ def shaking():
     rng = np.random.default_rng(4)
     maps = np.eye(3)[:2] + rng.normal(0, 0.02, (FRAMES, 2, 3))
     maps[..., 2] += rng.normal(0, 0.1, (FRAMES, 2))
-    return Camera(maps, SIZE)
+    return GlobalAffineMotion(maps, SIZE)
 
 
 def test_camera_shake_is_kept_and_bridged_as_if_the_camera_stood_still(shaking):

@@ -2,11 +2,11 @@ import numpy as np
 import pytest
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.geometry.coords import pixel_centers
-from omni.preprocess.flow.pairs import schedule
+from omni.io.tracks.api import Tracks
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.tracking.chaining import LOOSE, LOST, STRICT, integrate
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.imported import BESIDE, FEWEST, REACH, ImportedTracks, transfer
 
 TURN = np.array([[0.9, -0.3], [0.3, 0.9]])
@@ -26,11 +26,11 @@ def imported(tracks, size, visible=None):
         tracks=tracks.astype(np.float32),
         visible=np.ones(shape, bool) if visible is None else visible,
         visibility=np.ones(shape, np.float32),
-        trust=np.ones(shape, np.float32),
+        confidence=np.ones(shape, np.float32),
         sigma=np.full(shape, np.nan, np.float32),
         query_points=np.zeros((len(tracks), 3), np.float32),
         size=size,
-        timeline=Timeline.counting(shape[1], 25.0),
+        timeline=Timeline.uniform(shape[1], 25.0),
     )
 
 
@@ -80,7 +80,7 @@ def test_far_away_tracks_give_no_estimate():
 def cut_store(scene, write_store, tmp_path_factory):
     """The scene without any flow between frames 2 and 3: every chain ends there."""
     shots = (np.arange(scene.num_frames) >= 3).astype(int)
-    pairs = [tuple(map(int, p)) for p in schedule(scene.num_frames, "log", 4, shots)]
+    pairs = [tuple(map(int, p)) for p in schedule_pairs(scene.num_frames, "log", 4, shots)]
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
     flows = {pair: scene.flow(*pair) for pair in pairs}
     return write_store(tmp_path_factory.mktemp("cut"), frames, pairs, flows)
@@ -96,8 +96,8 @@ def test_imported_tracks_continue_points_where_no_flow_is_stored(scene, cut_stor
     other = imported(2 * tracks, (2 * height, 2 * width), there)
     xy = np.array([[6.0, 6.0], [5.0, 12.0]], np.float32)
     frames = np.zeros(2, int)
-    alone = integrate(Links(cut_store), frames, xy)
-    helped = integrate(Links(cut_store), frames, xy, ImportedTracks(other, cut_store))
+    alone = integrate(FlowGraph(cut_store), frames, xy)
+    helped = integrate(FlowGraph(cut_store), frames, xy, ImportedTracks(other, cut_store))
     assert (alone.level[3:] == LOST).all() and (helped.level == STRICT).all()
     expected = np.stack([scene.move(xy, 0, t, False) for t in range(6)])
     assert np.linalg.norm(helped.xy - expected, axis=-1).max() < 0.3
@@ -116,7 +116,7 @@ def test_only_an_imported_track_beside_a_point_tells_whether_it_is_seen(write_st
         tracks = np.repeat(2 * grid[some, None], 4, axis=1)
         seen = ~(hidden[some, None] & (np.arange(4) >= 2))
         other = ImportedTracks(imported(tracks, (256, 256), seen), store)
-        return integrate(Links(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[2:]
+        return integrate(FlowGraph(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[2:]
 
     everywhere, nowhere = away >= 0, away < 0
     assert (levels(everywhere, nowhere) == STRICT).all()

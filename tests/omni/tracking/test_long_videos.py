@@ -6,9 +6,9 @@ import pytest
 from omni.config import load_config
 from omni.evaluation.synthetic.clip import make_clip
 from omni.geometry.coords import grid_queries, length
-from omni.io.video.plates import write_image
+from omni.io.images.writing import write_image
 from omni.preprocess.pipeline import prepare
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def reader_of(tmp_path_factory):
         for t, frame in enumerate(np.concatenate(parts)):
             write_image(folder / f"{t:03}.png", frame)
         run, config = tmp_path_factory.mktemp("run"), load_config("draft", [])
-        return Reader(prepare(folder, run, config, progress=False), None, 4096)
+        return TrackPredictor(prepare(folder, run, config, progress=False), None, 4096)
 
     return make
 
@@ -64,7 +64,7 @@ def test_resting_points_of_all_sections_of_a_long_shot_move_with_the_camera(afte
     frames = np.array([30, 80, 150])
     true = np.float32((40, 30)) - (np.arange(MORE + FRAMES) - frames[:, None])[..., None] * (1, 0)
     shown = (np.abs(true[..., 0] - 40) < 35) & (np.arange(MORE + FRAMES) < MORE)
-    true = after_a_pan.region.processed(true)
+    true = after_a_pan.region.to_processing(true)
     known = np.arange(MORE + FRAMES) == frames[:, None]
     structures = after_a_pan.structures
     paths = structures.resting(true * known[..., None], known, np.ones(known.shape), frames)

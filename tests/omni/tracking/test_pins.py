@@ -3,10 +3,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from omni.core.region import Region
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
-from omni.geometry.coords import Region
-from omni.tracking.corrections import Corrections, Edit, doubt
+from omni.io.tracks.api import Tracks
+from omni.tracking.corrections import Corrections, Edit, compute_review_priority
 from omni.tracking.pins import joined, supported
 
 T = 21
@@ -21,24 +21,24 @@ def corrected(corrections, tracks, found, edge=0):
     return corrections.apply(tracks, lambda *_: joined(found, 2, WHOLE), WHOLE, frames)
 
 
-def tracks_of(x, trust, queries):
+def tracks_of(x, confidence, queries):
     """Tracks along x (N, T) from queries at (frame, x)."""
-    x, trust = np.asarray(x, np.float32), np.asarray(trust, np.float32)
+    x, confidence = np.asarray(x, np.float32), np.asarray(confidence, np.float32)
     return Tracks(
         tracks=np.stack([x, np.full_like(x, 50)], -1),
-        visible=trust > 0.4,
-        visibility=np.ones_like(trust),
-        trust=trust,
-        sigma=1 - trust,
+        visible=confidence > 0.4,
+        visibility=np.ones_like(confidence),
+        confidence=confidence,
+        sigma=1 - confidence,
         query_points=np.array([(t, 50, at) for t, at in queries], np.float32),
         size=(256, 256),
-        timeline=Timeline.counting(T),
+        timeline=Timeline.uniform(T),
     )
 
 
 def pinned(first, last, *supporters):
     """The track of a point at 0 in frame 0 that is pinned to 200 in the last frame, from the tracks
-    (x, trust) that start at either place, and around the first."""
+    (x, confidence) that start at either place, and around the first."""
     starts = (0, 0), (T - 1, 200), *((0, x[0]) for x, _ in supporters)
     return joined(tracks_of(*zip(first, last, *supporters, strict=True), starts), 2, WHOLE)
 
@@ -58,7 +58,7 @@ def test_a_track_is_kept_until_it_jumps():
         (truth - 70 * ~late, np.where(late, 0.99, 0.1)),
     )
     np.testing.assert_allclose(found.right.tracks[0, :, 0], truth, atol=1)
-    assert found.right.trust.min() > 0.9
+    assert found.right.confidence.min() > 0.9
 
 
 def test_a_doubted_track_is_hardly_bent_by_what_is_missed_where_both_are_lost():
@@ -71,10 +71,12 @@ def test_a_doubted_track_is_hardly_bent_by_what_is_missed_where_both_are_lost():
 def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one():
     """The point jumps from 0 to 200 after frame 10; its neighbour goes on, and back for a frame."""
     frames, sure = np.arange(T), np.full(T, 0.95)
-    lost, trust = 1.0 * frames, np.where(frames <= 10, 0.99, 0.1)
-    both = tracks_of([lost, lost + 200], [trust, 1.09 - trust], [(0, 0), (T - 1, T + 199)])
+    lost, confidence = 1.0 * frames, np.where(frames <= 10, 0.99, 0.1)
+    both = tracks_of(
+        [lost, lost + 200], [confidence, 1.09 - confidence], [(0, 0), (T - 1, T + 199)]
+    )
     other = lost + 2 + np.where(frames == T - 2, 0, 10 * np.maximum(frames - 10, 0))
-    tracks = tracks_of([lost, other], [trust, sure], [(0, 0), (0, 2)])
+    tracks = tracks_of([lost, other], [confidence, sure], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
     found = corrected(corrections, tracks, both).tracks
     np.testing.assert_allclose(found[0, 11:, 0], lost[11:] + 200, atol=5)
@@ -85,10 +87,10 @@ def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one()
 def test_a_pinned_track_leads_what_moved_like_it_but_not_what_only_rested_beside_it(speed):
     """Both are lost after frame 10; if they rested until then, the other may be the ground."""
     frames = np.arange(T)
-    lost, trust = 1.0 * speed * frames, np.where(frames <= 10, 0.99, 0.1)
+    lost, confidence = 1.0 * speed * frames, np.where(frames <= 10, 0.99, 0.1)
     end = lost[-1] + 200
-    both = tracks_of([lost, lost + 200], [trust, 1.09 - trust], [(0, 0), (T - 1, end)])
-    tracks = tracks_of([lost, lost + 2], [trust, trust], [(0, 0), (0, 2)])
+    both = tracks_of([lost, lost + 200], [confidence, 1.09 - confidence], [(0, 0), (T - 1, end)])
+    tracks = tracks_of([lost, lost + 2], [confidence, confidence], [(0, 0), (0, 2)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=end, y=50)])
     found = corrected(corrections, tracks, both).tracks
     np.testing.assert_allclose(found[1, -3:, 0] - lost[-3:], 202 if speed else 2, atol=5)
@@ -107,9 +109,9 @@ def test_a_pin_leads_no_track_beyond_an_edge(edge, end):
 
 def test_a_track_without_any_trust_is_not_led_by_a_pin_far_away():
     lost = np.arange(T, dtype=float)
-    trust = 1.0 * (lost <= 10)
-    both = tracks_of([lost, lost + 200], [trust, 1 - trust], [(0, 0), (T - 1, T + 199)])
-    tracks = tracks_of([lost, lost + 40], [trust, trust], [(0, 0), (0, 40)])
+    confidence = 1.0 * (lost <= 10)
+    both = tracks_of([lost, lost + 200], [confidence, 1 - confidence], [(0, 0), (T - 1, T + 199)])
+    tracks = tracks_of([lost, lost + 40], [confidence, confidence], [(0, 0), (0, 40)])
     corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
     found = corrected(corrections, tracks, both).tracks
     np.testing.assert_array_equal(found[1], tracks.tracks[1])
@@ -130,9 +132,9 @@ def test_a_pendulum_that_is_pinned_a_period_later_does_not_stay_with_the_wall(mi
     swing, drift = 100 + 30 * np.sin(np.linspace(0, 2 * np.pi, T)), np.linspace(0, missed, T)
     wall = (80, 110, 120)
     x = [swing + drift, swing + drift - missed, *(np.full(T, at) for at in wall)]
-    trust = np.repeat([[0.95]] * 2 + [[0.99]] * len(wall), T, 1)
+    confidence = np.repeat([[0.95]] * 2 + [[0.99]] * len(wall), T, 1)
     starts = [(0, 100), (T - 1, 100), *((0, at) for at in wall)]
-    found = joined(tracks_of(x, trust, starts), 2, WHOLE)
+    found = joined(tracks_of(x, confidence, starts), 2, WHOLE)
     np.testing.assert_allclose(found.right.tracks[0, :, 0], swing, atol=0.01)
     assert not found.led.any()
 
@@ -140,10 +142,10 @@ def test_a_pendulum_that_is_pinned_a_period_later_does_not_stay_with_the_wall(mi
 @pytest.mark.parametrize("frames", [(9,), (9, 2), (9, 20, 0, 10, 3)])
 def test_a_track_leads_through_all_places_in_any_order(frames):
     random = np.random.default_rng(0)
-    x, trust = random.uniform(0, 256, (8, T)), random.uniform(0, 1, (8, T))
+    x, confidence = random.uniform(0, 256, (8, T)), random.uniform(0, 1, (8, T))
     starts = [(t, x[k, t]) for k, t in enumerate(np.resize(frames, 8))]
-    trust[np.arange(8), np.resize(frames, 8)] = 1
-    found = joined(tracks_of(x, trust, starts), len(frames), WHOLE)
+    confidence[np.arange(8), np.resize(frames, 8)] = 1
+    found = joined(tracks_of(x, confidence, starts), len(frames), WHOLE)
     for k, t in enumerate(frames):
         assert found.right.tracks[0, t, 0] == pytest.approx(x[k, t], abs=1e-3)
     assert found.part[list(frames)].tolist() == list(range(len(frames)))
@@ -152,8 +154,8 @@ def test_a_track_leads_through_all_places_in_any_order(frames):
 
 @pytest.mark.parametrize("query, pin", [(3.5, 3), (4.5, 5)])
 def test_a_pin_holds_beside_a_query_halfway_between_two_frames(query, pin):
-    x, trust = np.repeat([[10.0], [30.0]], T, 1), np.ones((2, T))
-    found = joined(tracks_of(x, trust, [(query, 10), (pin, 30)]), 2, WHOLE)
+    x, confidence = np.repeat([[10.0], [30.0]], T, 1), np.ones((2, T))
+    found = joined(tracks_of(x, confidence, [(query, 10), (pin, 30)]), 2, WHOLE)
     assert found.right.tracks[0, [round(query), pin], 0].tolist() == [10, 30]
 
 
@@ -174,11 +176,13 @@ def test_supporters_are_asked_for_a_lost_track_alone_and_lie_in_the_region(x, fa
 
 
 def test_doubt_is_where_a_point_is_seen_and_its_position_wrong():
-    trust = np.full((3, T), 0.95)
-    trust[1:, 8:13] = 0.3
-    tracks = tracks_of(np.zeros((3, T)), trust, [(0, 0)] * 3)
-    tracks.visibility[2] = trust[2]
-    assert np.unravel_index(doubt(tracks).argmax(), trust.shape) == (1, 10)
-    assert doubt(tracks)[2] == pytest.approx(0), "it is hidden there, and not lost"
-    tracks.trust[1, 10] = 1
-    assert doubt(tracks)[1, 10] == 0, "a pin is there"
+    confidence = np.full((3, T), 0.95)
+    confidence[1:, 8:13] = 0.3
+    tracks = tracks_of(np.zeros((3, T)), confidence, [(0, 0)] * 3)
+    tracks.visibility[2] = confidence[2]
+    assert np.unravel_index(compute_review_priority(tracks).argmax(), confidence.shape) == (1, 10)
+    assert compute_review_priority(tracks)[2] == pytest.approx(0), (
+        "it is hidden there, and not lost"
+    )
+    tracks.confidence[1, 10] = 1
+    assert compute_review_priority(tracks)[1, 10] == 0, "a pin is there"

@@ -4,14 +4,14 @@ import torch
 
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 
 TIMES = np.arange(6)
 
 
 @pytest.fixture(scope="module")
-def reader(fitted):
-    return Reader(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
+def predictor(fitted):
+    return TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
 
 
 def queries_in(scene, frame, square):
@@ -40,53 +40,53 @@ def truth(scene, queries):
 
 @pytest.mark.parametrize("frame", [0, 3, 5])
 @pytest.mark.parametrize("square", [True, False])
-def test_tracks_follow_both_layers_forward_and_backward(reader, scene, frame, square):
+def test_tracks_follow_both_layers_forward_and_backward(predictor, scene, frame, square):
     queries = queries_in(scene, frame, square)
     assert len(queries) >= 4
     expected, visible = truth(scene, queries)
-    result = reader.tracks(queries)
+    result = predictor.tracks(queries)
     assert result.tracks.shape == (len(queries), 6, 2)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2 and np.quantile(distance[visible], 0.95) < 1.5
     assert np.linalg.norm(expected[:, 5] - expected[:, 0], axis=-1).min() > 4, "there is motion"
 
 
-def test_the_field_alone_follows_the_square(reader, scene):
+def test_the_field_alone_follows_the_square(predictor, scene):
     queries = queries_in(scene, 0, True)
     expected, visible = truth(scene, queries)
-    estimate = reader.follow(queries.astype(np.float32), TIMES)
+    estimate = predictor.follow(queries.astype(np.float32), TIMES)
     distance = np.linalg.norm(2 * estimate.xy - expected, axis=-1)
     assert np.median(distance[visible]) < 0.5
 
 
-def test_the_field_alone_maps_a_query_at_its_own_time_to_itself(reader, scene):
+def test_the_field_alone_maps_a_query_at_its_own_time_to_itself(predictor, scene):
     queries = queries_in(scene, 2, False).astype(np.float32)
     queries[:, 0] = 2.5
-    estimate = reader.follow(queries, np.array([2.5]))
+    estimate = predictor.follow(queries, np.array([2.5]))
     np.testing.assert_allclose(2 * estimate.xy[:, 0], queries[:, :0:-1], atol=1e-3)
 
 
 @pytest.mark.parametrize("time, tolerance", [(0, 0.05), (2, 0.05), (5, 0.05), (1.5, 0.3)])
-def test_a_query_at_its_own_time_returns_the_query_point(reader, scene, time, tolerance):
+def test_a_query_at_its_own_time_returns_the_query_point(predictor, scene, time, tolerance):
     """Original pixels. Between frames the smoothing curve is not pinned to the query."""
     queries = np.concatenate([queries_in(scene, 2, square) for square in (True, False)])
     queries[:, 0] = time
-    result = reader.tracks(queries, times=np.array([time]))
+    result = predictor.tracks(queries, times=np.array([time]))
     np.testing.assert_allclose(result.tracks[:, 0], queries[:, :0:-1], atol=tolerance)
     assert result.visible.all()
 
 
-def test_tracks_between_frames_lie_on_the_true_path(reader, scene):
+def test_tracks_between_frames_lie_on_the_true_path(predictor, scene):
     queries = queries_in(scene, 0, True)
     between = np.array([0.5, 1.25, 2.5])
-    result = reader.tracks(queries, times=between)
+    result = predictor.tracks(queries, times=between)
     expected = np.stack([scene.track(queries[:, :0:-1] / 2, 0, t) for t in between], 1)
     assert np.median(np.linalg.norm(result.tracks - 2 * expected, axis=-1)) < 0.2
 
 
-def test_points_that_leave_the_frame_are_not_visible(reader, scene):
+def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
     queries = np.concatenate([queries_in(scene, 0, square) for square in (True, False)])
-    result = reader.tracks(queries)
+    result = predictor.tracks(queries)
     _, visible = truth(scene, queries)
     x, y = np.moveaxis(result.tracks, -1, 0)
     outside = (x < 0) | (y < 0) | (x > 64) | (y > 48)
@@ -95,59 +95,59 @@ def test_points_that_leave_the_frame_are_not_visible(reader, scene):
 
 
 @pytest.mark.parametrize("chunk", [5, 64])
-def test_chunking_does_not_change_results(reader, fitted, scene, chunk):
+def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
-    whole = reader.tracks(queries)
-    parts, done = Reader(fitted.trainer.store, reader.field, chunk), []
+    whole = predictor.tracks(queries)
+    parts, done = TrackPredictor(fitted.trainer.store, predictor.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
     # On some processors the field's last bit depends on the size of a batch. A colour that is
     # sampled there may then be rounded to the next grey level.
     np.testing.assert_allclose(result.tracks, whole.tracks, atol=0.01)
     np.testing.assert_allclose(result.visibility, whole.visibility, atol=1e-4)
     assert sum(done) == len(queries) and max(done) <= chunk
-    for picture, part in zip(reader.render(1.5), parts.render(1.5), strict=True):
+    for picture, part in zip(predictor.render(1.5), parts.render(1.5), strict=True):
         np.testing.assert_allclose(picture, part, atol=1e-5)
 
 
 @pytest.mark.parametrize("gathered, scored", [(1, 1), (2000, 500)])
 def test_how_many_candidates_are_scored_at_once_does_not_change_results(
-    reader, scene, monkeypatch, gathered, scored
+    predictor, scene, monkeypatch, gathered, scored
 ):
     queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
-    whole = reader.tracks(queries)
+    whole = predictor.tracks(queries)
     monkeypatch.setattr("omni.tracking.predictor.CHAINED", gathered)
     monkeypatch.setattr("omni.tracking.predictor.SCORED", scored)
-    parts = reader.tracks(queries)
+    parts = predictor.tracks(queries)
     np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
 
 
-def test_progress_counts_points_while_a_chunk_is_under_way(reader, scene, monkeypatch):
+def test_progress_counts_points_while_a_chunk_is_under_way(predictor, scene, monkeypatch):
     """In a long video a few hundred points, which are one chunk, take minutes."""
     monkeypatch.setattr("omni.tracking.predictor.SCORED", 1)
     queries, done = queries_in(scene, 0, True), []
-    reader.tracks(queries, progress=done.append)
+    predictor.tracks(queries, progress=done.append)
     assert len(queries) > 1 and done == [1] * len(queries)
 
 
 @pytest.mark.parametrize("answer", ["tracks", "select"])
-def test_progress_goes_on_while_chains_are_followed(reader, scene, answer):
+def test_progress_goes_on_while_chains_are_followed(predictor, scene, answer):
     """That is half of the time: a bar that stood still until then foretold 13 minutes for 24 s."""
     queries, done, before = queries_in(scene, 0, True), [], []
-    with reader.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
-        getattr(reader, answer)(queries, progress=done.append)
+    with predictor.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
+        getattr(predictor, answer)(queries, progress=done.append)
     assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
     assert sum(done) == len(queries)
 
 
-def test_threads_do_not_change_results(reader, scene, monkeypatch):
+def test_threads_do_not_change_results(predictor, scene, monkeypatch):
     queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
-    monkeypatch.setattr("omni.runtime.threads.SMALLEST_PART", 1)
+    monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
     threads, results = torch.get_num_threads(), []
     try:
         for count in (1, 5):
             torch.set_num_threads(count)
-            results.append(reader.tracks(queries))
+            results.append(predictor.tracks(queries))
     finally:
         torch.set_num_threads(threads)
     one, five = results
@@ -155,22 +155,22 @@ def test_threads_do_not_change_results(reader, scene, monkeypatch):
     np.testing.assert_allclose(five.visibility, one.visibility, atol=1e-4)
 
 
-def test_the_order_of_queries_is_kept(reader, scene):
+def test_the_order_of_queries_is_kept(predictor, scene):
     queries = np.concatenate([queries_in(scene, frame, True)[:3] for frame in (3, 0, 5)])
     mixed = queries[[4, 0, 8, 2, 6, 1, 3, 5, 7]]
-    result = reader.tracks(mixed)
+    result = predictor.tracks(mixed)
     for n, query in enumerate(mixed):
-        alone = reader.tracks(query[None])
+        alone = predictor.tracks(query[None])
         np.testing.assert_allclose(result.tracks[n], alone.tracks[0], atol=1e-3)
     np.testing.assert_array_equal(result.query_points, mixed.astype(np.float32))
 
 
-def test_no_queries_give_no_tracks(reader):
-    assert reader.tracks(np.zeros((0, 3))).tracks.shape == (0, 6, 2)
+def test_no_queries_give_no_tracks(predictor):
+    assert predictor.tracks(np.zeros((0, 3))).tracks.shape == (0, 6, 2)
 
 
-def test_tracks_of_a_grid_lie_row_by_row(reader):
-    result = reader.tracks(grid_queries(reader.video_size, 0, 16))
+def test_tracks_of_a_grid_lie_row_by_row(predictor):
+    result = predictor.tracks(grid_queries(predictor.video_size, 0, 16))
     assert result.tracks.shape == (12, 6, 2)
     np.testing.assert_allclose(result.tracks[:5, 0, 0], [8, 24, 40, 56, 8], atol=0.05)
 
@@ -187,25 +187,25 @@ def test_tracks_of_a_grid_lie_row_by_row(reader):
         ([0, 5], "finite numbers \\(N, 3\\)"),
     ],
 )
-def test_a_query_outside_the_video_is_refused_by_number(reader, query, words):
+def test_a_query_outside_the_video_is_refused_by_number(predictor, query, words):
     good = [1, 5, 5][: len(query)]
     with pytest.raises(OmniError, match=words) as caught:
-        reader.tracks(np.array([good, query]))
+        predictor.tracks(np.array([good, query]))
     assert "query 1" in str(caught.value) or "finite" in words
 
 
-def test_the_picture_of_a_fitted_frame_resembles_it(reader, fitted):
-    color, depth = reader.render(3)
+def test_the_picture_of_a_fitted_frame_resembles_it(predictor, fitted):
+    color, depth = predictor.render(3)
     observed = fitted.trainer.store.frames[3] / 255
     assert color.shape == (24, 32, 3) and depth.shape == (24, 32)
     assert np.abs(color - observed).mean() < 0.9 * np.abs(observed - observed.mean((0, 1))).mean()
-    assert reader.render(3, short_side=12)[0].shape == (12, 16, 3)
+    assert predictor.render(3, short_side=12)[0].shape == (12, 16, 3)
 
 
-def test_the_square_lies_in_front_of_the_background(reader, scene):
+def test_the_square_lies_in_front_of_the_background(predictor, scene):
     from omni.geometry.coords import pixel_centers
 
-    _, depth = reader.render(2)
+    _, depth = predictor.render(2)
     square = scene.on_square(pixel_centers(scene.size).astype(np.float64), 2)
     assert depth[square].mean() < depth[~square].mean() - 0.1
 
@@ -213,15 +213,15 @@ def test_the_square_lies_in_front_of_the_background(reader, scene):
 def test_without_a_field_tracks_are_the_chains_of_flows(fitted, scene):
     queries = queries_in(scene, 0, True)
     expected, visible = truth(scene, queries)
-    result = Reader(fitted.trainer.store, None, 4096).tracks(queries)
+    result = TrackPredictor(fitted.trainer.store, None, 4096).tracks(queries)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2
 
 
-def test_velocity_is_that_of_the_layer_at_any_time(reader, scene):
+def test_velocity_is_that_of_the_layer_at_any_time(predictor, scene):
     queries = queries_in(scene, 2, False).astype(np.float32)
     times = np.array([0.0, 1.5, 5.0])
-    velocity = reader.velocity(queries, times)
+    velocity = predictor.velocity(queries, times)
     xy = queries[:, :0:-1] / 2
     for m, (time, low, high) in enumerate(zip(times, (0, 1, 4.9), (0.1, 2, 5), strict=True)):
         ends = [2 * scene.move(xy, 2, t, False) for t in (low, high)]
@@ -242,7 +242,7 @@ def test_points_that_move_under_a_border_are_hidden(tmp_path, write_store):
     frames[:, :, :20] = 5
     pairs = [(t, t + step) for t in range(8) for step in (1, -1) if 0 <= t + step < 8]
     flows = {(i, j): np.full((64, 96, 2), (4 * (i - j), 0), np.float32) for i, j in pairs}
-    reader = Reader(write_store(tmp_path / "run", frames, pairs, flows), None, 4096)
-    tracks = reader.tracks(np.array([[0, 64.0, 84.0]]))  # of a video of twice the size
+    predictor = TrackPredictor(write_store(tmp_path / "run", frames, pairs, flows), None, 4096)
+    tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # of a video of twice the size
     np.testing.assert_allclose(tracks.tracks[0, :, 0], 84 - 8 * np.arange(8), atol=1)
     assert tracks.visible[0].tolist() == [True] * 6 + [False] * 2

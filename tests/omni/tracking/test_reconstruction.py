@@ -6,12 +6,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 from omni.tracking import reconstruction as structure
 from omni.tracking.pins import resting_path
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.reconstruction import Structure
 
 SIZE, FRAMES = (96, 128), 60
@@ -48,7 +48,10 @@ def found(filmed):
 
 def structure_of(xy, known):
     """That of chains (N, T, 2) in a black video."""
-    still, weights = Camera(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE), np.ones(FRAMES)
+    still, weights = (
+        GlobalAffineMotion(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE),
+        np.ones(FRAMES),
+    )
     found = structure._explained(structure._places(xy, SIZE), known / 0.3**2, still, weights)
     return Structure(*found, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
 
@@ -114,16 +117,16 @@ def test_a_run_keeps_what_was_found(small_store, tmp_path):
     """It is read again as it was, and found anew where the file is damaged or of another video."""
     store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
     file = store.folder / f"structure-0-{store.num_frames}.npz"
-    first = Reader(store, None, 4096).structures.around(0)
+    first = TrackPredictor(store, None, 4096).structures.around(0)
     written = file.read_bytes()
     file.write_bytes(written[:-100])
     for _ in range(2):
-        again = Reader(store, None, 4096).structures.around(0)
+        again = TrackPredictor(store, None, 4096).structures.around(0)
         assert np.array_equal(again.cameras, first.cameras)
         assert np.array_equal(again.points, first.points)
         assert file.read_bytes() == written
     store.manifest["stages"]["flow"]["key"] = "other"
-    Reader(store, None, 4096).structures.around(0)
+    TrackPredictor(store, None, 4096).structures.around(0)
     assert file.read_bytes() != written
 
 

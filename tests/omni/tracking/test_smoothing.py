@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.smoothing import BASIS, HUBER, ROUGHNESS, TURN, _solve, fit_curves
 
 FRAMES = 24
@@ -10,7 +10,9 @@ TIMES = np.arange(FRAMES)
 
 def fitted(xy, weight):
     """Before a camera that rests."""
-    return fit_curves(xy, weight, Camera(np.tile(np.eye(2, 3), (xy.shape[1], 1, 1)), (100, 100)))
+    return fit_curves(
+        xy, weight, GlobalAffineMotion(np.tile(np.eye(2, 3), (xy.shape[1], 1, 1)), (100, 100))
+    )
 
 
 def line(count=3, frames=FRAMES):
@@ -159,6 +161,6 @@ def test_a_track_that_holds_no_number_leaves_the_others_as_they_are():
 def test_constant_velocity_is_preserved_across_dropped_frames(dropped):
     timestamps = TIMES + dropped * (TIMES >= 12)
     xy = timestamps[None, :, None] * np.array([3.0, -1])
-    camera = Camera(np.tile(np.eye(2, 3), (FRAMES, 1, 1)), (100, 100))
+    camera = GlobalAffineMotion(np.tile(np.eye(2, 3), (FRAMES, 1, 1)), (100, 100))
     curves = fit_curves(xy, np.ones((1, FRAMES)), camera, timestamps)
     np.testing.assert_allclose(curves.at(TIMES), xy, atol=1e-4)

@@ -2,13 +2,13 @@ import numpy as np
 import torch
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
-from omni.tracking.supervision import chain_tracks, imported_tracks, long_tracks
+from omni.io.tracks.api import Tracks
+from omni.tracking.supervision import build_long_tracks, chain_grid_tracks, imported_tracks
 
 
 def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene):
-    tracks = chain_tracks(small_store)
-    start, seen = tracks.xy[:, 0].double().numpy(), tracks.seen.numpy() > 0
+    tracks = chain_grid_tracks(small_store)
+    start, seen = tracks.xy[:, 0].double().numpy(), tracks.visible.numpy() > 0
     true = np.stack([scene.track(start, 0, t) for t in range(scene.num_frames)], 1)
     assert seen[:, 0].all() and seen.mean() > 0.5 and not seen.all()
     distance = np.linalg.norm(tracks.xy.numpy() - true, axis=-1)[seen]
@@ -17,7 +17,7 @@ def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene)
     assert 0 < on_square.sum() < len(start)
     assert tracks.sigma.min() >= 0.25 and np.isfinite(tracks.sigma.numpy()).all()
     inside = ((tracks.xy >= 0) & (tracks.xy <= torch.tensor([32.0, 24.0]))).all(-1)
-    assert inside[tracks.seen > 0].all()
+    assert inside[tracks.visible > 0].all()
 
 
 def test_chain_tracks_start_throughout_a_longer_video(write_store, scene, tmp_path):
@@ -28,9 +28,9 @@ def test_chain_tracks_start_throughout_a_longer_video(write_store, scene, tmp_pa
             pairs += [(t, t + 1), (t + 1, t)]
     frames = np.zeros((count, *scene.size, 3), np.uint8)
     flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
-    tracks = chain_tracks(write_store(tmp_path, frames, pairs, flows))
-    assert (tracks.seen.sum(0) > 0).all()
-    first, last = tracks.seen[:, :10].any(1), tracks.seen[:, 10:].any(1)
+    tracks = chain_grid_tracks(write_store(tmp_path, frames, pairs, flows))
+    assert (tracks.visible.sum(0) > 0).all()
+    first, last = tracks.visible[:, :10].any(1), tracks.visible[:, 10:].any(1)
     assert not (first & last).any()
 
 
@@ -40,11 +40,11 @@ def other_tracker(store, positions, visible, sigma):
         tracks=(2 * positions).astype(np.float32),
         visible=visible,
         visibility=visible.astype(np.float32),
-        trust=visible.astype(np.float32),
+        confidence=visible.astype(np.float32),
         sigma=sigma.astype(np.float32),
         query_points=np.zeros((len(positions), 3), np.float32),
         size=store.video_size,
-        timeline=Timeline.counting(store.num_frames, 25.0),
+        timeline=Timeline.uniform(store.num_frames, 25.0),
     )
 
 
@@ -58,7 +58,7 @@ def test_imported_tracks_are_not_visible_where_hidden_or_not_a_number(small_stor
     tracks = imported_tracks(other_tracker(small_store, positions, visible, sigma), small_store)
     expected = visible.copy()
     expected[1, 0] = expected[2, 0] = False
-    assert np.array_equal(tracks.seen.numpy(), expected.astype(np.float32))
+    assert np.array_equal(tracks.visible.numpy(), expected.astype(np.float32))
     assert torch.isfinite(tracks.xy).all()
     np.testing.assert_allclose(tracks.xy.numpy()[expected], positions[expected], rtol=1e-6)
     np.testing.assert_allclose(tracks.sigma[3], 1.5, rtol=1e-6)
@@ -69,6 +69,6 @@ def test_pinned_tracks_are_drawn_often_though_they_are_few(small_store):
     positions, seen = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
     visible = np.array([seen, seen])
     pinned = other_tracker(small_store, positions, visible, np.zeros(visible.shape))
-    tracks = long_tracks(small_store, None, pinned)
+    tracks = build_long_tracks(small_store, None, pinned)
     share = (tracks.xy == 5).all((1, 2)).float().mean()
     assert 0.2 < share < 0.3

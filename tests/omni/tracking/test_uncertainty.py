@@ -9,17 +9,17 @@ import pytest
 import torch
 
 from omni.config import load_config
-from omni.core.tracks import Tracks
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.geometry.covariance import covariance
+from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import preprocess_video
 from omni.storage.store import Store
 from omni.tracking.appearance import alignment
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import trained_network
 from omni.tracking.uncertainty import AXES, SCALARS, error_features
 
@@ -76,11 +76,13 @@ def test_ellipses_do_not_depend_on_the_processing_size():
 
 
 def test_files_keep_the_ellipses_and_older_ones_have_circles(small_store, tmp_path):
-    tracks = Reader(small_store, None, 256).tracks(np.array([[0, 12.0, 9.0], [2.5, 9.0, 20.0]]))
+    tracks = TrackPredictor(small_store, None, 256).tracks(
+        np.array([[0, 12.0, 9.0], [2.5, 9.0, 20.0]])
+    )
     assert (np.linalg.eigvalsh(tracks.covariance) > 0).all() and tracks.correlation.any()
     tracks.save(tmp_path / "new.npz")
     np.testing.assert_array_equal(Tracks.load(tmp_path / "new.npz").covariance, tracks.covariance)
-    older = {k: v for k, v in tracks.stored().items() if k not in ("aspect", "correlation")}
+    older = {k: v for k, v in tracks.to_arrays().items() if k not in ("aspect", "correlation")}
     np.savez(tmp_path / "old.npz", **older)
     circles = tracks.sigma[..., None, None] ** 2 * np.eye(2)
     np.testing.assert_allclose(Tracks.load(tmp_path / "old.npz").covariance, circles)
@@ -110,7 +112,7 @@ def test_errors_of_a_new_clip_lie_within_their_ellipses(tmp_path):
     config = load_config("cpu", ["flow.workers=1", "descriptors.provider=none"])
     preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config)
     truth = load_truth(tmp_path / "truth.npz")
-    tracks = Reader(Store.open(tmp_path / "run"), None, 1024).tracks(truth.query_points)
+    tracks = TrackPredictor(Store.open(tmp_path / "run"), None, 1024).tracks(truth.query_points)
     crossed = replace(tracks, aspect=1 / tracks.aspect)
     found, wrong = (evaluate(each, truth, "given")["sigma"] for each in (tracks, crossed))
     # Single clips scatter by several per cent around the shares of all.

@@ -118,11 +118,11 @@ def test_click_scrub_pin_and_undo(page):
     mouse.move(*on_screen(page, x + 6, y + 4), steps=4)
     mouse.up()
     page.wait_for_function("document.getElementById('status').textContent === '1 corrections'")
-    (edit,) = omni.pipeline.edit_log.Edits(page.run).active
+    (edit,) = omni.pipeline.edit_log.EditLog(page.run).active
     assert edit.kind == "pin" and edit.first == 6 and abs(edit.x - x - 6) < 0.5
     keys.press("u")
     page.wait_for_function("document.getElementById('status').textContent === '0 corrections'")
-    assert omni.pipeline.edit_log.Edits(page.run).active == []
+    assert omni.pipeline.edit_log.EditLog(page.run).active == []
 
 
 def says(page, text):
@@ -130,7 +130,7 @@ def says(page, text):
     page.wait_for_function(
         f"document.getElementById('status').textContent.endsWith('{text}')", timeout=60000
     )
-    return omni.pipeline.edit_log.Edits(page.run).active
+    return omni.pipeline.edit_log.EditLog(page.run).active
 
 
 def test_corrections_hit_the_chosen_track_of_the_run_on_screen(page):
@@ -173,7 +173,7 @@ def test_corrections_hit_the_chosen_track_of_the_run_on_screen(page):
         assert says(page, f"{count} corrections")[-1].query == rejected.query
     keys.press("s")
     page.wait_for_function("document.querySelectorAll('#list li').length === 3")
-    split = omni.pipeline.edit_log.Edits(page.run).active[-1]
+    split = omni.pipeline.edit_log.EditLog(page.run).active[-1]
     assert split.kind == "split" and abs(points(page)[-1][2] - split.x) < 0.02
 
 
@@ -216,7 +216,7 @@ def test_many_tracks_are_named_grouped_coloured_and_rejected_at_once(page):
 
 
 def test_a_track_on_screen_is_taken_explained_and_doubted(page):
-    (query,) = omni.load(page.run, "cpu").store.region.queries(0, 24)[[7]].tolist()
+    (query,) = omni.load(page.run, "cpu").store.region.grid_queries(0, 24)[[7]].tolist()
     page.tab.mouse.click(*on_screen(page, query[2] + 0.5, query[1]))
     assert points(page) == [tuple(query)], "and no other one is asked for beside it"
     page.wait_for_function("document.getElementById('why').textContent.startsWith('follows: ')")

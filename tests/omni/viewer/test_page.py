@@ -15,10 +15,10 @@ from PIL import Image, ImageOps
 from werkzeug.test import Client
 
 import omni
-from omni.core.tracks import Tracks
+from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.edit_log import Edits
+from omni.pipeline.edit_log import EditLog
 from omni.pipeline.stages import preprocess_video
 from omni.viewer import server as alone
 from omni.viewer.app import Application, find_runs
@@ -126,7 +126,7 @@ def test_edits_are_saved_applied_and_undone(client):
 def test_other_pages_cannot_change_a_run(client, headers):
     reject = [{"kind": "reject", "query": [0, 35, 55]}]
     answer = client.post("/edit?run=a/run", headers=headers, data=json.dumps(reject))
-    assert answer.status_code == 403 and Edits(client.folder).active == []
+    assert answer.status_code == 403 and EditLog(client.folder).active == []
 
 
 @pytest.mark.parametrize("route", ["", "index.js", "runs", "info?run=run"])

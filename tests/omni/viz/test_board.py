@@ -19,9 +19,12 @@ from tensorboard.backend.event_processing.plugin_event_accumulator import EventA
 
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
-from omni.viz.tensorboard_log import Board, serve, table_markdown, yaml_markdown
+from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block, table_markdown
+from omni.viz.tensorboard_server import serve_tensorboard
 
-SERVE = "import sys; from omni.viz.tensorboard_log import serve; serve(sys.argv[1], port=0)"
+SERVE = (
+    "import sys; from omni.viz.tensorboard_log import serve_tensorboard; serve(sys.argv[1], port=0)"
+)
 
 
 def moving_square() -> np.ndarray:
@@ -32,13 +35,13 @@ def moving_square() -> np.ndarray:
 
 
 def write_run(run: Path) -> None:
-    with Board(run / "tensorboard") as board:
+    with TensorBoardWriter(run / "tensorboard") as board:
         for step in range(10):
             board.scalars({"loss/flow": 1 / (step + 1), "loss/total": step}, step)
         for step in range(15):
             board.image("tracks/depth", np.full((30, 40, 3), step, np.uint8), step)
         board.animation("tracks/animation", frames := moving_square(), len(frames), 9)
-        board.text("run/config", yaml_markdown(to_yaml(Config())))
+        board.text("run/config", format_yaml_block(to_yaml(Config())))
         board.text("run/summary", table_markdown({"error, px": 1.23456, "a|b": 3}), 9)
         vertices = np.random.default_rng(0).normal(size=(25_000, 3))
         vertices[0] = np.nan
@@ -46,15 +49,15 @@ def write_run(run: Path) -> None:
 
 
 def resume_run(run: Path) -> None:
-    with Board(run / "tensorboard", purge_step=5) as board:
+    with TensorBoardWriter(run / "tensorboard", purge_step=5) as board:
         for step in range(5, 8):
             board.scalars({"loss/flow": -1.0, "loss/total": -1.0}, step)
-    with Board(run / "tensorboard") as board:
+    with TensorBoardWriter(run / "tensorboard") as board:
         board.scalars({"loss/flow": -2.0, "loss/total": -2.0}, 8)
 
 
 class Server:
-    """A running `serve` and its HTTP interface."""
+    """A running `serve_tensorboard` and its HTTP interface."""
 
     def __init__(self, url: str):
         self.url = url.rstrip("/")
@@ -176,29 +179,29 @@ def test_point_cloud_is_thinned_to_20000(server):
 
 def test_folder_without_events_or_without_run_is_an_error(tmp_path):
     with pytest.raises(OmniError, match="no TensorBoard files"):
-        serve(tmp_path)
+        serve_tensorboard(tmp_path)
     with pytest.raises(OmniError, match="does not exist"):
-        serve(tmp_path / "missing")
+        serve_tensorboard(tmp_path / "missing")
 
 
 def test_port_in_use_is_an_error_naming_the_option(tmp_path):
-    Board(tmp_path / "tensorboard").close()
+    TensorBoardWriter(tmp_path / "tensorboard").close()
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         with pytest.raises(OmniError, match="--port"):
-            serve(tmp_path, port=taken.getsockname()[1])
+            serve_tensorboard(tmp_path, port=taken.getsockname()[1])
 
 
 def test_unusable_address_is_an_error(tmp_path):
-    Board(tmp_path / "tensorboard").close()
+    TensorBoardWriter(tmp_path / "tensorboard").close()
     with pytest.raises(OmniError, match="--host"):
-        serve(tmp_path, port=70_000)
+        serve_tensorboard(tmp_path, port=70_000)
     with pytest.raises(OmniError, match="--host"):
-        serve(tmp_path, port=0, host="203.0.113.1")
+        serve_tensorboard(tmp_path, port=0, host="203.0.113.1")
 
 
 def test_folder_that_cannot_be_written_is_an_error(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(OmniError, match="cannot write"):
-        Board(tmp_path / "file" / "tensorboard")
+        TensorBoardWriter(tmp_path / "file" / "tensorboard")

@@ -7,16 +7,10 @@ from PIL import Image
 from torchvision.utils import flow_to_image as reference_flow_to_image
 
 from omni.core.timeline import Timeline
-from omni.core.tracks import Tracks
 from omni.errors import OmniError
-from omni.viz.images import (
-    animation_png,
-    depth_to_image,
-    draw_label,
-    error_to_image,
-    flow_to_image,
-    side_by_side,
-)
+from omni.io.tracks.api import Tracks
+from omni.viz.animation import encode_animation
+from omni.viz.images import depth_to_image, draw_label, error_to_image, flow_to_image, side_by_side
 from omni.viz.tracks import draw_tracks, track_colors
 
 SIZE = (480, 640)
@@ -37,7 +31,7 @@ def make_tracks(xy, visible=True, size=SIZE) -> Tracks:
         sigma,
         queries,
         size,
-        Timeline.counting(xy.shape[1], 24.0),
+        Timeline.uniform(xy.shape[1], 24.0),
     )
 
 
@@ -233,7 +227,7 @@ def test_label_is_readable_on_any_background(shade):
 
 
 def encoded(frames, fps=12.0) -> Image.Image:
-    data = animation_png(iter(frames), len(frames), fps)
+    data = encode_animation(iter(frames), len(frames), fps)
     assert len(data) <= 2_000_000
     return Image.open(io.BytesIO(data))
 

@@ -1,9 +1,14 @@
 import numpy as np
 
-from omni.preprocess.consistency.cycle import assess, cycle_errors, gap_statistics, labels_agree
+from omni.preprocess.consistency.cycle import (
+    check_consistency,
+    cycle_errors,
+    gap_statistics,
+    labels_agree,
+)
 from omni.preprocess.flow.warp import compose
-from omni.storage.codec import Evidence, pack_evidence
-from omni.storage.store import UNKNOWN
+from omni.storage.codec import Consistency, pack_consistency
+from omni.storage.store import UNKNOWN_LABEL
 
 SIZE = 24, 32
 
@@ -18,7 +23,7 @@ def test_exact_reverse_has_no_error_and_wrong_reverse_shows_in_full():
 
 
 def test_targets_outside_the_frame_are_invalid():
-    valid = assess(constant(10), constant(-10), 1.5).valid
+    valid = check_consistency(constant(10), constant(-10), 1.5).valid
     columns = np.flatnonzero(valid.all(axis=0))
     assert columns.tolist() == list(range(22)), "31.5 lies in a frame 32 wide, 32.5 does not"
     assert not valid[:, 22:].any()
@@ -33,7 +38,7 @@ def occluder():
 
 
 def test_double_cycle_finds_exactly_the_points_behind_an_occluder():
-    evidence = assess(*occluder(), threshold=1.5)
+    evidence = check_consistency(*occluder(), threshold=1.5)
     expected = np.zeros(SIZE, bool)
     expected[:, 16:24] = True
     np.testing.assert_array_equal(evidence.occluded, expected)
@@ -46,7 +51,7 @@ def test_random_flow_is_not_marked_as_occluded():
     backward[:, ::2] *= -1
     forward[:, ::3] = 0, 7
     second = cycle_errors(forward, backward)[1]
-    evidence = assess(forward, backward, 1.5)
+    evidence = check_consistency(forward, backward, 1.5)
     assert not evidence.occluded[second >= 1.5].any()
     assert (evidence.error > 1.5).mean() > 0.9
 
@@ -56,23 +61,23 @@ def test_labels_agree_where_the_landing_label_is_the_same_or_unknown():
     source[:, 4:8] = 1
     target = np.zeros(SIZE, np.uint8)
     target[:, 6:10] = 1
-    target[10] = UNKNOWN
+    target[10] = UNKNOWN_LABEL
     agree = labels_agree(constant(2), source, target)
     assert agree.all()
     disagree = ~labels_agree(constant(0), source, target)
     assert disagree[0].tolist() == [c in (4, 5, 8, 9) for c in range(32)]
     assert not disagree[10].any()
-    valid = assess(constant(0), constant(0), 1.5, (source, target)).valid
+    valid = check_consistency(constant(0), constant(0), 1.5, (source, target)).valid
     np.testing.assert_array_equal(valid, ~disagree)
 
 
 def test_statistics_per_gap_count_pixels():
     error = np.array([0, 0, 1, 8.0])
     items = [
-        Evidence(error, np.array([0, 0, 0, 1], bool), np.array([1, 1, 1, 1], bool)),
-        Evidence(error + 4, np.zeros(4, bool), np.array([1, 1, 0, 0], bool)),
+        Consistency(error, np.array([0, 0, 0, 1], bool), np.array([1, 1, 1, 1], bool)),
+        Consistency(error + 4, np.zeros(4, bool), np.array([1, 1, 0, 0], bool)),
     ]
-    packed = np.stack([pack_evidence(item)[None] for item in items])
+    packed = np.stack([pack_consistency(item)[None] for item in items])
     near, far = gap_statistics(packed, np.array([[0, 1], [2, 0]]), 1.5)
     assert (near["gap"], near["reliable"], near["occluded"]) == (1, 0.75, 0.25)
     assert near["median_error"] == 0
@@ -85,7 +90,7 @@ def test_errors_are_the_norms_of_both_cycles_to_the_bit():
     back = compose(forward, backward)
     first = np.linalg.norm(back, axis=-1)
     second = np.linalg.norm(compose(back, forward) - forward, axis=-1)
-    evidence = assess(forward, backward, 1.5)
+    evidence = check_consistency(forward, backward, 1.5)
     np.testing.assert_array_equal(evidence.error, first)
     np.testing.assert_array_equal(cycle_errors(forward, backward)[1], second)
     expected = (first > 2.25) & (second < 1.5) & evidence.valid

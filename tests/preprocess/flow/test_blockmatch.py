@@ -5,8 +5,8 @@ from pictures import texture
 
 from omni.preprocess.flow.blockmatch import _DISPLACEMENTS, block_match
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.frame import features
-from omni.preprocess.flow.photoconsistency import mismatch
+from omni.preprocess.flow.frame import matching_features
+from omni.preprocess.flow.photoconsistency import matching_cost
 
 SIZE = (256, 320)
 SQUARE = np.s_[100:124, 60:84]
@@ -55,12 +55,12 @@ def test_flow_of_a_small_object_that_moves_by_more_than_its_size_is_exact():
 @pytest.mark.parametrize("size", [(50, 60), (33, 7), (2, 90)])
 def test_of_all_displacements_the_first_of_the_least_cost_is_chosen(size):
     images = texture(size), cv2.blur(np.roll(texture(size), (1, -2), (0, 1)), (5, 5))
-    source, target = map(features, images)
+    source, target = map(matching_features, images)
     padded = np.pad(target, ((16, 16), (16, 16), (0, 0)), "edge")
     costs = []
     for dx, dy in _DISPLACEMENTS + 16:
         moved = padded[dy : dy + size[0], dx : dx + size[1]]
-        apart = mismatch(cv2.split(cv2.absdiff(source, np.ascontiguousarray(moved))))
+        apart = matching_cost(cv2.split(cv2.absdiff(source, np.ascontiguousarray(moved))))
         costs.append(cv2.blur(apart.astype(np.float32), (7, 7)))
     expected = _DISPLACEMENTS[np.argmin(costs, axis=0)]
     np.testing.assert_array_equal(block_match(*images), expected)

@@ -3,7 +3,7 @@ import numpy as np
 import pytest
 
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.exposure import relit
+from omni.preprocess.flow.exposure import match_exposure
 
 LIGHTS = {
     "brighter": lambda colours: 1.3 * colours,
@@ -37,7 +37,7 @@ def test_light_is_taken_from_the_other_frame_while_the_camera_moves(light, shift
     first, second = picture()[:, :160], picture()[:, shift : shift + 160]
     flow = np.full((120, 160, 2), (0.5 - shift, 0), np.float32) if shift > 4 else None
     lit = in_light(second, light)
-    off = np.abs(relit(first, lit, flow).astype(float) - second)[lit.max(-1) < 255]
+    off = np.abs(match_exposure(first, lit, flow).astype(float) - second)[lit.max(-1) < 255]
     assert off.mean() < 1.5
 
 
@@ -45,7 +45,10 @@ def test_light_is_taken_from_the_other_frame_while_the_camera_moves(light, shift
 def test_a_factor_of_light_is_taken_back_in_every_pixel(factors):
     first, second = picture()[:, :160], picture()[:, 8:168]
     lit = as_bytes(second * np.array(factors))
-    assert np.abs(relit(first, lit, None).astype(float) - second)[lit.max(-1) < 255].max() <= 4
+    assert (
+        np.abs(match_exposure(first, lit, None).astype(float) - second)[lit.max(-1) < 255].max()
+        <= 4
+    )
 
 
 @pytest.mark.parametrize("width, end, level", [(160, 100, 250), (200, 130, 240)])
@@ -53,21 +56,21 @@ def test_a_change_of_the_picture_is_no_change_of_light(width, end, level):
     """One thing is so bright that it may be clipped, and the other is not."""
     first, second = picture()[:, :width], picture()[:, :width].copy()
     second[20:90, 30:end] = level
-    assert relit(first, second, None) is second
-    assert relit(first, first, None) is first
+    assert match_exposure(first, second, None) is second
+    assert match_exposure(first, first, None) is first
 
 
 def test_wrong_flow_takes_no_contrast_away():
     """By least squares the best guess for a colour that is paired by chance is the mean."""
     first, second = picture(), picture(1) + np.uint8(50)
-    found = relit(first, second, np.zeros((120, 200, 2), np.float32))
+    found = match_exposure(first, second, np.zeros((120, 200, 2), np.float32))
     assert found.mean() == pytest.approx(first.mean(), abs=10)
     assert found.std((0, 1)) == pytest.approx(first.std((0, 1)), rel=0.25)
 
 
 def test_a_grey_video_stays_grey():
     first = picture()[..., [0, 0, 0]]
-    found = relit(first, in_light(first, "brighter"), None)
+    found = match_exposure(first, in_light(first, "brighter"), None)
     assert np.abs(found - first.astype(int)).max() <= 1 and np.ptp(found, axis=-1).max() == 0
 
 
@@ -76,7 +79,7 @@ def test_a_grey_video_stays_grey():
 def test_frames_of_any_size_that_show_nothing_are_no_fault(size, level):
     blank, shown = np.full((*size, 3), level, np.uint8), picture(size=size)
     for pair in ((blank, shown), (shown, blank), (blank, blank // 2)):
-        found = relit(*pair, None)
+        found = match_exposure(*pair, None)
         assert found.shape == blank.shape and found.dtype == np.uint8
 
 
@@ -86,7 +89,7 @@ def test_flow_does_not_take_light_for_motion():
     inner = slice(15, -15), slice(15, -15)
     errors = [
         np.abs(DisFlow().estimate(first, other)[inner] - (4, 0)).mean()
-        for other in (relit(first, second, None), second)
+        for other in (match_exposure(first, second, None), second)
     ]
     assert errors[0] < 0.1 < errors[1]
 
@@ -100,6 +103,6 @@ def test_an_even_wall_does_not_move_when_the_black_level_jumps():
     second = in_light(second, "black level")
     errors = [
         np.abs(DisFlow().estimate(first, other)[50:110, 40:-15] - (4, 0)).mean()
-        for other in (relit(first, second, None), second)
+        for other in (match_exposure(first, second, None), second)
     ]
     assert errors[0] < 0.3 and errors[1] > 3

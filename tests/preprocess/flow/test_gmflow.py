@@ -7,7 +7,7 @@ from omni.config import FlowConfig
 from omni.errors import OmniError
 from omni.preprocess.flow import gmflow as provider
 from omni.preprocess.flow.gmflow import GmFlow
-from omni.preprocess.flow.registry import accepts, resolve_provider
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.pretrained.gmflow import GMFlow
 from omni.pretrained.weights import Weights
 
@@ -125,10 +125,10 @@ def test_mixed_is_dis_with_gmflow(weights, frames, caplog):
     config = FlowConfig("mixed", weights=str(weights))
     mixed = resolve_provider(config, "cpu")
     assert "flow: GMFlow, given weights" in caplog.text
-    assert mixed.name.startswith("mixed-gmflow-") and accepts(config, mixed.name)
-    assert accepts(FlowConfig("mixed-gmflow"), mixed.name)
-    assert not accepts(FlowConfig("mixed"), mixed.name)
-    assert not accepts(FlowConfig("mixed"), "dis-wide")
+    assert mixed.name.startswith("mixed-gmflow-") and can_reuse_flow(config, mixed.name)
+    assert can_reuse_flow(FlowConfig("mixed-gmflow"), mixed.name)
+    assert not can_reuse_flow(FlowConfig("mixed"), mixed.name)
+    assert not can_reuse_flow(FlowConfig("mixed"), "dis-wide")
     flow = mixed.estimate(*frames[:2])
     assert flow.shape == (34, 50, 2) and np.isfinite(flow).all()
 
@@ -136,6 +136,10 @@ def test_mixed_is_dis_with_gmflow(weights, frames, caplog):
 def test_finished_flow_is_kept_by_its_weights(weights, tmp_path):
     config = FlowConfig("gmflow", weights=str(weights))
     name = resolve_provider(config, "cpu").name
-    assert name.startswith("gmflow-") and accepts(config, name)
-    assert accepts(FlowConfig("gmflow"), name) and not accepts(FlowConfig("gmflow"), "dis-wide")
-    assert not accepts(config, "gmflow-01234567") and not accepts(FlowConfig("raft"), name)
+    assert name.startswith("gmflow-") and can_reuse_flow(config, name)
+    assert can_reuse_flow(FlowConfig("gmflow"), name) and not can_reuse_flow(
+        FlowConfig("gmflow"), "dis-wide"
+    )
+    assert not can_reuse_flow(config, "gmflow-01234567") and not can_reuse_flow(
+        FlowConfig("raft"), name
+    )

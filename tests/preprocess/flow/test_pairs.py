@@ -3,34 +3,34 @@ from itertools import pairwise
 import numpy as np
 import pytest
 
-from omni.preprocess.flow.pairs import schedule, way
+from omni.preprocess.flow.pairs import composition_path, schedule_pairs
 
 
 @pytest.mark.parametrize(("kind", "gaps"), [("log", (1, 2, 4, 8, 16)), ("sparse", (1, 4, 16))])
 def test_a_schedule_holds_both_directions_of_its_gaps(kind, gaps):
-    pairs = schedule(20, kind, 17)
+    pairs = schedule_pairs(20, kind, 17)
     expected = {(i, j) for i in range(20) for j in range(20) if abs(i - j) in gaps}
     assert {tuple(p) for p in pairs.tolist()} == expected
     assert len(pairs) == len(expected)
 
 
 def test_log_schedule_of_a_hundred_frames_has_1074_pairs():
-    assert len(schedule(100, "log", 32)) == 2 * sum(100 - gap for gap in (1, 2, 4, 8, 16, 32))
+    assert len(schedule_pairs(100, "log", 32)) == 2 * sum(100 - gap for gap in (1, 2, 4, 8, 16, 32))
 
 
 def test_exhaustive_schedule_holds_every_ordered_pair_once():
-    pairs = schedule(7, "exhaustive", 1)
+    pairs = schedule_pairs(7, "exhaustive", 1)
     assert len({tuple(p) for p in pairs.tolist()}) == len(pairs) == 7 * 6
 
 
 @pytest.mark.parametrize("kind", ["log", "sparse", "exhaustive"])
 def test_the_pairs_along_a_far_one_come_before_it(kind):
     shots = np.array([0] * 9 + [1] * 6 + [0] * 20)
-    pairs = [tuple(p) for p in schedule(len(shots), kind, 16, shots).tolist()]
+    pairs = [tuple(p) for p in schedule_pairs(len(shots), kind, 16, shots).tolist()]
     place = {pair: k for k, pair in enumerate(pairs)}
     for (source, target), k in place.items():
         assert place[target, source] >= 0
-        steps = list(pairwise(way(source, target, place, shots)))
+        steps = list(pairwise(composition_path(source, target, place, shots)))
         if len(steps) == 1:
             assert (shots[min(source, target) + 1 : max(source, target)] != shots[source]).all()
         else:
@@ -39,7 +39,7 @@ def test_the_pairs_along_a_far_one_come_before_it(kind):
 
 def test_no_pair_leads_to_another_shot():
     shots = np.array([0] * 3 + [1] * 5 + [2] * 4)
-    pairs = schedule(12, "exhaustive", 1, shots)
+    pairs = schedule_pairs(12, "exhaustive", 1, shots)
     assert (shots[pairs[:, 0]] == shots[pairs[:, 1]]).all()
     assert len(pairs) == 3 * 2 + 5 * 4 + 4 * 3
 
@@ -47,14 +47,14 @@ def test_no_pair_leads_to_another_shot():
 def test_a_shot_that_returns_goes_on_as_if_it_had_not_been_interrupted():
     shots = np.repeat([0, 1, 0], [10, 100, 10])
     frames = np.flatnonzero(shots == 0)
-    pairs = schedule(120, "log", 8, shots)
+    pairs = schedule_pairs(120, "log", 8, shots)
     within = pairs[shots[pairs[:, 0]] == 0]
-    expected = frames[schedule(20, "log", 8)]
+    expected = frames[schedule_pairs(20, "log", 8)]
     assert {tuple(p) for p in within.tolist()} == {tuple(p) for p in expected.tolist()}
     linked = {tuple(pair) for pair in pairs.tolist()}
-    assert way(8, 112, linked, shots) == [8, 110, 112]
-    assert way(112, 8, linked, shots) == [112, 110, 8]
+    assert composition_path(8, 112, linked, shots) == [8, 110, 112]
+    assert composition_path(112, 8, linked, shots) == [112, 110, 8]
 
 
 def test_gaps_longer_than_the_video_are_left_out():
-    assert schedule(2, "log", 32).tolist() == [[0, 1], [1, 0]]
+    assert schedule_pairs(2, "log", 32).tolist() == [[0, 1], [1, 0]]

@@ -3,8 +3,13 @@ import numpy as np
 import pytest
 from pictures import texture
 
-from omni.preprocess.flow.frame import Frame, features
-from omni.preprocess.flow.photoconsistency import QUARTER, PhotoConsistency, _neighbours, mismatch
+from omni.preprocess.flow.frame import Frame, matching_features
+from omni.preprocess.flow.photoconsistency import (
+    COST_UNIT_GRAY_LEVELS,
+    PhotoConsistency,
+    _neighbours,
+    matching_cost,
+)
 from omni.preprocess.flow.warp import pixel_grid, sample
 
 SIZE = (96, 128)
@@ -104,23 +109,25 @@ def test_frames_smaller_than_the_reach_stay_finite(size):
 
 
 def test_mismatch_is_the_capped_difference_of_colour_and_gradient(pair):
-    apart = np.abs(np.subtract(*map(features, pair), dtype=np.float32))
+    apart = np.abs(np.subtract(*map(matching_features, pair), dtype=np.float32))
     color, gradient = apart[..., :2].mean(-1), apart[..., 2:].mean(-1)
     expected = 0.5 * np.minimum(color, 24) + np.minimum(gradient, 8)
-    found = mismatch(cv2.split(apart.astype(np.uint8))) * QUARTER
+    found = matching_cost(cv2.split(apart.astype(np.uint8))) * COST_UNIT_GRAY_LEVELS
     np.testing.assert_array_equal(found, expected)
     assert expected.max() == 20 and expected.min() < 4, "both capped and not"
 
 
 @pytest.mark.parametrize("radius", [1, 3])
 def test_cost_is_the_guided_filter_to_the_bit(pair, radius):
-    source, target = map(features, pair)
+    source, target = map(matching_features, pair)
     flow = np.random.default_rng(1).normal(0, 4, (*SIZE, 2)).astype(np.float32)
 
     def mean(values):
         return cv2.blur(values, (2 * radius + 1, 2 * radius + 1))
 
-    cost = mismatch(cv2.split(cv2.absdiff(source, sample(target, flow)))) * QUARTER
+    cost = (
+        matching_cost(cv2.split(cv2.absdiff(source, sample(target, flow)))) * COST_UNIT_GRAY_LEVELS
+    )
     guide = source[..., 0].astype(np.float32)
     variance = mean(guide**2) - mean(guide) ** 2 + 25
     slope = (mean(cost * guide) - mean(guide) * mean(cost)) / variance

@@ -6,7 +6,7 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.preprocess.flow.registry import accepts, resolve_provider
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 
 
 @pytest.fixture(scope="module")
@@ -121,8 +121,8 @@ def test_weights_are_the_given_else_torchvisions(offline, weights, caplog):
     assert first.startswith("raft-small-") and "RAFT-small, cache weights" in log
     second, log = resolved(raft="small", weights=str(weights))
     assert second.startswith("raft-small-") and second != first and "given weights" in log
-    assert accepts(FlowConfig("raft", raft="small"), first)
-    assert not accepts(FlowConfig("raft", weights=str(weights), raft="small"), first)
+    assert can_reuse_flow(FlowConfig("raft", raft="small"), first)
+    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights), raft="small"), first)
 
 
 def test_a_batch_gives_what_its_pairs_give_alone(weights):
@@ -143,10 +143,10 @@ def test_a_batch_gives_what_its_pairs_give_alone(weights):
 def test_given_weights_are_mixed_with_dis(weights, provider):
     config = FlowConfig(provider, weights=str(weights))
     name = resolve_provider(config, "cpu").name
-    assert name.startswith("mixed-raft-small-") and accepts(config, name)
-    assert not accepts(config, "dis-wide")
-    assert not accepts(FlowConfig(provider, weights=str(weights), updates=20), name)
-    assert not accepts(FlowConfig("raft", weights=str(weights)), name)
+    assert name.startswith("mixed-raft-small-") and can_reuse_flow(config, name)
+    assert not can_reuse_flow(config, "dis-wide")
+    assert not can_reuse_flow(FlowConfig(provider, weights=str(weights), updates=20), name)
+    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights)), name)
 
 
 @pytest.mark.parametrize("provider", ["dis", "search"])
@@ -166,20 +166,20 @@ def test_weights_that_contradict_the_provider_are_rejected(weights):
 
 
 def test_auto_keeps_finished_flow_of_either_kind():
-    assert accepts(FlowConfig("auto"), "raft-large-0123abcd-12updates")
-    assert accepts(FlowConfig("auto"), "dis-wide")
-    assert not accepts(FlowConfig("auto"), "search")
-    assert not accepts(FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates")
-    assert not accepts(FlowConfig("dis"), "raft-large-0123abcd-12updates")
-    assert not accepts(FlowConfig("raft"), "dis-wide")
+    assert can_reuse_flow(FlowConfig("auto"), "raft-large-0123abcd-12updates")
+    assert can_reuse_flow(FlowConfig("auto"), "dis-wide")
+    assert not can_reuse_flow(FlowConfig("auto"), "search")
+    assert not can_reuse_flow(FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates")
+    assert not can_reuse_flow(FlowConfig("dis"), "raft-large-0123abcd-12updates")
+    assert not can_reuse_flow(FlowConfig("raft"), "dis-wide")
 
 
 @pytest.mark.parametrize("provider", ["raft", "auto"])
 def test_finished_flow_is_kept_with_a_warning_if_its_weights_are_gone(tmp_path, caplog, provider):
     flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
-    assert accepts(flow, "raft-small-0123abcd-12updates")
+    assert can_reuse_flow(flow, "raft-small-0123abcd-12updates")
     assert "gone.pth is gone: keeping finished raft-small-0123abcd" in caplog.text
-    assert not accepts(flow, "dis-wide")
+    assert not can_reuse_flow(flow, "dis-wide")
 
 
 def test_memory_that_runs_out_halves_the_batch_for_good(weights, monkeypatch, caplog):

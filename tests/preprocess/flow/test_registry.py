@@ -8,7 +8,7 @@ import pytest
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.preprocess.flow.registry import accepts, resolve_provider
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 
 REPO = Path(__file__).resolve().parents[3]
 
@@ -80,6 +80,10 @@ def test_an_unknown_provider_is_named():
 
 
 def test_finished_flow_of_a_package_is_kept_without_it():
-    assert accepts(FlowConfig("still"), "still-1") and accepts(FlowConfig("still"), "still")
-    assert not accepts(FlowConfig("still"), "stillness-1")
-    assert not accepts(FlowConfig("dis"), "still-1") and not accepts(FlowConfig("auto"), "still-1")
+    assert can_reuse_flow(FlowConfig("still"), "still-1") and can_reuse_flow(
+        FlowConfig("still"), "still"
+    )
+    assert not can_reuse_flow(FlowConfig("still"), "stillness-1")
+    assert not can_reuse_flow(FlowConfig("dis"), "still-1") and not can_reuse_flow(
+        FlowConfig("auto"), "still-1"
+    )

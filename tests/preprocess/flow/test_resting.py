@@ -4,8 +4,8 @@ import pytest
 from pictures import texture
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
-from omni.io.video.plates import write_image
-from omni.preprocess.flow.static_background import Resting
+from omni.io.images.writing import write_image
+from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.pipeline import prepare
 from omni.storage.codec import decode_flow
 
@@ -35,9 +35,9 @@ def film(radius, contrast, speed, steps=FRAMES):
 
 def held(frames, frame, length=5.0):
     """Where a flow of so many pixels is replaced by none."""
-    resting = Resting(frames, np.zeros(len(frames), int))
+    resting = StaticBackground(frames, np.zeros(len(frames), int))
     flow = np.full((*frames.shape[1:3], 2), length / np.sqrt(2), np.float32)
-    return (resting.hold(frame, frame, flow) == 0).all(-1)
+    return (resting.zero_static_flow(frame, frame, flow) == 0).all(-1)
 
 
 @pytest.mark.parametrize(
@@ -81,27 +81,30 @@ def test_nothing_is_held_while_the_camera_drifts_along_a_faint_wall():
 def test_flow_into_a_pan_that_follows_a_long_pause_is_kept():
     picture = texture((120, 260))
     frames = np.stack([picture[:, 5 * max(0, t - 40) :][:, :160] for t in range(44)])
-    resting, flow = Resting(frames, np.zeros(44, int)), np.full((*SIZE, 2), (-5, 0), np.float32)
-    assert not resting.hold(39, 40, flow).any()
-    assert np.array_equal(resting.hold(40, 41, flow), flow)
+    resting, flow = (
+        StaticBackground(frames, np.zeros(44, int)),
+        np.full((*SIZE, 2), (-5, 0), np.float32),
+    )
+    assert not resting.zero_static_flow(39, 40, flow).any()
+    assert np.array_equal(resting.zero_static_flow(40, 41, flow), flow)
 
 
 def test_what_rests_in_most_frames_may_go_and_the_wall_that_it_covers_stays():
     frames, discs = (values[[0] * 40 + [1, 2, 3]] for values in film(12, 0.9, 30, steps=4))
     flow = np.full((*SIZE, 2), (30, 0), np.float32)
-    resting = Resting(frames, np.zeros(len(frames), int))
-    assert not resting.hold(38, 39, flow).any()
-    assert resting.hold(39, 40, flow)[discs[39], 0].mean() > 29
-    assert not resting.hold(40, 41, flow)[discs[41]].any()
+    resting = StaticBackground(frames, np.zeros(len(frames), int))
+    assert not resting.zero_static_flow(38, 39, flow).any()
+    assert resting.zero_static_flow(39, 40, flow)[discs[39], 0].mean() > 29
+    assert not resting.zero_static_flow(40, 41, flow)[discs[41]].any()
 
 
 def test_each_shot_has_its_own_background():
     first, second = film(10, 0.9, 2)[0], np.stack([texture(SIZE)] * FRAMES)
     frames, shots = np.concatenate([first, second]), np.repeat([0, 1], FRAMES)
-    resting = Resting(frames, shots)
+    resting = StaticBackground(frames, shots)
     flow = np.full((*SIZE, 2), 5, np.float32)
-    assert (resting.hold(5, 6, flow) == 0).mean() > 0.8
-    assert (resting.hold(45, 46, flow) == 0).mean() > 0.95
+    assert (resting.zero_static_flow(5, 6, flow) == 0).mean() > 0.8
+    assert (resting.zero_static_flow(45, 46, flow) == 0).mean() > 0.95
 
 
 def test_flow_of_a_video_leaves_the_wall_where_it_is(tmp_path):

@@ -7,7 +7,7 @@ from scipy.sparse.linalg import spsolve
 
 from omni.preprocess.flow import variational
 from omni.preprocess.flow.frame import Frame
-from omni.preprocess.flow.variational import _System, refine
+from omni.preprocess.flow.variational import _System, refine_flow
 from omni.preprocess.flow.warp import pixel_grid
 
 SIZE = (75, 98)
@@ -16,7 +16,7 @@ SIZE = (75, 98)
 def error(first, second, start, truth):
     """Of each pixel after refinement, pixels."""
     start = np.broadcast_to(np.float32(start), (*SIZE, 2)).copy()
-    return np.linalg.norm(refine(Frame(first), Frame(second), start) - truth, axis=-1)
+    return np.linalg.norm(refine_flow(Frame(first), Frame(second), start) - truth, axis=-1)
 
 
 @pytest.mark.parametrize(("iterations", "left"), [(variational.ITERATIONS, 0.1), (80, 1e-3)])

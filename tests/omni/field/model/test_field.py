@@ -75,7 +75,7 @@ def test_a_ray_followed_to_its_own_time_stays_on_its_pixel():
     field = random_field()
     times, xy = torch.tensor([0.0, 2.5], dtype=torch.float64), local_points(2, 30)[..., :2]
     rays = field.cast(times, xy)
-    reached, mapped = field.follow(rays, times)
+    reached, mapped = field.map_rays(rays, times)
     assert torch.allclose(reached[..., :2], xy, atol=1e-10)
     assert torch.allclose(mapped[..., 2], rays.depth, atol=1e-10)
 
@@ -92,7 +92,7 @@ def test_rays_cover_the_depth_range_and_are_opaque():
 def test_flow_gradient_reaches_mapping_code_motion_and_volume():
     field = random_field()
     times, xy = torch.tensor([0.0, 2.0]).double(), local_points(2, 30)[..., :2]
-    reached, _ = field.follow(field.cast(times, xy), times.flip(0))
+    reached, _ = field.map_rays(field.cast(times, xy), times.flip(0))
     reached[..., :2].square().sum().backward()
     for name in ("bijection.code.points", "motion.matrices", "volume.encoding.params"):
         assert field.get_parameter(name).grad.abs().max() > 0, name

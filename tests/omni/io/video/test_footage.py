@@ -485,12 +485,12 @@ def test_dark_and_dull_video_is_followed_with_more_contrast(tmp_path):
     dark, dull = written(tmp_path / "dark", 0.1 * frames), written(tmp_path / "d", 100 + frames / 9)
     for source in (dark, dull):
         assert np.ptp(shown(source)) < 30, "what people see stays as it is"
-        assert np.ptp(shown(source.legible())) > 240
-        assert source.legible().fingerprint == source.fingerprint
-        assert_same_picture(source.legible(), frames, within=6)
+        assert np.ptp(shown(source.contrast_enhanced())) > 240
+        assert source.contrast_enhanced().fingerprint == source.fingerprint
+        assert_same_picture(source.contrast_enhanced(), frames, within=6)
     night = 255 * (frames / 255) ** 4
     night[:, :5, :5] = 255
-    lit = shown(written(tmp_path / "night", night).legible())
+    lit = shown(written(tmp_path / "night", night).contrast_enhanced())
     assert np.median(lit) > 1.8 * np.median(night) and lit.max() == 255
 
 
@@ -499,4 +499,4 @@ def test_video_with_contrast_is_followed_as_it_is_also_between_bars(tmp_path):
     boxed = np.pad(frames, ((0, 0), (100, 100), (0, 0)))
     for name, given in (("plain", frames), ("boxed", boxed), ("black", 0 * frames)):
         source = written(tmp_path / name, given)
-        assert np.array_equal(shown(source.legible()), shown(source))
+        assert np.array_equal(shown(source.contrast_enhanced()), shown(source))

@@ -16,7 +16,9 @@ from omni.errors import OmniError
 from omni.io.video.output import EditOutput
 from omni.io.video.properties import shift_timecode
 from omni.io.video.source import open_video
-from omni.tasks.editing import inpaint_video, paint_video, stabilise_video
+from omni.tasks.inpaint import inpaint_video
+from omni.tasks.paint import paint_video
+from omni.tasks.stabilize import stabilize_video
 from tests.footage import ffmpeg, pan, write_plate
 
 BEEP = """-f lavfi -i "aevalsrc='sin(6000*t)*between(t,0.24,0.28)':s=48000:d=0.48" """
@@ -39,7 +41,7 @@ def create(name, options="", size="64x48", rate="25"):
 
 def rewrite(name, out, numbers="", content="edited", **options):
     source = open_video(name, numbers=numbers)
-    EditOutput(source.path.with_name(out), source, content, **options).write(source.stored())
+    EditOutput(source.path.with_name(out), source, content, **options).write(source.native_frames())
 
 
 def read(name, options):
@@ -258,7 +260,7 @@ def test_hdr_reference_white_is_one_in_exr(transfer, white):
     assert np.allclose(samples("00.exr", "gbrpf32le", np.float32), 1, atol=0.01)
 
 
-@pytest.mark.parametrize("command", [paint_video, inpaint_video, stabilise_video])
+@pytest.mark.parametrize("command", [paint_video, inpaint_video, stabilize_video])
 def test_invalid_options_are_rejected_before_reading_the_source(command):
     for out, options, message in [
         ("x.mp4", {"codec": "prores"}, "cannot hold prores"),
@@ -279,7 +281,7 @@ def test_editing_commands_keep_alpha():
         write_plate(f"in{t}.png", frame, "uint8", **{"oiio:UnassociatedAlpha": 1})
     main(shlex.split("track in%01d.png -o run --config draft"))
     main(shlex.split("stabilise run -o still.mkv --codec vp9 --crf 0 --model translation"))
-    still = np.stack(list(open_video("still.mkv").stored_rgba()))
+    still = np.stack(list(open_video("still.mkv").native_rgba_frames()))
     assert inspect("still.mkv")[1]["codec"] == "vp9"
     assert np.abs(still[2].astype(int) - frames[0])[8:, 8:, 3].max() <= 3
 

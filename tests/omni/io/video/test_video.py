@@ -11,9 +11,9 @@ import pytest
 from PIL import Image
 
 from omni.errors import OmniError
+from omni.io.images.reading import read_mask
 from omni.io.masks import load_masks
-from omni.io.video.images import read_mask
-from omni.io.video.source import expand, open_video
+from omni.io.video.source import expand_video_glob, open_video
 from omni.io.video.writing import write_video
 
 SIZE = (64, 96)
@@ -237,10 +237,10 @@ def test_patterns_name_videos_where_no_shell_did(tmp_path):
     for name in ("b.mp4", "a.mp4", "a.txt", "plate.1001.png", "plate.1002.png"):
         (tmp_path / name).touch()
     (tmp_path / "shots").mkdir()
-    assert expand(tmp_path / "*.mp4") == [tmp_path / "a.mp4", tmp_path / "b.mp4"]
-    assert expand(tmp_path / "sh*") == [tmp_path / "shots"]
+    assert expand_video_glob(tmp_path / "*.mp4") == [tmp_path / "a.mp4", tmp_path / "b.mp4"]
+    assert expand_video_glob(tmp_path / "sh*") == [tmp_path / "shots"]
     for one in ("plate.*.png", "plate.####.png", "a.mp4", "shots", "none.mp4", "none*.mp4"):
-        assert expand(tmp_path / one) == [tmp_path / one]
+        assert expand_video_glob(tmp_path / one) == [tmp_path / one]
 
 
 def test_folders_without_frames_are_named(tmp_path):

@@ -1,11 +1,11 @@
 import numpy as np
 import pytest
 
-from omni.geometry.affine_motion import Camera
-from omni.geometry.coords import turned
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import rotate_and_scale
 from omni.tracking.chaining import LOST, STRICT, Chains
 from omni.tracking.gaps import frames_away
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import (
     EVIDENCE,
     FIELD,
@@ -31,9 +31,9 @@ def points(scene):
 @pytest.fixture(scope="module")
 def candidates(fitted, points):
     """Of a fitted clip without noise."""
-    ((found, _),) = Reader(fitted.trainer.store, fitted.trainer.field.eval(), 4096).candidates(
-        points
-    )
+    ((found, _),) = TrackPredictor(
+        fitted.trainer.store, fitted.trainer.field.eval(), 4096
+    ).candidates(points)
     return found
 
 
@@ -45,7 +45,7 @@ def test_whatever_is_at_hand_is_a_candidate(fitted, candidates, points):
     np.testing.assert_allclose(candidates.xy[np.arange(COUNT), frames, OWN], xy, atol=1e-3)
     still = candidates.source.tolist().index(STILL)
     np.testing.assert_allclose(candidates.xy[:, :, still], np.repeat(xy[:, None], 6, 1), atol=1e-5)
-    ((flow, _),) = Reader(fitted.trainer.store, None, 4096).candidates(points)
+    ((flow, _),) = TrackPredictor(fitted.trainer.store, None, 4096).candidates(points)
     assert FIELD not in flow.source and flow.xy.shape[2] == 6 + NEIGHBOURS
 
 
@@ -76,7 +76,7 @@ def test_offsets_turn_with_the_surface_and_not_with_what_is_beside_it(degrees):
     xy[..., -2:, :] = 50 + offset[..., -2:, :]  # these lie on the ground beside it
     known = np.ones((1, 1, NEIGHBOURS), bool)
     turn = common_turn(xy, known, offset, 1.0)
-    moved = turned(offset, turn)
+    moved = rotate_and_scale(offset, turn)
     np.testing.assert_allclose(moved[..., :-2, :], (offset @ rotation)[..., :-2, :], atol=1.1)
     xy[..., NEIGHBOURS // 2 :, :] = 50 + offset[..., NEIGHBOURS // 2 :, :]
     assert abs(common_turn(xy, known, offset, 1.0) - 1) < 0.2  # at the border of the surface
@@ -90,7 +90,7 @@ def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
         chains = Chains.start(4, np.zeros(1, int), np.zeros((1, 2), np.float32))
         chains.level[:] = level.T
         chains.sigma[:2], chains.error[:2] = 0.3 * scale, 0.1 * scale
-        camera = Camera(np.tile(np.eye(2, 3), (4, 1, 1)), (256 * scale, 300 * scale))
+        camera = GlobalAffineMotion(np.tile(np.eye(2, 3), (4, 1, 1)), (256 * scale, 300 * scale))
         values.append(Tracked.of_chains(chains, camera).evidence)
     np.testing.assert_allclose(values[0], values[1], rtol=1e-5)
     assert np.isfinite(values[0]).all() and values[0].shape == (1, 4, len(EVIDENCE))

@@ -6,7 +6,7 @@ import torch
 from simulated.devices import WAITS, simulated
 
 from omni.storage.store import Store
-from omni.tracking.flow_graph import Links
+from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.selection import redetection
 from omni.tracking.selection.candidates import SOURCES
 from omni.tracking.selection.network import Selection
@@ -34,16 +34,16 @@ def store(write_store, tmp_path):
     return Store.open(tmp_path / "run")
 
 
-def corrected(store, trust, visibility, frame=0, device="cpu"):
+def corrected(store, confidence, visibility, frame=0, device="cpu"):
     """What becomes of a track that is right for six frames and stays where it was then."""
     xy = THING[np.minimum(np.arange(FRAMES), 5)][None].copy()
-    values = (np.full((1, FRAMES), value, np.float32) for value in (1, trust, visibility))
-    sigma, trust, visibility = values
-    trust[:, :6] = 0.95
-    finder = Redetection(store, Links(store), torch.device(device))
+    values = (np.full((1, FRAMES), value, np.float32) for value in (1, confidence, visibility))
+    sigma, confidence, visibility = values
+    confidence[:, :6] = 0.95
+    finder = Redetection(store, FlowGraph(store), torch.device(device))
     queries = np.array([frame]), THING[[frame]]
     source = np.zeros((1, FRAMES, 2), np.uint8)
-    finder.correct(Selection(xy, trust, visibility, sigma, source), *queries)
+    finder.correct(Selection(xy, confidence, visibility, sigma, source), *queries)
     return xy[0], sigma[0], source[0, :, 0] == len(SOURCES)
 
 
@@ -86,13 +86,13 @@ def test_a_point_is_not_found_on_another_object(store):
 
 
 def test_trusted_and_hidden_points_stay(store):
-    for trust, visibility in ((0.6, 0.9), (0.1, 0.1)):
-        xy, _, replaced = corrected(store, trust, visibility)
+    for confidence, visibility in ((0.6, 0.9), (0.1, 0.1)):
+        xy, _, replaced = corrected(store, confidence, visibility)
         assert not replaced.any() and (xy[6:] == THING[5]).all()
 
 
 def test_nothing_is_asked_of_no_points(store):
     empty, none = np.zeros((0, FRAMES), np.float32), np.zeros((0, FRAMES, 2), np.float32)
     queries = np.zeros(0, int), np.zeros((0, 2), np.float32)
-    finder = Redetection(store, Links(store), torch.device("cpu"))
+    finder = Redetection(store, FlowGraph(store), torch.device("cpu"))
     finder.correct(Selection(none, empty, empty, empty, none.astype(np.uint8)), *queries)

@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from omni.tracking.predictor import Reader
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import Candidates
 from omni.tracking.selection.network import (
     AVERAGING_RADIUS,
@@ -125,7 +125,7 @@ def test_the_selection_scales_with_the_frame_size(network):
     small, large = (network.select(candidates_at(xy * s, scale=s), values) for s in (1.0, 2.0))
     np.testing.assert_allclose(large.xy, 2 * small.xy, rtol=1e-5)
     np.testing.assert_allclose(large.sigma, 2 * small.sigma, rtol=1e-5)
-    np.testing.assert_array_equal(large.trust, small.trust)
+    np.testing.assert_array_equal(large.confidence, small.confidence)
 
 
 def test_parts_are_joined_in_order(network):
@@ -136,23 +136,23 @@ def test_parts_are_joined_in_order(network):
         network.select(candidates_at(xy[rows]), values[rows])
         for rows in (slice(0, 2), slice(2, POINTS))
     ]
-    for name, value in vars(Selection.joined(parts)).items():
+    for name, value in vars(Selection.concatenate(parts)).items():
         np.testing.assert_allclose(value, getattr(whole, name), atol=1e-5)
 
 
 def test_one_frame_does_not_change_a_flag_but_two_do():
-    trust = np.full((2, 9), 0.9)
-    trust[0, 4], trust[1, 4:6] = 0.1, 0.1
+    confidence = np.full((2, 9), 0.9)
+    confidence[0, 4], confidence[1, 4:6] = 0.1, 0.1
     none = np.zeros((2, 9, 2))
-    selected = Selection(none, trust, np.full((2, 9), 0.5), trust, none)
+    selected = Selection(none, confidence, np.full((2, 9), 0.5), confidence, none)
     assert selected.visible.tolist() == [[True] * 9, [True] * 4 + [False] * 2 + [True] * 3]
 
 
 def test_the_shipped_network_fits_the_features(fitted):
     """Of a clip without noise: all finite, and as many features as the network was trained on."""
-    reader = Reader(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
+    predictor = TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
     queries = np.array([[0, 5, 5], [2, 30.3, 40.2], [5, 47.9, 63.9], [3, 0.1, 0.1]])
-    ((_, values),) = reader.candidates(queries)
+    ((_, values),) = predictor.candidates(queries)
     assert values.shape == (4, 6, 15, len(trained_network().mean))
     assert torch.isfinite(values).all()
 

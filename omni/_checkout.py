@@ -1,0 +1,25 @@
+"""Import `preprocess/` and `configs/` of a source checkout as subpackages of `omni`.
+
+The repository keeps both folders next to `omni/`, whereas the wheel nests them inside it.
+"""
+
+import sys
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+
+_PACKAGE_FOLDER = Path(__file__).parent
+_SIBLING_PACKAGES = ("omni.preprocess", "omni.configs")
+
+
+class _SiblingFinder(MetaPathFinder):
+    def find_spec(self, fullname: str, path: object, target: object = None) -> ModuleSpec | None:
+        if fullname not in _SIBLING_PACKAGES:
+            return None
+        return PathFinder.find_spec(fullname, [str(_PACKAGE_FOLDER.parent)])
+
+
+def register_sibling_packages() -> None:
+    """Make the two sibling folders importable. Does nothing in an installed wheel."""
+    if not (_PACKAGE_FOLDER / "preprocess").is_dir():
+        sys.meta_path.append(_SiblingFinder())

@@ -1,0 +1,119 @@
+"""A picture that holds still on something: where every frame lies when that does not move.
+
+The motion of tracked points is fitted by a model, frame by frame, against the places where they are
+to stay. Letters: N points, T frames, H x W the size of a frame. Positions are pixels of the
+original video.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+
+import cv2
+import numpy as np
+
+from omni.core.subsampling import evenly_spaced_indices
+from omni.editing.inpainting import inpaint_spatial
+from omni.editing.transforms import (
+    Transforms,
+    sample_image,
+)
+from omni.geometry.coords import inside
+from omni.io.images.levels import saturate_cast
+
+__all__ = ["render_stabilized_frame"]
+
+SEAM_KERNEL = np.ones((15, 15), np.uint8)
+"""Around what another frame adds, where light is compared."""
+
+FILL_CANDIDATES = 32
+"""Number of nearby frames, and of frames spread over the shot, searched for border pixels."""
+
+FILL_SAMPLES = 512
+"""Number of missing pixels on which the coverage of a candidate frame is estimated."""
+
+FILL_HALF_WEIGHT_FRAMES = 60.0
+"""Distance in time at which the coverage of a candidate frame counts half."""
+
+MAX_INPAINTED_FRACTION = 0.04
+"""Borders that no frame covers are inpainted up to this fraction of the short side."""
+
+FILL_ATTEMPTS = 8
+"""Number of frames searched for the background behind a moving object before it is inpainted."""
+
+
+def render_stabilized_frame(
+    t: int,
+    plates: Sequence[np.ndarray] | np.ndarray,
+    transforms: Transforms,
+    camera: Transforms | None = None,
+    background: Callable[[int], np.ndarray] | None = None,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Render a stabilized frame, filling its borders from other frames of the same shot.
+
+    Args:
+        t: Index of the frame.
+        plates: T source frames (H, W, C).
+        transforms: Stabilizing transforms.
+        camera: Transforms that align the background. If None, the borders stay black.
+        background: Returns the (H, W) bool mask of a frame's static pixels. Defaults to all pixels.
+
+    Returns:
+        The (H, W, C) frame in the dtype of `plates`, and an (H, W) bool mask of uncovered pixels.
+    """
+    plate, size = plates[t], plates[t].shape[:2]
+    places = transforms.compute_source_xy(t, size)
+    picture, seen = sample_image(plate, places)
+    maps, reached = _find_fill_sources(t, transforms, camera) if camera else {}, seen.copy()
+    for attempt in range(len(maps)):
+        best = _choose_fill_source(t, maps, places, seen if attempt < FILL_ATTEMPTS else reached)
+        if best is None:
+            break
+        there = cv2.perspectiveTransform(places, maps.pop(best))
+        other, shown = sample_image(plates[best], there)
+        if background is not None:
+            shown &= sample_image(background(best).astype(np.float32), there)[0] > 0.99
+        region = shown & ~seen
+        beside = shown & seen & (cv2.dilate(region.astype(np.uint8), SEAM_KERNEL) > 0)
+        if beside.any():  # in the same light
+            other += np.median(picture[beside] - other[beside], axis=0)
+        picture[region] = other[region]
+        seen |= shown
+        reached |= inside(there, size)
+    if camera:
+        kernel = np.ones((2 * round(MAX_INPAINTED_FRACTION * min(size)) + 1,) * 2)
+        reached = cv2.morphologyEx(reached.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
+    if (holes := reached & ~seen).any():
+        picture, seen = inpaint_spatial(picture, holes, ~reached), reached
+    return saturate_cast(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
+
+
+def _find_fill_sources(t: int, transforms: Transforms, camera: Transforms) -> dict[int, np.ndarray]:
+    """Return the (3, 3) maps from frame t to the frames that may fill its borders."""
+    frames = np.flatnonzero(camera.shots == camera.shots[t])
+    nearest = frames[np.argsort(np.abs(frames - t))[: FILL_CANDIDATES + 1]]
+    reference = frames[np.abs(transforms.matrices[frames] - np.eye(3)).sum((1, 2)).argmin()]
+    sources = {
+        *nearest,
+        *frames[evenly_spaced_indices(len(frames), FILL_CANDIDATES)],
+        reference,
+    } - {t}
+    return {int(s): np.linalg.solve(camera.matrices[s], camera.matrices[t]) for s in sources}
+
+
+def _choose_fill_source(
+    t: int, maps: Mapping[int, np.ndarray], places: np.ndarray, filled: np.ndarray
+) -> int | None:
+    """Return the frame that best covers the (H, W, 2) places not yet filled; None if none does."""
+    if filled.all():
+        return None
+    # A thin strip beside a large area that no frame covers is only found by sampling the edge.
+    edge = cv2.dilate(filled.astype(np.uint8), np.ones((3, 3))) > filled
+    parts = places[~filled], places[edge]
+    points = np.concatenate(
+        [part[evenly_spaced_indices(len(part), FILL_SAMPLES)] for part in parts]
+    )
+    scores = {
+        s: inside(cv2.perspectiveTransform(points[None], matrix), filled.shape).sum()
+        / (1 + abs(s - t) / FILL_HALF_WEIGHT_FRAMES)
+        for s, matrix in maps.items()
+    }
+    return max(scores, key=scores.__getitem__) if any(scores.values()) else None

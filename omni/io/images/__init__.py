@@ -1,0 +1,1 @@
+"""Still images, image sequences and image stacks, and their color metadata."""

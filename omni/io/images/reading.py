@@ -1,0 +1,409 @@
+"""Image files as they come: any depth, palette, orientation, data window or mask.
+
+Pillow reads what it reads to the last bit, OpenImageIO the rest: plates (EXR, DPX, TIFF) and PNG of
+16 bits. Sizes are (height, width) as displayed.
+"""
+
+import logging
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from PIL import Image, ImageOps
+
+from omni.errors import OmniError
+from omni.io.images.display import Display, opaque
+from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
+from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
+from omni.runtime.memory import require_memory
+
+if TYPE_CHECKING:
+    # Loaded where it is needed: most commands do without.
+    import OpenImageIO as oiio
+
+__all__ = [
+    "IMAGE_SUFFIXES",
+    "count_frames",
+    "extract_mask",
+    "read_image_fps",
+    "read_image_size",
+    "is_premultiplied",
+    "list_images",
+    "require_single_sequence",
+    "read_image",
+    "read_layer",
+    "read_mask",
+    "read_profile",
+    "read_rgba",
+]
+
+_PILLOW = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
+IMAGE_SUFFIXES = _PILLOW | {
+    ".tif",
+    ".tiff",
+    ".exr",
+    ".dpx",
+    ".cin",
+    ".hdr",
+    ".tga",
+    ".jp2",
+    ".ppm",
+    ".pgm",
+}
+"""Extensions, in lower case, of files that count as images."""
+
+_MOST_RATE = 1e6
+"""Frames per second: what is not set in a DPX header may be any number."""
+_ORIENTATION_TAG = 0x0112
+_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
+"""Pillow goes by content, whatever the name, and passes some formats to other programs."""
+_DEEP_PNG = 24, 16
+"""The 25th byte of a PNG is its bits per channel."""
+_MAX_TINT = 0.1
+"""Difference between the channels of a gray mask that compression may cause, relative to white."""
+_MAX_PALETTE_LABELS = 32
+"""A palette image with transparency and more colors than this is a cut-out, not a label image."""
+
+_log = logging.getLogger(__name__)
+
+
+def list_images(path: Path) -> list[Path]:
+    """The image files of a folder in natural order (2 before 10).
+
+    Other files and hidden ones (macOS `._x.jpg`) do not count.
+
+    Raises:
+        OmniError: there are none, the folder cannot be read, or it holds several sequences.
+    """
+    try:
+        # Only regular files: opening a pipe would wait forever.
+        files = [
+            file
+            for file in path.iterdir()
+            if file.suffix.lower() in IMAGE_SUFFIXES and file.name[0] != "." and file.is_file()
+        ]
+    except OSError as error:
+        raise OmniError(f"folder {path} cannot be read ({error.strerror})") from None
+    if not files:
+        inner = [file.parent for file in path.glob("*/*") if file.suffix.lower() in IMAGE_SUFFIXES]
+        example = f", such as {min(inner)}" if inner else " (jpg, png, exr, ...)"
+        raise OmniError(f"folder {path} holds no images: give a folder of frames{example}")
+    return require_single_sequence(sorted(files, key=natural_key), path)
+
+
+def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
+    """Sorted files, checked to be one sequence: names that differ in numbers, or in all.
+
+    Raises:
+        OmniError: there are masks, previews or other sequences among the frames.
+    """
+    patterns: dict[str, Path] = {}
+    for file in files:
+        patterns.setdefault(replace_numbers(file), file)
+    seen: dict[str, Path] = {}
+    for file in files:
+        same = seen.setdefault(f"{natural_key(file)[0]}", file)
+        if same.suffix != file.suffix:
+            patterns = {same.suffix: same, file.suffix: file}
+            break
+    if 1 < len(patterns) < len(files) or len(patterns) == 2 == len(files) and len(seen) == 1:
+        names = sorted({infer_pattern(file) for file in patterns.values()})
+        raise OmniError(
+            f"{path} holds several sequences ({', '.join(names[:4])}): give one of them, such as "
+            f"{path / names[0] if path.is_dir() else names[0]}"
+        )
+    return files
+
+
+def _is_deep_png(path: Path) -> bool:
+    place, bits = _DEEP_PNG
+    with open(path, "rb") as file:
+        header = file.read(place + 1)
+    return header.startswith(b"\x89PNG") and len(header) > place and header[place] == bits
+
+
+def _for_pillow(path: Path) -> bool:
+    return path.suffix.lower() in _PILLOW and not _is_deep_png(path)
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
+    """An image open for reading.
+
+    Raises:
+        OmniError: it cannot be read, or memory does not hold it.
+    """
+    remedy = "use a smaller one"
+    try:
+        if _for_pillow(path):
+            with Image.open(path, formats=_FORMATS) as image:
+                require_memory(12 * image.width * image.height, f"image {path}", remedy)
+                yield image
+            return
+        import OpenImageIO as oiio
+
+        settings = oiio.ImageSpec()
+        settings["oiio:UnassociatedAlpha"] = 1  # colours as stored
+        source = oiio.ImageInput.open(str(path), settings)
+        if source is None:
+            raise ValueError(oiio.geterror())
+        spec = source.spec()
+        pixels = max(spec.width * spec.height, spec.full_width * spec.full_height)
+        require_memory(8 * (spec.nchannels + 3) * pixels, f"image {path}", remedy)
+        try:
+            yield source
+        finally:
+            source.close()
+    except OmniError:
+        raise
+    except Exception as error:  # a damaged or hostile image can fail anywhere in its decoder
+        reason = " ".join(str(error).split())[:200]
+        raise OmniError(f"image {path} cannot be read ({reason}): replace or remove it") from None
+
+
+def read_image_size(path: Path) -> tuple[int, int]:
+    """Size (H, W) as displayed, from the header alone.
+
+    Raises:
+        OmniError: not an image.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            orientation = image.getexif().get(_ORIENTATION_TAG, 1)
+            return Display.of_orientation(orientation).size((image.height, image.width))
+        spec = image.spec()
+        return _display(spec).size((spec.full_height, spec.full_width))
+
+
+def count_frames(path: Path) -> int:
+    """Count the frames of an animated PNG, WebP or AVIF; a still has one.
+
+    Raises:
+        OmniError: the file is not an image.
+    """
+    with _opened(path) as image:
+        return getattr(image, "n_frames", 1)
+
+
+def read_image_fps(path: Path) -> float:
+    """Frames per second that the header of an EXR or DPX file states; NaN without.
+
+    Raises:
+        OmniError: not an image.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            return math.nan
+        spec = image.spec()
+        above, below = spec.getattribute("FramesPerSecond") or (0, 1)  # EXR: a fraction
+        film, video = (
+            spec.get_float_attribute(f"dpx:{name}FrameRate") for name in ("", "Temporal")
+        )
+        found = [rate for rate in (above / (below or 1), film, video) if 0 < rate < _MOST_RATE]
+        return found[0] if found else math.nan
+
+
+def read_profile(path: Path) -> Profile | None:
+    """Read the color space of an image; None if it has none or, with a warning, an unusable one.
+
+    Raises:
+        OmniError: the file is not an image.
+    """
+    metadata: dict[Any, Any] = {}
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            metadata |= image.info
+        elif image.format_name() == "png":
+            with Image.open(path, formats=["PNG"]) as header:
+                metadata |= header.info
+        elif image.format_name() in ("openexr", "hdr"):
+            metadata["gamma"] = 1.0
+            if xy := image.spec().getattribute("chromaticities"):
+                metadata["chromaticity"] = (*xy[6:], *xy[:6])
+        elif (icc := image.spec().getattribute("ICCProfile")) is not None:
+            metadata["icc_profile"] = bytes(icc)
+        metadata["cicp"] = _read_cicp(path)
+    try:
+        return parse_metadata(metadata)
+    except ValueError:
+        _log.warning("ignoring the unsupported color profile of %s: convert it to sRGB", path)
+        return None
+
+
+def _read_cicp(path: Path) -> bytes | None:
+    """Read the cICP chunk of a PNG file, which Pillow skips."""
+    with open(path, "rb") as file:
+        if file.read(8).startswith(b"\x89PNG"):
+            while len(header := file.read(8)) == 8 and header[4:] != b"IDAT":
+                if header == b"\0\0\0\4cICP":
+                    return file.read(4)
+                file.seek(int.from_bytes(header[:4]) + 4, 1)
+    return None
+
+
+def read_layer(path: Path) -> np.ndarray:
+    """Decode an image to `(H, W, 3)` RGB, or to `(H, W, 4)` with straight alpha if it has any.
+
+    Returns:
+        uint8, uint16 or float32 values in the file's color space, oriented as displayed.
+
+    Raises:
+        OmniError: the file cannot be decoded.
+    """
+    premultiplied = False
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            values = np.array(convert_cmyk(ImageOps.exif_transpose(image)).convert("RGBA"))
+        else:
+            spec = image.spec()
+            if spec.alpha_channel < 0:
+                return _read_deep(image, _color_channels(spec))
+            values = _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
+            premultiplied = _stores_premultiplied(image)
+    colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_level(values.dtype))
+    # Compositors write an alpha of zero for images that have none.
+    if alpha.min() >= 1 or (premultiplied and colors.any() and not alpha.any()):
+        return colors
+    if premultiplied:
+        colors[:] = saturate_cast(colors / np.maximum(alpha, 1e-6), values.dtype)
+    return values
+
+
+def read_image(path: Path) -> np.ndarray:
+    """Decode to `(H, W, 3)` RGB as displayed; what is transparent is black.
+
+    Returns:
+        the values as stored, uint8, uint16 or float32.
+
+    Raises:
+        OmniError: the file cannot be decoded.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            image = ImageOps.exif_transpose(image)
+            if image.has_transparency_data:
+                return opaque(np.array(image.convert("RGBA")))
+            return np.array(convert_cmyk(image).convert("RGB"))
+        spec = image.spec()
+        if spec.alpha_channel < 0:
+            return _read_deep(image, _color_channels(spec))
+        return opaque(_read_deep(image, [*_color_channels(spec), spec.alpha_channel]))
+
+
+def is_premultiplied(path: Path) -> bool:
+    """Return whether the stored colors of an image are multiplied by its alpha.
+
+    Raises:
+        OmniError: not an image.
+    """
+    with _opened(path) as image:
+        return not isinstance(image, Image.Image) and _stores_premultiplied(image)
+
+
+def _stores_premultiplied(image: "oiio.ImageInput") -> bool:
+    kind, spec = image.format_name(), image.spec()
+    associated = spec.alpha_channel >= 0 and not spec.get_int_attribute("oiio:UnassociatedAlpha")
+    return kind == "openexr" or (kind == "tiff" and associated)
+
+
+def read_rgba(path: Path) -> np.ndarray | None:
+    """Decode to (H, W, 4) with the stored values, even where transparent; None without alpha.
+
+    Raises:
+        OmniError: the file cannot be decoded.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image):
+            if not image.has_transparency_data:
+                return None
+            return np.array(ImageOps.exif_transpose(image).convert("RGBA"))
+        spec = image.spec()
+        if spec.alpha_channel < 0:
+            return None
+        return _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
+
+
+def _display(spec: "oiio.ImageSpec") -> Display:
+    aspect = spec.get_float_attribute("PixelAspectRatio", 1.0)
+    return Display.of_orientation(spec.get_int_attribute("Orientation", 1), aspect)
+
+
+def _color_channels(spec: "oiio.ImageSpec") -> list[int]:
+    """Indices of red, green and blue; of the first channel three times where there are none."""
+    names = [name.rpartition(".")[2].upper() for name in spec.channelnames]
+    if {"R", "G", "B"} <= set(names):
+        return [names.index(name) for name in "RGB"]
+    return [0, 1, 2] if spec.nchannels >= 3 else [0, 0, 0]
+
+
+def _read_deep(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray:
+    """Some channels of an open image, within its display window."""
+    spec = source.spec()
+    kind = str(spec.format)
+    kind = kind if kind in ("uint8", "uint16") else "float"
+    pixels = source.read_image(0, 0, 0, spec.nchannels, kind)
+    if pixels is None:
+        raise ValueError(source.geterror())
+    pixels = pixels.reshape(spec.height, spec.width, -1)[..., channels]
+    window = (spec.full_x, spec.full_y, spec.full_width, spec.full_height)
+    if window != (spec.x, spec.y, spec.width, spec.height):
+        # Renderers store only the part of the frame that is not empty, or some overscan.
+        whole = np.zeros((spec.full_height, spec.full_width, len(channels)), pixels.dtype)
+        x, y = spec.x - spec.full_x, spec.y - spec.full_y
+        part = pixels[max(0, -y) :, max(0, -x) :]
+        part = part[: max(0, spec.full_height - max(0, y)), : max(0, spec.full_width - max(0, x))]
+        whole[max(0, y) :, max(0, x) :][: part.shape[0], : part.shape[1]] = part
+        pixels = whole
+    return _display(spec).show(pixels)
+
+
+def read_mask(path: Path) -> tuple[np.ndarray, bool]:
+    """Decode a mask: the labels of a palette image, else as `extract_mask` does.
+
+    Returns:
+        `(H, W)` uint8 or uint16 values, oriented as displayed, and whether they are labels.
+
+    Raises:
+        OmniError: the file cannot be decoded or is in color.
+    """
+    with _opened(path) as image:
+        if isinstance(image, Image.Image) and image.mode == "P" and _holds_labels(image):
+            return np.array(ImageOps.exif_transpose(image)), True
+    values = read_layer(path)
+    if values.dtype == np.float32:
+        values = saturate_cast(np.nan_to_num(values).clip(0, 1) * 255, np.dtype(np.uint8))
+    return extract_mask(values, path), False
+
+
+def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
+    """Return the mask `(H, W)` in an RGB(A) image: its binarized alpha, or else its gray values.
+
+    Raises:
+        OmniError: the image, read from `path`, is opaque and in color.
+    """
+    if image.shape[2] == 4:
+        alpha, white = image[..., 3], white_level(image.dtype)
+        if alpha.min() < white / 2:
+            # The object may be translucent or absent, and lossy alpha is never exactly 0.
+            return (alpha > max(alpha.max() / 2, white / 10)).astype(np.uint8) * np.uint8(255)
+    colors = image[..., :3]
+    if np.ptp(colors, axis=-1).max() > _MAX_TINT * max(
+        float(colors.max()), white_level(image.dtype) / 4
+    ):
+        raise OmniError(f"mask {path} is a color image: save it as indexed, gray or with alpha")
+    return colors[..., 1].copy()
+
+
+def _holds_labels(image: Image.Image) -> bool:
+    """Tell label images from cut-outs and black-and-white masks that were saved with a palette."""
+    indices, first = np.unique(np.array(image), return_index=True)
+    colors = np.array(image.convert("RGBA")).reshape(-1, 4)[first]
+    rgb, alpha = colors[:, :3], colors[:, 3]
+    if alpha.min() == 0:
+        is_uniform = len(np.unique(alpha)) <= 2 and len(indices) <= _MAX_PALETTE_LABELS
+        return is_uniform and indices[alpha == 0].tolist() in ([0], [0, 255])
+    return not ((rgb == rgb[:, :1]).all() and rgb.min() == 0 and rgb.max() == 255)

@@ -1,0 +1,116 @@
+"""Writing of single images that keep the depth and the metadata of a source frame."""
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from omni.errors import OmniError
+from omni.runtime.files import atomic_path, make_write_error
+
+__all__ = ["describe_header", "write_image"]
+
+_KEPT = (
+    "compression",
+    "chromaticities",
+    "oiio:ColorSpace",
+    "oiio:BitsPerSample",
+    "dpx:Transfer",
+    "dpx:Colorimetric",
+    "dpx:FrameRate",
+    "dpx:TemporalFrameRate",
+    "FramesPerSecond",
+    "smpte:TimeCode",
+)
+"""What the header of a plate says of its colours, storage and time."""
+
+
+def describe_header(path: Path) -> tuple[bool, tuple[str, ...]]:
+    """Return whether an image is grayscale, and what an edited copy of it does not preserve."""
+    import OpenImageIO as oiio
+
+    image = oiio.ImageInput.open(str(path))
+    if image is None:
+        oiio.geterror()  # otherwise it is printed at exit
+        return False, ()
+    spec = image.spec()
+    image.close()
+    extras = {
+        "channels other than RGBA": spec.nchannels > 3 + (spec.alpha_channel >= 0),
+        "non-square pixels": spec.get_float_attribute("PixelAspectRatio", 1.0) != 1,
+    }
+    return spec.nchannels == 1, tuple(name for name, present in extras.items() if present)
+
+
+def write_image(
+    path: Path,
+    image: np.ndarray,
+    like: Path | None = None,
+    names: tuple[str, ...] = (),
+    half: bool = False,
+    premultiplied: bool = False,
+) -> None:
+    """Write one picture, in whatever format its extension names.
+
+    Args:
+        path: the file to make or replace.
+        image: (H, W) or (H, W, C); uint8, uint16 or float32.
+        like: a file of the same format whose depth and colour space it takes over.
+        names: of the channels; default grey, RGB or RGBA.
+        half: whether floats are stored in 16 bits.
+        premultiplied: whether the colors are multiplied by alpha, as they must be for EXR.
+
+    Raises:
+        OmniError: it cannot be written.
+    """
+    import OpenImageIO as oiio
+
+    image = np.ascontiguousarray(image if image.ndim == 3 else image[..., None])
+    height, width, channels = image.shape
+    kind = "half" if half else str(image.dtype).replace("float32", "float")
+    spec = oiio.ImageSpec(width, height, channels, kind)
+    if names:
+        spec.channelnames = names
+    elif channels == 4:
+        spec.alpha_channel = 3
+        straight = not premultiplied and path.suffix.lower() != ".exr"
+        spec.attribute("oiio:UnassociatedAlpha", int(straight))
+    if like is not None and like.suffix.lower() == path.suffix.lower():
+        _take_over(spec, like)
+    try:
+        with atomic_path(path) as temporary:
+            output = oiio.ImageOutput.create(str(temporary))
+            if not (output and output.open(str(temporary), spec) and output.write_image(image)):
+                raise _failure(path, output or oiio)
+            output.close()
+            # On a full disk, closing loses the last bytes and reports success.
+            written = oiio.ImageInput.open(str(temporary))
+            if not written or written.read_image(kind) is None:
+                raise _failure(path, written or oiio)
+            written.close()  # Windows renames no file that is open
+    except OSError as error:
+        raise make_write_error(path, error) from None
+
+
+def _take_over(spec: Any, like: Path) -> None:
+    """Give a new file the sample type and the colours of another one."""
+    import OpenImageIO as oiio
+
+    found = oiio.ImageInput.open(str(like))
+    if found is None:
+        return
+    header: Any = found.spec()
+    found.close()
+    if str(header.format) == "half":
+        spec.set_format(header.format)
+    model = b"GRAY" if spec.nchannels == 1 else b"RGB "
+    for attribute in header.extra_attribs:
+        # An ICC profile names its color model in bytes 16 to 19; it must match the new image.
+        fits = attribute.name == "ICCProfile" and bytes(attribute.value[16:20]) == model
+        if fits or attribute.name in _KEPT:
+            spec.attribute(attribute.name, attribute.type, attribute.value)
+
+
+def _failure(path: Path, source: Any) -> OmniError:
+    reason = " ".join(source.geterror().split())
+    return OmniError(f"cannot write {path} ({reason}): check the free disk space and the extension")

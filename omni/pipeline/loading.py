@@ -1,0 +1,121 @@
+"""Open and create runs."""
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import torch
+
+from omni.config import Config
+from omni.errors import OmniError
+from omni.field.checkpoint import load_field
+from omni.io.video.source import VideoSource
+from omni.pipeline.inputs import check_output_frame, default_folder
+from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.run import Run
+from omni.pipeline.settings import inference_device, resolve_settings
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.device import choose_device
+from omni.runtime.files import make_folder
+from omni.storage.layout import RunPaths
+from omni.storage.lock import lock_run
+from omni.storage.store import Store
+
+__all__ = ["as_run", "create_run", "load", "open_locked", "open_preprocessed", "protect_inputs"]
+
+log = logging.getLogger(__name__)
+
+
+@validate_arguments
+def load(
+    run: Path | str, device: torch.device | str | None = None, video: VideoSource | None = None
+) -> Run:
+    """Open a preprocessed run without changing its folder.
+
+    Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
+    optical flow alone. Settings come from RUN/config.yaml or, if that is missing, from the fit.
+
+    Args:
+        run: The run folder.
+        device: auto, cpu, cuda or cuda:N; see `inference_device` for the default.
+        video: The source video, if it is already open.
+
+    Raises:
+        OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
+    """
+    device = None if device is None else str(device)
+    folder = Path(run)
+    paths, num_frames = RunPaths(folder), Store.open(folder).num_frames
+    if paths.checkpoint.is_file() and not paths.config.is_file():
+        _, config, _ = load_field(paths.checkpoint, num_frames, torch.device("cpu"))
+    else:
+        config = resolve_settings(folder)
+    opened = Run(folder, config, inference_device(config, device), video)
+    if opened.fitted is None:
+        log.warning("%s has no fit: only tracks from optical flow are available", folder)
+    opened.apply_thread_limit()
+    return opened
+
+
+def as_run(run: Run | Path | str, device: str | None = None) -> Run:
+    """Load a run folder, or return a run that is already open.
+
+    Raises:
+        OmniError: As `load`, or the run is open on another device than the requested one.
+    """
+    if not isinstance(run, Run):
+        return load(run, device)
+    if device is not None and choose_device(device, "--device cpu") != run.device:
+        raise OmniError(f"the run is open on {run.device}: use omni.load(folder, {device!r})")
+    return run
+
+
+@contextmanager
+def open_locked(run: Run | Path | str, open_folder: Callable[[Path], Run]) -> Iterator[Run]:
+    """Yield an open run as it is; open a folder, and lock it until the end of the block.
+
+    Raises:
+        OmniError: of `open_folder`; or another process holds the folder.
+    """
+    if isinstance(run, Run):
+        yield run
+        return
+    opened = open_folder(Path(run))
+    with lock_run(opened.folder):
+        yield opened
+
+
+def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
+    """Check the output of a command that takes a run, its folder or its video.
+
+    Raises:
+        OmniError: Writing `out` would damage the run, its footage or one of `inputs`.
+    """
+    folder = run.folder if isinstance(run, Run) else Path(run)
+    if not RunPaths(folder).is_run:
+        folder, inputs = default_folder(folder, None), (folder, *inputs)
+    ProtectedInputs(*inputs, run=folder).check_output(out)
+
+
+def create_run(folder: Path, config: Config) -> Run:
+    """A run in a folder that is made where missing.
+
+    Raises:
+        OmniError: the folder cannot be written.
+    """
+    make_folder(folder)
+    return Run(folder, config)
+
+
+def open_preprocessed(
+    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
+) -> Run:
+    """A run whose store is finished.
+
+    Raises:
+        OmniError: bad settings, no such run, not preprocessed yet, or damaged.
+    """
+    opened = Run(folder, resolve_settings(folder, config, overrides))
+    check_output_frame(opened.config, opened.store.num_frames)
+    return opened

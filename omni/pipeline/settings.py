@@ -1,0 +1,52 @@
+"""Resolve the settings and the device of a run."""
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+from omni.config import Config, load_config, preset_for
+from omni.errors import OmniError
+from omni.runtime.device import choose_device
+from omni.storage.layout import RunPaths
+
+__all__ = ["inference_device", "resolve_settings"]
+
+log = logging.getLogger(__name__)
+
+
+def inference_device(config: Config, requested: str | None = None) -> str:
+    """Return the name of the requested device, or else of the device in a run's settings.
+
+    A run may come from another machine, so its setting falls back to auto with a warning.
+
+    Raises:
+        OmniError: The requested device is unknown or unavailable.
+    """
+    try:
+        return str(choose_device(requested or config.device, "--device cpu"))
+    except OmniError:
+        if requested:
+            raise
+    fallback = str(choose_device("auto"))
+    log.warning("the run's device %r is unavailable: using %s", config.device, fallback)
+    return fallback
+
+
+def resolve_settings(
+    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
+) -> Config:
+    """Settings of a run, whose folder need not exist.
+
+    Args:
+        folder: of the run.
+        config: a Config, a preset's name or a YAML file; None: the run's own settings, else the
+            preset for the device that is used.
+        overrides: `section.key=value` texts laid over it.
+
+    Raises:
+        OmniError: bad settings, or there is no such device.
+    """
+    own = RunPaths(folder).config
+    if config is None:
+        config = str(own) if own.is_file() else preset_for(overrides)
+    return load_config(config, overrides)
