@@ -23,7 +23,7 @@ from omni.storage.store import Store
 
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
-"""Floor and slope in the cycle error of every stored flow's standard deviation, pixels."""
+"""Intercept (pixels) and slope of the flow's standard deviation as a function of cycle error."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -32,9 +32,11 @@ def one_thread():
 
 
 @pytest.fixture(scope="session", autouse=True)
-def signals_of_a_terminal():
-    """Under nohup or in the background of a script SIGHUP and SIGINT come ignored, and are so in
-    every process the tests start."""
+def default_signal_handlers():
+    """Restore SIGINT and SIGHUP, which nohup and background jobs ignore, also in subprocesses."""
+    if not hasattr(signal, "SIGHUP"):  # Windows
+        yield
+        return
     before = [(number, signal.getsignal(number)) for number in (signal.SIGINT, signal.SIGHUP)]
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
@@ -66,7 +68,7 @@ def reset_download_warnings():
 
 @pytest.fixture
 def published_weights(weights_of_the_user):
-    """Parameters of a network whose published weights are in the user's cache; skips without."""
+    """Return a function that reads cached published weights, or skips the test without them."""
 
     def read(network):
         weights = weights_of_the_user[network]
@@ -79,7 +81,7 @@ def published_weights(weights_of_the_user):
 
 @pytest.fixture
 def sam2(weights_of_the_user, monkeypatch):
-    """The user's weights of SAM 2, which masks are followed with; skips without."""
+    """Expose the cached SAM 2 weights, or skip the test without them."""
     weights = weights_of_the_user["sam2"]
     if weights is None:
         pytest.skip("needs the published weights: omni weights get sam2")
@@ -89,25 +91,25 @@ def sam2(weights_of_the_user, monkeypatch):
 
 @dataclass(frozen=True)
 class Scene:
-    """A background that pans and turns, and a textured square that slides over it.
+    """A background that pans and rotates, and a textured square that slides over it.
 
-    Everything is a closed form of time: positions are raster pixels of the processing size.
+    All motion has a closed form. Positions are in pixels at the processing size.
     """
 
     num_frames: int = 6
     size: tuple[int, int] = (24, 32)
 
     def background_pose(self, t):
-        """(2, 2) and (2,): where background point p of frame 0 is at time t."""
+        """Return the background's rotation (2, 2) and translation (2,) from frame 0 to time t."""
         angle, center = 0.012 * t, np.array([16.0, 12.0])
-        turn = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
-        return turn, center - turn @ center + t * np.array([0.7, -0.35])
+        rotation = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
+        return rotation, center - rotation @ center + t * np.array([0.7, -0.35])
 
     def square_pose(self, t):
         return np.eye(2), t * np.array([-1.4, 0.5])
 
     def move(self, xy, source, target, square):
-        """Points (..., 2) of one layer at time `source`, at time `target`."""
+        """Move points (..., 2) of one layer from time `source` to time `target`."""
         pose = self.square_pose if square else self.background_pose
         (a, b), (c, d) = pose(source), pose(target)
         return (np.asarray(xy) - b) @ np.linalg.inv(a).T @ c.T + d
@@ -117,7 +119,7 @@ class Scene:
         return (abs(x - 22) < 6) & (abs(y - 10) < 5)
 
     def track(self, xy, source, target):
-        """Where the surface seen at points (..., 2) of frame `source` is at time `target`."""
+        """Track the surface visible at points (..., 2) of frame `source` to time `target`."""
         square = self.on_square(xy, source)[..., None]
         moved = [self.move(xy, source, target, which) for which in (True, False)]
         return np.where(square, *moved)
@@ -228,7 +230,7 @@ def fitted(small_store, small_config, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def plate_run(tmp_path_factory):
-    """A fitted run of 8 numbered frames: a square moves over a picture that pans, with masks."""
+    """A fitted run of 8 numbered frames: a square moves over a panning image, with masks."""
     folder = tmp_path_factory.mktemp("plate")
     (folder / "plate").mkdir(), (folder / "masks").mkdir()
     square = pan(1)[0][30:60, 50:80][::-1]
