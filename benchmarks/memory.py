@@ -24,30 +24,42 @@ import torch
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
+from omni.core.timeline import Timeline
 from omni.field.checkpoint import save_checkpoint
 from omni.field.model.field import Field
 from omni.geometry.coords import processing_size
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.files import write_atomic
-from omni.storage.store import Store
+from omni.storage.codec import PairMaps
+from omni.storage.store import Store, serialize_timeline
 
 
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:
     """A preprocessed and fitted run in which nothing moves."""
     small = processing_size(size, settings.data.resolution)
     pairs = schedule_pairs(frames, settings.flow.pairs, settings.flow.max_gap)
-    store, count = Store(folder), len(pairs)
+    store, count = Store(folder), PairMaps.layout(pairs, small)[-1]
     sigma = {str(abs(j - i)): [0.25, 0.6] for i, j in pairs.tolist()}
     checks = {"threshold": 1.5, "sigma": sigma, "gaps": []}
     layout = {
-        "frames": ((frames, *small, 3), np.uint8, {"cuts": []}),
-        "flow": ((count, *small, 2), np.int16, {"pairs": pairs.tolist(), "provider": "none"}),
-        "evidence": ((count, *small), np.uint8, checks),
+        "frames": ((frames, *small, 3), np.uint8, {"cuts": [], "shots": [0]}),
+        "flow": (
+            (count, 2),
+            np.int16,
+            {"pairs": pairs.tolist(), "provider": "none", "size": small},
+        ),
+        "evidence": ((count,), np.uint8, checks),
     }
     for name, (shape, dtype, meta) in layout.items():
-        with store.stage(name, "k", {name: (shape, dtype)}, shape[0]) as stage:
+        with store.stage(name, "k", {name: (shape, dtype)}, 1) as stage:
             stage.meta.update(meta)
-    store.update_manifest(video={"size": list(size), "fps": 24.0, "num_frames": frames})
+    store.update_manifest(
+        video={
+            "size": list(size),
+            **serialize_timeline(Timeline.uniform(frames, 24.0)),
+            "num_frames": frames,
+        }
+    )
     field = Field(frames, settings.model, settings.render)
     state = {"key": "k", "config": to_dict(settings), "num_frames": frames, "step": 0}
     save_checkpoint(folder / "checkpoint.pt", {**state, "field": field.state_dict()})

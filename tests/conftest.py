@@ -11,6 +11,7 @@ from PIL import Image
 
 import omni
 from omni.config import Config, LossConfig, ModelConfig, OptimConfig, SamplingConfig, Term
+from omni.core.timeline import Timeline
 from omni.field.trainer import Trainer
 from omni.geometry.coords import pixel_centers
 from omni.pipeline.stages import make_trainer
@@ -19,7 +20,7 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.pretrained import weights as published
 from omni.pretrained.weights import cached_weights, read_weights
 from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_consistency
-from omni.storage.store import Store
+from omni.storage.store import Store, serialize_timeline
 
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
@@ -150,14 +151,16 @@ def write_store(run, frames, pairs, flows, evidence=None):
     starts = PairMaps.layout(*layout)
     with store.stage("frames", "k1", {"frames": (frames.shape, np.uint8)}, len(frames)) as stage:
         stage.arrays["frames"][:] = frames
-        stage.meta["cuts"] = []
-    video = {"size": [2 * height, 2 * width], "fps": 25.0, "num_frames": len(frames)}
+        stage.meta.update(cuts=[], shots=[0])
+    video = {"size": [2 * height, 2 * width], "num_frames": len(frames)}
+    video |= serialize_timeline(Timeline.uniform(len(frames), 25.0))
     store.update_manifest(source={"name": "scene", "fingerprint": "f"}, video=video)
     with store.stage("flow", "k2", {"flow": ((starts[-1], 2), np.int16)}, starts) as stage:
         maps = PairMaps(stage.arrays["flow"], *layout)
         for k, pair in enumerate(pairs):
             maps[k] = encode_flow(flows[tuple(pair)])
         stage.meta.update(pairs=[list(map(int, pair)) for pair in pairs], provider="exact")
+        stage.meta["size"] = [height, width]
     with store.stage("evidence", "k3", {"evidence": ((starts[-1],), np.uint8)}, starts) as stage:
         codes = PairMaps(stage.arrays["evidence"], *layout)
         for k, (i, j) in enumerate(pairs):

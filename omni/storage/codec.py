@@ -77,11 +77,7 @@ class PairMaps:
 
     def __init__(self, values: np.ndarray, pairs: np.ndarray, size: tuple[int, int]):
         self.values = np.asarray(values)  # a memory map as such costs more at every access
-        if values.shape[:3] == (len(pairs), *size):
-            self.values = self.values.reshape(-1, *values.shape[3:])
         self.spacing = _spacing(pairs)
-        if len(self.values) == len(pairs) * size[0] * size[1]:
-            self.spacing = np.ones_like(self.spacing)
         self.starts = _starts(self.spacing, size)
         self._shapes, self._starts = _shapes(self.spacing, size), np.array(self.starts)
 

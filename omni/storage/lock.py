@@ -67,7 +67,7 @@ def lock_run(run: Path, patient: bool = True) -> Iterator[None]:
     if folder in _held and _held[folder][0] == thread:
         yield
         return
-    path, owner = RunPaths(folder).lock, _ours()
+    path, owner = RunPaths(folder).lock, _make_owner_record()
     try:
         folder.mkdir(parents=True, exist_ok=True)
         _acquire(path, owner, patient)
@@ -147,7 +147,7 @@ def _create(path: Path, ours: dict[str, Any]) -> bool:
     return True
 
 
-def _ours() -> dict[str, Any]:
+def _make_owner_record() -> dict[str, Any]:
     """The content of a new lock of this process."""
     return {
         "host": socket.gethostname(),

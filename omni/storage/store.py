@@ -19,13 +19,9 @@ the manifest says. All paths are relative to the run folder, and nothing read he
 checksums, shapes and ranges are checked when a store is opened.
 """
 
-import itertools
-import json
 import logging
 import math
-import re
 import traceback
-import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -41,31 +37,25 @@ from omni.runtime.files import (
     is_intact,
     load_cached_arrays,
     make_write_error,
-    read_json,
     save_cached_arrays,
-    write_atomic,
 )
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
+from omni.storage.manifest import VideoRecord, read_manifest, write_manifest
 from omni.storage.stage import Stage
 
-__all__ = ["FORMAT_VERSION", "UNKNOWN_LABEL", "Store", "assign_shots", "serialize_timeline"]
+__all__ = ["UNKNOWN_LABEL", "Store", "assign_shots", "serialize_timeline"]
 
 log = logging.getLogger(__name__)
 
-FORMAT_VERSION = 2
-"""The first one had flow for every pixel over all gaps; it can be read, too."""
 
 UNKNOWN_LABEL = 255
 """Mask label of pixels that the user left open."""
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
-
-_MOST_PIXELS = 1 << 27
-"""Of a frame of the video: a grid over more would not fit in memory."""
 
 
 class Store:
@@ -81,18 +71,7 @@ class Store:
         self.folder = RunPaths(self.run).store
         self._arrays: dict[str, np.ndarray] = {}
         self._maps: dict[str, PairMaps] = {}
-        path = RunPaths(self.run).manifest
-        self.manifest = read_json(path) if path.exists() else _empty_manifest()
-        version = self.manifest.get("format_version") if isinstance(self.manifest, dict) else None
-        if isinstance(version, int) and version > FORMAT_VERSION:
-            raise OmniError(
-                f"{self.run} was written in format {version}, this omni reads {FORMAT_VERSION}: "
-                "use the omni that wrote it or a new run folder"
-            )
-        if not _is_manifest(self.manifest):
-            raise DamagedError(
-                f"{path} is damaged: run `omni optimize VIDEO -o {self.run}` to rebuild the store"
-            )
+        self.manifest = read_manifest(self.run)
 
     @classmethod
     def open(cls, run: Path | str) -> "Store":
@@ -158,9 +137,8 @@ class Store:
     @property
     def pending(self) -> set[str]:
         """Names of the stages that are required or were planned, but are not finished."""
-        planned = self.manifest.get("planned")
-        names = map(str, planned) if isinstance(planned, list) else ()
-        return _REQUIRED_STAGES.union(names).difference(self.manifest["stages"])
+        planned = self.manifest.get("planned", ())
+        return _REQUIRED_STAGES.union(planned).difference(self.manifest["stages"])
 
     def has(self, stage: str, key: str | None = None) -> bool:
         """Whether `stage` is finished (under this `key`) and its files are as they were written."""
@@ -181,45 +159,32 @@ class Store:
     def _fits(self) -> bool:
         """Whether manifest and arrays, which are not trusted, agree with each other."""
         try:
-            stages, video = self.manifest["stages"], self.manifest["video"]
-            shape, pairs, meta = self.frames.shape, self.pairs, self.meta("evidence")
-            of_pairs: tuple[int, ...] = len(pairs), *shape[1:3]
-            if self._array("flow").ndim == 2:
-                of_pairs = (PairMaps.layout(pairs, self.size)[-1],)
-            expected: dict[str, tuple[tuple[int, ...], np.dtype]] = {
-                "frames": ((*shape[:3], 3), np.dtype(np.uint8)),
-                "flow": ((*of_pairs, 2), np.dtype(np.int16)),
-                "chained": ((*of_pairs, 2), np.dtype(np.int16)),
-                "evidence": (of_pairs, np.dtype(np.uint8)),
-                "masks": (shape[:3], np.dtype(np.uint8)),
+            video = VideoRecord.model_validate(self.manifest.get("video"))
+            stages, pairs = self.manifest["stages"], self.pairs
+            video_shape = video.num_frames, *self.size
+            num_pixels = PairMaps.layout(pairs, self.size)[-1]
+            expected: dict[str, tuple[tuple[int, ...], type]] = {
+                "frames": ((*video_shape, 3), np.uint8),
+                "masks": (video_shape, np.uint8),
+                "flow": ((num_pixels, 2), np.int16),
+                "chained": ((num_pixels, 2), np.int16),
+                "evidence": ((num_pixels,), np.uint8),
             }
-            numbers = [meta["threshold"]]
-            for gap in np.unique(np.abs(pairs[:, 1] - pairs[:, 0])).tolist():
-                floor, slope = meta["sigma"][str(gap)]
-                numbers += [floor, slope]
-            if "descriptors" in stages:
-                array = self._array("descriptors")
-                older = array.dtype == np.float16
-                dtype = np.dtype(np.float16 if older else np.int8)
-                expected["descriptors"] = ((shape[0], *array.shape[1:4]), dtype)
-            return (
-                all(
-                    self.file(name).name in stages[name]["files"]
-                    and (self._array(name).shape, self._array(name).dtype) == expected[name]
-                    for name in expected.keys() & stages.keys()  # older versions wrote others, too
-                )
-                and len(self.frames) == video["num_frames"] >= 2
-                and _tells(video, len(self.frames))
-                and all(type(side) is int and 0 < side < 1 << 16 for side in video["size"])
-                and len(video["size"]) == 2
-                and math.prod(video["size"]) <= _MOST_PIXELS
-                and _is_part(video.get("region"), video["size"])
-                and all(0 < number < 1e6 for number in numbers)
-                and bool(((pairs >= 0) & (pairs < len(self.frames))).all())
-                and bool((pairs[:, 0] != pairs[:, 1]).all())
+            if self.descriptors is not None:
+                expected["descriptors"] = (video.num_frames, *self.descriptors.shape[1:4]), np.int8
+            arrays_match = all(
+                self.file(name).name in stages[name]["files"]
+                and (self._array(name).shape, self._array(name).dtype) == expected[name]
+                for name in expected.keys() & stages.keys()
             )
-        except (OmniError, KeyError, TypeError, ValueError, OverflowError, AttributeError):
+        except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
             return False
+        gaps = np.unique(np.abs(pairs[:, 1] - pairs[:, 0])).tolist()
+        return (
+            arrays_match
+            and bool((pairs < video.num_frames).all())
+            and all(str(gap) in self.meta("evidence")["sigma"] for gap in gaps)
+        )
 
     def meta(self, stage: str) -> dict[str, Any]:
         """What a finished stage noted about its output."""
@@ -308,11 +273,7 @@ class Store:
 
     def _write_manifest(self) -> None:
         require_lock(self.run)
-        self.run.mkdir(parents=True, exist_ok=True)
-        self.manifest["format_version"] = FORMAT_VERSION
-        self.manifest["crc32"] = _manifest_crc32(self.manifest)
-        data = json.dumps(self.manifest, indent=1)
-        write_atomic(RunPaths(self.run).manifest, data.encode())
+        write_manifest(self.run, self.manifest)
 
     def _array(self, name: str) -> np.ndarray:
         if name not in self._arrays:
@@ -397,8 +358,7 @@ class Store:
     def shots(self) -> np.ndarray:
         """(T,) shot of each frame; one that returns after others keeps its number."""
         meta = self.meta("frames")
-        numbers = meta.get("shots", range(len(meta["cuts"]) + 1))
-        return assign_shots(meta["cuts"], numbers, self.num_frames)
+        return assign_shots(meta["cuts"], meta["shots"], self.num_frames)
 
     @property
     def timeline(self) -> Timeline:
@@ -406,18 +366,16 @@ class Store:
         video, count = self.manifest["video"], self.num_frames
         fps = math.nan if video["fps"] is None else float(video["fps"])
         plain = Timeline.uniform(count, fps)
-        if "frames" not in video:  # written by an earlier version
-            return plain
         frames = video["frames"]
         seconds = plain.seconds if frames["seconds"] is None else frames["seconds"]
         return Timeline(
             plain.times,
             np.asarray(frames["numbers"], np.float64),
-            np.asarray(frames.get("positions", plain.positions), np.float64),
+            np.asarray(frames["positions"], np.float64),
             np.asarray(seconds, np.float64),
             np.asarray(frames["names"], str),
             fps,
-            frames.get("first", frames["numbers"][0]),
+            frames["first"],
         )
 
 
@@ -443,92 +401,3 @@ def serialize_timeline(timeline: Timeline) -> dict[str, Any]:
             "first": timeline.first,
         },
     }
-
-
-def _empty_manifest() -> dict[str, Any]:
-    return {"format_version": FORMAT_VERSION, "stages": {}}
-
-
-def _is_manifest(manifest: Any) -> bool:
-    """Whether a manifest is one, undamaged, and names nothing outside its folder."""
-    if not isinstance(manifest, dict) or not isinstance(manifest.get("stages"), dict):
-        return False
-    if manifest.get("format_version") not in (1, FORMAT_VERSION):
-        return False
-    if "crc32" in manifest and manifest["crc32"] != _manifest_crc32(manifest):
-        return False
-    draft = {"flow": manifest["draft"]} if "draft" in manifest else {}
-    records = *manifest["stages"].items(), *draft.items()
-    return all(_is_record(stage, record) for stage, record in records)
-
-
-def _is_record(stage: str, record: Any) -> bool:
-    try:
-        return (
-            isinstance(record["key"], str)
-            and isinstance(record["meta"], dict)
-            and (stage not in _NOTES or _NOTES[stage](record["meta"]))
-            and all(
-                Path(file).name == file
-                and type(facts["bytes"]) is int
-                and type(facts["crc32"]) is int
-                for file, facts in record["files"].items()
-            )
-        )
-    except (KeyError, TypeError, AttributeError):
-        return False
-
-
-def _is_part(region: Any, size: Sequence[int]) -> bool:
-    """Whether x, y, width and height lie in a frame of a size (H, W); None is all of it."""
-    if region is None:
-        return True
-    x, y, width, height = region
-    whole = all(type(value) is int for value in region)
-    return whole and 0 <= x < x + width <= size[1] and 0 <= y < y + height <= size[0]
-
-
-def _tells(video: dict[str, Any], count: int) -> bool:
-    """Whether the footage's own count of the frames is one, or missing as in earlier versions."""
-    fps, frames = video["fps"], video.get("frames")
-    if fps is not None and not 0 < fps < 1e6:
-        return False
-    if frames is None:
-        return True
-    lists = [frames[name] for name in ("numbers", "positions", "seconds") if frames.get(name)]
-    numbers = [frames.get("first", 0), *itertools.chain(*lists)]
-    return (
-        all(len(values) == count for values in (*lists, frames["numbers"], frames["names"]))
-        and all(type(n) in (int, float) and abs(n) < 1 << 53 for n in numbers)
-        and all(type(name) is str for name in frames["names"])
-    )
-
-
-def _are_frames(values: Any) -> bool:
-    return type(values) is list and all(type(v) is int and 0 <= v < 1 << 31 for v in values)
-
-
-def _are_pairs(values: Any) -> bool:
-    return type(values) is list and all(_are_frames(pair) and len(pair) == 2 for pair in values)
-
-
-_NOTES = {
-    "frames": lambda meta: (
-        _are_frames(cuts := meta["cuts"])
-        and _are_frames(shots := meta.get("shots", [0, *cuts]))
-        and len(shots) == len(cuts) + 1
-    ),
-    "flow": lambda meta: (
-        type(meta["provider"]) is str
-        and _are_pairs(meta["pairs"])
-        and _are_pairs([meta.get("size", [0, 0])])
-    ),
-    "evidence": lambda meta: all(re.fullmatch(r"[1-9]\d{0,8}", gap) for gap in meta["sigma"]),
-    "descriptors": lambda meta: type(meta["network"]) is str,
-}
-"""Whether what a stage noted is of the types that its readers take for granted."""
-
-
-def _manifest_crc32(manifest: dict[str, Any]) -> int:
-    rest = {name: value for name, value in manifest.items() if name != "crc32"}
-    return zlib.crc32(json.dumps(rest, sort_keys=True).encode())

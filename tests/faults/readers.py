@@ -120,15 +120,19 @@ class ResumeReader(Reader):
 
 def write_run(run):
     """A preprocessed run of four frames of 8 x 12 pixels."""
-    from omni.storage.store import Store
+    from omni.core.timeline import Timeline
+    from omni.storage.store import Store, serialize_timeline
 
     store, pairs = Store(run), [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2]]
-    each = (6, 8, 12)
+    each = (6 * 8 * 12,)
     checks = {"threshold": 1.5, "sigma": {"1": [0.25, 0.6]}, "gaps": [{"gap": 1}]}
     layout = {
-        "frames": ({"frames": ((4, 8, 12, 3), np.uint8)}, {"cuts": []}),
+        "frames": ({"frames": ((4, 8, 12, 3), np.uint8)}, {"cuts": [], "shots": [0]}),
         "masks": ({"masks": ((4, 8, 12), np.uint8)}, {}),
-        "flow": ({"flow": ((*each, 2), np.int16)}, {"pairs": pairs, "provider": "dis"}),
+        "flow": (
+            {"flow": ((*each, 2), np.int16)},
+            {"pairs": pairs, "provider": "dis", "size": [8, 12]},
+        ),
         "evidence": ({"evidence": (each, np.uint8)}, checks),
     }
     for name, (arrays, meta) in layout.items():
@@ -136,7 +140,7 @@ def write_run(run):
             stage.meta.update(meta)
     store.update_manifest(
         source={"name": "clip.mp4", "fingerprint": "f"},
-        video={"size": [16, 24], "fps": 24.0, "num_frames": 4},
+        video={"size": [16, 24], "num_frames": 4, **serialize_timeline(Timeline.uniform(4, 24.0))},
     )
 
 
@@ -293,7 +297,9 @@ class LockReader(Reader):
 
         lock.STALE_AFTER_SECONDS, lock.TAKEOVER_DELAY_SECONDS = 0.001, 0.0
         self.path = self.folder / "lock"
-        return [json.dumps({**lock._ours(), "pid": pid}).encode() for pid in (1, 1 << 22)]
+        return [
+            json.dumps({**lock._make_owner_record(), "pid": pid}).encode() for pid in (1, 1 << 22)
+        ]
 
     def read(self):
         from omni.storage.lock import lock_run

@@ -54,7 +54,7 @@ GONE = 1 << 22
 
 def write_lock(run, **changes):
     run.mkdir(exist_ok=True)
-    (run / "lock").write_text(json.dumps(lock._ours() | changes))
+    (run / "lock").write_text(json.dumps(lock._make_owner_record() | changes))
 
 
 def foreign(folder):
@@ -137,7 +137,7 @@ def test_an_owner_whose_lock_was_taken_over_stops(tmp_path):
     command = [sys.executable, "-c", script, str(tmp_path)]
     owner = subprocess.Popen(command, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert owner.stdout.readline() == "held\n"
-    write_atomic(tmp_path / "lock", json.dumps(lock._ours()).encode())
+    write_atomic(tmp_path / "lock", json.dumps(lock._make_owner_record()).encode())
     _, errors = owner.communicate(timeout=20)
     assert owner.returncode != 0 and "KeyboardInterrupt" in errors
     assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()

@@ -4,11 +4,12 @@ import numpy as np
 import pytest
 import torch
 
+from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.evaluation.baselines import predict_baseline
 from omni.geometry.coords import pixel_centers, sample_image
-from omni.storage.codec import encode_flow
-from omni.storage.store import Store
+from omni.storage.codec import PairMaps, encode_flow
+from omni.storage.store import Store, serialize_timeline
 from omni.tracking.flow_graph import sample_flow
 
 SIZE = (40, 60)
@@ -27,17 +28,20 @@ def make_store(folder, flow_of, pairs=None, frames=FRAMES, video_size=SIZE):
     pairs = log_pairs(frames) if pairs is None else pairs
     store = Store(folder)
     with store.stage("frames", "k", {"frames": ((frames, *SIZE, 3), np.uint8)}, 1) as stage:
-        stage.meta["cuts"] = []
-    with store.stage("flow", "k", {"flow": ((len(pairs), *SIZE, 2), np.int16)}, 1) as stage:
+        stage.meta.update(cuts=[], shots=[0])
+    num_pixels = PairMaps.layout(np.array(pairs), SIZE)[-1]
+    with store.stage("flow", "k", {"flow": ((num_pixels, 2), np.int16)}, 1) as stage:
+        flow = PairMaps(stage.arrays["flow"], np.array(pairs), SIZE)
         for k, pair in enumerate(pairs):
-            stage.arrays["flow"][k] = encode_flow(np.broadcast_to(flow_of(*pair), (*SIZE, 2)))
-        stage.meta.update(pairs=[list(pair) for pair in pairs], provider="none")
-    evidence = {"evidence": ((len(pairs), *SIZE), np.uint8)}
+            flow[k] = encode_flow(np.broadcast_to(flow_of(*pair), (*SIZE, 2)))
+        stage.meta.update(pairs=[list(pair) for pair in pairs], provider="none", size=SIZE)
+    evidence = {"evidence": ((num_pixels,), np.uint8)}
     with store.stage("evidence", "k", evidence, 1) as stage:
         gaps = {abs(target - source) for source, target in pairs}
         sigma = {str(gap): [0.25, 0.6] for gap in gaps}
         stage.meta.update(threshold=1.5, sigma=sigma)
-    store.update_manifest(video={"size": list(video_size), "fps": 10.0, "num_frames": frames})
+    timeline = serialize_timeline(Timeline.uniform(frames, 10.0))
+    store.update_manifest(video={"size": list(video_size), "num_frames": frames, **timeline})
     return Store.open(folder)
 
 

@@ -18,12 +18,6 @@ def test_maps_of_far_pairs_keep_every_second_row_and_column(size):
         np.testing.assert_array_equal(kept, expected)
 
 
-def test_arrays_of_earlier_versions_have_values_for_every_pixel():
-    every = np.random.default_rng(0).integers(0, 99, (len(PAIRS), 6, 8))
-    for values in (every, every.reshape(-1)):
-        np.testing.assert_array_equal(list(PairMaps(values, PAIRS, (6, 8))), every)
-
-
 def test_between_the_pixels_kept_a_map_is_linear_and_beyond_the_last_one_constant():
     size = 7, 10
     plane = pixel_centers(size) @ np.array([[0.3, -0.2], [0.1, 0.5]], np.float32)

@@ -1,7 +1,6 @@
 import json
 import os
 import shutil
-import zlib
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +15,7 @@ from omni.storage.codec import (
     pack_consistency,
     unpack_consistency,
 )
-from omni.storage.store import FORMAT_VERSION, Store
+from omni.storage.store import Store
 
 ARRAYS = {"a": ((4, 3), np.float32), "b": ((4,), np.uint8)}
 
@@ -98,7 +97,7 @@ def test_a_finished_stage_belongs_to_its_key_and_needs_its_whole_files(tmp_path)
     assert not store.has("one", "k")
 
 
-@pytest.mark.parametrize("text", ["", "{", "[]", '{"stages": 3}', '{"format_version": 1}', "\xff"])
+@pytest.mark.parametrize("text", ["", "{", "[]", '{"stages": 3}', '{"format_version": 2}', "\xff"])
 def test_a_damaged_manifest_is_an_error_that_names_it(tmp_path, text):
     (tmp_path / "manifest.json").write_bytes(text.encode("latin1"))
     with pytest.raises(OmniError, match="manifest.json is damaged"):
@@ -137,20 +136,6 @@ def test_what_a_crafted_manifest_notes_is_checked(small_store, tmp_path, stage, 
         Store.open(run)
     if stage != "video":
         assert Store.create(run).manifest["stages"] == {}, "preprocessing starts anew"
-
-
-def test_a_file_of_a_stage_that_only_older_versions_wrote_is_no_obstacle(small_store, tmp_path):
-    """A flow stage had one more array where the flow provider predicted its own errors."""
-    run = shutil.copytree(small_store.run, tmp_path / "run")
-    path = run / "store" / "doubt.npy"
-    np.save(path, np.zeros(small_store.consistency.values.shape, np.uint8))
-    store, data = Store(run), path.read_bytes()
-    files = store.manifest["stages"]["flow"]["files"]
-    files[path.name] = {"bytes": len(data), "crc32": zlib.crc32(data)}
-    store.update_manifest()
-    opened = Store.open(run)
-    np.testing.assert_array_equal(opened.flow.values, small_store.flow.values)
-    np.testing.assert_array_equal(opened.consistency.values, small_store.consistency.values)
 
 
 def outside(tmp_path):
@@ -196,11 +181,13 @@ def test_an_item_that_changes_before_its_stage_is_closed_is_not_blessed(tmp_path
     assert write_items(tmp_path, "k", [2]) == [0, 1, 3]
 
 
-def test_a_manifest_of_a_newer_format_is_refused(tmp_path):
-    manifest = {"format_version": FORMAT_VERSION + 1, "stages": {}}
-    (tmp_path / "manifest.json").write_text(json.dumps(manifest))
-    with pytest.raises(OmniError, match="written in format 3"):
-        Store(tmp_path)
+@pytest.mark.parametrize("version", [1, 3])
+@pytest.mark.parametrize("open_store", [Store, Store.create])
+def test_other_format(tmp_path, version, open_store):
+    (tmp_path / "manifest.json").write_text(json.dumps({"format_version": version, "stages": {}}))
+    with pytest.raises(OmniError, match=f"written in format {version}"):
+        open_store(tmp_path)
+    assert (tmp_path / "manifest.json").exists()
 
 
 def test_opening_needs_a_folder_with_finished_preprocessing(tmp_path):

@@ -1,0 +1,186 @@
+"""Schema, reading and writing of a run's `manifest.json`.
+
+The manifest describes the source video and the finished preprocessing stages. It is untrusted
+input: the models below validate the entries that its users rely on, and ignore any others.
+"""
+
+import json
+import math
+import zlib
+from pathlib import Path
+from typing import Annotated, Any, Self
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+
+from omni.errors import DamagedError, OmniError
+from omni.runtime.files import read_json, write_atomic
+from omni.storage.layout import RunPaths
+
+__all__ = ["FORMAT_VERSION", "VideoRecord", "read_manifest", "write_manifest"]
+
+FORMAT_VERSION = 2
+"""Version of the run folder format. Runs in any other format are rejected."""
+
+_MAX_FRAME_PIXELS = 1 << 27
+"""Largest accepted frame area; a query grid over a larger frame would not fit in memory."""
+
+_Index = Annotated[int, Field(ge=0, lt=1 << 31)]
+_IndexPair = Annotated[list[_Index], Field(min_length=2, max_length=2)]
+_Side = Annotated[int, Field(gt=0, lt=1 << 16)]
+_Number = Annotated[float, Field(gt=-(1 << 53), lt=1 << 53)]
+_Positive = Annotated[float, Field(gt=0, lt=1e6)]
+_FrameGap = Annotated[str, Field(pattern=r"^[1-9][0-9]{0,8}$")]
+
+
+class _Record(BaseModel):
+    # Callers use the raw JSON values, so a value that needs conversion is invalid.
+    model_config = ConfigDict(strict=True, allow_inf_nan=False)
+
+
+class _FramesMeta(_Record):
+    cuts: list[_Index]
+    shots: list[_Index]
+
+    @model_validator(mode="after")
+    def _check_shot_count(self) -> Self:
+        if len(self.shots) != len(self.cuts) + 1:
+            raise ValueError("expected one more shot than cuts")
+        return self
+
+
+class _FlowMeta(_Record):
+    provider: str
+    pairs: list[_IndexPair]
+    size: _IndexPair
+
+
+class _ConsistencyMeta(_Record):
+    threshold: _Positive
+    sigma: dict[_FrameGap, Annotated[list[_Positive], Field(min_length=2, max_length=2)]]
+
+
+class _DescriptorsMeta(_Record):
+    network: str
+
+
+_META_BY_STAGE: dict[str, type[_Record]] = {
+    "frames": _FramesMeta,
+    "flow": _FlowMeta,
+    "evidence": _ConsistencyMeta,
+    "descriptors": _DescriptorsMeta,
+}
+
+
+class _FileRecord(_Record):
+    bytes: int
+    crc32: int
+
+
+class _StageRecord(_Record):
+    key: str
+    files: dict[str, _FileRecord]
+    meta: dict[str, Any]
+
+    @model_validator(mode="after")
+    def _check_file_names(self) -> Self:
+        if any(Path(name).name != name for name in self.files):
+            raise ValueError("a file is outside the store folder")
+        return self
+
+
+class _Manifest(_Record):
+    format_version: int
+    crc32: int
+    stages: dict[str, _StageRecord]
+    planned: list[str] = []
+    draft: dict[str, Any] = {}
+    """Record of a superseded draft flow stage, which initializes the final flow."""
+
+    @model_validator(mode="after")
+    def _check_stage_metadata(self) -> Self:
+        for name in self.stages.keys() & _META_BY_STAGE.keys():
+            _META_BY_STAGE[name].model_validate(self.stages[name].meta)
+        if self.draft:
+            _FlowMeta.model_validate(_StageRecord.model_validate(self.draft).meta)
+        return self
+
+
+class _TimelineRecord(_Record):
+    numbers: list[_Number]
+    positions: list[_Number]
+    seconds: list[_Number] | None
+    names: list[str]
+    first: _Number
+
+
+class VideoRecord(_Record):
+    """The manifest's `video` entry, which is written once the frames are stored.
+
+    Attributes:
+        size: (H, W) of the original frames.
+        region: Processed x, y, width and height in pixels; absent for the full frame.
+        num_frames: Number of stored frames.
+        fps: Stored frames per second; None if unknown.
+        frames: Source numbering of the stored frames; see `Timeline`.
+    """
+
+    size: Annotated[list[_Side], Field(min_length=2, max_length=2)]
+    region: Annotated[list[_Index], Field(min_length=4, max_length=4)] = []
+    num_frames: Annotated[int, Field(ge=2)]
+    fps: _Positive | None
+    frames: _TimelineRecord
+
+    @model_validator(mode="after")
+    def _check_sizes(self) -> Self:
+        if math.prod(self.size) > _MAX_FRAME_PIXELS:
+            raise ValueError("the frames are too large")
+        if self.region:
+            x, y, width, height = self.region
+            if not (x < x + width <= self.size[1] and y < y + height <= self.size[0]):
+                raise ValueError("the region is empty or outside the frame")
+        columns = self.frames.numbers, self.frames.positions, self.frames.seconds, self.frames.names
+        if any(column is not None and len(column) != self.num_frames for column in columns):
+            raise ValueError("expected one timeline entry per frame")
+        return self
+
+
+def read_manifest(run: Path) -> dict[str, Any]:
+    """Read and validate a run's manifest; return one without stages if the file is missing.
+
+    Raises:
+        DamagedError: The manifest violates the schema or has a wrong checksum.
+        OmniError: The run has another format version.
+    """
+    path = RunPaths(run).manifest
+    if not path.exists():
+        return {"format_version": FORMAT_VERSION, "stages": {}}
+    manifest = read_json(path)
+    version = manifest.get("format_version") if isinstance(manifest, dict) else None
+    if type(version) is int and version != FORMAT_VERSION:
+        raise OmniError(
+            f"{run} was written in format {version}, but this version of omni reads only format "
+            f"{FORMAT_VERSION}: process the video again into a new run folder (-o)"
+        )
+    try:
+        valid = _Manifest.model_validate(manifest).crc32 == _compute_checksum(manifest)
+    except ValueError:
+        valid = False
+    if not valid:
+        raise DamagedError(f"{path} is damaged: run `omni optimize VIDEO -o {run}` to rebuild it")
+    return manifest
+
+
+def write_manifest(run: Path, manifest: dict[str, Any]) -> None:
+    """Update the checksum in `manifest` and write it atomically.
+
+    Raises:
+        OmniError: The file cannot be written.
+    """
+    run.mkdir(parents=True, exist_ok=True)
+    manifest["crc32"] = _compute_checksum(manifest)
+    write_atomic(RunPaths(run).manifest, json.dumps(manifest, indent=1).encode())
+
+
+def _compute_checksum(manifest: dict[str, Any]) -> int:
+    content = {name: value for name, value in manifest.items() if name != "crc32"}
+    return zlib.crc32(json.dumps(content, sort_keys=True).encode())
