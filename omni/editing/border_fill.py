@@ -1,9 +1,4 @@
-"""A picture that holds still on something: where every frame lies when that does not move.
-
-The motion of tracked points is fitted by a model, frame by frame, against the places where they are
-to stay. Letters: N points, T frames, H x W the size of a frame. Positions are pixels of the
-original video.
-"""
+"""Render stabilized frames and fill their empty borders from other frames."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -22,7 +17,7 @@ from omni.io.images.levels import saturate_cast
 __all__ = ["render_stabilized_frame"]
 
 SEAM_KERNEL = np.ones((15, 15), np.uint8)
-"""Around what another frame adds, where light is compared."""
+"""Neighborhood of a filled region in which exposure is compared."""
 
 FILL_CANDIDATES = 32
 """Number of nearby frames, and of frames spread over the shot, searched for border pixels."""
@@ -42,7 +37,7 @@ FILL_ATTEMPTS = 8
 
 def render_stabilized_frame(
     t: int,
-    plates: Sequence[np.ndarray] | np.ndarray,
+    frames: Sequence[np.ndarray] | np.ndarray,
     transforms: Transforms,
     camera: Transforms | None = None,
     background: Callable[[int], np.ndarray] | None = None,
@@ -51,39 +46,41 @@ def render_stabilized_frame(
 
     Args:
         t: Index of the frame.
-        plates: T source frames (H, W, C).
+        frames: T source frames (H, W, C).
         transforms: Stabilizing transforms.
         camera: Transforms that align the background. If None, the borders stay black.
         background: Returns the (H, W) bool mask of a frame's static pixels. Defaults to all pixels.
 
     Returns:
-        The (H, W, C) frame in the dtype of `plates`, and an (H, W) bool mask of uncovered pixels.
+        The (H, W, C) frame in the dtype of `frames`, and an (H, W) bool mask of uncovered pixels.
     """
-    plate, size = plates[t], plates[t].shape[:2]
-    places = transforms.compute_source_xy(t, size)
-    picture, seen = sample_image(plate, places)
-    maps, reached = _find_fill_sources(t, transforms, camera) if camera else {}, seen.copy()
+    frame, size = frames[t], frames[t].shape[:2]
+    source_xy = transforms.compute_source_xy(t, size)
+    image, filled = sample_image(frame, source_xy)
+    maps, covered = _find_fill_sources(t, transforms, camera) if camera else {}, filled.copy()
     for attempt in range(len(maps)):
-        best = _choose_fill_source(t, maps, places, seen if attempt < FILL_ATTEMPTS else reached)
+        best = _choose_fill_source(
+            t, maps, source_xy, filled if attempt < FILL_ATTEMPTS else covered
+        )
         if best is None:
             break
-        there = cv2.perspectiveTransform(places, maps.pop(best))
-        other, shown = sample_image(plates[best], there)
+        fill_xy = cv2.perspectiveTransform(source_xy, maps.pop(best))
+        fill_image, usable = sample_image(frames[best], fill_xy)
         if background is not None:
-            shown &= sample_image(background(best).astype(np.float32), there)[0] > 0.99
-        region = shown & ~seen
-        beside = shown & seen & (cv2.dilate(region.astype(np.uint8), SEAM_KERNEL) > 0)
-        if beside.any():  # in the same light
-            other += np.median(picture[beside] - other[beside], axis=0)
-        picture[region] = other[region]
-        seen |= shown
-        reached |= inside(there, size)
+            usable &= sample_image(background(best).astype(np.float32), fill_xy)[0] > 0.99
+        region = usable & ~filled
+        seam = usable & filled & (cv2.dilate(region.astype(np.uint8), SEAM_KERNEL) > 0)
+        if seam.any():  # match the exposure
+            fill_image += np.median(image[seam] - fill_image[seam], axis=0)
+        image[region] = fill_image[region]
+        filled |= usable
+        covered |= inside(fill_xy, size)
     if camera:
         kernel = np.ones((2 * round(MAX_INPAINTED_FRACTION * min(size)) + 1,) * 2)
-        reached = cv2.morphologyEx(reached.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
-    if (holes := reached & ~seen).any():
-        picture, seen = inpaint_spatial(picture, holes, ~reached), reached
-    return saturate_cast(np.where(seen[..., None], picture, 0), plate.dtype), ~seen
+        covered = cv2.morphologyEx(covered.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
+    if (holes := covered & ~filled).any():
+        image, filled = inpaint_spatial(image, holes, ~covered), covered
+    return saturate_cast(np.where(filled[..., None], image, 0), frame.dtype), ~filled
 
 
 def _find_fill_sources(t: int, transforms: Transforms, camera: Transforms) -> dict[int, np.ndarray]:
@@ -100,14 +97,14 @@ def _find_fill_sources(t: int, transforms: Transforms, camera: Transforms) -> di
 
 
 def _choose_fill_source(
-    t: int, maps: Mapping[int, np.ndarray], places: np.ndarray, filled: np.ndarray
+    t: int, maps: Mapping[int, np.ndarray], source_xy: np.ndarray, filled: np.ndarray
 ) -> int | None:
-    """Return the frame that best covers the (H, W, 2) places not yet filled; None if none does."""
+    """Return the frame that best covers the (H, W, 2) positions not yet filled, or None."""
     if filled.all():
         return None
     # A thin strip beside a large area that no frame covers is only found by sampling the edge.
     edge = cv2.dilate(filled.astype(np.uint8), np.ones((3, 3))) > filled
-    parts = places[~filled], places[edge]
+    parts = source_xy[~filled], source_xy[edge]
     points = np.concatenate(
         [part[evenly_spaced_indices(len(part), FILL_SAMPLES)] for part in parts]
     )

@@ -1,10 +1,10 @@
-"""The motion of pixels from one frame to another on which tracks, field and flows agree.
+"""Fuse the motion of tracks, the motion field and chained flows between two frames.
 
-Each proposes a motion, with a weight that falls where the pixel would not look like itself. The one
-with the most support wins, so that none is taken over across a motion border. Tracks propose by a
-locally affine model, as the matches of EpicFlow do (Revaud et al., 2015).
+Each proposes a position for every pixel, weighted by its photometric error. Only proposals near the
+weighted mode are averaged, which keeps motion boundaries sharp. Tracks are extrapolated with a
+locally affine model, as in EpicFlow (Revaud et al., 2015).
 
-Letters: N pixels, M tracks, K proposals for each pixel. Positions are processing pixels.
+Shapes: N pixels, M tracks, K proposals per pixel. Positions are in processing pixels.
 """
 
 import numpy as np
@@ -19,164 +19,197 @@ from omni.tracking.predictor import TrackPredictor
 __all__ = ["MotionConsensus", "log_odds"]
 
 NUM_NEIGHBORS = 12
-"""Tracks that propose a motion for each pixel, and that tell the gradient of a track's motion."""
+"""Number of nearest tracks used for the proposals of a pixel and the Jacobian of a track."""
 
-MOTION_SIGMA_PX, VISIBILITY_SIGMA_PX = 6.0, 2.0
-"""Distance over which their weight falls (Gaussian), for the motion and for whether a pixel is
-seen; pixels at a short side of 256."""
+MOTION_SIGMA_PX = 6.0
+"""Spatial Gaussian sigma of a track's vote on motion, at a 256 px short side."""
+
+VISIBILITY_SIGMA_PX = 2.0
+"""Spatial Gaussian sigma of a track's vote on visibility, at a 256 px short side."""
 
 AGREEMENT_SIGMA_PX = 1.0
-"""Difference of motions that support each other (Gaussian), pixels."""
+"""Gaussian sigma of the distance within which two proposals support each other."""
 
 MIN_CONFIDENCE = 0.25
-"""Least confidence of a track that is asked, and least product of its confidence in both frames."""
+"""Minimum weight of a track. For motion, the weight is the product of its two confidences."""
 
 MAX_FLOW_GAPS = (2, 8, None)
-"""Longest gap of the flows that are composed, None for any: short flows follow what turns, long
-ones drift less. Where they are certain they have the weight of the field."""
+"""Longest frame gap in each flow chain (None: unlimited). Short gaps handle rotation better;
+long gaps drift less."""
 
 FLOW_AVERAGING_WEIGHT = 0.3
-"""Share of that weight with which they enter the mean of the motions that agree."""
+"""Factor on the weight of flow proposals in the final average, because they drift."""
 
 NOISE_GRAY_LEVELS = 2.0
-"""Weights fall with the square of the difference in colour, to which that of noise is added; grey
-levels."""
+"""Noise floor added to the photometric error before inverse-square weighting."""
 
-FIELD_LOGIT_WEIGHT, TRACK_LOGIT_WEIGHT, DENSITY_LOGIT_WEIGHT = 0.18, 0.75, 1.2
-"""Weights in the log-odds that a pixel is seen: of the field's, of those of the tracks around,
-and of the logarithm of their density. They began as a logistic regression on generated scenes; the
-first, and EVEN, were then set by `benchmarks/warping.py`. Colours are left out, or a shadow would
-hide what it falls on."""
+FIELD_LOGIT_WEIGHT = 0.18
+"""Weight of the field's prediction in the visibility logit, tuned on synthetic scenes. Color is
+not a visibility cue, because shadows would count as occluders."""
 
-DENSITY_FLOOR, NEUTRAL_DENSITY, MAX_DENSITY = 0.05, 0.3, 1.5
-"""Densities of tracks: one that is added everywhere, one at even odds, and that of the anchors."""
+TRACK_LOGIT_WEIGHT = 0.75
+"""Weight of the visibility of neighboring tracks in the visibility logit."""
+
+DENSITY_LOGIT_WEIGHT = 1.2
+"""Weight of the log density of neighboring tracks in the visibility logit."""
+
+DENSITY_FLOOR = 0.05
+"""Track density added everywhere to keep the logarithm finite."""
+
+NEUTRAL_DENSITY = 0.3
+"""Track density at which a pixel is equally likely to be visible or occluded."""
+
+MAX_DENSITY = 1.5
+"""Track density of the undeformed anchor grid."""
 
 
 class MotionConsensus:
-    """Corrects the field's motion between two frames.
+    """Refinement of an initial motion estimate between two frames.
 
     Args:
-        predictor: of the run, for its frames and flows.
-        anchors: tracks of all points of a frame, best of the source.
-        target: frame of the pixels, counted from 0.
-        source: frame in which they are looked for.
+        predictor: Track predictor that provides the frames and flows.
+        anchors: Dense tracks that start in one frame, ideally the source frame.
+        target: Index of the frame that contains the query pixels.
+        source: Index of the frame in which they are located.
     """
 
     def __init__(self, predictor: TrackPredictor, anchors: Anchors, target: int, source: int):
         self._predictor, self._target, self._source = predictor, target, source
         tracks, scale = anchors.selected, min(predictor.size) / REFERENCE_SIDE_PX
-        here, confidence = tracks.xy[:, target], tracks.confidence[:, target]
-        self._of_source = anchors.frame == source
-        weight = tracks.visibility[:, target] if self._of_source else confidence
-        shown = weight > MIN_CONFIDENCE
-        self._shown = _WeightedPoints(here[shown], weight[shown], VISIBILITY_SIGMA_PX * scale)
-        self._visibility = tracks.visibility[shown, source]
+        target_xy, confidence = tracks.xy[:, target], tracks.confidence[:, target]
+        self._anchored_in_source = anchors.frame == source
+        weight = tracks.visibility[:, target] if self._anchored_in_source else confidence
+        visible = weight > MIN_CONFIDENCE
+        self._visible_tracks = _WeightedPoints(
+            target_xy[visible], weight[visible], VISIBILITY_SIGMA_PX * scale
+        )
+        self._visibility = tracks.visibility[visible, source]
         confidence = confidence * tracks.confidence[:, source]
-        both = confidence > MIN_CONFIDENCE
-        self._followed = _WeightedPoints(here[both], confidence[both], MOTION_SIGMA_PX * scale)
-        self._motion = tracks.xy[both, source] - here[both]
-        self._gradient = self._followed.gradient(self._motion)
-        self._scale = np.sqrt(np.abs(np.linalg.det(np.eye(2) + self._gradient))).clip(max=1)
+        reliable = confidence > MIN_CONFIDENCE
+        self._reliable_tracks = _WeightedPoints(
+            target_xy[reliable], confidence[reliable], MOTION_SIGMA_PX * scale
+        )
+        self._motion = tracks.xy[reliable, source] - target_xy[reliable]
+        self._jacobians = self._reliable_tracks.fit_jacobians(self._motion)
+        self._scale = np.sqrt(np.abs(np.linalg.det(np.eye(2) + self._jacobians))).clip(max=1)
 
     def correct(
         self, points: np.ndarray, estimate: np.ndarray, visibility: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Positions (N, 2) in the source, and the log-odds (N,) that the pixels are seen there.
+        """Refine the positions and visibility of target pixels in the source frame.
 
         Args:
-            points: (N, 2) in the target.
-            estimate: (N, 2) where the field has them in the source.
-            visibility: (N,) its probability that they are seen there.
+            points: (N, 2) positions in the target frame.
+            estimate: (N, 2) initial positions in the source frame.
+            visibility: (N,) initial probabilities of being visible in the source frame.
+
+        Returns:
+            Positions (N, 2) and visibility logits (N,) in the source frame.
         """
-        links = self._predictor.flow_graph
-        flows = [links.compose(self._target, self._source, points, gap) for gap in MAX_FLOW_GAPS]
-        certain = np.stack([certainty * inside(xy, links.size) for xy, certainty in flows])
-        near, weight = self._followed.around(points)
-        offset, gradient = points - self._followed.xy[near], self._gradient[near]
-        moved = points + self._motion[near]
-        moved += offset[..., :1] * gradient[..., 0, :] + offset[..., 1:] * gradient[..., 1, :]
-        places = np.concatenate([moved, [estimate, *(xy for xy, _ in flows)]], dtype=np.float32)
-        weight = np.concatenate([weight, [np.ones(len(points))], certain], dtype=np.float32)
-        weight /= (NOISE_GRAY_LEVELS + self._unlike(points, places)) ** 2
-        weight *= _compute_mode_agreement(places, weight)
+        flow_graph = self._predictor.flow_graph
+        flows = [
+            flow_graph.compose(self._target, self._source, points, gap) for gap in MAX_FLOW_GAPS
+        ]
+        flow_weights = np.stack(
+            [certainty * inside(xy, flow_graph.size) for xy, certainty in flows]
+        )
+        neighbors, weight = self._reliable_tracks.find_neighbors(points)
+        offset, jacobians = points - self._reliable_tracks.xy[neighbors], self._jacobians[neighbors]
+        track_proposals = points + self._motion[neighbors]
+        track_proposals += (
+            offset[..., :1] * jacobians[..., 0, :] + offset[..., 1:] * jacobians[..., 1, :]
+        )
+        proposals = np.concatenate(
+            [track_proposals, [estimate, *(xy for xy, _ in flows)]], dtype=np.float32
+        )
+        weight = np.concatenate([weight, [np.ones(len(points))], flow_weights], dtype=np.float32)
+        weight /= (NOISE_GRAY_LEVELS + self._compute_photometric_error(points, proposals)) ** 2
+        weight *= _compute_mode_agreement(proposals, weight)
         weight[-len(MAX_FLOW_GAPS) :] *= FLOW_AVERAGING_WEIGHT
-        there = np.einsum("kn,knd->nd", weight / weight.sum(0), places)
-        # On what has come closer since the source the tracks are further apart.
-        scale = np.median(self._scale[near], axis=0) if len(near) else 1.0
-        return there, FIELD_LOGIT_WEIGHT * log_odds(visibility) + self._seen(points, scale)
+        source_xy = np.einsum("kn,knd->nd", weight / weight.sum(0), proposals)
+        # Tracks are sparser on surfaces that appear larger than in the source frame.
+        scale = np.median(self._scale[neighbors], axis=0) if len(neighbors) else 1.0
+        return source_xy, FIELD_LOGIT_WEIGHT * log_odds(visibility) + self._estimate_visibility(
+            points, scale
+        )
 
-    def _seen(self, points: np.ndarray, scale: np.ndarray | float) -> np.ndarray:
-        """Log-odds (N,) by the tracks that points (N, 2) are seen in the source, where what lies
-        around them is `scale` (N,) times as large.
+    def _estimate_visibility(self, points: np.ndarray, scale: np.ndarray | float) -> np.ndarray:
+        """Estimate (N,) logits that (N, 2) target points are visible in the source frame.
 
-        Those of the source cover all that it shows, so it does not show where none arrives: the
-        range map of Wang et al., "Occlusion Aware Unsupervised Learning of Optical Flow", 2018.
-        Those of another frame tell only whether they are seen themselves.
+        Tracks that start in the source frame cover all of it, so a pixel that none reaches is
+        occluded there (the range map of Wang et al., "Occlusion Aware Unsupervised Learning of
+        Optical Flow", 2018). Tracks from other frames vote with their own visibility. `scale` (N,)
+        is the local size of the surface in the source relative to the target.
         """
-        near, weight = self._shown.around(points, scale)
-        if self._of_source:
+        neighbors, weight = self._visible_tracks.find_neighbors(points, scale)
+        if self._anchored_in_source:
             return DENSITY_LOGIT_WEIGHT * np.log(
                 (np.minimum(weight.sum(0), MAX_DENSITY) + DENSITY_FLOOR) / NEUTRAL_DENSITY
             )
-        seen = (weight * self._visibility[near]).sum(0)
+        visible_weight = (weight * self._visibility[neighbors]).sum(0)
         return TRACK_LOGIT_WEIGHT * log_odds(
-            (seen + DENSITY_FLOOR) / (weight.sum(0) + 2 * DENSITY_FLOOR)
+            (visible_weight + DENSITY_FLOOR) / (weight.sum(0) + 2 * DENSITY_FLOOR)
         )
 
-    def _unlike(self, points: np.ndarray, places: np.ndarray) -> np.ndarray:
-        """Grey levels (K, N) between points (N, 2) and places (K, N, 2) in the source."""
-        paths, frames = places.swapaxes(0, 1)[:, :, None], np.full(len(points), self._target)
+    def _compute_photometric_error(self, points: np.ndarray, proposals: np.ndarray) -> np.ndarray:
+        """Return (K, N) gray-level errors between (N, 2) points and their (K, N, 2) proposals."""
+        paths, frames = proposals.swapaxes(0, 1)[:, :, None], np.full(len(points), self._target)
         source = np.array([self._source])
         return compute_path_color_error(self._predictor.frames, paths, source, points, frames).T
 
 
 def log_odds(probability: np.ndarray) -> np.ndarray:
-    """Of probabilities of any shape, none of which is taken for certain."""
+    """Convert probabilities to logits, clipping them so that the result is finite."""
     return logit(np.clip(probability, 1e-3, 1 - 1e-3))
 
 
 class _WeightedPoints:
-    """Positions (M, 2) whose weights (M,) fall over a distance in pixels."""
+    """Spatial index of (M, 2) points whose (M,) weights have a Gaussian falloff in pixels."""
 
-    def __init__(self, xy: np.ndarray, weight: np.ndarray, reach: float):
-        self.xy, self._weight, self._reach, self._tree = xy, weight, reach, cKDTree(xy)
+    def __init__(self, xy: np.ndarray, weight: np.ndarray, sigma: float):
+        self.xy, self._weight, self._sigma, self._tree = xy, weight, sigma, cKDTree(xy)
 
-    def around(
+    def find_neighbors(
         self, points: np.ndarray, scale: np.ndarray | float = 1.0
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Indices and weights (K, N) of the nearest to points (N, 2), whose distances are
-        multiplied by `scale` (N,); K is at most M.
+        """Return the (K, N) indices and weights of the nearest neighbors of (N, 2) points.
+
+        Distances are multiplied by `scale` (N,) before weighting. K is at most M.
         """
-        distance, near = (
+        distance, neighbors = (
             np.transpose(v)[: len(self.xy)] for v in self._tree.query(points, NUM_NEIGHBORS)
         )
-        return near, np.exp(-0.5 * (scale * distance / self._reach) ** 2) * self._weight[near]
+        return neighbors, np.exp(-0.5 * (scale * distance / self._sigma) ** 2) * self._weight[
+            neighbors
+        ]
 
-    def gradient(self, motion: np.ndarray) -> np.ndarray:
-        """Derivatives (M, 2, 2) of their motion (M, 2) by x and y, by reweighted least squares:
-        neighbours on other surfaces count less with every round.
+    def fit_jacobians(self, motion: np.ndarray) -> np.ndarray:
+        """Fit the (M, 2, 2) spatial derivatives of the points' (M, 2) motion.
+
+        Iterative reweighting suppresses neighbors that lie on other surfaces.
         """
-        near = self.around(self.xy)[0].T
-        offset, change = self.xy[near] - self.xy[:, None], motion[near] - motion[:, None]
-        gradient, ridge = np.zeros((len(near), 2, 2), np.float32), 2 * np.eye(2, dtype=np.float32)
+        neighbors = self.find_neighbors(self.xy)[0].T
+        offset, change = self.xy[neighbors] - self.xy[:, None], motion[neighbors] - motion[:, None]
+        jacobians = np.zeros((len(neighbors), 2, 2), np.float32)
+        ridge = 2 * np.eye(2, dtype=np.float32)
         for tolerance in (4, 2, 1):
-            missed = np.moveaxis(change - offset @ gradient, -1, 0) / tolerance
-            weighted = (_compute_agreement(missed)[..., None] * offset).mT
-            gradient = np.linalg.solve(weighted @ offset + ridge, weighted @ change)
-        return gradient
+            residuals = np.moveaxis(change - offset @ jacobians, -1, 0) / tolerance
+            weighted = (_compute_agreement(residuals)[..., None] * offset).mT
+            jacobians = np.linalg.solve(weighted @ offset + ridge, weighted @ change)
+        return jacobians
 
 
-def _compute_mode_agreement(places: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """(K, N) of places (K, N, 2) with the one that all support most, by their weights (K, N)."""
-    xy, support = np.ascontiguousarray(np.moveaxis(places, -1, 0)), weight.copy()
+def _compute_mode_agreement(proposals: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Return the (K, N) agreement of weighted (K, N, 2) proposals with the best-supported one."""
+    xy, support = np.ascontiguousarray(np.moveaxis(proposals, -1, 0)), weight.copy()
     for k in range(1, len(weight)):
-        alike = _compute_agreement(xy[:, :k] - xy[:, k : k + 1])
-        support[:k] += weight[k] * alike
-        support[k] += (weight[:k] * alike).sum(0)
+        agreement = _compute_agreement(xy[:, :k] - xy[:, k : k + 1])
+        support[:k] += weight[k] * agreement
+        support[k] += (weight[:k] * agreement).sum(0)
     return _compute_agreement(xy - np.take_along_axis(xy, support.argmax(0)[None, None], 1))
 
 
 def _compute_agreement(difference: np.ndarray) -> np.ndarray:
-    """Weight (...) by which motions that differ by so much (2, ...) support each other."""
+    """Convert (2, ...) differences between proposals to Gaussian weights (...)."""
     x, y = difference
     return np.exp((x * x + y * y) * np.float32(-0.5 / AGREEMENT_SIGMA_PX**2))

@@ -43,7 +43,7 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
     """Separate an edit from the frame that it was made on.
 
     Args:
-        frame: (H, W, 3) uint8, uint16 or float32.
+        frame: (H, W, 3) original frame; uint8, uint16 or float32.
         copy: (H, W, 3) edited copy, on the same scale of values.
 
     Returns:
@@ -52,7 +52,7 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
     """
     colors = copy.astype(np.float32)
     before, after = np.nan_to_num(np.stack([frame, colors]), posinf=0, neginf=0)
-    # Deep images rarely span the range of their type.
+    # High-bit-depth images rarely span the range of their dtype.
     white = 255.0 if frame.dtype == np.uint8 else float(np.percentile(before, 99)) or 1.0
     before, after = before / white, after / white
     difference = np.abs(after - before).max(-1)
@@ -177,8 +177,8 @@ def _find_regions(difference: np.ndarray, noise: np.ndarray, seeds: np.ndarray) 
     neighbors finds it, and a thin stroke cannot win that vote however strong it is.
     """
     votes = (np.abs(difference) > 1.2 * noise + LEVEL).astype(np.float32)
-    share = _blur(votes, 3.0)
-    regions = _grow_seeds(seeds & (share > 0.65), share > 0.35)
+    vote_fraction = _blur(votes, 3.0)
+    regions = _grow_seeds(seeds & (vote_fraction > 0.65), vote_fraction > 0.35)
     return _close(regions & (votes > 0), MAX_GAP_PX // 2)
 
 

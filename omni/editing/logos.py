@@ -27,8 +27,8 @@ def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
     """Test whether the edges under a mask stay in place while the rest of the scene moves.
 
     Args:
-        mask: (H, W) bool.
-        frames: about a dozen (H, W, 3) uint8 frames, spread over the video.
+        mask: (H, W) bool mask of the candidate region.
+        frames: About a dozen (H, W, 3) uint8 frames, spread over the video.
     """
     scale = min(1.0, MAX_SIDE_PX / max(mask.shape))
 
@@ -63,10 +63,10 @@ def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
 def _stays_aligned(gradients: np.ndarray, logo: np.ndarray, directions: np.ndarray) -> bool:
     """Test whether each half of a pattern is at the very same pixels whenever it is visible.
 
-    An object that the camera follows drifts, turns or changes in size.
+    An object that the camera follows drifts, rotates or changes in size.
 
     Args:
-        gradients: (T, H, W, 2).
+        gradients: (T, H, W, 2) image gradients.
         logo: (H, W) bool, marking N edge pixels.
         directions: (N, 2) unit gradients of those pixels.
     """

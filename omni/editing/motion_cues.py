@@ -1,8 +1,7 @@
-"""Which pixels move with a thing, and which with its surroundings.
+"""Separate moving objects from the background by their optical flow.
 
-A second thing that looks like the first, or a foot that looks like the ground, is told apart by its
-motion. A homography follows the surroundings from a frame to others; what it takes elsewhere than
-the flow does, moves on its own.
+A homography models the background motion between two frames. Pixels whose flow deviates from it
+move independently. This distinguishes objects that have similar colors.
 """
 
 from collections.abc import Iterator
@@ -24,132 +23,150 @@ __all__ = [
 ]
 
 GRID_STEP_PX = 2
-"""Distance of the processing pixels that are followed."""
+"""Spacing of the grid on which flow is sampled, in processing pixels."""
 
 FLOW_TOLERANCE_PX = 1.5
-"""Forward-backward error in pixels up to which flow counts."""
+"""Largest forward-backward error of reliable flow, and the RANSAC inlier threshold."""
 
-MAX_FIT_POINTS, MIN_FIT_POINTS, MIN_INLIER_FRACTION = 800, 50, 0.4
-"""Pixels to which a homography is fitted, the fewest, and the least share that it must meet."""
+MAX_FIT_POINTS = 800
+"""Number of background pixels sampled to fit a homography."""
 
-NUM_BINS, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX = 24, 0.25, 64.0
-"""Groups of distances on a logarithmic scale, and the first and the last distance in pixels."""
+MIN_FIT_POINTS = 50
+"""Minimum number of reliable pixels for a homography or histogram."""
+
+MIN_INLIER_FRACTION = 0.4
+"""Homographies with a lower fraction of inliers are discarded."""
+
+NUM_BINS = 24
+"""Number of logarithmic histogram bins from `MIN_RESIDUAL_PX` to `MAX_RESIDUAL_PX`."""
+
+MIN_RESIDUAL_PX = 0.25
+
+MAX_RESIDUAL_PX = 64.0
 
 MAX_STATIC_SPEED_PX = 0.5
-"""Processing pixels a frame from which something moves on its own."""
+"""Residual speed, in processing pixels per frame, below which a pixel counts as static."""
 
 MAX_MOTION_LOGIT = 4.0
-"""Largest log-odds by motion alone."""
+"""Largest magnitude of the logit that motion contributes."""
 
 
-def compute_motion_logits(t: int, links: FlowGraph, odds: np.ndarray) -> np.ndarray:
-    """Log-odds (r, c) that pixels belong to a region, by how far they move beside its surroundings.
+def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> np.ndarray:
+    """Compute foreground logits from the motion of each pixel relative to the background.
 
     Args:
-        t: the frame, counted from 0.
-        links: stored flows.
-        odds: (H, W) float32 log-odds, from coarse knowledge.
+        t: Index of the frame.
+        flow_graph: Stored flows.
+        logits: (H, W) float32 coarse foreground logits.
 
     Returns:
-        at every STEP-th processing pixel; 0 where no flow counts, or motion tells nothing.
+        Logits on a grid with spacing `GRID_STEP_PX`; 0 where flow is unreliable or uninformative.
     """
-    grid = pixel_centers(links.size, GRID_STEP_PX)
+    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     size = grid.shape[:2]
-    region = cv2.resize(odds, size[::-1], interpolation=cv2.INTER_AREA).ravel() > 0
-    away = np.full(region.shape, -1, np.float32)
-    for _, sure, distance in _iterate_residuals(
-        t, links, grid.reshape(-1, 2), np.flatnonzero(~region)
+    region = cv2.resize(logits, size[::-1], interpolation=cv2.INTER_AREA).ravel() > 0
+    residual = np.full(region.shape, -1, np.float32)
+    for _, reliable, distance in _iterate_residuals(
+        t, flow_graph, grid.reshape(-1, 2), np.flatnonzero(~region)
     ):
-        away = np.where(sure, np.maximum(away, distance), away)
-    group = np.log2(np.clip(away, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX) * (
+        residual = np.where(reliable, np.maximum(residual, distance), residual)
+    bins = np.log2(np.clip(residual, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX) * (
         (NUM_BINS - 1) / np.log2(MAX_RESIDUAL_PX / MIN_RESIDUAL_PX)
     )
-    group, known = group.astype(int), away >= 0
+    bins, known = bins.astype(int), residual >= 0
     if min((known & region).sum(), (known & ~region).sum()) < MIN_FIT_POINTS:
         return np.zeros(size, np.float32)
-    within, beside = (
-        gaussian_filter1d(np.bincount(group[part], minlength=NUM_BINS) / part.sum(), 1)
-        for part in (known & region, known & ~region)
+    foreground, background = (
+        gaussian_filter1d(np.bincount(bins[selection], minlength=NUM_BINS) / selection.sum(), 1)
+        for selection in (known & region, known & ~region)
     )
-    ratio = np.log((within + 1e-3) / (beside + 1e-3)).clip(-MAX_MOTION_LOGIT, MAX_MOTION_LOGIT)
-    return discount_logits(np.where(known, ratio[group], 0).astype(np.float32), region).reshape(
-        size
+    ratio = np.log((foreground + 1e-3) / (background + 1e-3)).clip(
+        -MAX_MOTION_LOGIT, MAX_MOTION_LOGIT
     )
+    return discount_logits(np.where(known, ratio[bins], 0).astype(np.float32), region).reshape(size)
 
 
-def suppress_boundary_logits(odds: np.ndarray) -> np.ndarray:
-    """Log-odds (r, c) by motion, without those next to a border, over which flow is smeared."""
-    box = np.ones((3, 3), np.uint8)
-    return np.maximum(cv2.erode(odds, box), 0) + np.minimum(cv2.dilate(odds, box), 0)
+def suppress_boundary_logits(logits: np.ndarray) -> np.ndarray:
+    """Zero a 2D grid of motion logits next to sign changes, where flow is unreliable."""
+    kernel = np.ones((3, 3), np.uint8)
+    return np.maximum(cv2.erode(logits, kernel), 0) + np.minimum(cv2.dilate(logits, kernel), 0)
 
 
-def estimate_residual_speed(t: int, links: FlowGraph, masked: np.ndarray) -> np.ndarray:
-    """How fast pixels move beside the surroundings of what is masked.
+def estimate_residual_speed(t: int, flow_graph: FlowGraph, masked: np.ndarray) -> np.ndarray:
+    """Estimate the speed of each pixel relative to the background.
 
     Args:
-        t: the frame, counted from 0.
-        links: stored flows.
-        masked: (H, W) bool.
+        t: Index of the frame.
+        flow_graph: Stored flows.
+        masked: (H, W) bool mask of the pixels to exclude from the background fit.
 
     Returns:
-        (r, c) float32 at every STEP-th processing pixel, in those pixels per frame, 0 where no flow
-        counts.
+        Speeds in processing pixels per frame, on a float32 grid with spacing `GRID_STEP_PX`; 0
+        where flow is unreliable.
     """
-    grid = pixel_centers(links.size, GRID_STEP_PX)
+    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     size = grid.shape[:2]
-    around = cv2.resize(masked.astype(np.uint8), size[::-1], interpolation=cv2.INTER_NEAREST) == 0
-    speed = np.zeros(around.size, np.float32)
-    for gap, sure, distance in _iterate_residuals(
-        t, links, grid.reshape(-1, 2), np.flatnonzero(around.ravel())
+    unmasked = cv2.resize(masked.astype(np.uint8), size[::-1], interpolation=cv2.INTER_NEAREST) == 0
+    speed = np.zeros(unmasked.size, np.float32)
+    for gap, reliable, distance in _iterate_residuals(
+        t, flow_graph, grid.reshape(-1, 2), np.flatnonzero(unmasked.ravel())
     ):
-        speed = np.where(sure, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed)
-    # Flow is smeared over the borders of what moves.
+        speed = np.where(reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed)
+    # Flow is unreliable at the boundaries of moving objects.
     return cv2.dilate(speed.reshape(size), np.ones((3, 3), np.uint8))
 
 
-def find_static_pixels(t: int, links: FlowGraph, region: Region, camera: np.ndarray) -> np.ndarray:
+def find_static_pixels(
+    t: int, flow_graph: FlowGraph, region: Region, camera: np.ndarray
+) -> np.ndarray:
     """Return the (H, W) bool mask of the video's pixels that are not known to move on their own.
 
     Args:
         t: Index of the frame.
-        links: Stored flows.
+        flow_graph: Stored flows.
         region: Part of the video that the flows cover.
         camera: (T, 3, 3) matrices that align the background, in pixels of the video.
     """
-    grid = pixel_centers(links.size, GRID_STEP_PX)
+    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     points = grid.reshape(-1, 2)
     deviation = np.zeros(len(points))
-    for other in (t + step for gap in links.gaps[:2] for step in (-gap, gap)):
-        if links.has_pair(t, other):
+    for other in (t + step for gap in flow_graph.gaps[:2] for step in (-gap, gap)):
+        if flow_graph.has_pair(t, other):
             expected = transform_points(
                 np.linalg.solve(camera[other], camera[t]), region.to_original(points)
             )
-            deviation += length(region.to_original(links.advect(t, other, points)[0]) - expected)
+            deviation += length(
+                region.to_original(flow_graph.advect(t, other, points)[0]) - expected
+            )
     # Fit only the half that follows the camera best, or a large object could pass as background.
     speed = estimate_residual_speed(
-        t, links, (deviation > np.median(deviation)).reshape(grid.shape[:2])
+        t, flow_graph, (deviation > np.median(deviation)).reshape(grid.shape[:2])
     )
     return region.paste(cv2.resize(speed, region.extent[::-1]) < MAX_STATIC_SPEED_PX, True)
 
 
 def _iterate_residuals(
-    t: int, links: FlowGraph, points: np.ndarray, beside: np.ndarray
+    t: int, flow_graph: FlowGraph, points: np.ndarray, background: np.ndarray
 ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
-    """For each stored flow: its gap, where (n,) it counts, and how far (n,) points (n, 2) are in
-    pixels from where they would be if they moved as those `beside` do.
+    """Compare each stored flow from frame `t` with a homography fitted to `points[background]`.
+
+    Yields:
+        The frame gap, an (N,) mask of reliable flow, and the (N,) residuals in pixels.
     """
-    some = beside[np.linspace(0, len(beside) - 1, min(MAX_FIT_POINTS, len(beside))).astype(int)]
-    for other in (t + step for gap in links.gaps for step in (-gap, gap)):
-        if not (0 <= other < links.num_frames and links.has_pair(t, other)):
+    samples = background[
+        np.linspace(0, len(background) - 1, min(MAX_FIT_POINTS, len(background))).astype(int)
+    ]
+    for other in (t + step for gap in flow_graph.gaps for step in (-gap, gap)):
+        if not (0 <= other < flow_graph.num_frames and flow_graph.has_pair(t, other)):
             continue
-        there, error = links.advect(t, other, points)
-        sure = (error < FLOW_TOLERANCE_PX) & inside(there, links.size)
-        fitted = some[sure[some]]
+        flow_xy, error = flow_graph.advect(t, other, points)
+        reliable = (error < FLOW_TOLERANCE_PX) & inside(flow_xy, flow_graph.size)
+        fitted = samples[reliable[samples]]
         if len(fitted) < MIN_FIT_POINTS:
             continue
-        homography, met = cv2.findHomography(
-            points[fitted], there[fitted], cv2.RANSAC, FLOW_TOLERANCE_PX
+        homography, inliers = cv2.findHomography(
+            points[fitted], flow_xy[fitted], cv2.RANSAC, FLOW_TOLERANCE_PX
         )
-        if homography is not None and met.mean() >= MIN_INLIER_FRACTION:
+        if homography is not None and inliers.mean() >= MIN_INLIER_FRACTION:
             expected = cv2.perspectiveTransform(points[None], homography)[0]
-            yield abs(other - t), sure, length(there - expected)
+            yield abs(other - t), reliable, length(flow_xy - expected)

@@ -1,6 +1,6 @@
-"""Dense motion as pictures of numbers for compositing programs: one EXR for each frame.
+"""Dense motion maps for compositing, as named (H, W) EXR channels for each frame.
 
-`v` and `y` point up there, so that Nuke's STMap, IDistort and VectorBlur take them as they are.
+The `v` and `y` axes point up, as Nuke's STMap, IDistort and VectorBlur nodes expect.
 """
 
 from collections.abc import Iterator
@@ -27,14 +27,16 @@ __all__ = [
 
 MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
 
-LEVELS = (1, 2, 4, 8, 16, 32, 64)
-"""Frames that the vectors of each level of a smart vector lead over."""
+SMART_VECTOR_GAPS = (1, 2, 4, 8, 16, 32, 64)
+"""Frame gaps of the SmartVector levels."""
 
 
 def compute_motion_vectors(store: Store) -> Iterator[dict[str, np.ndarray]]:
-    """Motion vectors of every frame in pixels: forward.u, forward.v, backward.u, backward.v.
+    """Convert the stored flow between adjacent frames to motion vectors in original pixels.
 
-    They come from the stored flow between neighbouring frames; beyond the ends and cuts they are 0.
+    Yields:
+        The channels `forward.u`, `forward.v`, `backward.u` and `backward.v` of each frame. They are
+        0 across cuts and at the ends of the video.
     """
     index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
     (height, width), size = store.region.extent, store.size
@@ -44,9 +46,9 @@ def compute_motion_vectors(store: Store) -> Iterator[dict[str, np.ndarray]]:
             flow = np.zeros((*size, 2), np.float32)
             if (t, other) in index:
                 flow = decode_flow(store.flow[index[t, other]])
-            large = cv2.resize(flow, (width, height), interpolation=cv2.INTER_LINEAR)
-            large = store.region.paste(rescale(large, size, (height, width)))
-            channels |= {f"{name}.u": large[..., 0], f"{name}.v": -large[..., 1]}
+            full_size = cv2.resize(flow, (width, height), interpolation=cv2.INTER_LINEAR)
+            full_size = store.region.paste(rescale(full_size, size, (height, width)))
+            channels |= {f"{name}.u": full_size[..., 0], f"{name}.v": -full_size[..., 1]}
         store.release()
         yield channels
 
@@ -54,71 +56,70 @@ def compute_motion_vectors(store: Store) -> Iterator[dict[str, np.ndarray]]:
 def compute_dense_maps(
     tracks: TrackData, stride: int, kind: MapKind, region: Region
 ) -> Iterator[dict[str, np.ndarray]]:
-    """Maps of every frame from the tracks of all pixels of one frame, the reference.
-
-    `stmap`: for each pixel of the reference its place in the frame, so that the frame, warped by
-    it, lies on the reference: R = x / W, G = 1 - y / H, and A = 1 where the surface is seen.
-    `sigma` (pixels) and `visibility` belong to the pixels of the reference. For the way back see
-    `compute_inverse_stmaps`.
+    """Convert dense tracks from a reference frame to maps in the reference frame's pixel grid.
 
     Args:
-        tracks: of the grid of a frame, row by row.
-        stride: of the grid, pixels.
-        kind: of the maps.
-        region: the part of the frame that the grid covers.
+        tracks: Tracks of a regular grid in the reference frame, in row-major order.
+        stride: Grid spacing in pixels.
+        kind: `stmap`, `sigma` or `visibility`.
+        region: Part of the frame that the grid covers.
+
+    Yields:
+        The channels of each frame. An `stmap` warps the frame onto the reference: R = x / W, G = 1
+        - y / H, and A = 1 where visible. `sigma` (pixels) and `visibility` use channel Y.
     """
     height, width = region.extent
     rows = len(pixel_centers(region.extent, stride))
     centers = pixel_centers(tracks.size)
 
-    def enlarged(values: np.ndarray) -> np.ndarray:
+    def upsample(values: np.ndarray) -> np.ndarray:
         grid = values.reshape(rows, -1, *values.shape[1:]).astype(np.float32)
-        # Cells of the grid have `stride` pixels, also where that does not divide the frame: the
-        # last ones reach over its border, or end before it and are repeated.
+        # Each cell is `stride` pixels wide even if that does not divide the frame size,
+        # so replicate the last cells and crop the result.
         cells = cv2.copyMakeBorder(grid, 0, 1, 0, 1, cv2.BORDER_REPLICATE)
         size = cells.shape[1] * stride, cells.shape[0] * stride
         return region.paste(cv2.resize(cells, size)[:height, :width])
 
     for t in range(tracks.tracks.shape[1]):
         if kind in ("sigma", "visibility"):
-            yield {"Y": enlarged(getattr(tracks, kind)[:, t])}
+            yield {"Y": upsample(getattr(tracks, kind)[:, t])}
             continue
         visible = tracks.visible[:, t]
-        # Interpolated as motion: that is smooth, also beyond the outermost points.
-        place = centers + enlarged(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
-        yield _places(place, inside(place, tracks.size) & (enlarged(visible) > 0.5))
+        # Upsample motion instead of position, which stays valid beyond the outermost points.
+        xy = centers + upsample(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
+        yield _encode_stmap(xy, inside(xy, tracks.size) & (upsample(visible) > 0.5))
 
 
 def compute_inverse_stmaps(warper: Warper, reference: int) -> Iterator[dict[str, np.ndarray]]:
-    """For each pixel of each frame its place in the reference, as in `stmap`.
-
-    What is painted on the reference then moves with the frames. A is the share of a pixel that the
-    reference shows.
+    """Compute STMaps that warp an image of the reference frame onto each frame.
 
     Args:
-        warper: of the run.
-        reference: frame, counted from 0.
+        warper: Source of correspondences between frames.
+        reference: Index of the reference frame.
+
+    Yields:
+        The RGBA channels of each frame. A is the visibility of a pixel in the reference frame.
     """
     for warp in map_in_order(lambda t: warper.warp(t, reference), range(warper.num_frames)):
-        yield _places(warp.xy, warp.coverage)
+        yield _encode_stmap(warp.xy, warp.coverage)
 
 
 def compute_smart_vectors(warper: Warper, down: bool = False) -> Iterator[dict[str, np.ndarray]]:
-    """What Nuke's VectorDistort reads: motion in pixels over 1, 2, 4, ... 64 frames.
+    """Compute SmartVector channels for Nuke's VectorDistort: motion over 1, 2, 4, ... 64 frames.
 
-    `smartvector_fKK_v01.n_u` and `.n_v` lead KK frames on, `.p_u` and `.p_v` back. A level is
-    filled in every KK-th frame from the first. Where the other frame hides the surface, its motion
-    is that of the field; 0 means that there is no other frame.
+    `smartvector_fKK_v01.n_u` and `.n_v` hold the motion in pixels to KK frames later, and `.p_u`
+    and `.p_v` to KK frames earlier. Level KK is filled in every KK-th frame. Occluded pixels get
+    their predicted motion; vectors that would point outside the frame range are 0.
 
     Args:
-        warper: of the run.
-        down: whether v points down; it points up as in `compute_motion_vectors`.
+        warper: Source of correspondences between frames.
+        down: Make `v` point down instead of up.
     """
     count, centers = warper.num_frames, pixel_centers(warper.predictor.video_size)
 
-    def one(t: int) -> dict[str, np.ndarray]:
+    def compute_channels(t: int) -> dict[str, np.ndarray]:
         channels: dict[str, np.ndarray] = {}
-        for gap in LEVELS:
+        for gap in SMART_VECTOR_GAPS:
             for name, other in (("n", t + gap), ("p", t - gap)):
                 motion = np.zeros_like(centers)
                 if t % gap == 0 and 0 <= other < count:
@@ -128,13 +129,13 @@ def compute_smart_vectors(warper: Warper, down: bool = False) -> Iterator[dict[s
                 channels |= {f"{layer}_u": u, f"{layer}_v": v if down else -v}
         return channels
 
-    return map_in_order(one, range(count))
+    return map_in_order(compute_channels, range(count))
 
 
-def _places(place: np.ndarray, seen: np.ndarray) -> dict[str, np.ndarray]:
-    """Channels of places (H, W, 2) in pixels, 0 where nothing is seen."""
-    height, width = seen.shape
-    x, y = np.moveaxis(place, -1, 0)
-    red, green = np.where(seen > 0, [x / width, 1 - y / height], 0)
-    channels = {"R": red, "G": green, "B": np.zeros_like(red), "A": seen}
+def _encode_stmap(xy: np.ndarray, alpha: np.ndarray) -> dict[str, np.ndarray]:
+    """Encode (H, W, 2) positions in pixels as STMap channels, which are 0 where `alpha` is 0."""
+    height, width = alpha.shape
+    x, y = np.moveaxis(xy, -1, 0)
+    red, green = np.where(alpha > 0, [x / width, 1 - y / height], 0)
+    channels = {"R": red, "G": green, "B": np.zeros_like(red), "A": alpha}
     return {name: values.astype(np.float32) for name, values in channels.items()}

@@ -1,9 +1,4 @@
-"""A picture that holds still on something: where every frame lies when that does not move.
-
-The motion of tracked points is fitted by a model, frame by frame, against the places where they are
-to stay. Letters: N points, T frames, H x W the size of a frame. Positions are pixels of the
-original video.
-"""
+"""Robust weighted fits of 2D motion models to point correspondences."""
 
 from typing import Literal, get_args
 
@@ -15,79 +10,98 @@ from omni.geometry.robust import geman_mcclure
 __all__ = ["MotionModel", "constrains_model", "fit_transform"]
 
 MotionModel = Literal["translation", "similarity", "affine", "perspective", "warp"]
-"""Of the motion that is taken out; `warp` follows what bends as well."""
+"""Motion model to remove. `warp` adds a non-rigid thin-plate spline to a similarity."""
 
 MIN_POINTS: dict[MotionModel, int] = dict(zip(get_args(MotionModel), (1, 2, 3, 4, 9), strict=True))
-"""Points that a model takes at least."""
+"""Minimum number of points for each model."""
 
 MIN_SPREAD_PX = 0.5
-"""Pixels, root mean square, by which they must lie apart, or beside a line, to tell anything."""
+"""RMS spread below which points count as coincident or collinear."""
 
 NUM_ITERATIONS = 10
-"""Of the reweighted least squares, of the places where points rest, and of finding a bend."""
+"""Number of iterations of reweighting, Procrustes alignment and spline inversion."""
 
 OUTLIER_SIGMAS = 3.0
-"""Standard deviations from which a point counts little: it lies on something else, or was lost."""
+"""Scale of the robust loss, in standard deviations."""
 
 
 def constrains_model(xy: np.ndarray, model: MotionModel) -> bool:
-    """Whether points (N, 2) are enough for a model, and spread as it needs them."""
+    """Test whether (N, 2) points are numerous and spread out enough to determine a model."""
     if len(xy) < MIN_POINTS[model] or model == "translation":
         return len(xy) >= MIN_POINTS[model]
-    away = xy - xy.mean(0)
-    scatter = (away.T @ away)[None]
-    if model == "perspective":  # one point beside a line is not enough: each is left out in turn
-        scatter = scatter - away[:, :, None] * away[:, None] * len(xy) / (len(xy) - 1)
-    across, along = np.linalg.eigvalsh(scatter).min(0) / len(xy)
-    return bool((along if model == "similarity" else across) > MIN_SPREAD_PX**2)
+    centered = xy - xy.mean(0)
+    scatter = (centered.T @ centered)[None]
+    if model == "perspective":  # leave each point out: one non-collinear point is not enough
+        scatter = scatter - centered[:, :, None] * centered[:, None] * len(xy) / (len(xy) - 1)
+    minor_variance, major_variance = np.linalg.eigvalsh(scatter).min(0) / len(xy)
+    return bool((major_variance if model == "similarity" else minor_variance) > MIN_SPREAD_PX**2)
 
 
 def fit_transform(
-    here: np.ndarray,
-    there: np.ndarray,
+    source: np.ndarray,
+    target: np.ndarray,
     sigma: np.ndarray,
     prior: np.ndarray,
     model: MotionModel,
     matrix: np.ndarray,
-    rounds: int = NUM_ITERATIONS,
+    iterations: int = NUM_ITERATIONS,
 ) -> np.ndarray:
-    """Refine the (3, 3) map between (N, 2) points by IRLS, given (N,) prior weights."""
-    for _ in range(rounds):
-        away = length(transform_points(matrix, here) - there)
-        median = np.quantile(away, 0.5, weights=prior, method="inverted_cdf")
+    """Refine a transform by iteratively reweighted least squares with Geman-McClure weights.
+
+    Args:
+        source: (N, 2) points in pixels.
+        target: (N, 2) corresponding points in pixels.
+        sigma: (N,) standard deviations in pixels.
+        prior: (N,) prior weights.
+        model: Motion model. For `warp`, only the similarity is fitted.
+        matrix: (3, 3) initial transform.
+        iterations: Number of reweighting steps.
+
+    Returns:
+        The (3, 3) transform from `source` to `target`.
+    """
+    for _ in range(iterations):
+        residuals = length(transform_points(matrix, source) - target)
+        median = np.quantile(residuals, 0.5, weights=prior, method="inverted_cdf")
         scale = OUTLIER_SIGMAS * max(1.5 * float(median), float(np.median(sigma)))
-        weight = prior * geman_mcclure(away, scale) / sigma**2
-        matrix = _solve_least_squares(here, there, weight, model)
+        weight = prior * geman_mcclure(residuals, scale) / sigma**2
+        matrix = _solve_least_squares(source, target, weight, model)
     return matrix
 
 
 def _solve_least_squares(
-    here: np.ndarray, there: np.ndarray, weight: np.ndarray, model: MotionModel
+    source: np.ndarray, target: np.ndarray, weight: np.ndarray, model: MotionModel
 ) -> np.ndarray:
-    """As `fit_transform`, with weights (N,): the linear equations that a model's parameters fulfil."""
+    """Fit the (3, 3) transform between (N, 2) points by weighted linear least squares."""
     if model == "translation":
-        shift = np.average(there - here, axis=0, weights=weight)
+        shift = np.average(target - source, axis=0, weights=weight)
         return np.array([[1, 0, shift[0]], [0, 1, shift[1]], [0, 0, 1]])
-    # Around their middle and at their own scale, which keeps the equations well conditioned.
-    middle = np.average(here, axis=0, weights=weight)
-    away = length(here - middle)
-    spread = max(1.0, float(np.sqrt(np.average(away**2, weights=weight))))
-    unit = np.array([[1, 0, -middle[0]], [0, 1, -middle[1]], [0, 0, spread]]) / spread
-    (x, y), (u, v) = transform_points(unit, here).T, transform_points(unit, there).T
+    # Center and scale the points to keep the equations well conditioned.
+    centroid = np.average(source, axis=0, weights=weight)
+    radii = length(source - centroid)
+    spread = max(1.0, float(np.sqrt(np.average(radii**2, weights=weight))))
+    normalization = np.array([[1, 0, -centroid[0]], [0, 1, -centroid[1]], [0, 0, spread]]) / spread
+    (x, y) = transform_points(normalization, source).T
+    (u, v) = transform_points(normalization, target).T
     one, zero = np.ones_like(x), np.zeros_like(x)
     if model in ("similarity", "warp"):
         rows = [[x, -y, one, zero], [y, x, zero, one]]
     else:
         rows = [[x, y, one, zero, zero, zero], [zero, zero, zero, x, y, one]]
     if model == "perspective":
-        rows = [[*row, -x * to, -y * to] for row, to in zip(rows, (u, v), strict=True)]
+        rows = [
+            [*row, -x * coordinate, -y * coordinate]
+            for row, coordinate in zip(rows, (u, v), strict=True)
+        ]
     equations = np.concatenate([np.stack(row, -1) for row in rows])
-    root = np.sqrt(np.tile(weight, 2))
-    found, *_ = np.linalg.lstsq(equations * root[:, None], np.r_[u, v] * root, rcond=None)
+    sqrt_weight = np.sqrt(np.tile(weight, 2))
+    parameters, *_ = np.linalg.lstsq(
+        equations * sqrt_weight[:, None], np.r_[u, v] * sqrt_weight, rcond=None
+    )
     if model in ("similarity", "warp"):
-        a, b, p, q = found
+        a, b, p, q = parameters
         matrix = np.array([[a, -b, p], [b, a, q], [0, 0, 1]])
     else:
-        matrix = np.append(found, [0, 0, 1][len(found) - 6 :]).reshape(3, 3)
-    matrix = np.linalg.inv(unit) @ matrix @ unit
+        matrix = np.append(parameters, [0, 0, 1][len(parameters) - 6 :]).reshape(3, 3)
+    matrix = np.linalg.inv(normalization) @ matrix @ normalization
     return matrix / matrix[2, 2]

@@ -1,7 +1,6 @@
-"""What is painted on some frames of a video, on all of them.
+"""Propagate paint from key frames to the other frames of a video.
 
-A layer has premultiplied colours and alpha. It is carried to a frame by warping it, and laid over
-the plate there. Letters: H x W the size of a frame.
+Paint is stored as premultiplied RGBA, warped to each frame, and composited over it.
 """
 
 from collections.abc import Mapping
@@ -21,20 +20,24 @@ from omni.io.video.source import VideoSource, check_size
 __all__ = ["PaintLayer", "composite_over", "propagate_paint", "extract_paint_layers"]
 
 ILLUMINATION_SIGMAS_PER_HEIGHT = 24
-"""Part of the picture's height over which light is compared (Gaussian)."""
+"""Frame height divided by the Gaussian sigma with which illumination is estimated."""
 
-MIN_GAIN, MAX_GAIN = 0.25, 4.0
-"""Bounds of a change of light."""
+MIN_GAIN = 0.25
+"""Lower bound of the brightness factor applied to paint."""
+
+MAX_GAIN = 4.0
+"""Upper bound of the brightness factor applied to paint."""
 
 
 @dataclass(frozen=True)
 class PaintLayer:
-    """One frame that somebody painted on.
+    """The paint on one key frame.
 
     Attributes:
-        frame: counted from 0.
-        layer: (H, W, 4) float32, premultiplied colours in the values of the plate, and alpha.
-        plate: (H, W, 3) the frame without it.
+        frame: Index of the key frame.
+        layer: (H, W, 4) float32 premultiplied RGBA. Colors use the value range of the video, and
+            alpha is in [0, 1].
+        plate: (H, W, 3) unpainted key frame.
     """
 
     frame: int
@@ -43,101 +46,112 @@ class PaintLayer:
 
     @classmethod
     def from_colors(
-        cls, frame: int, colors: np.ndarray, alpha: np.ndarray, plate: np.ndarray
+        cls, frame: int, colors: np.ndarray, alpha: np.ndarray, background: np.ndarray
     ) -> Self:
-        """One with colours (H, W, 3) that are not premultiplied, and alpha (H, W) up to 1."""
+        """Create a layer from (H, W, 3) straight colors and (H, W) alpha in [0, 1]."""
         layer = np.dstack([colors * alpha[..., None], alpha]).astype(np.float32)
-        return cls(frame, layer, plate)
+        return cls(frame, layer, background)
 
 
-def extract_paint_layers(
-    pictures: Mapping[int, np.ndarray], video: VideoSource
-) -> list[PaintLayer]:
-    """What somebody painted on frames of a video.
+def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -> list[PaintLayer]:
+    """Convert painted images to paint layers.
 
     Args:
-        pictures: by frame, counted from 0: (H, W, 4) with alpha, not premultiplied, or changed
-            copies (H, W, 3) of the frames, whose difference counts; uint8, uint16 or float32.
-        video: to which the frames belong.
+        images: Images by frame index; uint8, uint16 or float32. Each is either (H, W, 4) with
+            straight alpha, or an edited (H, W, 3) copy of the frame, from which the changes are
+            extracted.
+        video: Source video.
+
+    Returns:
+        One layer per image, in frame order.
 
     Raises:
-        OmniError: no such frame, another size than the video, or no picture changes anything.
+        OmniError: A frame does not exist, an image has the wrong size, or nothing is painted.
     """
-    numbers, found = video.timeline.numbers, []
-    for t, picture in pictures.items():
+    numbers, layers = video.timeline.numbers, []
+    for t, image in images.items():
         if not 0 <= t < len(video):
-            raise OmniError(f"there is no frame {t}: the video has {len(video)}, counted from 0")
-        check_size(f"the picture of frame {numbers[t]:g}", picture.shape[:2], video.size)
-    last = max(pictures, default=-1)
-    for t, plate in enumerate(islice(video.native_frames(), last + 1)):
-        if t in pictures:
-            picture = pictures[t]
-            colors = video.to_native(picture[..., :3], plate)
-            if picture.shape[2] == 4:
-                alpha = picture[..., 3].astype(np.float32) / white_level(picture.dtype)
+            raise OmniError(f"invalid frame index {t}: use 0 to {len(video) - 1}")
+        check_size(f"the image for frame {numbers[t]:g}", image.shape[:2], video.size)
+    last = max(images, default=-1)
+    for t, background in enumerate(islice(video.native_frames(), last + 1)):
+        if t in images:
+            image = images[t]
+            colors = video.to_native(image[..., :3], background)
+            if image.shape[2] == 4:
+                alpha = image[..., 3].astype(np.float32) / white_level(image.dtype)
             else:
-                colors, alpha = extract_edit(plate, colors)
-            found.append(PaintLayer.from_colors(t, colors, alpha, plate))
-    if not any(painting.layer[..., 3].any() for painting in found):
-        frames = ", ".join(f"{numbers[t]:g}" for t in sorted(pictures))
-        raise OmniError(f"nothing is painted on frame {frames}: is that the frame of the picture?")
-    return found
+                colors, alpha = extract_edit(background, colors)
+            layers.append(PaintLayer.from_colors(t, colors, alpha, background))
+    if not any(paint_layer.layer[..., 3].any() for paint_layer in layers):
+        frames = ", ".join(f"{numbers[t]:g}" for t in sorted(images))
+        raise OmniError(
+            f"nothing is painted on frame {frames}: the image is transparent or equal to the "
+            "video frame; check --image and --frame"
+        )
+    return layers
 
 
 def propagate_paint(
-    t: int, plate: np.ndarray, warper: Warper, paintings: list[PaintLayer], keep_light: bool = False
+    t: int,
+    background: np.ndarray,
+    warper: Warper,
+    paint_layers: list[PaintLayer],
+    keep_light: bool = False,
 ) -> np.ndarray:
-    """The layer (H, W, 4) float32, premultiplied, that belongs on frame t.
+    """Warp paint layers to a frame and blend them by visibility and temporal distance.
 
-    A frame that was painted on shows just that. Elsewhere, of several paintings the nearer and the
-    more surely seen count more.
+    A key frame gets only its own layer.
 
     Args:
-        t: the frame, counted from 0.
-        plate: (H, W, 3) that frame.
-        warper: of the run of the video.
-        paintings: at least one.
-        keep_light: whether paint becomes lighter and darker as the surface under it does.
+        t: Index of the target frame.
+        background: (H, W, 3) unpainted target frame.
+        warper: Source of correspondences between frames.
+        paint_layers: Layers of one or more key frames.
+        keep_light: Apply the brightness changes of the underlying surface to the paint.
+
+    Returns:
+        (H, W, 4) float32 premultiplied RGBA.
     """
-    for painting in paintings:
-        if painting.frame == t:
-            return painting.layer
-    total = np.zeros((*plate.shape[:2], 4), np.float32)
-    weight, shown = (np.zeros(plate.shape[:2], np.float32) for _ in range(2))
-    for painting in paintings:
-        layer, coverage = _warp_layer(t, plate, warper, painting, keep_light)
-        nearness = coverage**2 / (1 + abs(t - painting.frame)) + 1e-9
-        total += layer * nearness[..., None]
-        weight += nearness
-        shown = np.maximum(shown, coverage)
-    return total / weight[..., None] * shown[..., None]
+    for paint_layer in paint_layers:
+        if paint_layer.frame == t:
+            return paint_layer.layer
+    total = np.zeros((*background.shape[:2], 4), np.float32)
+    weight, max_coverage = (np.zeros(background.shape[:2], np.float32) for _ in range(2))
+    for paint_layer in paint_layers:
+        layer, coverage = _warp_layer(t, background, warper, paint_layer, keep_light)
+        layer_weight = coverage**2 / (1 + abs(t - paint_layer.frame)) + 1e-9
+        total += layer * layer_weight[..., None]
+        weight += layer_weight
+        max_coverage = np.maximum(max_coverage, coverage)
+    return total / weight[..., None] * max_coverage[..., None]
 
 
 def _warp_layer(
-    t: int, plate: np.ndarray, warper: Warper, painting: PaintLayer, keep_light: bool
+    t: int, background: np.ndarray, warper: Warper, paint_layer: PaintLayer, keep_light: bool
 ) -> tuple[np.ndarray, np.ndarray]:
-    """The layer of a painting in frame t, whether it is seen there or not, and its coverage."""
-    where = warper.find_target_region(t, painting.frame, painting.layer[..., 3] > 0)
-    if not where.any():
-        return np.zeros_like(painting.layer), np.zeros(plate.shape[:2], np.float32)
-    warp = warper.warp(t, painting.frame, where)
-    layer, coverage = warp.sample(painting.layer) * where[..., None], warp.coverage * where
+    """Warp a layer to frame `t`; return its unoccluded RGBA (H, W, 4) and visibility (H, W)."""
+    region = warper.find_target_region(t, paint_layer.frame, paint_layer.layer[..., 3] > 0)
+    if not region.any():
+        return np.zeros_like(paint_layer.layer), np.zeros(background.shape[:2], np.float32)
+    warp = warper.warp(t, paint_layer.frame, region)
+    layer, coverage = warp.sample(paint_layer.layer) * region[..., None], warp.coverage * region
     if keep_light:
-        before = _estimate_illumination(warp.sample(painting.plate), coverage)
-        gain = _estimate_illumination(plate, coverage) / np.maximum(before, 1e-6)
+        source_illumination = _estimate_illumination(warp.sample(paint_layer.plate), coverage)
+        gain = _estimate_illumination(background, coverage) / np.maximum(source_illumination, 1e-6)
         layer[..., :3] *= np.clip(gain, MIN_GAIN, MAX_GAIN)[..., None]
     return layer, coverage
 
 
-def _estimate_illumination(picture: np.ndarray, coverage: np.ndarray) -> np.ndarray:
-    """Mean brightness (H, W) around each pixel of what is covered."""
-    sigma = picture.shape[0] / ILLUMINATION_SIGMAS_PER_HEIGHT
-    values = picture.astype(np.float32).mean(-1) * coverage
+def _estimate_illumination(image: np.ndarray, coverage: np.ndarray) -> np.ndarray:
+    """Return the (H, W) blurred brightness of an image, weighted by `coverage`."""
+    sigma = image.shape[0] / ILLUMINATION_SIGMAS_PER_HEIGHT
+    values = image.astype(np.float32).mean(-1) * coverage
     return cv2.GaussianBlur(values, (0, 0), sigma) + 1e-3 * values.max()
 
 
-def composite_over(layer: np.ndarray, plate: np.ndarray) -> np.ndarray:
-    """A premultiplied layer (H, W, 4) over a plate (H, W, 3), which stays itself beside it."""
+def composite_over(layer: np.ndarray, background: np.ndarray) -> np.ndarray:
+    """Composite a premultiplied (H, W, 4) layer over an (H, W, 3) frame, keeping its dtype."""
     alpha = layer[..., 3:]
-    mixed = layer[..., :3] + plate.astype(np.float32) * (1 - alpha)
-    return np.where(alpha > 1e-3, saturate_cast(mixed, plate.dtype), plate)
+    mixed = layer[..., :3] + background.astype(np.float32) * (1 - alpha)
+    return np.where(alpha > 1e-3, saturate_cast(mixed, background.dtype), background)

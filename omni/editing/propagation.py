@@ -1,10 +1,9 @@
-"""Labels of some frames of a video on all of them.
+"""Propagate label masks from annotated frames to the rest of a video.
 
-SAM 2 follows what is labelled, where its weights are (see `omni.pretrained.sam2`). Without
-them stored flows lead from each frame to the annotated ones, and motion tells apart what only looks
-alike. Either way colours and edges of the picture draw the borders.
+Coarse masks come from SAM 2 if its weights are available, and otherwise from chained optical flow
+and motion cues. They are then aligned with the colors and edges of each frame.
 
-Letters: H x W the size of a frame, L labels with the background.
+Shapes: H x W is the frame size, L the number of labels including the background.
 """
 
 from collections.abc import Mapping
@@ -22,147 +21,150 @@ from omni.tracking.pins import ControlPoints
 
 __all__ = ["MaskPropagator"]
 
-BOX_MARGIN_FRACTION, BOX_MARGIN_PX = 0.3, 8
-"""Surroundings in which borders are drawn, as a share of the size of what is labelled, and in
-pixels."""
+BOX_MARGIN_FRACTION = 0.3
+"""Padding of the refined region, as a fraction of the object size."""
+
+BOX_MARGIN_PX = 8
+"""Constant padding added to the refined region."""
 
 MIN_COMPONENT_FRACTION = 0.05
-"""Share of what is labelled that a separate part must have for them to reach to it."""
+"""Components below this fraction of the mask area do not enlarge the refined region."""
 
 MIN_PROBABILITY = 0.02
-"""Least probability of a label, and of its absence."""
+"""Probability floor that bounds the coarse logits in both directions."""
 
 DISTRACTOR_LOGIT = -0.2
-"""Mean log-odds by motion below which a separate part is another thing that looks alike."""
+"""Mean motion logit below which a detached component is removed from the mask."""
 
 CONFIDENT_PROBABILITY = 0.7
-"""Probability from which a label, or its absence, is known."""
+"""Probability above which a label, or its absence, counts as certain."""
 
 Box = tuple[slice, slice]
-"""Rows and columns of a part of a frame."""
+"""Row and column slices of a crop."""
 
 
 class MaskPropagator:
-    """Carries the labels of annotated frames to any other one.
+    """Predictor of label masks from annotated frames.
 
     Args:
-        annotated: (H, W) uint8 labels of one frame at least, by its number counted from 0: 0 the
-            background, 255 unknown.
-        links: stored flows of the video; None where all frames will be `followed`.
-        pinned: points whose tracks were corrected by hand, which lead labels on along the flows.
+        annotated: One or more (H, W) uint8 label maps by frame index. 0 is the background and 255
+            is unknown.
+        flow_graph: Stored flows. Required for frames that have no entry in `sam_logits`.
+        pinned: Manually corrected tracks that override the flow. Required with `flow_graph`.
 
     Attributes:
-        values: (L,) uint8, the labels, 0 first.
-        followed: by frame, as far as they are found: (L - 1, r, c) log-odds of each label but the
-            background, as `omni.pretrained.sam2` gives them for `things`.
+        values: (L,) uint8 label values, starting with 0.
+        sam_logits: (L - 1, h, w) SAM 2 logits of the objects by frame index, set by the caller.
     """
 
     def __init__(
         self,
         annotated: Mapping[int, np.ndarray],
-        links: FlowGraph | None = None,
+        flow_graph: FlowGraph | None = None,
         pinned: ControlPoints | None = None,
     ):
-        self.annotated, self._links, self._pinned = annotated, links, pinned
-        found = np.unique(np.concatenate([np.unique(labels) for labels in annotated.values()]))
-        self.values = np.union1d(0, found[found != UNKNOWN_LABEL]).astype(np.uint8)
+        self.annotated, self._flow_graph, self._pinned = annotated, flow_graph, pinned
+        present = np.unique(np.concatenate([np.unique(labels) for labels in annotated.values()]))
+        self.values = np.union1d(0, present[present != UNKNOWN_LABEL]).astype(np.uint8)
         self.sam_logits: dict[int, np.ndarray] = {}
 
     @property
     def object_masks(self) -> dict[int, np.ndarray]:
-        """(L - 1, H, W) bool of each annotated frame: what has each label but the background."""
+        """The (L - 1, H, W) bool masks of the objects in each annotated frame."""
         values = self.values[1:, None, None]
         return {t: labels == values for t, labels in self.annotated.items()}
 
     def preview(self, t: int) -> np.ndarray:
-        """The labels (H, W) uint8 of a frame without exact borders: at once."""
-        return self._labelled(self._coarse(t))
+        """Predict the (H, W) uint8 labels of frame `t` quickly, without edge refinement."""
+        return self._to_labels(self._compute_coarse_logits(t))
 
-    def labels(self, t: int, plate: np.ndarray, unknown: int | None = None) -> np.ndarray:
-        """The labels (H, W) uint8 of a frame; those of an annotated one are its own.
+    def labels(self, t: int, frame: np.ndarray, unknown: int | None = None) -> np.ndarray:
+        """Predict the (H, W) uint8 labels of a frame. Annotated frames keep their annotation.
 
         Args:
-            t: the frame, counted from 0.
-            plate: (H, W, 3) uint8 RGB, that frame.
-            unknown: what pixels get whose label is not sure; None: the likeliest label.
+            t: Index of the frame.
+            frame: (H, W, 3) uint8 RGB image of the frame.
+            unknown: Label for uncertain pixels. If None, they get the most likely label.
         """
         if t in self.annotated:
             return self.annotated[t]
-        odds = self._coarse(t)
-        for each in odds:
-            if not (each > 0).any():
+        logits = self._compute_coarse_logits(t)
+        for label_logits in logits:
+            if not (label_logits > 0).any():
                 continue
             if t in self.sam_logits:
-                box = _find_padded_box(each > 0)
-                each[box] = refine_logits(plate[box], each[box])
+                box = _find_padded_box(label_logits > 0)
+                label_logits[box] = refine_logits(frame[box], label_logits[box])
             else:
-                assert self._links is not None
-                motion, size = compute_motion_logits(t, self._links, each), each.shape[::-1]
-                each[:] = refine_logits(
-                    plate, each + cv2.resize(suppress_boundary_logits(motion), size)
+                assert self._flow_graph is not None
+                motion = compute_motion_logits(t, self._flow_graph, label_logits)
+                size = label_logits.shape[::-1]
+                label_logits[:] = refine_logits(
+                    frame, label_logits + cv2.resize(suppress_boundary_logits(motion), size)
                 )
-                each[_find_distractors(each > 0, cv2.resize(motion, size))] = np.log(
-                    MIN_PROBABILITY
+                label_logits[_find_distractors(label_logits > 0, cv2.resize(motion, size))] = (
+                    np.log(MIN_PROBABILITY)
                 )
-        labels = self._labelled(odds)
+        labels = self._to_labels(logits)
         if unknown is not None:
             labels[
-                np.abs(odds).min(0) < np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
+                np.abs(logits).min(0) < np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
             ] = unknown
         return labels
 
-    def _labelled(self, odds: np.ndarray) -> np.ndarray:
-        """The likeliest labels (H, W) uint8 by log-odds (L - 1, H, W)."""
-        return np.where(odds.max(0) > 0, self.values[1:][odds.argmax(0)], 0).astype(np.uint8)
+    def _to_labels(self, logits: np.ndarray) -> np.ndarray:
+        """Convert (L - 1, H, W) logits to the most likely (H, W) uint8 labels."""
+        return np.where(logits.max(0) > 0, self.values[1:][logits.argmax(0)], 0).astype(np.uint8)
 
-    def _coarse(self, t: int) -> np.ndarray:
-        """Log-odds (L - 1, H, W) float32 that pixels of a frame have each label."""
+    def _compute_coarse_logits(self, t: int) -> np.ndarray:
+        """Return the (L - 1, H, W) float32 object logits of frame `t` from SAM 2 or flow."""
         if t not in self.sam_logits:
-            shares = self._by_flow(t)
-            return np.log((shares + MIN_PROBABILITY) / (1 - shares + MIN_PROBABILITY))
-        most, size = -np.log(MIN_PROBABILITY), next(iter(self.annotated.values())).shape
-        followed = self.sam_logits[t].astype(np.float32).clip(-most, most)
-        return np.stack([cv2.resize(each, size[::-1]) for each in followed])
+            probabilities = self._warp_labels(t)
+            return np.log((probabilities + MIN_PROBABILITY) / (1 - probabilities + MIN_PROBABILITY))
+        limit, size = -np.log(MIN_PROBABILITY), next(iter(self.annotated.values())).shape
+        clipped = self.sam_logits[t].astype(np.float32).clip(-limit, limit)
+        return np.stack([cv2.resize(label_logits, size[::-1]) for label_logits in clipped])
 
-    def _by_flow(self, t: int) -> np.ndarray:
-        """Probabilities (L - 1, H, W) of the labels by stored flows."""
-        assert self._links is not None and self._pinned is not None
+    def _warp_labels(self, t: int) -> np.ndarray:
+        """Warp the annotations to frame `t` and return (L - 1, H, W) label probabilities."""
+        assert self._flow_graph is not None and self._pinned is not None
         total, certainty = 0.0, 0.0
-        size, video_size = self._links.size, next(iter(self.annotated.values())).shape
+        size, video_size = self._flow_graph.size, next(iter(self.annotated.values())).shape
         points = pixel_centers(size).reshape(-1, 2)
         for source, labels in self.annotated.items():
-            xy, sure = self._links.compose(t, source, points)
-            xy, known = self._pinned.correct(t, source, points, xy)
-            sure = (1 - np.abs(known)) * sure + np.maximum(known, 0)
-            places = rescale(xy, size, video_size), sure * inside(xy, size)
-            warp = Warp(*(cv2.resize(v.reshape(*size, -1), video_size[::-1]) for v in places))
+            xy, reliability = self._flow_graph.compose(t, source, points)
+            xy, pin_weight = self._pinned.correct(t, source, points, xy)
+            reliability = (1 - np.abs(pin_weight)) * reliability + np.maximum(pin_weight, 0)
+            warp_arrays = rescale(xy, size, video_size), reliability * inside(xy, size)
+            warp = Warp(*(cv2.resize(v.reshape(*size, -1), video_size[::-1]) for v in warp_arrays))
             layers = labels == self.values[:, None, None]
-            found = np.stack([warp.sample(layer.astype(np.float32)) for layer in layers])
-            total = total + found * warp.coverage
-            certainty = np.maximum(certainty, warp.coverage * found.sum(0))
-        shares = total / np.maximum(np.sum(total, 0), 1e-6)
-        shares = ((1 + certainty) * shares + (1 - certainty) / len(shares)) / 2  # colours decide
-        return shares[1:].astype(np.float32)
+            warped = np.stack([warp.sample(layer.astype(np.float32)) for layer in layers])
+            total = total + warped * warp.coverage
+            certainty = np.maximum(certainty, warp.coverage * warped.sum(0))
+        # Blend toward a uniform prior, so that color decides where flow is uncertain.
+        probabilities = total / np.maximum(np.sum(total, 0), 1e-6)
+        probabilities = ((1 + certainty) * probabilities + (1 - certainty) / len(probabilities)) / 2
+        return probabilities[1:].astype(np.float32)
 
 
 def _find_distractors(region: np.ndarray, motion: np.ndarray) -> np.ndarray:
-    """Separate parts of a region (H, W) but the largest that move as its surroundings do."""
-    count, parts = cv2.connectedComponents(region.astype(np.uint8))
-    area = np.bincount(parts.ravel(), minlength=count)
-    strange = np.bincount(parts.ravel(), motion.ravel(), count) < DISTRACTOR_LOGIT * area
-    strange[0] = False
+    """Mark the components of an (H, W) mask that move with the background, except the largest."""
+    count, components = cv2.connectedComponents(region.astype(np.uint8))
+    area = np.bincount(components.ravel(), minlength=count)
+    is_distractor = np.bincount(components.ravel(), motion.ravel(), count) < DISTRACTOR_LOGIT * area
+    is_distractor[0] = False
     if count > 1:
-        strange[1 + int(area[1:].argmax())] = False
-    return strange[parts]
+        is_distractor[1 + int(area[1:].argmax())] = False
+    return is_distractor[components]
 
 
 def _find_padded_box(mask: np.ndarray) -> Box:
-    """The part of a frame that shows what is in a mask (H, W), and its surroundings."""
-    _, parts, found, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
-    found = found[1:][found[1:, cv2.CC_STAT_AREA] >= MIN_COMPONENT_FRACTION * mask.sum()]
-    if not len(found):
+    """Return the padded bounding box of the large components of an (H, W) mask."""
+    _, components, stats, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
+    stats = stats[1:][stats[1:, cv2.CC_STAT_AREA] >= MIN_COMPONENT_FRACTION * mask.sum()]
+    if not len(stats):
         return np.s_[:, :]
-    left, top, width, height = found[:, :4].T
+    left, top, width, height = stats[:, :4].T
     right, bottom = (left + width).max(), (top + height).max()
     left, top = left.min(), top.min()
     margin = round(BOX_MARGIN_FRACTION * np.sqrt((right - left) * (bottom - top)) + BOX_MARGIN_PX)

@@ -1,8 +1,6 @@
-"""A picture that holds still on something: where every frame lies when that does not move.
+"""Estimate stabilizing transforms from point tracks.
 
-The motion of tracked points is fitted by a model, frame by frame, against the places where they are
-to stay. Letters: N points, T frames, H x W the size of a frame. Positions are pixels of the
-original video.
+Shapes: N points, T frames. Positions are in original pixels.
 """
 
 from dataclasses import replace
@@ -31,10 +29,10 @@ from omni.geometry.robust import geman_mcclure
 __all__ = ["estimate_stabilization"]
 
 MIN_SIGMA_PX = 0.05
-"""Pixels; no point is more certain than that."""
+"""Lower bound on the standard deviation of a tracked position."""
 
 MAX_ANCHORS = 1000
-"""Points of a warp; the time of a spline grows with the cube of their number."""
+"""Maximum number of spline control points. The cost of a fit is cubic in this number."""
 
 MIN_ANCHOR_WEIGHT = 0.01
 """A warp of the background ignores tracks with a lower weight: they lie on moving objects."""
@@ -42,13 +40,17 @@ MIN_ANCHOR_WEIGHT = 0.01
 MIN_VISIBLE_FRACTION = 0.25
 """Visible fraction of a warp's points below which the occluded ones are used as well."""
 
-MAX_FOLD_FRACTION, MAX_NEIGHBOR_SPACINGS = 0.05, 4.0
-"""Share of the others with which a point of a warp may fold the picture, and how many usual
-distances the nearest ones may be away."""
+MAX_FOLD_FRACTION = 0.05
+"""An anchor is dropped if it could cross more than this fraction of the other anchors."""
 
-SPLINE_SMOOTHING, NUM_SPLINE_FITS = 30.0, 6
-"""Of the spline at a point of the usual certainty, and how often it is fitted, each time with less
-weight for the points that it missed."""
+MAX_NEIGHBOR_SPACINGS = 4.0
+"""An anchor is dropped if its second-nearest neighbor is this many median spacings away."""
+
+SPLINE_SMOOTHING = 30.0
+"""Smoothing parameter of the spline for an anchor with the median standard deviation."""
+
+NUM_SPLINE_FITS = 6
+"""Number of robust reweighting iterations of the spline."""
 
 JITTER_SIGMA_FRAMES = 4.0
 """Time scale below which the camera motion comes from fits between adjacent frames."""
@@ -85,51 +87,65 @@ def estimate_stabilization(
     prior = np.ones(len(xy)) if background is None else background
     if visible[:, frame].sum() < MIN_POINTS[model]:
         raise OmniError(
-            f"{visible[:, frame].sum()} points are seen in the frame that is kept, but the model "
-            f"{model} needs {MIN_POINTS[model]}: give more, or choose another with --model"
+            f"--model {model} needs {MIN_POINTS[model]} visible points in the reference "
+            f"frame, but got {visible[:, frame].sum()}: add points or choose a simpler "
+            "--model"
         )
     if not constrains_model(xy[visible[:, frame], frame], model):
         raise OmniError(
-            f"the points lie in one place or on one line, which does not tell the model {model} "
-            "how the picture moves: give some beside them, or choose a simpler --model"
+            f"cannot fit --model {model} to coincident or collinear points: spread the "
+            "points out or choose a simpler --model"
         )
-    if model == "warp":  # a guess where others would be is wrong by more than they bend
-        shown = np.flatnonzero(visible[:, frame])
-        shown = shown[prior[shown] >= min(MIN_ANCHOR_WEIGHT, np.median(prior[shown]))]
-        shown = shown[evenly_spaced_indices(len(shown), MAX_ANCHORS)]
-        xy, visible, sigma, prior = xy[shown], visible[shown], sigma[shown], prior[shown]
-        placed = np.isfinite(xy).all(-1) & np.isfinite(sigma)
-        visible = visible | (placed & (visible.mean(0) < MIN_VISIBLE_FRACTION))
+    if model == "warp":  # only points visible in the reference frame are accurate anchors
+        selected = np.flatnonzero(visible[:, frame])
+        selected = selected[prior[selected] >= min(MIN_ANCHOR_WEIGHT, np.median(prior[selected]))]
+        selected = selected[evenly_spaced_indices(len(selected), MAX_ANCHORS)]
+        xy, visible, sigma, prior = (
+            xy[selected],
+            visible[selected],
+            sigma[selected],
+            prior[selected],
+        )
+        has_position = np.isfinite(xy).all(-1) & np.isfinite(sigma)
+        visible = visible | (has_position & (visible.mean(0) < MIN_VISIBLE_FRACTION))
     count, xy = xy.shape[1], np.where(visible[..., None], xy, np.nan).astype(np.float64)
     sigma = np.where(np.isfinite(sigma), sigma, 1.0).clip(MIN_SIGMA_PX)
-    matrices, found = np.tile(np.eye(3), (count, 1, 1)), np.zeros(count, bool)
-    rest = xy[:, frame].copy()
+    matrices, solved = np.tile(np.eye(3), (count, 1, 1)), np.zeros(count, bool)
+    reference_xy = xy[:, frame].copy()
     for t in sorted(range(count), key=lambda t: abs(t - frame)):
-        known = visible[:, t] & np.isfinite(rest[:, 0])
+        known = visible[:, t] & np.isfinite(reference_xy[:, 0])
         new = visible[:, t] & ~known
         matrices[t] = matrices[t - np.sign(t - frame)]
-        if all(constrains_model(at[known], model) for at in (rest, xy[:, t])):
+        if all(constrains_model(points[known], model) for points in (reference_xy, xy[:, t])):
             matrices[t] = fit_transform(
-                xy[known, t], rest[known], sigma[known, t], prior[known], model, matrices[t]
+                xy[known, t], reference_xy[known], sigma[known, t], prior[known], model, matrices[t]
             )
         elif background is None or not constrains_model(xy[new, t], model):
             continue
-        rest[new], found[t] = transform_points(matrices[t], xy[new, t]), True
+        reference_xy[new], solved[t] = transform_points(matrices[t], xy[new, t]), True
     for _ in range(NUM_ITERATIONS):
-        weight = np.where(visible & found, 1 / sigma**2, 0)
-        still = np.nan_to_num(transform_points(matrices, xy))
-        rest = (still * weight[..., None]).sum(1) / np.maximum(weight.sum(1), 1e-9)[:, None]
-        for t in np.flatnonzero(found).tolist():
-            seen = visible[:, t]
+        weight = np.where(visible & solved, 1 / sigma**2, 0)
+        stabilized = np.nan_to_num(transform_points(matrices, xy))
+        reference_xy = (stabilized * weight[..., None]).sum(1) / np.maximum(weight.sum(1), 1e-9)[
+            :, None
+        ]
+        for t in np.flatnonzero(solved).tolist():
+            in_view = visible[:, t]
             matrices[t] = fit_transform(
-                xy[seen, t], rest[seen], sigma[seen, t], prior[seen], model, matrices[t], 1
+                xy[in_view, t],
+                reference_xy[in_view],
+                sigma[in_view, t],
+                prior[in_view],
+                model,
+                matrices[t],
+                1,
             )
         matrices = np.linalg.inv(matrices[frame]) @ matrices
         matrices /= matrices[:, 2:, 2:]
-    if not found.all():
-        poses, pivot = np.linalg.inv(matrices[found]), np.nanmean(xy[:, frame], 0)
-        poses = interpolate_path(poses, np.flatnonzero(found), np.flatnonzero(~found), pivot)
-        matrices[~found] = np.linalg.inv(poses)
+    if not solved.all():
+        poses, pivot = np.linalg.inv(matrices[solved]), np.nanmean(xy[:, frame], 0)
+        poses = interpolate_path(poses, np.flatnonzero(solved), np.flatnonzero(~solved), pivot)
+        matrices[~solved] = np.linalg.inv(poses)
     if background is not None:
         matrices = _remove_fit_jitter(matrices, xy, sigma, prior, model)
         matrices = np.linalg.inv(matrices[frame]) @ matrices
@@ -137,10 +153,14 @@ def estimate_stabilization(
     rigid = replace(Transforms.identity(count), matrices=matrices)
     if model != "warp":
         return rigid
-    rest = xy[:, frame]
-    bends = xy - transform_points(np.linalg.inv(matrices), np.repeat(rest[:, None], count, 1))
-    smooth = [_smooth_displacements(rest, bends[:, t], sigma[:, t]) for t in range(count)]
-    return replace(rigid, anchors=rest, displacements=np.stack(smooth, 1))
+    reference_xy = xy[:, frame]
+    displacements = xy - transform_points(
+        np.linalg.inv(matrices), np.repeat(reference_xy[:, None], count, 1)
+    )
+    smooth = [
+        _smooth_displacements(reference_xy, displacements[:, t], sigma[:, t]) for t in range(count)
+    ]
+    return replace(rigid, anchors=reference_xy, displacements=np.stack(smooth, 1))
 
 
 def _remove_fit_jitter(
@@ -166,30 +186,39 @@ def _remove_fit_jitter(
     return matrices @ (np.eye(3) + offsets - gaussian_filter1d(offsets, JITTER_SIGMA_FRAMES, 0))
 
 
-def _smooth_displacements(anchors: np.ndarray, bends: np.ndarray, sigma: np.ndarray) -> np.ndarray:
-    """Bends (N, 2) of one frame without the errors of their tracks, by a robust smoothing spline.
+def _smooth_displacements(
+    anchors: np.ndarray, displacements: np.ndarray, sigma: np.ndarray
+) -> np.ndarray:
+    """Denoise the (N, 2) anchor displacements of one frame with a robust smoothing spline.
 
-    They are NaN where they were, and where a point lies alone or would fold the picture.
+    The result is NaN for anchors that are unknown, isolated, or would fold the image.
     """
-    smooth, kept = np.full_like(bends, np.nan), np.flatnonzero(np.isfinite(bends[:, 0]))
-    if len(kept) < MIN_POINTS["warp"]:
+    smooth = np.full_like(displacements, np.nan)
+    inliers = np.flatnonzero(np.isfinite(displacements[:, 0]))
+    if len(inliers) < MIN_POINTS["warp"]:
         return smooth
-    nearest = np.asarray(cKDTree(anchors[kept]).query(anchors[kept], 3)[0])
-    kept = kept[nearest[:, 2] < MAX_NEIGHBOR_SPACINGS * np.median(nearest[:, 1])]
-    # Two points whose bends differ by less than their distance cannot pass each other.
-    folds = cdist(bends[kept], bends[kept]) > cdist(anchors[kept], anchors[kept])
-    number, left = folds.sum(1), np.ones(len(kept), bool)
-    while number.max(initial=0) > MAX_FOLD_FRACTION * left.sum():
-        worst = number.argmax()
-        left[worst] = False
-        number = (number - folds[worst]) * left
-    kept = kept[left]
-    if not constrains_model(anchors[kept], "warp"):
+    nearest = np.asarray(cKDTree(anchors[inliers]).query(anchors[inliers], 3)[0])
+    inliers = inliers[nearest[:, 2] < MAX_NEIGHBOR_SPACINGS * np.median(nearest[:, 1])]
+    # Two points can swap sides only if their relative displacement exceeds their distance.
+    folds = cdist(displacements[inliers], displacements[inliers]) > cdist(
+        anchors[inliers], anchors[inliers]
+    )
+    fold_counts, remaining = folds.sum(1), np.ones(len(inliers), bool)
+    while fold_counts.max(initial=0) > MAX_FOLD_FRACTION * remaining.sum():
+        worst = fold_counts.argmax()
+        remaining[worst] = False
+        fold_counts = (fold_counts - folds[worst]) * remaining
+    inliers = inliers[remaining]
+    if not constrains_model(anchors[inliers], "warp"):
         return smooth
-    anchors, bends, weight = anchors[kept], bends[kept], np.ones(len(kept))
-    smoothing = SPLINE_SMOOTHING * (sigma[kept] / np.median(sigma[kept])) ** 2
+    anchors, displacements, weight = anchors[inliers], displacements[inliers], np.ones(len(inliers))
+    smoothing = SPLINE_SMOOTHING * (sigma[inliers] / np.median(sigma[inliers])) ** 2
     for _ in range(NUM_SPLINE_FITS):
-        smooth[kept] = RBFInterpolator(anchors, bends, smoothing=smoothing / weight)(anchors)
-        missed = length(smooth[kept] - bends)
-        weight = geman_mcclure(missed, OUTLIER_SIGMAS * max(float(np.median(missed)), MIN_SIGMA_PX))
+        smooth[inliers] = RBFInterpolator(anchors, displacements, smoothing=smoothing / weight)(
+            anchors
+        )
+        residuals = length(smooth[inliers] - displacements)
+        weight = geman_mcclure(
+            residuals, OUTLIER_SIGMAS * max(float(np.median(residuals)), MIN_SIGMA_PX)
+        )
     return smooth

@@ -1,5 +1,7 @@
-"""Measurements: lengths, speeds, angles and strain, with their standard errors, from tracks.
+"""Kinematics and strain from tracks and images.
 
-pixels -> a plane with a scale -> filtered positions -> speeds, distances, angles, frequencies
-pictures, and where their points lie -> displacements to a hundredth of a pixel -> strain
+Kinematics: pixel tracks -> calibrated plane -> low-pass filter -> speeds, distances, angles and
+frequencies with standard errors.
+
+Strain: images and initial correspondences -> digital image correlation -> strain tensors.
 """

@@ -1,10 +1,9 @@
-"""Digital image correlation: where small parts of a picture lie in another one, to a hundredth of a
-pixel.
+"""Digital image correlation (DIC): locate image subsets to about 0.01 px.
 
-Letters: N parts, P pixels of each, H x W the size of a picture.
+Shapes: N subsets, P pixels per subset, H x W image size.
 
-Source: the inverse compositional method (Baker and Matthews, Lucas-Kanade 20 years on, 2004), with
-affine parts and zero-mean normalised differences (Pan et al., Experimental Mechanics, 2013).
+Source: inverse compositional Lucas-Kanade (Baker and Matthews, 2004) with affine subsets and
+zero-mean normalized differences (Pan et al., Experimental Mechanics, 2013).
 """
 
 import numpy as np
@@ -14,133 +13,142 @@ from omni.geometry.coords import pixel_centers
 
 __all__ = ["SubsetMatcher"]
 
-MAX_ITERATIONS, CONVERGENCE_PX = 15, 0.002
-"""Of improvements at most, and their length in pixels from which there are no more."""
+MAX_ITERATIONS = 15
+"""Maximum number of Gauss-Newton steps."""
+
+CONVERGENCE_PX = 0.002
+"""Step length below which a subset has converged."""
 
 MAX_SHIFT_PX = 3.0
-"""Pixels from its start beyond which a part was lost."""
+"""A subset that moves farther from its initial position counts as lost."""
 
 BORDER_TOLERANCE_PX = 0.25
 """Distance by which a subset may extend beyond the outermost pixel centers, to allow for noise."""
 
 SUBSETS_PER_BATCH = 1000
-"""Parts at once, which bounds memory."""
+"""Batch size that bounds memory use."""
 
 
 class SubsetMatcher:
-    """Parts of a reference that are looked for in other pictures.
+    """Matcher that locates square subsets of a reference image in other images.
 
     Args:
-        reference: (H, W) grey values.
-        points: (N, 2) its pixel centres, whose parts lie within it.
-        side: of the square parts, odd, pixels.
+        reference: (H, W) grayscale reference image.
+        points: (N, 2) subset centers, at pixel centers. Each subset must lie inside the image.
+        side: Odd side length of a subset in pixels.
     """
 
     def __init__(self, reference: np.ndarray, points: np.ndarray, side: int):
         self.reference, self.points, self.side = reference, points, side
-        self._slopes = _compute_gradients(reference)
+        self._image_gradients = _compute_gradients(reference)
 
     def find(
-        self, picture: np.ndarray, start: np.ndarray, gradient: np.ndarray
+        self, image: np.ndarray, start: np.ndarray, gradient: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Where the parts lie in another picture, from where they nearly do.
+        """Refine the positions of the subsets in a deformed image.
 
         Args:
-            picture: (H, W) grey values.
-            start: (N, 2) their places in it, pixels.
-            gradient: (N, 2, 2) of those places by those of the reference.
+            image: (H, W) grayscale image.
+            start: (N, 2) initial positions in pixels.
+            gradient: (N, 2, 2) initial deformation gradients.
 
         Returns:
-            Positions (N, 2) and their zero-mean normalized cross-correlation (N,). A subset that
-            is lost or extends beyond the image keeps its start position and has correlation 0.
+            Positions (N, 2) and their zero-mean normalized cross-correlation (N,). A subset that is
+            lost or extends beyond the image keeps its start position and has correlation 0.
         """
-        smooth = _fit_spline(picture)
-        found, alike = start.astype(np.float32), np.zeros(len(start), np.float32)
+        spline = _fit_spline(image)
+        positions, zncc = start.astype(np.float32), np.zeros(len(start), np.float32)
         for first in range(0, len(start), SUBSETS_PER_BATCH):
-            some = slice(first, first + SUBSETS_PER_BATCH)
-            parts = _SubsetBatch(self.reference, self._slopes, self.points[some], self.side)
-            found[some], alike[some] = parts.found(smooth, start[some], gradient[some])
-        return found, alike
+            batch = slice(first, first + SUBSETS_PER_BATCH)
+            subsets = _SubsetBatch(
+                self.reference, self._image_gradients, self.points[batch], self.side
+            )
+            positions[batch], zncc[batch] = subsets.align(spline, start[batch], gradient[batch])
+        return positions, zncc
 
 
 class _SubsetBatch:
-    """Square parts of a reference, ready to be looked for.
+    """Reference subsets with precomputed Jacobians and inverse Hessians.
 
     Args:
-        reference: (H, W).
-        slopes: (H, W, 2) of it.
-        points: (N, 2) pixel centres.
-        side: of the parts.
+        reference: (H, W) grayscale reference image.
+        image_gradients: (H, W, 2) gradients of the reference image.
+        points: (N, 2) subset centers.
+        side: Side length of a subset in pixels.
     """
 
-    def __init__(self, reference: np.ndarray, slopes: np.ndarray, points: np.ndarray, side: int):
-        reach = np.arange(side, dtype=np.float32) - side // 2
-        self.offsets = np.stack(np.meshgrid(reach, reach), -1).reshape(-1, 2)
+    def __init__(
+        self, reference: np.ndarray, image_gradients: np.ndarray, points: np.ndarray, side: int
+    ):
+        axis_offsets = np.arange(side, dtype=np.float32) - side // 2
+        self.offsets = np.stack(np.meshgrid(axis_offsets, axis_offsets), -1).reshape(-1, 2)
         column, row = np.moveaxis((points[:, None] + self.offsets).astype(int), -1, 0)
-        shape = np.column_stack([np.ones(len(reach) ** 2), self.offsets]).astype(np.float32)
-        # By the affine map of x, then by that of y: (N, P, 6).
-        moved = slopes[row, column][..., None] * shape[:, None]
-        self.slopes = moved.reshape(*row.shape, 6)
-        self.slopes -= self.slopes.mean(1, keepdims=True)
+        basis = np.column_stack([np.ones(len(axis_offsets) ** 2), self.offsets]).astype(np.float32)
+        # Jacobian (N, P, 6): three affine parameters for x, then three for y.
+        jacobian = image_gradients[row, column][..., None] * basis[:, None]
+        self.jacobian = jacobian.reshape(*row.shape, 6)
+        self.jacobian -= self.jacobian.mean(1, keepdims=True)
         self.values, self.contrast = _normalize_subsets(reference[row, column].astype(np.float32))
-        square = (self.slopes.mT @ self.slopes).astype(np.float64)
-        self.inverse = np.linalg.pinv(square, hermitian=True)
+        hessian = (self.jacobian.mT @ self.jacobian).astype(np.float64)
+        self.inverse_hessian = np.linalg.pinv(hessian, hermitian=True)
 
-    def found(
-        self, smooth: np.ndarray, start: np.ndarray, gradient: np.ndarray
+    def align(
+        self, spline: np.ndarray, start: np.ndarray, gradient: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Places (N, 2) in a picture, and how alike (N,) both are there."""
-        maps = np.tile(np.eye(3), (len(start), 1, 1))
-        maps[:, :2, 0], maps[:, :2, 1], maps[:, :2, 2] = gradient[..., 0], gradient[..., 1], start
-        alike, moving = np.zeros(len(start), np.float32), np.arange(len(start))
+        """Align the subsets to an image spline; return positions (N, 2) and correlations (N,)."""
+        warps = np.tile(np.eye(3), (len(start), 1, 1))
+        warps[:, :2, 0] = gradient[..., 0]
+        warps[:, :2, 1] = gradient[..., 1]
+        warps[:, :2, 2] = start
+        zncc, active = np.zeros(len(start), np.float32), np.arange(len(start))
         for _ in range(MAX_ITERATIONS):
-            linear, place = maps[moving, :2, :2], maps[moving, :2, 2]
-            x, y = np.moveaxis(self.offsets @ linear.mT + place[:, None], -1, 0)
+            linear, center = warps[active, :2, :2], warps[active, :2, 2]
+            x, y = np.moveaxis(self.offsets @ linear.mT + center[:, None], -1, 0)
             values, _ = _normalize_subsets(
-                _sample_spline(smooth, x.astype(np.float32), y.astype(np.float32))
+                _sample_spline(spline, x.astype(np.float32), y.astype(np.float32))
             )
-            alike[moving] = (values * self.values[moving]).sum(-1)
-            away = (values - self.values[moving]) * self.contrast[moving, None]
-            right = (away[:, None] @ self.slopes[moving])[:, 0].astype(np.float64)
-            step = (self.inverse[moving] @ right[..., None])[..., 0]
-            change = np.tile(np.eye(3), (len(moving), 1, 1))
-            change[:, :2] += step.reshape(-1, 2, 3)[..., [1, 2, 0]]
-            maps[moving] = maps[moving] @ np.linalg.inv(change)
-            moving = moving[np.hypot(step[:, 0], step[:, 3]) > CONVERGENCE_PX]
-            if not len(moving):
+            zncc[active] = (values * self.values[active]).sum(-1)
+            residuals = (values - self.values[active]) * self.contrast[active, None]
+            rhs = (residuals[:, None] @ self.jacobian[active])[:, 0].astype(np.float64)
+            step = (self.inverse_hessian[active] @ rhs[..., None])[..., 0]
+            increment = np.tile(np.eye(3), (len(active), 1, 1))
+            increment[:, :2] += step.reshape(-1, 2, 3)[..., [1, 2, 0]]
+            warps[active] = warps[active] @ np.linalg.inv(increment)
+            active = active[np.hypot(step[:, 0], step[:, 3]) > CONVERGENCE_PX]
+            if not len(active):
                 break
-        places = maps[:, :2, 2]
-        lost = ~(np.hypot(*(places - start).T) < MAX_SHIFT_PX)
+        xy = warps[:, :2, 2]
+        lost = ~(np.hypot(*(xy - start).T) < MAX_SHIFT_PX)
         # Samples beyond the border are mirrored. They still correlate well, but bias the position.
-        extent = np.abs(maps[:, :2, :2]).sum(-1) * self.offsets.max() + 0.5 - BORDER_TOLERANCE_PX
-        lost |= ((places < extent) | (places + extent > smooth.shape[::-1])).any(-1)
-        return np.where(lost[:, None], start, places), np.where(lost, 0, alike)
+        extent = np.abs(warps[:, :2, :2]).sum(-1) * self.offsets.max() + 0.5 - BORDER_TOLERANCE_PX
+        lost |= ((xy < extent) | (xy + extent > spline.shape[::-1])).any(-1)
+        return np.where(lost[:, None], start, xy), np.where(lost, 0, zncc)
 
 
-def _fit_spline(picture: np.ndarray) -> np.ndarray:
-    """Coefficients (H, W) of the cubic spline through a picture."""
-    return spline_filter(picture.astype(np.float64), mode="mirror").astype(np.float32)
+def _fit_spline(image: np.ndarray) -> np.ndarray:
+    """Return the (H, W) coefficients of the cubic spline that interpolates an image."""
+    return spline_filter(image.astype(np.float64), mode="mirror").astype(np.float32)
 
 
-def _compute_gradients(picture: np.ndarray) -> np.ndarray:
-    """Slopes (H, W, 2) of a picture along x and y."""
-    smooth, centers = _fit_spline(picture), pixel_centers(picture.shape[:2])
+def _compute_gradients(image: np.ndarray) -> np.ndarray:
+    """Return the (H, W, 2) image gradients along x and y."""
+    spline, centers = _fit_spline(image), pixel_centers(image.shape[:2])
     steps = np.eye(2, dtype=np.float32) / 2
     ends = [
-        [_sample_spline(smooth, *np.moveaxis(centers + sign * step, -1, 0)) for sign in (-1, 1)]
+        [_sample_spline(spline, *np.moveaxis(centers + sign * step, -1, 0)) for sign in (-1, 1)]
         for step in steps
     ]
     return np.stack([after - before for before, after in ends], -1)
 
 
-def _sample_spline(smooth: np.ndarray, x: np.ndarray, y: np.ndarray) -> np.ndarray:
-    """Values (...) of a cubic spline at places in pixels, whose centres are half integers."""
-    places = np.stack([y, x]) - np.float32(0.5)
-    return map_coordinates(smooth, places, np.float32, order=3, mode="mirror", prefilter=False)
+def _sample_spline(spline: np.ndarray, x: np.ndarray, y: np.ndarray) -> np.ndarray:
+    """Evaluate an image spline at positions in pixels, with pixel centers at half-integers."""
+    indices = np.stack([y, x]) - np.float32(0.5)
+    return map_coordinates(spline, indices, np.float32, order=3, mode="mirror", prefilter=False)
 
 
 def _normalize_subsets(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Values (N, P) with mean 0 and length 1, and the length (N,) that they had."""
+    """Normalize (N, P) subsets to zero mean and unit norm; also return the (N,) original norms."""
     values = values - values.mean(1, keepdims=True)
     contrast = np.sqrt((values**2).sum(1)) + np.float32(1e-3)
     return values / contrast[:, None], contrast

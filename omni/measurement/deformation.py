@@ -1,6 +1,6 @@
-"""Strain from displacements on a grid, as in digital image correlation.
+"""Compute strain from displacements on a grid, as in digital image correlation.
 
-Letters: R x C points of a grid. Axes: x right, y up.
+The grid has R rows and C columns. The x axis points right and the y axis points up.
 """
 
 from dataclasses import dataclass
@@ -19,9 +19,12 @@ class Strain:
     """Strain at the points of a grid; NaN where a point or most of its neighbors are unknown.
 
     Attributes:
-        xx, yy, xy: (R, C) components; 0.01 is 1 %.
-        largest, least: (R, C) principal strains.
-        direction: (R, C) of the largest, degrees from x towards y, from -90 to 90.
+        xx: (R, C) normal strain along x; 0.01 is 1%.
+        yy: (R, C) normal strain along y.
+        xy: (R, C) tensor shear strain.
+        largest: (R, C) major principal strain.
+        least: (R, C) minor principal strain.
+        direction: (R, C) angle of the major principal axis from x toward y, -90 to 90 degrees.
     """
 
     xx: np.ndarray
@@ -35,31 +38,31 @@ class Strain:
 def compute_strain(
     displacement: np.ndarray, known: np.ndarray, step: float, window: float, tensor: StrainMeasure
 ) -> Strain:
-    """The strain of displacements, by a plane fitted to those around each point.
+    """Compute strain by fitting a plane to the displacements around each grid point.
 
-    F = I + du/dX; E = (F'F - I) / 2, or its linear part (F + F') / 2 - I.
+    With F = I + du/dX, Green-Lagrange strain is (F'F - I) / 2 and small strain is (F + F') / 2 - I.
 
     Args:
-        displacement: (R, C, 2) x right and y up, pixels.
-        known: (R, C) bool.
-        step: of the grid, pixels.
-        window: side of the square around each point from which displacements count, pixels.
-        tensor: `green-lagrange` or `small`.
+        displacement: (R, C, 2) displacements in pixels, with x right and y up.
+        known: (R, C) bool mask of the valid displacements.
+        step: Grid spacing in pixels.
+        window: Side length of the fitting window in pixels.
+        tensor: Strain measure, `green-lagrange` or `small`.
     """
-    slope = (
+    gradient = (
         fit_gradients(displacement, known, window_radius(window, step)) / step
     )  # [component, axis]
-    slope[~known] = np.nan
-    slope[..., 1] *= -1  # rows count downwards
-    deformation = slope + np.eye(2)
+    gradient[~known] = np.nan
+    gradient[..., 1] *= -1  # row indices increase downward
+    deformation = gradient + np.eye(2)
     if tensor == "small":
-        found = (deformation + deformation.mT) / 2 - np.eye(2)
+        tensors = (deformation + deformation.mT) / 2 - np.eye(2)
     else:
-        found = (deformation.mT @ deformation - np.eye(2)) / 2
-    xx, yy, xy = found[..., 0, 0], found[..., 1, 1], found[..., 0, 1]
-    middle, radius = (xx + yy) / 2, np.hypot((xx - yy) / 2, xy)
+        tensors = (deformation.mT @ deformation - np.eye(2)) / 2
+    xx, yy, xy = tensors[..., 0, 0], tensors[..., 1, 1], tensors[..., 0, 1]
+    mean_strain, radius = (xx + yy) / 2, np.hypot((xx - yy) / 2, xy)
     direction = np.degrees(np.arctan2(2 * xy, xx - yy)) / 2
-    return Strain(xx, yy, xy, middle + radius, middle - radius, direction)
+    return Strain(xx, yy, xy, mean_strain + radius, mean_strain - radius, direction)
 
 
 def window_radius(window: float, step: float) -> int:
@@ -67,13 +70,17 @@ def window_radius(window: float, step: float) -> int:
     return max(1, round(window / step / 2))
 
 
-def fit_gradients(values: np.ndarray, known: np.ndarray, reach: int) -> np.ndarray:
-    """Slopes (R, C, 2, 2) of both components along columns and rows, a step each, by least squares.
+def fit_gradients(values: np.ndarray, known: np.ndarray, radius: int) -> np.ndarray:
+    """Fit the local gradients of a vector field by least squares.
 
     Args:
-        values: (R, C, 2).
-        known: (R, C) bool; where less than a quarter of those around are, the slopes are NaN.
-        reach: points on every side that count.
+        values: (R, C, 2) vector field.
+        known: (R, C) bool mask of the valid vectors.
+        radius: Radius of the square fitting window in grid points.
+
+    Returns:
+        (R, C, 2, 2) derivatives of each component per column and per row. They are NaN where less
+        than a quarter of the window is valid.
     """
     grid = np.indices(known.shape).astype(np.float64)
     row, column = grid[0], grid[1]
@@ -81,25 +88,28 @@ def fit_gradients(values: np.ndarray, known: np.ndarray, reach: int) -> np.ndarr
     terms = np.stack([weight, weight * column, weight * row])
     u, v = np.moveaxis(np.where(known[..., None], values, 0).astype(np.float64), -1, 0)
 
-    def around(image: np.ndarray) -> np.ndarray:
-        size = (2 * reach + 1,) * 2
+    def sum_window(image: np.ndarray) -> np.ndarray:
+        size = (2 * radius + 1,) * 2
         return cv2.boxFilter(image, -1, size, normalize=False, borderType=cv2.BORDER_CONSTANT)
 
-    count, x, y = (around(term) for term in terms)
-    few = count < (2 * reach + 1) ** 2 / 4
-    safe = np.maximum(count, 1)
-    x, y = x / safe, y / safe
+    count, x, y = (sum_window(term) for term in terms)
+    degenerate = count < (2 * radius + 1) ** 2 / 4
+    safe_count = np.maximum(count, 1)
+    x, y = x / safe_count, y / safe_count
 
-    def together(first: np.ndarray, second: np.ndarray, mean: np.ndarray) -> np.ndarray:
-        return around(first * second) - mean * around(first)
+    def sum_centered_product(first: np.ndarray, second: np.ndarray, mean: np.ndarray) -> np.ndarray:
+        return sum_window(first * second) - mean * sum_window(first)
 
-    xx, yy = together(terms[1], column, x), together(terms[2], row, y)
-    xy = together(terms[1], row, y)
+    xx, yy = sum_centered_product(terms[1], column, x), sum_centered_product(terms[2], row, y)
+    xy = sum_centered_product(terms[1], row, y)
     determinant = xx * yy - xy**2
-    few |= determinant < 1e-6
-    determinant = np.where(few, np.nan, determinant)
-    slopes = []
-    for each in (u, v):
-        along, down = together(each, column, x), together(each, row, y)
-        slopes.append([yy * along - xy * down, xx * down - xy * along] / determinant)
-    return np.moveaxis(np.array(slopes), (0, 1), (-2, -1))
+    degenerate |= determinant < 1e-6
+    determinant = np.where(degenerate, np.nan, determinant)
+    gradients = []
+    for component in (u, v):
+        moment_x = sum_centered_product(component, column, x)
+        moment_y = sum_centered_product(component, row, y)
+        gradients.append(
+            [yy * moment_x - xy * moment_y, xx * moment_y - xy * moment_x] / determinant
+        )
+    return np.moveaxis(np.array(gradients), (0, 1), (-2, -1))

@@ -34,7 +34,7 @@ def check_cutoff(cutoff: float | None, times: np.ndarray, time_unit: str = "s") 
     """Check that a filter with this cutoff exists for timestamps (T,) in `s` or `frame`.
 
     Raises:
-        OmniError: the timestamps do not increase, or the cutoff is out of range.
+        OmniError: The timestamps do not increase, or the cutoff is out of range.
     """
     if not (np.isfinite(times).all() and (np.diff(times) > 0).all()):
         raise OmniError("timestamps must be finite and increasing: use frame numbers if unknown")
@@ -56,7 +56,7 @@ def low_pass(
     Args:
         positions: (N, T, 2), NaN where a point is occluded.
         times: (T,) increasing timestamps.
-        cutoff: cycles per unit of time; 0 disables the filter.
+        cutoff: Cutoff frequency in cycles per unit of time; 0 disables the filter.
 
     Returns:
         The positions (N, T, 2), and a mask (N, T) of those that were filtered.

@@ -1,4 +1,4 @@
-"""The plane in which something is measured: where its pixels lie, in units of length."""
+"""Calibration from image pixels to physical coordinates in a plane."""
 
 from dataclasses import dataclass
 
@@ -13,11 +13,11 @@ __all__ = ["Plane"]
 
 @dataclass(frozen=True)
 class Plane:
-    """Coordinates in a plane: x to the right and y up, unless it was given another direction.
+    """A planar coordinate system. By default, x points right and y points up.
 
     Attributes:
-        matrix: (3, 3) of pixels, whose y points down, to the plane.
-        unit: of its lengths.
+        matrix: (3, 3) homography from image pixels (y down) to plane coordinates.
+        unit: Name of the unit of length.
     """
 
     matrix: np.ndarray
@@ -25,72 +25,78 @@ class Plane:
 
     @classmethod
     def from_image_size(cls, size: tuple[int, int]) -> "Plane":
-        """The picture (H, W) itself, in pixels from its lower left corner.
+        """Create the plane of an (H, W) image, in pixels from its bottom-left corner.
 
-        >>> Plane.of_picture((100, 200)).locate(np.array([30.0, 80.0])).tolist()
+        >>> Plane.from_image_size((100, 200)).locate(np.array([30.0, 80.0])).tolist()
         [30.0, 20.0]
         """
         return cls(np.array([[1.0, 0, 0], [0, -1, size[0]], [0, 0, 1]]))
 
     def with_scale(self, ends: np.ndarray, distance: float, unit: str) -> "Plane":
-        """The same plane where the distance between two pixels (2, 2) is known.
+        """Return a copy scaled so that the (2, 2) image points `ends` are `distance` apart.
 
         Raises:
-            OmniError: they are the same, or it is not positive.
+            OmniError: The points coincide, or the distance is not positive.
         """
-        apart = float(length(np.diff(self.locate(ends), axis=0)[0]))
-        if not (apart > 0 and distance > 0):
+        separation = float(length(np.diff(self.locate(ends), axis=0)[0]))
+        if not (separation > 0 and distance > 0):
             raise OmniError(
-                "the scale has no length: give two different points and the distance between them, "
-                "as 0,100,50:0,100,450=42mm"
+                f"--scale needs two different points and a positive length, but got {distance:g} "
+                f"{unit} for points {separation:g} {self.unit} apart; example: "
+                "0,100,50:0,100,450=42mm"
             )
-        factor = distance / apart
+        factor = distance / separation
         return Plane(np.diag([factor, factor, 1]) @ self.matrix, unit)
 
     @classmethod
     def from_rectangle(cls, corners: np.ndarray, sides: tuple[float, float], unit: str) -> "Plane":
-        """A plane that is seen at an angle, by a rectangle in it, whose lower left corner is 0, 0.
+        """Calibrate a plane seen in perspective from a rectangle of known size.
 
         Args:
-            corners: (4, 2) pixels, around the rectangle from its upper left one.
-            sides: its width and height.
-            unit: of both.
+            corners: (4, 2) corners in pixels, clockwise from the top left. The bottom-left corner
+                becomes the origin.
+            sides: Width and height of the rectangle.
+            unit: Unit of `sides`.
 
         Raises:
-            OmniError: three corners lie on a line, or it has no size.
+            OmniError: The corners do not form a convex quadrilateral, or a side is not positive.
         """
-        (width, height), given = sides, corners.astype(np.float32)
-        turns = [
+        (width, height), image_corners = sides, corners.astype(np.float32)
+        cross_products = [
             np.cross([*(b - a), 0], [*(c - b), 0])[2]
             for a, b, c in _iterate_corner_triples(corners)
         ]
-        if min(sides) <= 0 or not (min(turns) > 1 or max(turns) < -1):
+        if min(sides) <= 0 or not (min(cross_products) > 1 or max(cross_products) < -1):
             raise OmniError(
-                "the plane needs the four corners of a rectangle, around it from the upper left "
-                "one, and its two sides, as 0,10,10:0,10,90:0,60,95:0,60,5=210x297mm"
+                "invalid --plane: give the four corners of a rectangle, clockwise from the top "
+                "left, and its positive width and height, such as "
+                "0,10,10:0,10,90:0,60,95:0,60,5=210x297mm"
             )
-        there = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float32)
-        return cls(cv2.getPerspectiveTransform(given, there), unit)
+        plane_corners = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float32)
+        return cls(cv2.getPerspectiveTransform(image_corners, plane_corners), unit)
 
-    def with_axis(self, origin: np.ndarray, ahead: np.ndarray) -> "Plane":
-        """The same plane with its origin at one pixel (2,), from which x leads to another one.
+    def with_axis(self, origin: np.ndarray, axis_point: np.ndarray) -> "Plane":
+        """Return a copy whose x axis runs from `origin` to `axis_point`, both (2,) in pixels.
 
         Raises:
-            OmniError: both are the same.
+            OmniError: The points coincide.
         """
-        start, end = self.locate(np.stack([origin, ahead]))
-        if not (apart := float(length(end - start))) > 0:
-            raise OmniError("the axis has no direction: give its origin and another point on it")
-        cosine, sine = (end - start) / apart
-        turn = np.array([[cosine, sine, 0], [-sine, cosine, 0], [0, 0, 1]])
+        start, end = self.locate(np.stack([origin, axis_point]))
+        if not (separation := float(length(end - start))) > 0:
+            raise OmniError(
+                "the two points of --axis are identical: give the origin and a different point "
+                "on the x axis"
+            )
+        cosine, sine = (end - start) / separation
+        rotation = np.array([[cosine, sine, 0], [-sine, cosine, 0], [0, 0, 1]])
         shift = np.array([[1, 0, -start[0]], [0, 1, -start[1]], [0, 0, 1]])
-        return Plane(turn @ shift @ self.matrix, self.unit)
+        return Plane(rotation @ shift @ self.matrix, self.unit)
 
     def locate(self, xy: np.ndarray) -> np.ndarray:
-        """Places (..., 2) of pixels (..., 2)."""
+        """Convert (..., 2) image positions to plane coordinates."""
         return transform_points(self.matrix, xy)
 
 
 def _iterate_corner_triples(xy: np.ndarray) -> zip:
-    """Each corner of a polygon, and the two that come next."""
+    """Iterate over all triples of consecutive corners of a polygon."""
     return zip(xy, np.roll(xy, -1, 0), np.roll(xy, -2, 0), strict=True)

@@ -1,7 +1,7 @@
-"""Position, speed, distance, angle and frequency of points in a plane, with standard errors.
+"""Propagate tracking errors through filtering and differentiation.
 
-Positions are low-pass filtered and differentiated at their timestamps, never across frames in which
-a point is occluded. Shapes: N points, T frames.
+The errors along a track are modeled as a first-order autoregressive process. Shapes: N points, T
+frames.
 """
 
 import numpy as np
@@ -19,24 +19,28 @@ from omni.measurement.filtering import (
 __all__ = ["compute_covariance_roots", "find_lowest_cutoff", "propagate_errors"]
 
 CORRELATION_TIME_FRAMES = 6.0
-"""Errors of one track that lie n frames apart have about the correlation exp(-n / LASTING), as
-measured on generated clips (docs/experiments/measurement.md)."""
+"""Exponential decay time of the autocorrelation of tracking errors, from synthetic clips."""
 
 CUBIC_RESIDUAL_KERNEL = np.array([1, -4, 6, -4, 1]) / 6
-"""Weights of five frames that tell how far the third is from the cubic through the others."""
+"""Kernel for the deviation of a sample from the cubic through its four neighbors."""
 
-JITTER_EXPONENT, MIN_JITTER_RATIO, JITTER_WINDOW_FRAMES = 0.3, 0.03, 7
-"""Errors of speeds grow with this power of a track's jitter over what its standard deviations
-explain; the least such ratio; and the frames in which it is measured."""
+JITTER_EXPONENT = 0.3
+"""Errors of derivatives scale with this power of the ratio of observed to expected jitter."""
+
+MIN_JITTER_RATIO = 0.03
+"""Floor added to the ratio of observed to expected jitter."""
+
+JITTER_WINDOW_FRAMES = 7
+"""Length of the window in which jitter is measured."""
 
 JUMP_RATIO = 20.0
-"""How many times a track's usual jitter, and what its standard deviations explain, is a jump."""
+"""A residual this many times both the median and the expected jitter is a tracking jump."""
 
 CANDIDATE_CUTOFFS = np.geomspace(0.02, 0.3, 25)
-"""Cycles per frame among which the cutoff is chosen."""
+"""Cutoffs tried by the automatic selection, in cycles per frame."""
 
 RESIDUAL_TOLERANCE = 1.5
-"""How many times the mean square that errors explain may be taken away: it varies by chance."""
+"""Accepted ratio of observed to expected mean squared residual, allowing for sampling noise."""
 
 
 def propagate_errors(
@@ -52,7 +56,7 @@ def propagate_errors(
         times: (T,) timestamps.
         cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
     """
-    jitter, jump = (each[..., None, None] for each in _measure_roughness(raw, roots, times))
+    jitter, jump = (values[..., None, None] for values in _measure_roughness(raw, roots, times))
     intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
     visible, result = np.isfinite(raw[..., 0]), np.full((3, *roots.shape), np.nan)
     for cutoff, interval in set(zip(cutoffs[visible], intervals[visible], strict=True)):
@@ -83,7 +87,7 @@ def _local_intervals(times: np.ndarray) -> np.ndarray:
 def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the distance (N, T) of each position from the cubic through its four neighbors.
 
-    This is the fourth divided difference, scaled to the noise gain of CUBIC.
+    This is the fourth divided difference, scaled to the noise gain of `CUBIC_RESIDUAL_KERNEL`.
     """
     residuals = np.full(positions.shape[:2], np.nan)
     if len(times) >= len(CUBIC_RESIDUAL_KERNEL):
@@ -100,65 +104,65 @@ def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
 
 
 def _differentiate_kernel(weights: np.ndarray) -> np.ndarray:
-    """Weights of the frames around in the central difference of what has some weights."""
+    """Convolve a filter kernel with a central difference."""
     padded = np.pad(weights, 2)
     return (padded[:-2] - padded[2:]) / 2
 
 
 def _filter_covariance(roots: np.ndarray, weights: np.ndarray) -> np.ndarray:
-    """Covariances (N, T, 2, 2) of sums with some weights of the positions around each frame.
+    """Return the (N, T, 2, 2) covariances of positions filtered with the kernel `weights`.
 
-    Errors differ from frame to frame, as they do near a query: they are the `roots` (N, T, 2, 2)
-    of their covariances times an autoregressive process, whose innovations are independent.
+    The error in each frame is its covariance square root, `roots` (N, T, 2, 2), times an
+    autoregressive process with unit variance.
     """
-    kept, total, lasting = (
-        np.exp(-1 / CORRELATION_TIME_FRAMES),
-        np.zeros_like(roots),
-        np.zeros_like(roots),
-    )
+    decay = np.exp(-1 / CORRELATION_TIME_FRAMES)
+    total = np.zeros_like(roots)
+    state = np.zeros_like(roots)
     frames = np.arange(roots.shape[1]) - len(weights) // 2
     for k, weight in enumerate(weights):
-        lasting = kept * lasting + weight * roots.take(frames + k, 1, mode="clip")
-        total += (1 - kept**2) * lasting @ lasting
-    return total + kept**2 * lasting @ lasting
+        state = decay * state + weight * roots.take(frames + k, 1, mode="clip")
+        total += (1 - decay**2) * state @ state
+    return total + decay**2 * state @ state
 
 
-def compute_covariance_roots(errors: np.ndarray, visible: np.ndarray) -> np.ndarray:
-    """Symmetric square roots of covariances (N, T, 2, 2).
+def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np.ndarray:
+    """Return the symmetric square roots of (N, T, 2, 2) covariances.
 
-    A place that is not `visible` (N, T) enters no sum, and neither may its large error: it gets
-    that of the nearest one that is.
+    Positions that are not `visible` (N, T) take the covariance of the nearest visible frame. They
+    are excluded from filtering, so their large errors must not affect their neighbors.
     """
-    nearest = [distance_transform_edt(~seen, return_indices=True)[1][0] for seen in visible]
-    errors = errors[np.arange(len(errors))[:, None], nearest]
-    xx, yy, both = errors[..., :1, :1], errors[..., 1:, 1:], errors[..., :1, 1:]
-    area = np.sqrt((xx * yy - both**2).clip(0))
-    return (errors + area * np.eye(2)) / np.sqrt(xx + yy + 2 * area).clip(1e-300)
+    nearest = [distance_transform_edt(~mask, return_indices=True)[1][0] for mask in visible]
+    covariances = covariances[np.arange(len(covariances))[:, None], nearest]
+    xx, yy, xy = covariances[..., :1, :1], covariances[..., 1:, 1:], covariances[..., :1, 1:]
+    sqrt_determinant = np.sqrt((xx * yy - xy**2).clip(0))
+    return (covariances + sqrt_determinant * np.eye(2)) / np.sqrt(
+        xx + yy + 2 * sqrt_determinant
+    ).clip(1e-300)
 
 
 def _measure_roughness(
-    places: np.ndarray, roots: np.ndarray, times: np.ndarray
+    positions: np.ndarray, roots: np.ndarray, times: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """How many times farther than their errors explain places are from the cubic through others.
+    """Compare the observed jitter of tracks with the jitter that their covariances predict.
 
-    A standard deviation does not say whether a track drifts or jitters, and need not know that it
-    is lost for some frames. The track itself shows both.
+    A predicted standard deviation does not distinguish drift from jitter and can miss brief
+    tracking failures. Residuals from a local cubic reveal both.
 
     Returns:
-        (N, T) that ratio in the frames nearby, 1 where it is unknown; (N, T) that of a jump, 0
-        where there is none.
+        The (N, T) local RMS ratio of observed to expected residuals, 1 where unknown, and the (N,
+        T) ratio at tracking jumps, 0 elsewhere.
     """
-    away = _cubic_residuals(places, times)
-    ratio = np.ma.masked_invalid(away) / length(
+    residuals = _cubic_residuals(positions, times)
+    ratio = np.ma.masked_invalid(residuals) / length(
         standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL))
     )
-    usual = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
+    median_ratio = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
     known, ratio = 1.0 - np.ma.getmaskarray(ratio), ratio.filled(0)
     squares, count = (
-        convolve1d(each, np.ones(JITTER_WINDOW_FRAMES), 1) for each in (ratio**2, known)
+        convolve1d(values, np.ones(JITTER_WINDOW_FRAMES), 1) for values in (ratio**2, known)
     )
     jitter = np.where(count > 0, MIN_JITTER_RATIO + np.sqrt(squares / count.clip(1)), 1)
-    return jitter, ratio * (ratio > JUMP_RATIO * usual)
+    return jitter, ratio * (ratio > JUMP_RATIO * median_ratio)
 
 
 def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
@@ -168,19 +172,19 @@ def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) ->
 
     Source: the discrepancy principle (Morozov, 1966).
     """
-    chosen, explained = 0.0, []
+    chosen, limits = 0.0, []
     for cutoff in CANDIDATE_CUTOFFS:
         weights = -impulse_response(cutoff)
         weights[len(weights) // 2] += 1
-        explained.append(
+        limits.append(
             RESIDUAL_TOLERANCE * _filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0]
         )
-    for path, size in zip(raw, sigma[..., None], strict=True):
-        # A filter spreads the errors of all frames, also to a query, which has none of its own.
-        error = np.maximum(size, np.median(size[np.isfinite(path[:, 0])]))
-        for cutoff, most in zip(CANDIDATE_CUTOFFS / frame_interval(times), explained, strict=True):
-            away = (path - low_pass(path[None], times, cutoff)[0][0]) / error
-            if np.nanmean(away**2) <= most:
+    for track, track_sigma in zip(raw, sigma[..., None], strict=True):
+        # Filtering spreads errors into the query frame, whose own sigma is near zero.
+        error = np.maximum(track_sigma, np.median(track_sigma[np.isfinite(track[:, 0])]))
+        for cutoff, limit in zip(CANDIDATE_CUTOFFS / frame_interval(times), limits, strict=True):
+            residuals = (track - low_pass(track[None], times, cutoff)[0][0]) / error
+            if np.nanmean(residuals**2) <= limit:
                 break
         else:
             return 0.0

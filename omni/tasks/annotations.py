@@ -1,4 +1,4 @@
-"""Commands that carry pictures and masks through a video by the motion of a run, or undo it."""
+"""Load and propagate the paint and mask annotations that the editing tasks share."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,30 +22,48 @@ __all__ = ["list_viewer_images", "propagate_annotations", "read_viewer_masks"]
 
 def propagate_annotations(
     folder: Path,
-    legible: VideoSource,
+    video: VideoSource,
     masks: dict[int, np.ndarray],
     unknown: int | None = None,
     device: str | None = None,
 ) -> Iterator[np.ndarray]:
-    """Propagate masks to labels (H, W) uint8 of all frames; compute flow only without SAM 2."""
-    cut = legible.region(0).crop
+    """Propagate masks to all frames with SAM 2, or with optical flow if SAM 2 is unavailable.
+
+    Args:
+        folder: Run folder. The video is preprocessed into it only if flow is needed.
+        video: Contrast-enhanced source video.
+        masks: (H, W) uint8 label maps by frame index.
+        unknown: Label for uncertain pixels. If None, they get the most likely label.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+
+    Returns:
+        An iterator over the (H, W) uint8 labels of all frames.
+    """
+    crop = video.region(0).crop
     sam_device = choose_device(inference_device(resolve_settings(folder), device))
-    propagation = MaskPropagator({t: cut(labels) for t, labels in masks.items()})
-    run = folder if is_preprocessed(folder, legible) else None
+    propagation = MaskPropagator({t: crop(labels) for t, labels in masks.items()})
+    run = folder if is_preprocessed(folder, video) else None
     if not can_track_masks(propagation, sam_device, run):
-        opened = open_run(folder, legible, RunStage.PREPROCESS, device=device)
+        opened = open_run(folder, video, RunStage.PREPROCESS, device=device)
         propagation, run = opened.propagation(masks), folder
-    return propagate_labels(propagation, legible, sam_device, unknown, run)
+    return propagate_labels(propagation, video, sam_device, unknown, run)
 
 
 def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:
-    """The pictures that were made on the page, by frame, counted from 0."""
-    found = EditLog(folder).image_paths(kind)
-    if not found:
-        raise OmniError(f"no {kind} was made in {folder}: give pictures, or see omni view {folder}")
-    return found
+    """Return the paths of the paint layers or masks drawn in the viewer, by frame index.
+
+    Raises:
+        OmniError: The run has no image of this kind.
+    """
+    paths = EditLog(folder).image_paths(kind)
+    if not paths:
+        option = "--image" if kind == "paint" else "--masks"
+        raise OmniError(
+            f"no {kind} is saved in {folder}: pass {option}, or draw in `omni view {folder}`"
+        )
+    return paths
 
 
 def read_viewer_masks(folder: Path) -> dict[int, np.ndarray]:
-    """The labels (H, W) uint8 that were painted on the page, by frame."""
+    """Read the (H, W) uint8 label maps drawn in the viewer, by frame index."""
     return {t: read_mask(path)[0] for t, path in list_viewer_images(folder, "mask").items()}

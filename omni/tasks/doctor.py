@@ -1,4 +1,4 @@
-"""Whether a run folder is sound, and videos can be written and read."""
+"""Diagnose video codecs, pretrained weights and run folders for `omni doctor`."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,14 +15,14 @@ __all__ = ["diagnose_pipeline"]
 
 
 def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
-    """Findings on what needs torch: codecs and, where given, a run folder.
+    """Check the codecs, the cached weights and, if given, the integrity of a run folder.
 
-    `omni.runtime.diagnostics.examine_machine` comes before: it finds out whether torch can be used.
+    This module imports torch, so run the checks of `omni.runtime.diagnostics` first.
     """
-    repair = "pip install --force-reinstall av, and see that the disk is not full"
-    yield run_check("H.264 is written and read back", check_codecs, repair)
+    repair = "pip install --force-reinstall av, and check the free disk space"
+    yield run_check("H.264 encoding and decoding", check_codecs, repair)
     flow = ["raft-large"] if torch.cuda.is_available() else []
-    yield from map(_check_weights, ["dinov2", "sam2", *flow])  # those that `auto` settings use
+    yield from map(_check_weights, ["dinov2", "sam2", *flow])  # used by the `auto` settings
     if run is None:
         return
     complete = "is complete, every checksum matches"
@@ -31,9 +31,9 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     if checkpoint.exists():
         yield run_check(f"checkpoint of {run} {complete}", lambda: load_checkpoint(checkpoint))
     else:
-        yield Finding("note", f"{run} is not fitted yet", "omni optimize or omni fit does that")
+        yield Finding("note", f"{run} is not fitted yet", "run `omni optimize` or `omni fit`")
     if RunPaths(run).lock.exists():
-        advice = "a process works there, or was killed: see the file"
+        advice = "another process is using the run or was killed; the file identifies it"
         yield Finding("note", f"{run / 'lock'} exists", advice)
 
 

@@ -1,4 +1,4 @@
-"""Commands that carry pictures and masks through a video by the motion of a run, or undo it."""
+"""The `omni inpaint` task: remove masked objects from a video."""
 
 import logging
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from omni.tasks.annotations import propagate_annotations, read_viewer_masks
 __all__ = ["inpaint_video"]
 
 MAX_MASKED_FRACTION = 0.9
-"""Share of all pixels from which masks cannot mean one thing among others."""
+"""Masks that cover more of the frame are rejected, because too little background remains."""
 
 log = logging.getLogger(__name__)
 
@@ -41,68 +41,76 @@ def inpaint_video(
     static_mask: bool | None = None,
     device: str | None = None,
 ) -> float:
-    """Write a video in which masked things are replaced by what other frames show behind them.
+    """Replace masked objects with the background from other frames and write the result.
 
     Args:
-        run: Run folder or video; see `omni.pipeline.opening.open_run`.
-        out: a video file or `NAME.####.EXT`; see `omni.io.video.output.EditOutput`.
-        masks: one mask, which is carried to all frames, or a folder or video of masks for each
-            frame in which the thing is; no input of the run; default those of the page, too.
-        label: of the thing in the masks; default everything that is masked.
-        holes: write alpha, which is 0 where no frame shows what is behind.
-        plate: the number of a frame, as the footage counts, which alone is written, to `NAME.EXT`.
-        video: what the run was made from, where that has been moved.
-        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
-        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
-        static_mask: True applies the mask (the union of several) to every frame without tracking
-            it; False tracks it. By default, a single mask over a fixed logo is recognized.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder, or a video whose run is opened or created.
+        out: Output video file, or image sequence pattern `NAME.####.EXT`.
+        masks: A single mask, which is propagated to all frames, or a folder or video with a mask
+            for every frame that shows the object. Defaults to the masks drawn in the viewer.
+        label: Mask label of the object to remove. Defaults to all masked objects.
+        holes: Write an alpha channel that is 0 where no frame reveals the background.
+        plate: Source frame number of a single clean plate to write. `out` is then an image file.
+        video: Path of the source video, if it has moved since the run was created.
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
+            output extension.
+        crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
+        static_mask: True applies the union of the masks to every frame without tracking it; False
+            tracks it. By default, a single mask over a fixed logo is detected and kept static.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
 
     Returns:
-        the share of all that is masked that no frame shows: OpenCV continues its surroundings.
+        The fraction of masked pixels that no frame reveals. They are inpainted spatially.
 
     Raises:
-        OmniError: no such masks or frame, nothing in them or everything; or as `omni.run.video_of`.
+        OmniError: The masks are missing, empty or nearly full, the frame does not exist, or a file
+            cannot be read or written.
     """
     protect_inputs(out, run, masks, video)
     out = Path(out)
     check_output_format(out, holes, plate is not None, codec, crf)
     folder, source = locate_run(run, video)
-    wanted = range(len(source)) if plate is None else [source.timeline.index(plate)]
-    still = None if plate is None else wanted[0]
+    indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
+    still = None if plate is None else indices[0]
     output = EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
-    found = read_viewer_masks(folder) if masks is None else load_masks(masks, source)
-    things = select_object_masks(found, label)
-    share = float(np.mean([thing.mean() for thing in things.values()]))
-    if not 0 < share < MAX_MASKED_FRACTION:
-        what = "cover nearly everything" if share else "are empty"
-        raise OmniError(f"the masks in {masks or folder} {what}: mask the thing to remove")
-    if static_mask or (static_mask is None and _is_logo_mask(things, source)):
-        things = dict.fromkeys(range(len(source)), reduce(np.logical_or, things.values()))
-    elif static_mask is False or masks is None or len(found) == 1:
-        things = select_object_masks(
+    label_maps = read_viewer_masks(folder) if masks is None else load_masks(masks, source)
+    object_masks = select_object_masks(label_maps, label)
+    masked_fraction = float(np.mean([mask.mean() for mask in object_masks.values()]))
+    if not 0 < masked_fraction < MAX_MASKED_FRACTION:
+        problem = "cover nearly everything" if masked_fraction else "are empty"
+        raise OmniError(f"the masks in {masks or folder} {problem}: mask only the object to remove")
+    if static_mask or (static_mask is None and _is_logo_mask(object_masks, source)):
+        object_masks = dict.fromkeys(
+            range(len(source)), reduce(np.logical_or, object_masks.values())
+        )
+    elif static_mask is False or masks is None or len(label_maps) == 1:
+        object_masks = select_object_masks(
             dict(
                 enumerate(
-                    propagate_annotations(folder, source.contrast_enhanced(), found, device=device)
+                    propagate_annotations(
+                        folder, source.contrast_enhanced(), label_maps, device=device
+                    )
                 )
             ),
             label,
         )
-    if plate is None and len(things) < len(source):
-        left = len(source) - len(things)
-        log.warning("%d of %d frames have no mask and stay as they are", left, len(source))
+    if plate is None and len(object_masks) < len(source):
+        num_unmasked = len(source) - len(object_masks)
+        log.warning(
+            "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
+        )
     opened, unseen = open_run(run, source, device=device), 0
 
-    def frames() -> Iterator[np.ndarray]:
+    def render_frames() -> Iterator[np.ndarray]:
         nonlocal unseen
-        for t, result in zip(wanted, opened.inpaint(things, wanted), strict=True):
-            if t in things:  # the filled region is dilated; count only the mask itself
-                unseen += int(result.unseen[things[t] > 0].sum())
+        for t, result in zip(indices, opened.inpaint(object_masks, indices), strict=True):
+            if t in object_masks:  # the filled region is dilated; count only the mask itself
+                unseen += int(result.unseen[object_masks[t] > 0].sum())
             yield np.dstack([result.image, ~result.unseen]) if holes else result.image
 
-    with progress_bar("inpainting", len(wanted), unit="frames") as bar:
-        output.write(with_progress(frames(), bar.update))
-    masked = sum(int(things[t].sum()) for t in wanted if t in things)
+    with progress_bar("inpainting", len(indices), unit="frames") as bar:
+        output.write(with_progress(render_frames(), bar.update))
+    masked = sum(int(object_masks[t].sum()) for t in indices if t in object_masks)
     return unseen / max(1, masked)
 
 

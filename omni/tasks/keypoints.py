@@ -1,4 +1,4 @@
-"""Named points of one video, found in others by what they look like."""
+"""Transfer named keypoints between videos, and export them as DeepLabCut labels."""
 
 from collections.abc import Iterable, Sequence
 from itertools import islice
@@ -31,39 +31,46 @@ from omni.tracking.keypoint_transfer import KeypointMatch, KeypointSet, sample_d
 __all__ = ["find_points", "label_frames", "track_named_points", "save_points"]
 
 CROP_MARGIN_FRACTION = 0.35
-"""Surroundings that are described, as a share of the size of the layout."""
+"""Padding of the crop around the keypoints, as a fraction of their extent."""
 
-MAX_SEARCH_FRAMES, NUM_REFINED_FRAMES = 100, 5
-"""Most frames in which points are looked for, and of them the likeliest that are described anew."""
+MAX_SEARCH_FRAMES = 100
+"""Maximum number of frames searched with the stored low-resolution features."""
+
+NUM_REFINED_FRAMES = 5
+"""Number of best frames searched again with features extracted from a crop."""
 
 PATCHES_PER_CROP = 1024
-"""About as many describe a part of a picture from close by."""
+"""Approximate number of feature patches per crop."""
 
 Box = tuple[int, int, int, int]
-"""Left, top, right, bottom, pixels."""
+"""Left, top, right and bottom of a crop, in pixels."""
 
 
 def track_named_points(run: Run) -> tuple[list[str], Tracks]:
-    """The tracks that were given names on the page or by `omni edit`, and those names.
+    """Return the names and tracks of the points named in the viewer or with `omni edit`.
 
     Raises:
-        OmniError: there are none.
+        OmniError: The run has no named points.
     """
     named = {edit.text: edit.query for edit in run.edits.active if edit.kind == "name"}
     points = np.array(list(named.values()), np.float32).reshape(-1, 3)
-    kept = ~run.predictor.corrections.is_rejected(points)
-    names = [name for name, keep in zip(named, kept, strict=True) if name and keep]
+    accepted = ~run.predictor.corrections.is_rejected(points)
+    names = [name for name, keep in zip(named, accepted, strict=True) if name and keep]
     if not names:
-        raise OmniError(f"no track of {run.folder} has a name: give some with omni view")
+        raise OmniError(f"no track of {run.folder} has a name: name tracks in `omni view` first")
     return names, run.tracks(np.array([named[name] for name in names], np.float32))
 
 
 def save_points(run: Run | Path | str, path: Path | str) -> None:
-    """Write the named points of a run, with what they look like, to find them in other videos.
+    """Save the named points of a run with their appearance descriptors, for `find_points`.
+
+    Args:
+        run: Run or run folder with named points.
+        path: Output JSON file.
 
     Raises:
-        OmniError: no such run, fewer than three named points, no descriptors, or it cannot be
-            written.
+        OmniError: The run is missing, has fewer than three named points or has no descriptors, or
+            the file cannot be written.
     """
     protect_inputs(path, run)
     _extract_keypoints(run if isinstance(run, Run) else load(run)).save(Path(path))
@@ -72,19 +79,20 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
 def find_points(
     video: Path | str, like: Path | str, frames: Sequence[int] | None = None
 ) -> list[tuple[Edit, bool]]:
-    """Find the points of another video of the same thing, and name their tracks.
+    """Locate the keypoints of a reference in another video and add them to its run.
 
     Args:
-        video: or its run folder; it is preprocessed where it has none yet.
-        like: a run with named points, a file of `save_points`, or a DeepLabCut project.
-        frames: in one of which they are placed, counted from 0; default any.
+        video: Video or run folder to search. It is preprocessed if necessary.
+        like: Reference keypoints: a run with named points, a file written by `save_points`, or a
+            DeepLabCut project.
+        frames: Indices of the frames to search. Defaults to the whole video.
 
     Returns:
-        for each point its name and query, as an edit that now holds, and whether other places look
-        about as much like it.
+        For each point, the added edit with its name and query, and whether the match is ambiguous.
 
     Raises:
-        OmniError: as `save_points`; no such video; or its frames have no descriptors.
+        OmniError: The video or reference cannot be read, the reference has fewer than three points,
+            or DINOv2 descriptors are unavailable.
     """
     folder = Path(video)
     source = None
@@ -98,87 +106,92 @@ def find_points(
     if like.suffix == ".json":
         points = KeypointSet.load(like)
     elif (like / "labeled-data").is_dir():
-        names, xy, picture = read_best_labeled_frame(like)
-        points = KeypointSet(
-            names, xy, _extract_point_features(xy, picture, _require_extractor(run))
-        )
+        names, xy, image = read_best_labeled_frame(like)
+        points = KeypointSet(names, xy, _extract_point_features(xy, image, _require_extractor(run)))
     else:
         points = _extract_keypoints(load(like))
-    frame, found = _locate_points(points, run, frames)
-    queries = np.column_stack([np.full(len(found.xy), frame), found.xy[:, ::-1]]).tolist()
+    frame, matches = _locate_points(points, run, frames)
+    queries = np.column_stack([np.full(len(matches.xy), frame), matches.xy[:, ::-1]]).tolist()
     named = [Edit("name", tuple(q), text=n) for n, q in zip(points.names, queries, strict=True)]
-    # The page lists tracks with their groups: that is where to look first.
+    # The viewer shows these groups, which directs the review to ambiguous matches.
     groups = [
         Edit("group", edit.query, text="found, ambiguous" if ambiguous else "found")
-        for edit, ambiguous in zip(named, found.ambiguous, strict=True)
+        for edit, ambiguous in zip(named, matches.ambiguous, strict=True)
     ]
     run.edits.add(*named, *groups)
-    return list(zip(named, found.ambiguous.tolist(), strict=True))
+    return list(zip(named, matches.ambiguous.tolist(), strict=True))
 
 
 def _locate_points(
     points: KeypointSet, run: Run, frames: Sequence[int] | None
 ) -> tuple[int, KeypointMatch]:
-    """The frame that shows the points best, and where they are there."""
-    describer, store = _require_extractor(run), run.store
+    """Return the index of the frame that best matches the keypoints, and the matches in it."""
+    extractor, store = _require_extractor(run), run.store
     assert store.descriptors is not None
     (left, top), (height, width) = store.region.corner, store.region.extent
-    whole = left, top, left + width, top + height
-    every = np.arange(store.num_frames) if frames is None else np.asarray(frames)
-    some = evenly_spaced_indices(len(every), MAX_SEARCH_FRAMES)
-    seen = []
-    with progress_bar("looking for points", len(some), unit="frames") as bar:
-        for t in every[some].tolist():
-            found = points.find(decode_descriptors(store.descriptors[t]), whole)
-            seen.append((found.similarity.mean(), t, found))
+    full_box = left, top, left + width, top + height
+    candidates = np.arange(store.num_frames) if frames is None else np.asarray(frames)
+    sampled = evenly_spaced_indices(len(candidates), MAX_SEARCH_FRAMES)
+    coarse_results = []
+    with progress_bar("looking for points", len(sampled), unit="frames") as bar:
+        for t in candidates[sampled].tolist():
+            matches = points.find(decode_descriptors(store.descriptors[t]), full_box)
+            coarse_results.append((matches.similarity.mean(), t, matches))
             bar.update()
     best = {
-        t: found for _, t, found in sorted(seen, key=lambda each: -each[0])[:NUM_REFINED_FRAMES]
+        t: matches
+        for _, t, matches in sorted(coarse_results, key=lambda result: -result[0])[
+            :NUM_REFINED_FRAMES
+        ]
     }
-    closely = []
-    for t, picture in _select_frames(_read_enhanced_frames(run), best).items():
-        box = _find_padded_box(best[t].xy, picture)
-        found = points.find(_extract_crop_features(picture, box, describer), box)
-        closely.append((found.similarity.mean(), t, found))
-    _, frame, found = max(closely, key=lambda each: each[0])
-    return frame, found
+    refined_results = []
+    for t, image in _select_frames(_read_enhanced_frames(run), best).items():
+        box = _find_padded_box(best[t].xy, image)
+        matches = points.find(_extract_crop_features(image, box, extractor), box)
+        refined_results.append((matches.similarity.mean(), t, matches))
+    _, frame, matches = max(refined_results, key=lambda result: result[0])
+    return frame, matches
 
 
 def _extract_keypoints(run: Run) -> KeypointSet:
-    """With what each point looks like in its own frame, and the layout of the frame of most."""
+    """Build a keypoint template from the named points of a run.
+
+    Each descriptor comes from the point's query frame. The spatial layout comes from the frame with
+    the most queries.
+    """
     names, tracks = track_named_points(run)
-    describer, frames = _require_extractor(run), np.rint(tracks.query_points[:, 0]).astype(int)
-    looks = np.concatenate(
+    extractor, frames = _require_extractor(run), np.rint(tracks.query_points[:, 0]).astype(int)
+    features = np.concatenate(
         [
-            _extract_point_features(tracks.tracks[:, t], picture, describer)[frames == t]
-            for t, picture in _select_frames(_read_enhanced_frames(run), frames.tolist()).items()
+            _extract_point_features(tracks.tracks[:, t], image, extractor)[frames == t]
+            for t, image in _select_frames(_read_enhanced_frames(run), frames.tolist()).items()
         ]
     )
     order = np.argsort(np.argsort(frames, kind="stable"), kind="stable")
-    shown = int(np.bincount(frames).argmax())
-    return KeypointSet(tuple(names), tracks.tracks[:, shown].astype(np.float64), looks[order])
+    layout_frame = int(np.bincount(frames).argmax())
+    return KeypointSet(
+        tuple(names), tracks.tracks[:, layout_frame].astype(np.float64), features[order]
+    )
 
 
 def _extract_point_features(
-    xy: np.ndarray, picture: np.ndarray, describer: FeatureExtractor
+    xy: np.ndarray, image: np.ndarray, extractor: FeatureExtractor
 ) -> np.ndarray:
-    """Descriptors (N, C) of what lies at points (N, 2) of a picture, seen from close by."""
-    box = _find_padded_box(xy, picture)
-    return sample_descriptors(_extract_crop_features(picture, box, describer), box, xy)
+    """Extract (N, C) descriptors at (N, 2) points from a crop around them."""
+    box = _find_padded_box(xy, image)
+    return sample_descriptors(_extract_crop_features(image, box, extractor), box, xy)
 
 
-def _extract_crop_features(
-    picture: np.ndarray, box: Box, describer: FeatureExtractor
-) -> np.ndarray:
-    """Descriptors (C, r, c) of a part of a picture (H, W, 3) uint8, in nearly square patches."""
+def _extract_crop_features(image: np.ndarray, box: Box, extractor: FeatureExtractor) -> np.ndarray:
+    """Extract a (C, h, w) feature map from a crop of an (H, W, 3) uint8 image."""
     left, top, right, bottom = box
-    part = np.ascontiguousarray(picture[top:bottom, left:right])
-    scale = np.sqrt(PATCHES_PER_CROP / (part.shape[0] * part.shape[1]))
-    return describer.extract(part, (round(scale * part.shape[0]), round(scale * part.shape[1])))
+    crop = np.ascontiguousarray(image[top:bottom, left:right])
+    scale = np.sqrt(PATCHES_PER_CROP / (crop.shape[0] * crop.shape[1]))
+    return extractor.extract(crop, (round(scale * crop.shape[0]), round(scale * crop.shape[1])))
 
 
 def _require_extractor(run: Run) -> FeatureExtractor:
-    """Raises OmniError where the run's frames have no descriptors."""
+    """Return the run's feature extractor, or raise `OmniError` if the run has no descriptors."""
     if run.feature_extractor is None:
         raise OmniError(
             "finding points requires DINOv2 descriptors: run `omni weights get dinov2`, then "
@@ -187,9 +200,9 @@ def _require_extractor(run: Run) -> FeatureExtractor:
     return run.feature_extractor
 
 
-def _find_padded_box(xy: np.ndarray, picture: np.ndarray) -> Box:
-    """The part of a picture that shows points (N, 2), and their surroundings."""
-    height, width = picture.shape[:2]
+def _find_padded_box(xy: np.ndarray, image: np.ndarray) -> Box:
+    """Return the padded bounding box of (N, 2) points within an image."""
+    height, width = image.shape[:2]
     low, high = xy.min(0), xy.max(0)
     margin = CROP_MARGIN_FRACTION * (high - low).max() + 16
     left, top = np.clip(low - margin, 0, (width - 32, height - 32)).astype(int).tolist()
@@ -198,7 +211,7 @@ def _find_padded_box(xy: np.ndarray, picture: np.ndarray) -> Box:
 
 
 def _read_enhanced_frames(run: Run) -> Iterable[np.ndarray]:
-    """Frames as they are described: the footage's, or smaller ones where that is gone."""
+    """Read the contrast-enhanced source frames, or upscale stored ones if the video is missing."""
     try:
         return iter(run.enhanced_video)
     except OmniError:
@@ -206,24 +219,24 @@ def _read_enhanced_frames(run: Run) -> Iterable[np.ndarray]:
 
 
 def _select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[int, np.ndarray]:
-    """Some frames of a video, by number, in order."""
+    """Read the requested frames into a mapping ordered by frame index."""
     wanted = set(frames)
-    return {t: p for t, p in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
+    return {t: image for t, image in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
 
 
 def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) -> Path:
-    """Write frames of a run with its named points, as DeepLabCut is trained with.
+    """Export frames and their named points as DeepLabCut training data.
 
     Args:
-        run: with named points, or its folder.
-        project: of DeepLabCut; see `omni.io.deeplabcut_labels`.
-        count: of frames: those with pins, and others evenly spread over the video.
+        run: Run or run folder with named points.
+        project: DeepLabCut project folder.
+        count: Number of frames. Frames with pins come first; the rest are evenly spaced.
 
     Returns:
-        the folder with the pictures and their labels.
+        The folder that contains the images and labels.
 
     Raises:
-        OmniError: no named points, a library is missing, or it cannot be written.
+        OmniError: The run has no named points, a dependency is missing, or writing fails.
     """
     if count < 1:
         raise OmniError(f"invalid --count {count}: label at least one frame")
@@ -234,8 +247,10 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
     check_labels_unedited(Path(project), opened.folder.name)
     names, tracks = track_named_points(opened)
     pinned = [edit.first for edit in opened.edits.active if edit.kind == "pin"]
-    spread = evenly_spaced_indices(opened.store.num_frames, count).tolist()
-    frames = sorted(list(dict.fromkeys([*pinned, *spread]))[:count])
-    shown = np.where(tracks.visible[..., None], tracks.tracks, np.nan)[:, frames].swapaxes(0, 1)
-    pictures = _select_frames(read_display_frames(opened), frames)  # as DeepLabCut will see them
-    return write_labeled_frames(Path(project), opened.folder.name, pictures, names, shown)
+    evenly_spaced = evenly_spaced_indices(opened.store.num_frames, count).tolist()
+    frames = sorted(list(dict.fromkeys([*pinned, *evenly_spaced]))[:count])
+    visible_xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan)[:, frames].swapaxes(
+        0, 1
+    )
+    images = _select_frames(read_display_frames(opened), frames)  # without contrast enhancement
+    return write_labeled_frames(Path(project), opened.folder.name, images, names, visible_xy)

@@ -1,4 +1,4 @@
-"""Commands that measure: lengths, speeds and angles of points, and the strain of a surface."""
+"""The `omni measure` task for points: positions, speeds, distances, angles and frequencies."""
 
 import logging
 import re
@@ -37,11 +37,12 @@ _CALIBRATION_PATTERN = re.compile(rf"([^=]+)(?:=({_NUMBER}(?:x{_NUMBER})*)\s*([^
 
 @dataclass(frozen=True)
 class Calibration:
-    """Points of the video, and what is known of the distances between them.
+    """Reference points and known lengths from `--scale`, `--plane` or `--axis`.
 
     Attributes:
-        points: (n, 3) t, y, x.
-        lengths: in `unit`.
+        points: (N, 3) points (t, y, x).
+        lengths: Known physical lengths.
+        unit: Unit of `lengths`.
     """
 
     points: np.ndarray
@@ -49,36 +50,38 @@ class Calibration:
     unit: str
 
     @classmethod
-    def parse(cls, text: str, count: int, lengths: int, example: str) -> "Calibration | None":
+    def parse(
+        cls, option: str, text: str, count: int, lengths: int, example: str
+    ) -> "Calibration | None":
         """Parse text such as `0,100,50:0,100,450=42mm`; return None if it is empty.
 
         Raises:
-            OmniError: the text does not consist of `count` points and `lengths` lengths.
+            OmniError: The text does not consist of `count` points and `lengths` lengths.
         """
         if not text:
             return None
-        invalid = OmniError(f"{text!r:.80} cannot be understood: write it as {example}")
-        found = _CALIBRATION_PATTERN.fullmatch(str(text))
-        if found is None:
+        invalid = OmniError(f"invalid {option} {text!r:.80}: use the format {example}")
+        match = _CALIBRATION_PATTERN.fullmatch(str(text))
+        if match is None:
             raise invalid
-        points, given = parse_points(found[1].split(":")), found[2].split("x") if found[2] else []
-        if len(points) != count or len(given) != lengths:
+        points, values = parse_points(match[1].split(":")), match[2].split("x") if match[2] else []
+        if len(points) != count or len(values) != lengths:
             raise invalid
-        return cls(points, tuple(map(float, given)), found[3] or "")
+        return cls(points, tuple(map(float, values)), match[3] or "")
 
-    def stabilized_xy(self, still: Transforms) -> np.ndarray:
+    def stabilized_xy(self, transforms: Transforms) -> np.ndarray:
         """Return the positions (n, 2) of the points in the stabilized frame.
 
         Raises:
-            OmniError: the frame of a point does not exist.
+            OmniError: The frame of a point does not exist.
         """
-        last = len(still.matrices) - 1
+        last = len(transforms.matrices) - 1
         for t in self.points[:, 0]:
             if not 0 <= t <= last:
                 raise OmniError(
                     f"invalid frame {t:g} in --scale, --plane or --axis: use 0 to {last}"
                 )
-        return still.apply(self.points[:, :0:-1].astype(np.float64), self.points[:, 0])
+        return transforms.apply(self.points[:, :0:-1].astype(np.float64), self.points[:, 0])
 
 
 def measure_points(
@@ -98,37 +101,38 @@ def measure_points(
     video: Path | str | None = None,
     device: str | None = None,
 ) -> None:
-    """Write positions, speeds, distances and angles of points, with standard errors.
+    """Track points and write their kinematics with standard errors.
 
     Args:
-        run: Run folder or video; see `omni.pipeline.opening.open_run`.
-        out: `.csv` or `.parquet`; a plot `.png`, `.svg` or `.pdf`; or a video with the numbers, as
-            `omni.io.video.previews.write_preview` takes it.
-        queries: the points.
-        names: of them; default those of the file, or numbered ones.
-        distances: `hip,knee`, between two of the names.
-        angles: `hip,knee,ankle`, at the second of three.
-        frequencies: names of points that swing.
-        scale: `T,Y,X:T,Y,X=42mm`, the distance between two points.
-        plane: `T,Y,X:T,Y,X:T,Y,X:T,Y,X=210x297mm`, the corners of a rectangle, around it from the
-            upper left one, and its sides.
-        axis: `T,Y,X:T,Y,X`, the origin, and a point to which x leads.
-        still: `camera`, or masks of a thing, whose motion is taken out.
-        fps: at which the camera recorded, where the file says another rate.
-        cutoff: of the low-pass filter, see `omni.measurement.kinematics.measure_kinematics`.
-        video: what the run was made from, where that has been moved.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder, or a video whose run is opened or created.
+        out: Output table (`.csv`, `.parquet`), plot (`.png`, `.svg`, `.pdf`), or annotated video or
+            image sequence.
+        queries: (N, 3) points (t, y, x), or a file that contains them.
+        names: Point names. Defaults to the names in the query file, or `point0`, `point1`, ...
+        distances: Pairs of names, such as `hip,knee`.
+        angles: Triples of names with the vertex second, such as `hip,knee,ankle`.
+        frequencies: Names of the points whose oscillation frequency is estimated.
+        scale: Two points and their known distance, as `T,Y,X:T,Y,X=42mm`.
+        plane: Corners of a rectangle, clockwise from the top left, and its size, as
+            `T,Y,X:T,Y,X:T,Y,X:T,Y,X=210x297mm`.
+        axis: Origin and a point on the positive x axis, as `T,Y,X:T,Y,X`.
+        still: Motion to subtract: `camera`, or the path of the masks of a reference object.
+        fps: Recording frame rate, if it differs from the rate in the file.
+        cutoff: Low-pass cutoff in Hz, or in cycles per frame if the frame rate is unknown. 0
+            disables the filter, and None selects the cutoff automatically.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
 
     Raises:
-        OmniError: a text that means nothing, a point that is hidden throughout, a scale without
-            length, a single frame; or as `omni.run.video_of`.
+        OmniError: An option is invalid, a point is never visible, the video has fewer than three
+            frames, or a file cannot be read or written.
     """
     protect_inputs(out, run, queries, None if still == "camera" else still, video)
     out = Path(out)
-    is_file = (
+    is_table_or_plot = (
         out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and format_frame_path(out, 0) == out
     )
-    if not is_file:
+    if not is_table_or_plot:
         check_preview_path(out)
     if out.suffix.lower() not in TABLE_SUFFIXES:
         reject_options(
@@ -136,89 +140,108 @@ def measure_points(
         )
     if fps is not None and not 0 < fps < np.inf:
         raise OmniError(f"invalid --fps {fps:g}: use a positive number")
-    length = Calibration.parse(scale, 2, 1, "0,100,50:0,100,450=42mm")
-    rectangle = Calibration.parse(plane, 4, 2, "0,10,10:0,10,90:0,60,95:0,60,5=210x297mm")
-    direction = Calibration.parse(axis, 2, 0, "0,100,50:0,100,450")
+    length = Calibration.parse("--scale", scale, 2, 1, "0,100,50:0,100,450=42mm")
+    rectangle = Calibration.parse(
+        "--plane", plane, 4, 2, "0,10,10:0,10,90:0,60,95:0,60,5=210x297mm"
+    )
+    direction = Calibration.parse("--axis", axis, 2, 0, "0,100,50:0,100,450")
     if length and rectangle:
-        raise OmniError("--scale and --plane both say how long things are: give one of them")
+        raise OmniError("--scale and --plane both define the unit of length: use only one")
     folder, source = locate_run(run, video)
     if len(source) < 3:
-        raise OmniError(f"{source.path} has {len(source)} frames: nothing moves in less than 3")
+        raise OmniError(
+            f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
+        )
     masks = load_masks(still, source) if still not in ("", "camera") else None
-    points, given = read_queries(queries) if isinstance(queries, Path | str) else (queries, None)
+    points, file_names = (
+        read_queries(queries) if isinstance(queries, Path | str) else (queries, None)
+    )
     points = check_queries(points, len(source), source.region(min(source.size)))
     if not len(points):
-        raise OmniError("there are no points to measure: give at least one")
-    names = list(names or given or (f"point{k}" for k in range(len(points))))
+        raise OmniError("there are no points to measure: pass at least one with --points")
+    names = list(names or file_names or (f"point{k}" for k in range(len(points))))
     if len(names) != len(points):
-        raise OmniError(f"there are {len(names)} names for {len(points)} points")
-    asked = [text.split(",") for text in distances], [text.split(",") for text in angles]
-    # What cannot be meant is refused before the long work.
-    check_names(names, *asked, frequencies)
+        raise OmniError(
+            f"--names has {len(names)} names for {len(points)} points: give one name per point"
+        )
+    groups = [text.split(",") for text in distances], [text.split(",") for text in angles]
+    # Validate the names, cutoff and calibration before the slow tracking.
+    check_names(names, *groups, frequencies)
     timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
     has_rate = bool(np.isfinite(timeline.seconds).all())
     # Frame numbers, unlike indices, account for files that are missing from a sequence.
-    times, moment = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
-    check_cutoff(cutoff, times, moment)
+    times, time_unit = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
+    check_cutoff(cutoff, times, time_unit)
     _build_plane(source.size, Transforms.identity(len(source)), length, rectangle, direction)
     opened = open_run(run, source, device=device)
-    tracks, hold = opened.tracks(points), _estimate_reference_motion(opened, still, masks)
-    ground = _build_plane(source.size, hold, length, rectangle, direction)
-    held = hold.apply_to_tracks(tracks)
-    shape = held.aspect, held.correlation
-    measured = NamedTracks(names, held.tracks, held.visible, held.sigma, times, moment, *shape)
-    columns, used = measure_kinematics(measured, ground, cutoff, *asked, frequencies)
-    unfiltered = held.visible.sum() - sum(columns[f"{name}_filtered"].sum() for name in names)
-    if (cutoff or used) and unfiltered:
+    tracks, transforms = opened.tracks(points), _estimate_reference_motion(opened, still, masks)
+    calibrated_plane = _build_plane(source.size, transforms, length, rectangle, direction)
+    stabilized = transforms.apply_to_tracks(tracks)
+    ellipse_shape = stabilized.aspect, stabilized.correlation
+    measured = NamedTracks(
+        names,
+        stabilized.tracks,
+        stabilized.visible,
+        stabilized.sigma,
+        times,
+        time_unit,
+        *ellipse_shape,
+    )
+    columns, applied_cutoff = measure_kinematics(
+        measured, calibrated_plane, cutoff, *groups, frequencies
+    )
+    unfiltered = stabilized.visible.sum() - sum(columns[f"{name}_filtered"].sum() for name in names)
+    if (cutoff or applied_cutoff) and unfiltered:
         log.warning(
             "%d of %d positions were not filtered: the filter needs %d consecutive visible frames",
             unfiltered,
-            held.visible.sum(),
+            stabilized.visible.sum(),
             MIN_SEGMENT_FRAMES,
         )
     if out.suffix.lower() in TABLE_SUFFIXES:
-        facts = {
+        metadata = {
             "made_by": "omni",
-            "origin": "given" if axis or plane else "lower left corner of the picture",
+            "origin": "given" if axis or plane else "bottom-left corner of the frame",
             "axes": "x as given, y to its left" if axis else "x to the right, y up",
-            "filter": "Butterworth, order 2, forward and backward" if used else "none",
-            "cutoff": float(f"{used:.6g}"),
+            "filter": "Butterworth, order 2, forward and backward" if applied_cutoff else "none",
+            "cutoff": float(f"{applied_cutoff:.6g}"),
             "cutoff_unit": "Hz" if has_rate else "cycles per frame",
             "still": str(still or "nothing"),
-            "se": "standard error; cells are empty where a point, or the frame beside, is hidden",
+            "se": "standard error; cells are empty where a point is occluded in the same or an "
+            "adjacent frame",
         }
-        clock = {"frame": timeline.numbers, "seconds": timeline.seconds}
-        write_table(out, clock | columns, facts)
-    elif is_file:
-        plot_measurements(out, columns, times, moment)
+        time_columns = {"frame": timeline.numbers, "seconds": timeline.seconds}
+        write_table(out, time_columns | columns, metadata)
+    elif is_table_or_plot:
+        plot_measurements(out, columns, times, time_unit)
     else:
-        drawn = draw_measurements(iter(source), tracks, names, columns, *asked)
+        drawn = draw_measurements(iter(source), tracks, names, columns, *groups)
         write_preview(out, drawn, timeline.playback_fps, timeline.numbers)
 
 
 def _build_plane(
     size: tuple[int, int],
-    still: Transforms,
+    transforms: Transforms,
     length: Calibration | None,
     rectangle: Calibration | None,
     direction: Calibration | None,
 ) -> Plane:
-    """The plane that is measured, by what is known of it."""
-    ground = Plane.from_image_size(size)
+    """Build the measurement plane from the scale, rectangle and axis calibrations."""
+    plane = Plane.from_image_size(size)
     if length:
-        ground = ground.with_scale(length.stabilized_xy(still), length.lengths[0], length.unit)
+        plane = plane.with_scale(length.stabilized_xy(transforms), length.lengths[0], length.unit)
     if rectangle:
         width, height = rectangle.lengths
-        ground = Plane.from_rectangle(
-            rectangle.stabilized_xy(still), (width, height), rectangle.unit
+        plane = Plane.from_rectangle(
+            rectangle.stabilized_xy(transforms), (width, height), rectangle.unit
         )
-    return ground.with_axis(*direction.stabilized_xy(still)) if direction else ground
+    return plane.with_axis(*direction.stabilized_xy(transforms)) if direction else plane
 
 
 def _estimate_reference_motion(
     run: Run, still: str, masks: dict[int, np.ndarray] | None
 ) -> Transforms:
-    """The transforms by which what `--still` names does not move."""
+    """Estimate the transforms that remove the camera or object motion selected by `--still`."""
     if not still:
         return Transforms.identity(run.store.num_frames)
     if masks is None:

@@ -1,4 +1,4 @@
-"""Commands that carry pictures and masks through a video by the motion of a run, or undo it."""
+"""The `omni paint` task: propagate painted key frames through a video."""
 
 from collections.abc import Collection
 from pathlib import Path
@@ -36,25 +36,26 @@ def paint_video(
     crf: int | None = None,
     device: str | None = None,
 ) -> None:
-    """Write a video with what is painted on one or several of its frames on all of them.
+    """Propagate paint from one or more key frames and write the edited video.
 
     Args:
-        run: Run folder or video; see `omni.pipeline.opening.open_run`.
-        out: a video file or `NAME.####.EXT`; see `omni.io.video.output.EditOutput`.
-        pictures: one of the size of the video, or a folder of them: with transparency, or changed
-            copies of frames, whose difference counts; default what was painted on the page.
-        frame: the number of the frame that a single picture belongs to, as the footage counts;
-            default by its name, else the first.
-        keep_light: whether paint becomes lighter and darker as the surface under it does.
-        layer: write what is painted alone, with alpha; premultiplied in EXR.
-        video: what the run was made from, where that has been moved.
-        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
-        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless, the default is 16.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder, or a video whose run is opened or created.
+        out: Output video file, or image sequence pattern `NAME.####.EXT`.
+        images: Image file or folder of images with the size of the video. Each is a transparent
+            layer or an edited copy of a frame. Defaults to the paint drawn in the viewer.
+        frame: Source frame number of a single image. Defaults to the number in its file name, or
+            else the first frame.
+        keep_light: Apply the brightness changes of the underlying surface to the paint.
+        layer: Write only the paint, with alpha. EXR output is premultiplied.
+        video: Path of the source video, if it has moved since the run was created.
+        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
+            output extension.
+        crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
 
     Raises:
-        OmniError: a picture of another size or without a frame; nothing is painted, or nothing on
-            frames beyond a cut; or as `omni.run.video_of` and `EditOutput`.
+        OmniError: An image does not match the video, nothing is painted, a shot has no image, or a
+            file cannot be read or written.
     """
     if images is None:
         reject_options("no --image is given", frame=frame)
@@ -63,14 +64,14 @@ def paint_video(
     check_output_format(out, layer, codec=codec, crf=crf)
     folder, source = locate_run(run, video)
     if images is None:
-        given = {t: read_layer(path) for t, path in list_viewer_images(folder, "paint").items()}
+        key_frames = {
+            t: read_layer(path) for t, path in list_viewer_images(folder, "paint").items()
+        }
     else:
-        given = _read_images(Path(images), frame, source)
-    painted = extract_paint_layers(
-        given, source
-    )  # refuses what cannot be meant before the long work
-    _check_shots(given, folder, source)
-    adds_color = any(np.ptp(each.layer[..., :3], axis=2).any() for each in painted)
+        key_frames = _read_images(Path(images), frame, source)
+    painted = extract_paint_layers(key_frames, source)  # validate before the slow tracking
+    _check_shots(key_frames, folder, source)
+    adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
     output = EditOutput(out, source, "layer" if layer else "edited", codec, crf, adds_color)
     frames = open_run(run, source, device=device).render_paint(painted, keep_light, layer)
     with progress_bar("painting", len(source), unit="frames") as bar:
@@ -78,12 +79,15 @@ def paint_video(
 
 
 def _read_images(path: Path, frame: int | None, source: VideoSource) -> dict[int, np.ndarray]:
-    """The pictures that somebody painted, by frame, counted from 0."""
+    """Read a painted image, or a folder of them, into a mapping by frame index."""
     files = list_images(path) if path.is_dir() else [path]
     if not all(file.is_file() for file in files):
-        raise OmniError(f"{path} does not exist: give a picture, or a folder of pictures")
+        raise OmniError(f"--image {path} does not exist: pass an image file or a folder of images")
     if frame is not None and len(files) > 1:
-        raise OmniError(f"{path} holds {len(files)} pictures: their names tell their frames")
+        raise OmniError(
+            f"--frame applies to a single image, but {path} contains {len(files)}: omit "
+            "--frame and put the frame numbers in the file names"
+        )
     frames = (
         match_files_to_frames(files, source) if frame is None else [source.timeline.index(frame)]
     )
@@ -91,19 +95,20 @@ def _read_images(path: Path, frame: int | None, source: VideoSource) -> dict[int
 
 
 def _check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:
-    """Refuse to leave a shot as it is because nobody thought of its cut."""
+    """Raise `OmniError` if a shot contains none of the `painted` frame indices."""
     if is_preprocessed(folder, source):
         shots = Store.open(folder).shots
     else:
         from omni.preprocess.shots import assign_shot_ids, find_cuts
 
-        small = np.stack([cv2.resize(frame, (96, 64)) for frame in source])
-        cuts = find_cuts(small)
-        shots = assign_shots(cuts, assign_shot_ids(small, cuts), len(source))
-    left = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
-    if len(left):
-        number = source.timeline.numbers[left[0]]
+        thumbnails = np.stack([cv2.resize(frame, (96, 64)) for frame in source])
+        cuts = find_cuts(thumbnails)
+        shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
+    unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
+    if len(unpainted):
+        number = source.timeline.numbers[unpainted[0]]
         raise OmniError(
-            f"frame {number:g} lies beyond a cut, where nothing is painted: add a picture "
-            "of that shot (its frame as it is, if nothing shall change there)"
+            f"the shot starting at frame {number:g} has no painted image, and paint cannot "
+            "cross a cut: add an image for that shot (an unedited frame leaves it "
+            "unchanged)"
         )

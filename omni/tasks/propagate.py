@@ -1,4 +1,4 @@
-"""Commands that carry pictures and masks through a video by the motion of a run, or undo it."""
+"""The `omni propagate` task: write masks for all frames from a few annotated ones."""
 
 from importlib.util import find_spec
 from pathlib import Path
@@ -32,58 +32,64 @@ def propagate_masks(
     video: Path | str | None = None,
     device: str | None = None,
 ) -> None:
-    """Write the labels of one or several annotated frames for all frames.
+    """Propagate the masks of one or more annotated frames and write a mask for every frame.
 
     Args:
-        run: Run folder or video; see `omni.pipeline.opening.open_run`.
-        out: folder for an indexed PNG for each frame, called as the frame.
-        masks: one mask, or a folder with those of some frames; no input of the run; default those
-            that were painted on the page.
-        unknown: the value of pixels whose label is not sure; default the likeliest label.
-        matte: write soft masks, too, for hair and blur: NAME.exr, or LABEL/NAME.exr of several.
-        video: what the run was made from, where that has been moved.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder, or a video whose run is opened or created.
+        out: Output folder. It receives one indexed PNG per frame, named after the frame.
+        masks: Mask file, or folder with the masks of the annotated frames. Defaults to the masks
+            drawn in the viewer.
+        unknown: Label for uncertain pixels. By default, they get the most likely label.
+        matte: Also write alpha mattes as `NAME.exr`, or `LABEL/NAME.exr` for several objects.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
 
     Raises:
-        OmniError: no such masks, nothing in them or everything; they are in `out`; pymatting is not
-            installed; or as `omni.run.video_of`.
+        OmniError: The masks are missing or uniform, the output would overwrite an input, `matte` is
+            set without pymatting installed, or a file cannot be read or written.
     """
     check_label("--unknown", unknown)
     out = Path(out)
     protect_inputs(out / "*.png", run, masks, video)
     if matte:
-        for place in (out, *(path for path in out.glob("*") if path.name.isdigit())):
-            protect_inputs(place / "*.exr", run, masks, video)
+        for directory in (out, *(path for path in out.glob("*") if path.name.isdigit())):
+            protect_inputs(directory / "*.exr", run, masks, video)
     if matte and find_spec("pymatting") is None:
-        raise OmniError('soft masks need pymatting: pip install "omni-motion[matting]"')
+        raise OmniError('--matte requires pymatting: pip install "omni-motion[matting]"')
     folder, source = locate_run(run, video)
     annotated = read_viewer_masks(folder) if masks is None else load_masks(masks, source)
-    kinds = set().union(*(np.unique(labels).tolist() for labels in annotated.values())) - {
+    label_values = set().union(*(np.unique(labels).tolist() for labels in annotated.values())) - {
         UNKNOWN_LABEL
     }
-    if len(kinds) < 2:
-        what = "label everything alike" if kinds - {0} else "are empty"
-        raise OmniError(f"the masks in {masks or folder} {what}: mask a thing, leave the rest 0")
-    things, legible = sorted(kinds - {0}), source.contrast_enhanced()
-    carried = propagate_annotations(folder, legible, annotated, unknown, device=device)
+    if len(label_values) < 2:
+        problem = "have no background" if label_values - {0} else "are empty"
+        raise OmniError(
+            f"the masks in {masks or folder} {problem}: label the object and set the rest to 0"
+        )
+    object_labels, enhanced = sorted(label_values - {0}), source.contrast_enhanced()
+    propagated = propagate_annotations(folder, enhanced, annotated, unknown, device=device)
 
-    def softened(frame: tuple[np.ndarray, np.ndarray]) -> tuple[np.ndarray, list[np.ndarray]]:
-        labels, plate = frame
-        return labels, [estimate_matte(plate, labels == value) for value in things]
+    def add_mattes(frame: tuple[np.ndarray, np.ndarray]) -> tuple[np.ndarray, list[np.ndarray]]:
+        labels, image = frame
+        return labels, [estimate_matte(image, labels == value) for value in object_labels]
 
     timeline = source.timeline
     names = [
         Path(name).stem if name else f"{position:05.0f}"
         for name, position in zip(timeline.names.tolist(), timeline.positions, strict=True)
     ]
-    places = [out / str(value) if len(things) > 1 else out for value in things]
-    for place in (out, *(places if matte else [])):
-        make_folder(place)
+    matte_folders = [out / str(value) if len(object_labels) > 1 else out for value in object_labels]
+    for directory in (out, *(matte_folders if matte else [])):
+        make_folder(directory)
     with progress_bar("masks", len(source), unit="frames") as bar:
-        plain = ((labels, list[np.ndarray]()) for labels in carried)
-        frames = map_in_order(softened, zip(carried, legible, strict=True)) if matte else plain
+        without_mattes = ((labels, list[np.ndarray]()) for labels in propagated)
+        frames = (
+            map_in_order(add_mattes, zip(propagated, enhanced, strict=True))
+            if matte
+            else without_mattes
+        )
         for name, (labels, mattes) in zip(names, frames, strict=True):
             write_labels(out / f"{name}.png", labels)
-            for place, alpha in zip(places, mattes, strict=False):
-                write_image(place / f"{name}.exr", alpha, half=True)
+            for directory, alpha in zip(matte_folders, mattes, strict=False):
+                write_image(directory / f"{name}.exr", alpha, half=True)
             bar.update()

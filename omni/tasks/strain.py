@@ -1,4 +1,4 @@
-"""Commands that measure: lengths, speeds and angles of points, and the strain of a surface."""
+"""The `omni measure --strain` task: full-field displacement and strain of a surface."""
 
 import io
 import json
@@ -27,10 +27,10 @@ from omni.viz.measurements import draw_heatmap
 __all__ = ["compute_strain_maps", "measure_strain"]
 
 SUBSET_SIZE_PX = 33
-"""Of the square parts of the picture that are looked for, pixels."""
+"""Side length of the square subsets used for digital image correlation."""
 
 MIN_ZNCC = 0.8
-"""Least correlation of a part with the place where it is found."""
+"""Minimum zero-mean normalized cross-correlation of a valid match."""
 
 
 def measure_strain(
@@ -44,22 +44,23 @@ def measure_strain(
     video: Path | str | None = None,
     device: str | None = None,
 ) -> None:
-    """Write displacement and strain of a surface in every frame.
+    """Measure and write the displacement and strain of a surface in every frame.
 
     Args:
-        run: Run folder or video; see `omni.pipeline.opening.open_run`.
-        out: `.npz`, `.csv`, `.parquet`, `NAME.####.exr` for a map of each frame; or pictures of the
-            largest principal strain, as `omni.io.video.previews.write_preview` takes them.
-        region: left, top, width and height of what is measured, pixels; default all.
-        reference: number of the frame, as the footage counts, without strain; default the first.
-        step: between the points that are measured, pixels.
-        window: side of the square over which strain is averaged, pixels.
-        tensor: Green and Lagrange's, or that of small deformations.
-        video: what the run was made from, where that has been moved.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder, or a video whose run is opened or created.
+        out: Output data (`.npz`, `.csv`, `.parquet`), per-frame maps (`NAME.####.exr`), or a video
+            or image sequence with a heatmap of the major principal strain.
+        region: Left, top, width and height of the area in pixels. Defaults to the whole frame.
+        reference: Source frame number of the undeformed state. Defaults to the first frame.
+        step: Spacing of the measurement grid in pixels.
+        window: Side length of the strain window in pixels.
+        tensor: Strain measure, `green-lagrange` or `small`.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
 
     Raises:
-        OmniError: no such frame or region, a single frame; or as `omni.run.video_of`.
+        OmniError: An option is invalid, the video has only one frame, or a file cannot be read or
+            written.
     """
     protect_inputs(out, run, video)
     out, suffix = Path(out), Path(out).suffix.lower()
@@ -75,20 +76,22 @@ def measure_strain(
     elif suffix not in (*TABLE_SUFFIXES, ".npz"):
         check_preview_path(out)
     folder, source = locate_run(run, video)
-    first = 0 if reference is None else source.timeline.index(reference)
+    reference_index = 0 if reference is None else source.timeline.index(reference)
     points = _make_grid(region, source.size, step)
     if len(source) < 2:
-        raise OmniError(f"{source.path} has one frame: nothing is strained in it")
+        raise OmniError(f"{source.path} has one frame: measuring strain needs at least two")
     opened = open_run(run, source, device=device)
     with progress_bar("strain", len(source), unit="frames") as bar:
-        found = list(
-            with_progress(compute_strain_maps(opened, points, first, window, tensor), bar.update)
+        per_frame = list(
+            with_progress(
+                compute_strain_maps(opened, points, reference_index, window, tensor), bar.update
+            )
         )
-    maps = {name: np.stack([one[name] for one in found]) for name in found[0]}
+    maps = {name: np.stack([frame_maps[name] for frame_maps in per_frame]) for name in per_frame[0]}
     numbers = source.timeline.numbers
-    facts = {
+    metadata = {
         "made_by": "omni",
-        "reference": float(numbers[first]),
+        "reference": float(numbers[reference_index]),
         "step_px": int(step),
         "window_px": (2 * window_radius(window, step) + 1) * int(step),
         "tensor": tensor,
@@ -96,20 +99,28 @@ def measure_strain(
     }
     if suffix == ".npz":
         buffer = io.BytesIO()
-        arrays: dict[str, Any] = {"points": points, "frames": numbers, "facts": json.dumps(facts)}
+        arrays: dict[str, Any] = {
+            "points": points,
+            "frames": numbers,
+            "facts": json.dumps(metadata),
+        }
         np.savez_compressed(buffer, **(arrays | maps))
         write_atomic(out, buffer.getvalue())
     elif suffix in TABLE_SUFFIXES:
-        write_table(out, _tabulate_maps(points, numbers, maps), facts)
+        write_table(out, _tabulate_maps(points, numbers, maps), metadata)
     elif suffix == ".exr":
         write_maps(out, numbers, _upsample_maps(points, maps, source.size))
     else:
-        shown = maps["largest"]
-        limits = tuple(np.nanpercentile(shown, (1, 99))) if np.isfinite(shown).any() else (0, 1)
-        moved = points + np.stack([maps["u"], -maps["v"]], -1)
+        major_strain = maps["largest"]
+        limits = (
+            tuple(np.nanpercentile(major_strain, (1, 99)))
+            if np.isfinite(major_strain).any()
+            else (0, 1)
+        )
+        deformed_points = points + np.stack([maps["u"], -maps["v"]], -1)
         drawn = (
-            draw_heatmap(frame, places, values, step, limits, "largest strain")
-            for frame, places, values in zip(source, moved, shown, strict=True)
+            draw_heatmap(frame, positions, values, step, limits, "largest strain")
+            for frame, positions, values in zip(source, deformed_points, major_strain, strict=True)
         )
         write_preview(out, drawn, source.timeline.playback_fps, numbers)
 
@@ -121,63 +132,65 @@ def compute_strain_maps(
     window: int,
     tensor: StrainMeasure = "green-lagrange",
 ) -> Iterator[dict[str, np.ndarray]]:
-    """Displacement and strain at the points of a grid, frame by frame.
+    """Compute displacement and strain on a grid for each frame.
 
     Args:
-        run: with its video.
-        points: (R, C, 2) pixel centres of the reference, evenly spaced.
-        reference: frame without strain, counted from 0.
-        window: side of the square over which strain is averaged, pixels.
-        tensor: see `omni.measurement.deformation.compute_strain`.
+        run: Run whose source video is available.
+        points: (R, C, 2) evenly spaced pixel centers in the reference frame.
+        reference: Index of the undeformed frame.
+        window: Side length of the strain window in pixels.
+        tensor: Strain measure, `green-lagrange` or `small`.
 
     Yields:
-        (R, C) arrays, NaN where the surface is occluded or a subset leaves the image: `u` and `v`
-        in pixels to the right and up, and the attributes of `omni.measurement.deformation.Strain`.
+        (R, C) arrays by name: the displacements `u` (right) and `v` (up) in pixels, and the
+        attributes of `Strain`. They are NaN where the surface is occluded or a subset leaves the
+        image.
     """
     step, size = float(points[0, 1, 0] - points[0, 0, 0]), run.store.video_size
-    where = np.zeros(size, bool)
+    mask = np.zeros(size, bool)
     column, row = np.moveaxis(points.astype(int), -1, 0)
-    where[row.min() : row.max() + 1, column.min() : column.max() + 1] = True
+    mask[row.min() : row.max() + 1, column.min() : column.max() + 1] = True
     warper = run.warper([reference])
-    grey = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in run.enhanced_video]
-    correlation = SubsetMatcher(grey[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
+    gray_frames = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in run.enhanced_video]
+    matcher = SubsetMatcher(gray_frames[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
 
-    def one(t: int) -> dict[str, np.ndarray]:
-        warp = warper.warp(reference, t, where)
-        start, seen = warp.xy[row, column], warp.coverage[row, column] > 0.5
-        gradient = fit_gradients(start - points, seen, 2) / step + np.eye(2)
+    def measure_frame(t: int) -> dict[str, np.ndarray]:
+        warp = warper.warp(reference, t, mask)
+        start, visible = warp.xy[row, column], warp.coverage[row, column] > 0.5
+        gradient = fit_gradients(start - points, visible, 2) / step + np.eye(2)
         gradient = np.where(np.isfinite(gradient), gradient, np.eye(2)).reshape(-1, 2, 2)
-        places, alike = correlation.find(grey[t], start.reshape(-1, 2), gradient)
-        known = seen & (alike.reshape(seen.shape) > MIN_ZNCC)
-        moved = (places.reshape(points.shape) - points) * (1, -1)
-        found = compute_strain(moved, known, step, window, tensor)
-        u, v = np.moveaxis(np.where(known[..., None], moved, np.nan), -1, 0)
-        return {"u": u, "v": v, **vars(found)}
+        positions, zncc = matcher.find(gray_frames[t], start.reshape(-1, 2), gradient)
+        known = visible & (zncc.reshape(visible.shape) > MIN_ZNCC)
+        displacement = (positions.reshape(points.shape) - points) * (1, -1)
+        strain = compute_strain(displacement, known, step, window, tensor)
+        u, v = np.moveaxis(np.where(known[..., None], displacement, np.nan), -1, 0)
+        return {"u": u, "v": v, **vars(strain)}
 
-    return map_in_order(one, range(len(grey)))
+    return map_in_order(measure_frame, range(len(gray_frames)))
 
 
 def _make_grid(
     region: tuple[int, int, int, int] | None, size: tuple[int, int], step: int
 ) -> np.ndarray:
-    """Pixel centres (R, C, 2) all over a region, whose parts lie within the picture.
+    """Return an (R, C, 2) grid of pixel centers in a region whose subsets fit inside the frame.
 
     Raises:
-        OmniError: it does not lie in the picture, or is too small.
+        OmniError: The region extends outside the frame or is too small.
     """
     left, top, width, height = region or (0, 0, *size[::-1])
-    inner = SUBSET_SIZE_PX // 2
-    low = max(left, inner), max(top, inner)
-    high = min(left + width, size[1] - inner), min(top + height, size[0] - inner)
+    margin = SUBSET_SIZE_PX // 2
+    low = max(left, margin), max(top, margin)
+    high = min(left + width, size[1] - margin), min(top + height, size[0] - margin)
     x, y = (np.arange(a, b, step) + 0.5 for a, b in zip(low, high, strict=True))
     if left < 0 or top < 0 or left + width > size[1] or top + height > size[0]:
         raise OmniError(
-            f"the region {left},{top},{width},{height} does not lie in the "
-            f"picture of {size[1]} x {size[0]}: give X,Y,WIDTH,HEIGHT within it"
+            f"--region {left},{top},{width},{height} extends outside the {size[1]} x "
+            f"{size[0]} frame: give X,Y,WIDTH,HEIGHT inside it"
         )
     if min(len(x), len(y)) < 3:
         raise OmniError(
-            f"the region holds {len(x)} x {len(y)} points: enlarge it, or take a smaller --step"
+            f"the region contains {len(x)} x {len(y)} grid points, but 3 x 3 are needed: "
+            "enlarge --region or reduce --step"
         )
     return np.stack(np.meshgrid(x, y), -1)
 
@@ -185,18 +198,20 @@ def _make_grid(
 def _tabulate_maps(
     points: np.ndarray, numbers: np.ndarray, maps: dict[str, np.ndarray]
 ) -> dict[str, np.ndarray]:
-    """A long table with a row for each point and frame."""
+    """Flatten (T, R, C) maps into table columns with one row per frame and grid point."""
     count = points[..., 0].size
     x, y = (np.tile(points[..., axis].ravel(), len(numbers)) for axis in range(2))
-    units = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
-    values = {units.get(name, f"strain_{name}"): each.ravel() for name, each in maps.items()}
+    column_names = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
+    values = {
+        column_names.get(name, f"strain_{name}"): array.ravel() for name, array in maps.items()
+    }
     return {"frame": np.repeat(numbers, count), "x_px": x, "y_px": y, **values}
 
 
 def _upsample_maps(
     points: np.ndarray, maps: dict[str, np.ndarray], size: tuple[int, int]
 ) -> Iterator[dict[str, np.ndarray]]:
-    """Maps at every pixel of a picture, and A = 1 where they are known."""
+    """Yield each frame's maps at full resolution, with a channel `A` that is 1 where valid."""
     step, start = points[0, 1, 0] - points[0, 0, 0], points[0, 0]
     x, y = np.moveaxis((pixel_centers(size) - start) / step, -1, 0).astype(np.float32)
     for t in range(len(maps["u"])):

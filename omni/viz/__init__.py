@@ -1,1 +1,1 @@
-"""Visualisation: track overlays, pictures of flow and depth, TensorBoard."""
+"""Visualization of tracks, flow, depth and measurements, and TensorBoard logging."""

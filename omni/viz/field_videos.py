@@ -1,4 +1,4 @@
-"""Videos of what the field renders."""
+"""Render the color and depth of a fitted field as videos."""
 
 from pathlib import Path
 
@@ -12,22 +12,22 @@ from omni.viz.images import depth_to_image
 __all__ = ["render_videos"]
 
 
-def render_videos(predictor: FieldPredictor, folder: Path, side: int, most_frames: int) -> None:
+def render_videos(predictor: FieldPredictor, folder: Path, side: int, max_frames: int) -> None:
     """Write `color.mp4` and `depth.mp4` into a folder.
 
     Args:
-        predictor: of a fitted run.
-        folder: where to write.
-        side: short side of the pictures, pixels.
-        most_frames: frames rendered at most, evenly spaced.
+        predictor: Track predictor of a fitted run.
+        folder: Output folder.
+        side: Short side of the rendered frames in pixels.
+        max_frames: Maximum number of evenly spaced frames to render.
 
     Raises:
-        OmniError: a file cannot be written.
+        OmniError: A file cannot be written.
     """
-    # Here, so that TensorBoard can be written on a machine without what writes videos.
+    # Imported lazily so that TensorBoard logging works without the video encoders.
     from omni.io.video.writing import write_video
 
-    step = -(-predictor.num_frames // most_frames)
+    step = -(-predictor.num_frames // max_frames)
     rate = predictor.timeline.playback_fps / step
     colors, depths = [], []
     times = range(0, predictor.num_frames, step)
@@ -38,6 +38,6 @@ def render_videos(predictor: FieldPredictor, folder: Path, side: int, most_frame
             depths.append(depth)
             bar.update()
     write_video(RunPaths(folder).color_video, iter(colors), rate)
-    # As one tall picture, so that all frames share one colour scale.
-    painted = depth_to_image(np.concatenate(depths)).reshape(len(depths), *colors[0].shape)
-    write_video(RunPaths(folder).depth_video, iter(painted), rate)
+    # Stack the frames so that they share one color scale.
+    depth_images = depth_to_image(np.concatenate(depths)).reshape(len(depths), *colors[0].shape)
+    write_video(RunPaths(folder).depth_video, iter(depth_images), rate)

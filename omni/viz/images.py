@@ -1,7 +1,4 @@
-"""Pictures of what was measured and fitted: flow, depth, error, labels, small animations.
-
-Pure functions from arrays to uint8 RGB arrays (or encoded bytes); nothing is written to files.
-"""
+"""Convert flow, depth and error maps to uint8 RGB images, and label and tile images."""
 
 import math
 from collections.abc import Sequence
@@ -16,36 +13,35 @@ _UNKNOWN_COLOR = (128, 128, 128)
 
 
 def flow_to_image(flow: np.ndarray, max_motion: float | None = None) -> np.ndarray:
-    """Flow in the Middlebury colours: hue is direction, white is no motion.
+    """Color-code optical flow with the Middlebury wheel: hue is direction, white is no motion.
+
+    Source: Baker et al., "A Database and Evaluation Methodology for Optical Flow", ICCV 2007.
 
     Args:
-        flow: (h, w, 2) x, y pixels; values that are not finite come out grey.
-        max_motion: length in pixels drawn fully saturated, longer ones are clipped; default the
-            99th percentile.
+        flow: (h, w, 2) flow (x, y) in pixels. Non-finite values are drawn gray.
+        max_motion: Magnitude in pixels at full saturation. Defaults to the 99th percentile.
 
     Returns:
-        (h, w, 3) uint8 RGB.
-
-    Source: Baker et al., A Database and Evaluation Methodology for Optical Flow, ICCV 2007.
+        (h, w, 3) uint8 RGB image.
     """
-    known = np.isfinite(flow).all(-1)
-    x, y = np.moveaxis(np.where(known[..., None], flow, 0).astype(np.float32), -1, 0)
+    finite = np.isfinite(flow).all(-1)
+    x, y = np.moveaxis(np.where(finite[..., None], flow, 0).astype(np.float32), -1, 0)
     length = np.hypot(x, y)
     if max_motion is None:
-        max_motion = np.percentile(length[known], 99) if known.any() else 1.0
+        max_motion = np.percentile(length[finite], 99) if finite.any() else 1.0
     length = np.minimum(length / max(float(max_motion), 1e-6), 1)[..., None]
     wheel = _make_color_wheel()
-    turn = (np.arctan2(-y, -x) / np.pi + 1) / 2 * (len(wheel) - 1)
-    below = np.floor(turn).astype(np.int64)
-    part = (turn - below)[..., None]
-    hue = wheel[below] * (1 - part) + wheel[(below + 1) % len(wheel)] * part
+    wheel_position = (np.arctan2(-y, -x) / np.pi + 1) / 2 * (len(wheel) - 1)
+    below = np.floor(wheel_position).astype(np.int64)
+    fraction = (wheel_position - below)[..., None]
+    hue = wheel[below] * (1 - fraction) + wheel[(below + 1) % len(wheel)] * fraction
     image = np.rint(255 * (1 - length * (1 - hue))).astype(np.uint8)
-    image[~known] = _UNKNOWN_COLOR
+    image[~finite] = _UNKNOWN_COLOR
     return image
 
 
 def _make_color_wheel() -> np.ndarray:
-    """(55, 3) float in [0, 1]: the Middlebury wheel, steps per arc chosen by eye there."""
+    """Return the Middlebury color wheel as (55, 3) RGB values in [0, 1]."""
     red, green, blue = 0, 1, 2
     # Each arc: steps, channel that stays full, channel that ramps, up or down.
     arcs = (
@@ -67,34 +63,34 @@ def _make_color_wheel() -> np.ndarray:
 
 
 def depth_to_image(depth: np.ndarray) -> np.ndarray:
-    """Depth (h, w), larger is farther, as (h, w, 3) uint8 RGB: near is bright, far is dark.
+    """Convert an (h, w) depth map to (h, w, 3) uint8 RGB, with near bright and far dark.
 
-    The range is that of the 2nd to 98th percentile; values that are not finite come out grey.
+    The color scale spans the 2nd to 98th percentile. Non-finite values are drawn gray.
     """
-    known = depth[np.isfinite(depth)]
-    near, far = np.percentile(known, (2, 98)) if known.size else (0.0, 1.0)
+    finite = depth[np.isfinite(depth)]
+    near, far = np.percentile(finite, (2, 98)) if finite.size else (0.0, 1.0)
     return _apply_colormap((far - depth) / max(far - near, 1e-6), cv2.COLORMAP_INFERNO)
 
 
 def error_to_image(error: np.ndarray, max_error: float | None = None) -> np.ndarray:
-    """Error magnitude (h, w), any unit, as (h, w, 3) uint8 RGB: 0 is dark, large is bright.
+    """Convert an error map to (h, w, 3) uint8 RGB, with large errors bright.
 
     Args:
-        error: (h, w), at least 0; values that are not finite come out grey.
-        max_error: error drawn brightest; default the 98th percentile.
+        error: (h, w) non-negative errors in any unit. Non-finite values are drawn gray.
+        max_error: Upper end of the color scale. Defaults to the 98th percentile.
     """
-    known = error[np.isfinite(error)]
+    finite = error[np.isfinite(error)]
     if max_error is None:
-        max_error = np.percentile(known, 98) if known.size else 1.0
+        max_error = np.percentile(finite, 98) if finite.size else 1.0
     return _apply_colormap(error / max(float(max_error), 1e-6), cv2.COLORMAP_VIRIDIS)
 
 
 def _apply_colormap(value: np.ndarray, colormap: int) -> np.ndarray:
-    """(h, w) values, 0 to 1 after clipping, through a cv2 colour map; grey where not finite."""
-    known = np.isfinite(value)
-    level = np.rint(255 * np.clip(np.where(known, value, 0), 0, 1)).astype(np.uint8)
+    """Apply an OpenCV colormap to (h, w) values clipped to [0, 1]; non-finite values turn gray."""
+    finite = np.isfinite(value)
+    level = np.rint(255 * np.clip(np.where(finite, value, 0), 0, 1)).astype(np.uint8)
     image = cv2.cvtColor(cv2.applyColorMap(level, colormap), cv2.COLOR_BGR2RGB)
-    image[~known] = _UNKNOWN_COLOR
+    image[~finite] = _UNKNOWN_COLOR
     return image
 
 
@@ -104,26 +100,27 @@ def draw_label(image: np.ndarray, text: str) -> np.ndarray:
     font = ImageFont.load_default(size)
     left, top, right, bottom = font.getbbox(text)
     pad = size // 2
-    high, wide = math.ceil(bottom - top) + 2 * pad, math.ceil(right - left) + 2 * pad
+    height, width = math.ceil(bottom - top) + 2 * pad, math.ceil(right - left) + 2 * pad
     out = image.copy()
-    out[:high, :wide] = (out[:high, :wide] * 0.35).astype(np.uint8)
-    picture = Image.fromarray(out)
-    ImageDraw.Draw(picture).text((pad - left, pad - top), text, (255, 255, 255), font)
-    return np.array(picture)
+    out[:height, :width] = (out[:height, :width] * 0.35).astype(np.uint8)
+    canvas = Image.fromarray(out)
+    ImageDraw.Draw(canvas).text((pad - left, pad - top), text, (255, 255, 255), font)
+    return np.array(canvas)
 
 
 def side_by_side(images: Sequence[np.ndarray], labels: Sequence[str] = ()) -> np.ndarray:
-    """Pictures in one row, brought to the height of the tallest, with a narrow dark gap.
+    """Arrange images in a row with narrow gaps, scaling them to the height of the tallest.
 
     Args:
-        images: (h, w, 3) uint8 RGB each, sizes may differ.
-        labels: one text per picture, or none.
+        images: (h, w, 3) uint8 RGB images of any sizes.
+        labels: Optional caption for each image.
 
     Returns:
-        (h', w', 3) uint8 RGB.
+        The combined uint8 RGB image.
 
-    >>> side_by_side([np.zeros((8, 8, 3), np.uint8)] * 2).shape
-    (8, 18, 3)
+    Examples:
+        >>> side_by_side([np.zeros((8, 8, 3), np.uint8)] * 2).shape
+        (8, 18, 3)
     """
     height = max(len(image) for image in images)
     gap = np.full((height, max(2, height // 120), 3), 24, np.uint8)

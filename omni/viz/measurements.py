@@ -1,4 +1,4 @@
-"""What was measured, drawn: numbers beside the points of a video, curves, and coloured maps."""
+"""Visualize measurements as video annotations, plots and heatmaps."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,13 +19,13 @@ _COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
 """Splits the name of a drawn column into label, quantity and unit."""
 
 HEATMAP_OPACITY = 0.65
-"""Of colours over a frame."""
 
 _LEVELS = np.arange(256, dtype=np.uint8)[:, None]
 _TURBO = cv2.applyColorMap(_LEVELS, cv2.COLORMAP_TURBO)[:, 0, ::-1]
 """(256, 3) RGB, from blue to red."""
 
-_WHITE, _DARK = (255, 255, 255), (20, 20, 20)
+_WHITE = (255, 255, 255)
+_DARK = (20, 20, 20)
 
 _Columns = Mapping[str, np.ndarray]
 """Columns (T,) of `omni.measurement.kinematics.measure_kinematics`."""
@@ -39,48 +39,51 @@ def draw_measurements(
     distances: Sequence[Sequence[str]] = (),
     angles: Sequence[Sequence[str]] = (),
 ) -> Iterator[np.ndarray]:
-    """Frames with tracks, and what was measured of them: distances and angles, else speeds.
+    """Annotate frames with distances and angles, or with speeds if neither is requested.
 
     Args:
-        frames: T pictures (h, w, 3) uint8 RGB.
+        frames: T frames (h, w, 3), uint8 RGB.
         tracks: N tracks over the same frames.
-        names: of the tracks.
-        columns: of `omni.measurement.kinematics.measure_kinematics`.
-        distances: names of two points each.
-        angles: names of three.
+        names: Names of the tracks.
+        columns: Columns returned by `measure_kinematics`.
+        distances: Pairs of point names.
+        angles: Triples of point names with the vertex second.
+
+    Yields:
+        Annotated uint8 RGB frames.
     """
     index = {name: k for k, name in enumerate(names)}
     labels = [
-        ([index[name] for name in group], "", *_find_column(columns, "_".join([*group, what])))
-        for what, groups in (("distance", distances), ("angle", angles))
+        ([index[name] for name in group], "", *_find_column(columns, "_".join([*group, quantity])))
+        for quantity, groups in (("distance", distances), ("angle", angles))
         for group in groups
     ]
     if not labels:
         labels = [
             ([k], f"{name} ", *_find_column(columns, f"{name}_speed")) for name, k in index.items()
         ]
-    for t, picture in enumerate(draw_tracks(frames, tracks, trail=0)):
-        size = picture.shape[:2]
-        places = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
+    for t, image in enumerate(draw_tracks(frames, tracks, trail=0)):
+        size = image.shape[:2]
+        positions = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
         scale = max(0.5, min(size) / 900)
         for group, name, values, unit in labels:
             if not (tracks.visible[group, t].all() and np.isfinite(values[t])):
                 continue
-            corners = places[group].astype(np.int32)
-            cv2.polylines(picture, [corners], False, _WHITE, 1, cv2.LINE_AA)
-            # Beside the point, the vertex of an angle, or the middle of a distance.
-            place = corners[1] if len(group) == 3 else corners.mean(0)
-            x, y = (place + 8 * scale).astype(int).tolist()
-            _draw_text(picture, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
-        yield picture
+            corners = positions[group].astype(np.int32)
+            cv2.polylines(image, [corners], False, _WHITE, 1, cv2.LINE_AA)
+            # Label the point, the vertex of an angle, or the midpoint of a distance.
+            position = corners[1] if len(group) == 3 else corners.mean(0)
+            x, y = (position + 8 * scale).astype(int).tolist()
+            _draw_text(image, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
+        yield image
 
 
-def _find_column(columns: _Columns, start: str) -> tuple[np.ndarray, str]:
+def _find_column(columns: _Columns, prefix: str) -> tuple[np.ndarray, str]:
     """Return the column whose name starts with a label and quantity, and its unit."""
     return next(
-        (columns[f"{start}_{unit}"], unit.replace("_per_", "/"))
+        (columns[f"{prefix}_{unit}"], unit.replace("_per_", "/"))
         for label, quantity, unit in _list_quantities(columns)
-        if f"{label}_{quantity}" == start
+        if f"{label}_{quantity}" == prefix
     )
 
 
@@ -91,17 +94,17 @@ def _list_quantities(columns: _Columns) -> Iterator[tuple[str, ...]]:
             yield match.groups()
 
 
-def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, moment: str) -> None:
-    """Write curves over time: speeds, distances and angles, with one standard error around them.
+def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, time_unit: str) -> None:
+    """Plot speeds, distances and angles over time, with bands of one standard error.
 
     Args:
-        path: `.png`, `.svg` or `.pdf`.
-        columns: of `omni.measurement.kinematics.measure_kinematics`.
-        times: (T,).
-        moment: their unit.
+        path: Output file, `.png`, `.svg` or `.pdf`.
+        columns: Columns returned by `measure_kinematics`.
+        times: (T,) timestamps.
+        time_unit: Unit of `times`.
 
     Raises:
-        OmniError: matplotlib is missing, or it cannot be written.
+        OmniError: matplotlib is not installed, or the file cannot be written.
     """
     try:
         from matplotlib.figure import Figure
@@ -120,7 +123,7 @@ def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, moment: 
         axis.set_ylabel(f"{quantity} ({unit.replace('_per_', '/')})")
         axis.legend(loc="upper right", fontsize="small")
         axis.grid(alpha=0.3)
-    axes[-1].set_xlabel(f"time ({moment})")
+    axes[-1].set_xlabel(f"time ({time_unit})")
     make_folder(path.parent)
     try:
         with atomic_path(path) as temporary:
@@ -131,48 +134,53 @@ def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, moment: 
 
 def draw_heatmap(
     frame: np.ndarray,
-    places: np.ndarray,
+    positions: np.ndarray,
     values: np.ndarray,
     side: float,
     limits: tuple[float, float],
     title: str,
 ) -> np.ndarray:
-    """A frame (H, W, 3) uint8 RGB with coloured values over it, and their scale below.
+    """Overlay color-coded values on a frame and append a color bar.
 
     Args:
-        frame: of the video.
-        places: (R, C, 2) pixels, where the values are in this frame.
-        values: (R, C), NaN where they are unknown.
-        side: of the square that each colours, pixels.
-        limits: values of the first and the last colour.
-        title: what they are.
+        frame: (H, W, 3) uint8 RGB frame.
+        positions: (R, C, 2) positions of the values in pixels.
+        values: (R, C) values. NaN values are not drawn.
+        side: Side length in pixels of the square drawn for each value.
+        limits: Lower and upper end of the color scale.
+        title: Caption of the color bar.
+
+    Returns:
+        (H + 48, W, 3) uint8 RGB image.
     """
     low, high = limits
-    known = np.isfinite(values) & np.isfinite(places).all(-1)
-    share = ((values[known] - low) / max(high - low, 1e-12)).clip(0, 1)
-    colors = _TURBO[np.rint(255 * share).astype(int)]
+    known = np.isfinite(values) & np.isfinite(positions).all(-1)
+    fraction = ((values[known] - low) / max(high - low, 1e-12)).clip(0, 1)
+    colors = _TURBO[np.rint(255 * fraction).astype(int)]
     layer = frame.copy()
-    corners = np.rint(places[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5).astype(int)
+    corners = np.rint(positions[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5).astype(
+        int
+    )
     for (start, end), color in zip(corners.tolist(), colors.tolist(), strict=True):
         cv2.rectangle(layer, start, end, color, cv2.FILLED)
-    picture = cv2.addWeighted(frame, 1 - HEATMAP_OPACITY, layer, HEATMAP_OPACITY, 0)
-    return np.concatenate([picture, _draw_colorbar(frame.shape[1], low, high, title)])
+    image = cv2.addWeighted(frame, 1 - HEATMAP_OPACITY, layer, HEATMAP_OPACITY, 0)
+    return np.concatenate([image, _draw_colorbar(frame.shape[1], low, high, title)])
 
 
 def _draw_colorbar(width: int, low: float, high: float, title: str) -> np.ndarray:
-    """A strip (48, W, 3) with the colours, and what their ends and their middle mean."""
+    """Draw a (48, W, 3) color bar labeled at both ends and in the middle."""
     strip = np.zeros((48, width, 3), np.uint8)
     strip[6:20, 10 : width - 10] = _TURBO[np.linspace(0, 255, width - 20).astype(int)]
     middle = f"{title}: {(low + high) / 2:.3g}"
-    for text, share in ((f"{low:.3g}", 0.0), (middle, 0.5), (f"{high:.3g}", 1.0)):
+    for text, fraction in ((f"{low:.3g}", 0.0), (middle, 0.5), (f"{high:.3g}", 1.0)):
         (length, _), _ = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, 0.45, 1)
-        _draw_text(strip, text, (round(10 + share * (width - 20 - length)), 38), 0.45)
+        _draw_text(strip, text, (round(10 + fraction * (width - 20 - length)), 38), 0.45)
     return strip
 
 
-def _draw_text(picture: np.ndarray, text: str, place: tuple[int, int], scale: float) -> None:
-    """Light letters with a dark rim, readable on anything."""
+def _draw_text(image: np.ndarray, text: str, position: tuple[int, int], scale: float) -> None:
+    """Draw white text with a dark outline, in place."""
     for color, width in ((_DARK, 3), (_WHITE, 1)):
         cv2.putText(
-            picture, text, place, cv2.FONT_HERSHEY_SIMPLEX, scale, color, width, cv2.LINE_AA
+            image, text, position, cv2.FONT_HERSHEY_SIMPLEX, scale, color, width, cv2.LINE_AA
         )

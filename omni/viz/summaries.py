@@ -1,4 +1,4 @@
-"""What a run shows in TensorBoard: curves while it trains, pictures, and animated tracks."""
+"""Log the training progress and results of a run to TensorBoard."""
 
 from pathlib import Path
 from typing import Any
@@ -22,39 +22,39 @@ from omni.viz.tracks import draw_tracks
 __all__ = ["Summaries", "format_summary_table"]
 
 RENDER_SIDE_PX = 128
-"""Short side of rendered pictures, pixels: rendering one takes as long as about ten steps."""
+"""Short side of rendered images. One rendering costs about ten training steps."""
 
 MAX_ANIMATED_TRACKS = 400
 
 DEPTH_EXTENT = 0.5
-"""One depth unit in short sides of the frame, for the 3D view only: depth has no metric."""
+"""Length of one depth unit in the 3D view, relative to the short side. Depth is not metric."""
 
 
 class Summaries:
-    """Writes a fit's events and a run's results; a context manager.
+    """Context manager that writes the TensorBoard summaries of a run.
 
     Args:
-        folder: the run's `tensorboard` folder.
-        config: settings of the run, shown as text.
-        step: step the fit continues from; curves already written beyond it are superseded.
+        folder: The run's `tensorboard` folder.
+        config: Run configuration, which is logged as text.
+        step: Step at which training resumes. Existing events from this step on are discarded.
     """
 
     def __init__(self, folder: Path, config: Config, step: int | None = None):
-        self.board = TensorBoardWriter(folder, purge_step=step)
+        self.writer = TensorBoardWriter(folder, purge_step=step)
         self.config = config
 
     def __enter__(self) -> "Summaries":
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.board.close()
+        self.writer.close()
 
     def log_scalars(self, step: int, values: dict[str, float]) -> None:
-        """Curves of one step."""
-        self.board.scalars(values, step)
+        """Log the scalar metrics of one training step."""
+        self.writer.add_scalars(values, step)
 
     def log_images(self, trainer: Trainer) -> None:
-        """Reconstruction, depth and flow of the middle frame beside what was measured."""
+        """Log the rendered color, depth, flow and 3D surface of the middle frame."""
         store, field, step = trainer.store, trainer.field, trainer.step
         frame = store.num_frames // 2
         color, depth = FieldPredictor(store, field, self.config.output.chunk).render(
@@ -64,28 +64,32 @@ class Summaries:
         observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)
-        pictures = [observed, rendered, error_to_image(error, 64.0)]
-        self.board.image(
-            "field/reconstruction", side_by_side(pictures, ["frame", "rendered", "error"]), step
+        panels = [observed, rendered, error_to_image(error, 64.0)]
+        self.writer.add_image(
+            "field/reconstruction", side_by_side(panels, ["frame", "rendered", "error"]), step
         )
-        self.board.image("field/depth", depth_to_image(depth), step)
-        self.board.image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
+        self.writer.add_image("field/depth", depth_to_image(depth), step)
+        self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
         vertices = np.dstack([pixels, depth * DEPTH_EXTENT * min(store.size)])
-        self.board.points("field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step)
+        self.writer.add_point_cloud(
+            "field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step
+        )
 
     def log_results(self, step: int, store: Store, tracks: Tracks, report: dict[str, Any]) -> None:
-        """Animated tracks, settings and summary of a finished run."""
-        every = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
-        few = tracks.subset(slice(None, None, every))
-        drawn, count = draw_tracks(store.frames, few), store.num_frames
-        self.board.animation("tracks/animation", drawn, count, step, store.timeline.playback_fps)
-        self.board.text("run/config", format_yaml_block(to_yaml(self.config)), step)
-        self.board.text("run/summary", format_summary_table(report), step)
+        """Log a track animation, the configuration and the report of a finished run."""
+        stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
+        subset = tracks.subset(slice(None, None, stride))
+        drawn, count = draw_tracks(store.frames, subset), store.num_frames
+        self.writer.add_animation(
+            "tracks/animation", drawn, count, step, store.timeline.playback_fps
+        )
+        self.writer.add_text("run/config", format_yaml_block(to_yaml(self.config)), step)
+        self.writer.add_text("run/summary", format_summary_table(report), step)
 
 
 def format_summary_table(report: dict[str, Any]) -> str:
-    """`report.json` as a Markdown table: one row per stage, then the held-out errors."""
+    """Format a run report as a Markdown table of stages, followed by the held-out error."""
     lines = ["| stage | seconds | peak memory (MB) |", "|---|---|---|"]
     for stage, record in report.get("stages", {}).items():
         lines.append(f"| {stage} | {record['seconds']:.1f} | {record['peak_memory_mb']} |")
@@ -104,24 +108,24 @@ def format_summary_table(report: dict[str, Any]) -> str:
 def _draw_flow_comparison(
     field: Field, store: Store, frame: int, size: tuple[int, int]
 ) -> np.ndarray:
-    """Measured beside rendered flow of the longest stored link starting at `frame`."""
+    """Draw the stored and the rendered flow side by side, for the longest pair from `frame`."""
     pairs = store.pairs
-    links = np.flatnonzero(pairs[:, 0] == frame)
-    if len(links) == 0:
-        links = np.arange(len(pairs))
-    k = links[np.abs(pairs[links, 1] - pairs[links, 0]).argmax()]
+    candidates = np.flatnonzero(pairs[:, 0] == frame)
+    if len(candidates) == 0:
+        candidates = np.arange(len(pairs))
+    k = candidates[np.abs(pairs[candidates, 1] - pairs[candidates, 0]).argmax()]
     source, target = pairs[k]
     device = next(field.parameters()).device
     xy = normalize(torch.from_numpy(pixel_centers(size)), size).reshape(1, -1, 2).to(device)
     rays = field.cast(torch.tensor([float(source)], device=device), xy)
-    reached, _ = field.map_rays(rays, torch.tensor([float(target)], device=device))
+    target_points, _ = field.map_rays(rays, torch.tensor([float(target)], device=device))
     height, width = store.size
     pixels = np.array([width, height], np.float32) / 2
-    rendered = ((reached[..., :2] - xy).view(*size, 2).cpu().numpy()) * pixels
+    rendered = ((target_points[..., :2] - xy).view(*size, 2).cpu().numpy()) * pixels
     measured = _resize(decode_flow(store.flow[k]), size)
     limit = float(np.percentile(np.linalg.norm(measured, axis=-1), 99)) + 1e-3
-    pictures = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
-    return side_by_side(pictures, [f"measured {source} to {target}", "field"])
+    panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
+    return side_by_side(panels, [f"measured {source} to {target}", "field"])
 
 
 def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:

@@ -1,7 +1,6 @@
-"""TensorBoard: what a run writes while it works, and the server that shows it.
+"""Write TensorBoard event files.
 
-Event files live in RUN/tensorboard. Only built-in tabs are used (Scalars, Images, Text, Mesh), so
-that any TensorBoard can show them, also a shared one.
+Only built-in dashboards are used (Scalars, Images, Text, Mesh), so any TensorBoard can show them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,21 +18,21 @@ from omni.errors import OmniError
 from omni.io.images.encoding import encode_image
 from omni.viz.animation import encode_animation
 
-__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "table_markdown"]
+__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files"]
 
 _MAX_POINTS = 20_000
 
 
 class TensorBoardWriter:
-    """Writes summaries into one folder; they reach the disk within ten seconds.
+    """Event file writer that flushes every ten seconds.
 
     Args:
-        folder: where the event file goes, RUN/tensorboard; made where missing.
-        purge_step: on resume, the first step written again: whatever an earlier session wrote
-            from there on is no longer shown, so that no curve is drawn twice. None adds to it.
+        folder: Log folder. It is created if necessary.
+        purge_step: Step at which training resumes. Existing events from this step on are hidden, so
+            that curves do not overlap. None appends to them.
 
     Raises:
-        OmniError: the folder cannot be written.
+        OmniError: The folder is not writable.
     """
 
     def __init__(self, folder: Path | str, purge_step: int | None = None):
@@ -56,52 +55,53 @@ class TensorBoardWriter:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def scalars(self, values: Mapping[str, float], step: int) -> None:
-        """One point on the curve of each name; `a/b` puts curve b into group a."""
+    def add_scalars(self, values: Mapping[str, float], step: int) -> None:
+        """Log scalars by name. The name `a/b` puts curve `b` into group `a`."""
         for name, value in values.items():
             self._writer.add_scalar(name, float(value), step)
 
-    def image(self, tag: str, image: np.ndarray, step: int) -> None:
-        """Show a picture, (h, w, 3) uint8 RGB."""
-        self._encoded(tag, encode_image(image, ".png"), step)
+    def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
+        """Log an (h, w, 3) uint8 RGB image."""
+        self._add_encoded_image(tag, encode_image(image, ".png"), step)
 
-    def animation(
+    def add_animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0
     ) -> None:
-        """Show `count` moving frames, (h, w, 3) uint8 RGB, as an animated picture under Images.
+        """Log `count` (h, w, 3) uint8 RGB frames as an animated image.
 
-        `SummaryWriter.add_video` needs a package that no longer works with it; browsers play the
-        PNG or GIF of `encode_animation`, at most 2 MB, just as well.
+        This avoids `SummaryWriter.add_video`, which is incompatible with current moviepy.
         """
-        self._encoded(tag, encode_animation(frames, count, fps), step)
+        self._add_encoded_image(tag, encode_animation(frames, count, fps), step)
 
-    def _encoded(self, tag: str, data: bytes, step: int) -> None:
+    def _add_encoded_image(self, tag: str, data: bytes, step: int) -> None:
         height, width = iio.improps(data, plugin="pillow", index=0).shape[:2]
         image = Summary.Image(encoded_image_string=data, height=height, width=width, colorspace=3)
-        writer: Any = self._writer.file_writer  # declared as None, its value after closing
+        writer: Any = self._writer.file_writer  # typed as None, its value after closing
         writer.add_summary(Summary(value=[Summary.Value(tag=tag, image=image)]), step)
 
-    def text(self, tag: str, markdown: str, step: int = 0) -> None:
-        """Show Markdown text; see `format_yaml_block` and `table_markdown`."""
+    def add_text(self, tag: str, markdown: str, step: int = 0) -> None:
+        """Log Markdown text."""
         self._writer.add_text(tag, markdown, step)
 
-    def points(self, tag: str, vertices: np.ndarray, colors: np.ndarray, step: int) -> None:
-        """Show a coloured point cloud that can be turned, at most 20,000 points of it.
+    def add_point_cloud(
+        self, tag: str, vertices: np.ndarray, colors: np.ndarray, step: int
+    ) -> None:
+        """Log a colored point cloud, subsampled to at most 20,000 points.
 
         Args:
-            tag: name; the steps of one tag become a slider.
-            vertices: (N, 3) x right, y down, z away from the viewer, any unit; points that are
-                not finite are left out.
-            colors: (N, 3) uint8 RGB.
-            step: training step, or video frame.
+            tag: Name of the summary.
+            vertices: (N, 3) positions with x right, y down and z forward, in any unit. Non-finite
+                points are skipped.
+            colors: (N, 3) uint8 RGB colors.
+            step: Training step or frame index.
         """
         rows = np.flatnonzero(np.isfinite(vertices).all(1))
         if not len(rows):
             return
         rows = rows[evenly_spaced_indices(len(rows), _MAX_POINTS)]  # the same points at every step
-        # The viewer's y points up and its z towards the eye.
+        # In the mesh viewer, y points up and z points toward the camera.
         upright = np.asarray(vertices, np.float32)[rows] * np.array([1, -1, -1], np.float32)
-        # Its default points are specks; as large as their spacing they close to a surface.
+        # Size the points by their spacing so that they form a closed surface.
         low, high = np.percentile(upright, (5, 95), axis=0)
         size = float(max((high - low).max(), 1e-6) / np.sqrt(len(rows)))
         self._writer.add_mesh(
@@ -113,25 +113,15 @@ class TensorBoardWriter:
         )
 
     def close(self) -> None:
-        """Write out what is waiting and close the file."""
+        """Flush pending events and close the file."""
         self._writer.close()
 
 
 def format_yaml_block(text: str) -> str:
-    """YAML `text` as a Markdown code block."""
+    """Wrap YAML text in a Markdown code block."""
     return f"```yaml\n{text.rstrip()}\n```"
 
 
-def table_markdown(rows: Mapping[str, Any], header: tuple[str, str] = ("quantity", "value")) -> str:
-    """Names and values as a two-column Markdown table; floats with four significant digits."""
-    lines = [header, ("---", "---"), *rows.items()]
-    return "\n".join(f"| {_cell(name)} | {_cell(value)} |" for name, value in lines)
-
-
-def _cell(value: Any) -> str:
-    text = f"{value:.4g}" if isinstance(value, float) else str(value)
-    return " ".join(text.replace("|", "\\|").split())
-
-
 def has_event_files(folder: Path) -> bool:
+    """Test whether a folder or any of its subfolders contains TensorBoard event files."""
     return next(folder.rglob("events.out.tfevents.*"), None) is not None

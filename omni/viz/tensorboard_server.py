@@ -1,8 +1,4 @@
-"""TensorBoard: what a run writes while it works, and the server that shows it.
-
-Event files live in RUN/tensorboard. Only built-in tabs are used (Scalars, Images, Text, Mesh), so
-that any TensorBoard can show them, also a shared one.
-"""
+"""Launch a TensorBoard server for one or more runs."""
 
 import contextlib
 import errno
@@ -25,62 +21,63 @@ __all__ = ["serve_tensorboard"]
 
 
 def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1") -> None:
-    """Show a run, or a folder of several runs, in TensorBoard until Ctrl-C; prints the address.
+    """Start TensorBoard, print its URL, and block until Ctrl-C.
 
     Args:
-        run: a run folder, or a folder with runs somewhere below it.
-        port: TCP port; 0 takes a free one.
-        host: address to listen on; the default is reachable from this machine only.
+        run: Run folder, or a folder that contains runs.
+        port: TCP port. 0 selects a free port.
+        host: Address to listen on. The default accepts local connections only.
 
     Raises:
-        OmniError: no such folder, nothing to show in it, or the port cannot be used.
+        OmniError: The folder is missing or has no event files, or the address is unavailable.
     """
     folder = _find_log_folder(Path(run))
     _check_address(host, port)
-    # Its start-up chatter, on several loggers, would bury the address.
+    # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
     board = program.TensorBoard()
     board.configure(
         logdir=str(folder.resolve()),
         port=port,
         host=host,
-        # By default 10 pictures are kept per tag: too few to see a fit develop.
+        # The default of 10 images per tag is too few to follow training.
         samples_per_plugin={"images": 100},
-        # The Python loader fails on the Images tab of a run resumed before its last pictures.
+        # The Python loader fails on the Images tab of a run resumed before its last images.
         load_fast="auto",
     )
-    # Where it can, TensorBoard takes its faster loader and prints how to disable it with a flag
+    # Hide TensorBoard's notice about its fast loader, which mentions a flag
     # that this command does not have.
     with contextlib.redirect_stderr(io.StringIO()):
         url = board.launch()
-    print(f"TensorBoard shows {run} at {url} (Ctrl-C stops it)", flush=True)
+    print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
     try:
         while True:
-            time.sleep(1)  # no Ctrl-C ends a longer wait on Windows
+            time.sleep(1)  # Ctrl-C cannot interrupt an indefinite wait on Windows
     except KeyboardInterrupt:
         pass
 
 
 def _check_address(host: str, port: int) -> None:
-    """Bind and let go: TensorBoard itself ends the process on some addresses it cannot use."""
+    """Check that the address can be bound, because TensorBoard may exit the process otherwise."""
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         socket.create_server((address[0], port), family=family).close()
     except (OSError, OverflowError) as error:
         if getattr(error, "errno", None) == errno.EADDRINUSE:
             raise OmniError(
-                f"port {port} is in use (another TensorBoard?): choose another with --port, "
-                "0 takes a free one"
+                f"port {port} is in use: choose another with --port, or use --port 0 for any "
+                "free port"
             ) from None
         raise OmniError(
             f"TensorBoard cannot listen on {host} port {port} "
-            f"({getattr(error, 'strerror', None) or error}): choose others with --host and --port"
+            f"({getattr(error, 'strerror', None) or error}): check --host and --port"
         ) from None
 
 
 def _find_log_folder(run: Path) -> Path:
+    """Return the folder with the event files, waiting for them while the run is being processed."""
     if not run.is_dir():
-        raise OmniError(f"run folder {run} does not exist: make one with `omni optimize VIDEO`")
+        raise OmniError(f"run folder {run} does not exist: create it with `omni optimize VIDEO`")
     folder = RunPaths(run).tensorboard
     folder = folder if folder.is_dir() else run
     if not has_event_files(folder) and is_locked(run):
@@ -90,7 +87,7 @@ def _find_log_folder(run: Path) -> Path:
         return _find_log_folder(run)
     if not has_event_files(folder):
         raise OmniError(
-            f"{run} holds no TensorBoard files, which a fit writes: `omni view {run}` shows its "
-            "tracks without one"
+            f"{run} contains no TensorBoard files: run `omni fit` to create them, or view "
+            f"the tracks with `omni view {run}`"
         )
     return folder

@@ -1,7 +1,7 @@
-"""Tracks drawn on the frames they belong to.
+"""Draw point tracks on video frames.
 
-Letters: T frames, N tracks, h x w the size of a picture. Drawing on a picture of another size than
-the tracks' video is a pure scale, and a raster point x is drawn at the array index x - 0.5.
+Shapes: T frames, N tracks, h x w image size. Tracks are scaled to the image size, and the position
+x is drawn at the array index x - 0.5.
 """
 
 import math
@@ -18,7 +18,7 @@ from omni.io.tracks.api import Tracks
 
 __all__ = ["draw_tracks", "track_colors", "value_colors"]
 
-# Bright, about equally light colours that stay apart on grass, sand, skin and tarmac.
+# Bright colors of similar lightness that stand out on grass, sand, skin and asphalt.
 _RAINBOW = np.array(
     [
         (255, 70, 90),
@@ -33,53 +33,52 @@ _RAINBOW = np.array(
     np.float32,
 )
 _SUBPIXEL_BITS = 4
-"""cv2 coordinates carry 4 fractional bits: 1/16 pixel."""
+"""Fractional bits of OpenCV drawing coordinates, for a resolution of 1/16 px."""
 
 _MAX_TRAIL_SPACINGS = 2.5
-"""Length of most trails, distances between the tracks: longer ones would cover the picture."""
+"""Limit on the median trail length, in track spacings, so that trails do not cover the frame."""
 
 _MAX_SIGMA_FRACTION = 0.25
-"""Sigma from which a hidden point may be anywhere, short sides of the picture."""
+"""Occluded points whose sigma exceeds this fraction of the short side are not drawn."""
 
 _FixedPoints = tuple[np.ndarray, np.ndarray]
-"""What `_to_fixed_point` returns."""
+"""Fixed-point coordinates (N, 2) and an (N,) mask of the valid points."""
 
 
 def track_colors(query_points: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """One colour per track: a rainbow down the frame, slanted so that a row varies too.
+    """Assign each track a color from a slanted rainbow over the frame.
 
-    A colour depends on the track's own query only, so that a subset of tracks, or the same
-    queries tracked by another method, keep their colours.
+    The color depends only on the query position, so it is stable across subsets and methods.
 
     Args:
-        query_points: (N, 3) t, y, x, raster pixels.
-        size: (H, W) of the video they refer to.
+        query_points: (N, 3) queries (t, y, x) in pixels.
+        size: (H, W) size of the video.
 
     Returns:
-        (N, 3) uint8 RGB.
+        (N, 3) uint8 RGB colors.
     """
     _, y, x = np.asarray(query_points, np.float32).reshape(-1, 3).T
-    place = np.clip(0.8 * y / size[0] + 0.2 * x / size[1], 0, 1) * (len(_RAINBOW) - 1)
-    return np.rint(piecewise_linear(place, np.arange(len(_RAINBOW)), _RAINBOW)).astype(np.uint8)
+    positions = np.clip(0.8 * y / size[0] + 0.2 * x / size[1], 0, 1) * (len(_RAINBOW) - 1)
+    return np.rint(piecewise_linear(positions, np.arange(len(_RAINBOW)), _RAINBOW)).astype(np.uint8)
 
 
-def value_colors(tracks: Tracks, of: Literal["sigma", "speed", "visibility"]) -> np.ndarray:
-    """Colours (T, N, 3) uint8 RGB that follow a value: from green, good or slow, to red.
+def value_colors(tracks: Tracks, quantity: Literal["sigma", "speed", "visibility"]) -> np.ndarray:
+    """Color-code a quantity of the tracks from green to red, as (T, N, 3) uint8 RGB.
 
     Args:
         tracks: N tracks over T frames.
-        of: sigma from 0 to 1/100 of the picture's height, speed from 0 to what 95 % of the steps
-            stay below, or visibility from 1 to 0.
+        quantity: `sigma` (from 0 to 1% of the frame height), `speed` (from 0 to the 95th
+            percentile) or `visibility` (from 1 to 0).
     """
-    if of == "visibility":
-        share = 1 - tracks.visibility
-    elif of == "sigma":
-        share = tracks.sigma / (tracks.size[0] / 100)
+    if quantity == "visibility":
+        fraction = 1 - tracks.visibility
+    elif quantity == "sigma":
+        fraction = tracks.sigma / (tracks.size[0] / 100)
     else:
         steps = np.diff(tracks.tracks, axis=1, prepend=tracks.tracks[:, :1])
         speed = np.hypot(steps[..., 0], steps[..., 1])
-        share = speed / max(1e-6, float(np.nanpercentile(speed, 95)))
-    hue = 60 * (1 - np.clip(np.nan_to_num(share, nan=1.0), 0, 1))
+        fraction = speed / max(1e-6, float(np.nanpercentile(speed, 95)))
+    hue = 60 * (1 - np.clip(np.nan_to_num(fraction, nan=1.0), 0, 1))
     full = np.full_like(hue, 255)
     hsv = np.stack([hue, 0.8 * full, full], -1).astype(np.uint8)
     return cv2.cvtColor(hsv, cv2.COLOR_HSV2RGB).transpose(1, 0, 2)
@@ -92,27 +91,26 @@ def draw_tracks(
     colors: np.ndarray | None = None,
     numbered: bool = False,
 ) -> Iterator[np.ndarray]:
-    """Frames with every track drawn on them, one by one, anti-aliased to 1/16 pixel.
+    """Draw anti-aliased tracks with fading trails on copies of the frames.
 
-    A visible point is a disc with a dark rim, a hidden one a small ring, if it is known about where
-    it is: after a cut it is not. Trails fade with age; where a point was hidden they are thin and
-    broken. Frames with a short side well below 480 are enlarged by a whole factor, and every width
-    follows the frame, so that lines are crisp.
+    Visible points are discs. Occluded points are rings with dashed trails, and are omitted if their
+    position is very uncertain, as after a cut. Small frames are enlarged by an integer factor to a
+    short side of about 480 px.
 
     Args:
-        frames: T pictures (h, w, 3) uint8 RGB, an array or an iterator, of any size: the tracks
-            are scaled from `tracks.size` to it.
-        tracks: N tracks over the same T frames; positions that are not finite are not drawn.
-        trail: age in frames at which a trail has faded to a twentieth, less where many tracks
-            move fast; 0 draws none.
-        colors: (N, 3) uint8 RGB, or (T, N, 3) for each frame; default `track_colors`.
-        numbered: write the number of each visible track beside it.
+        frames: T frames (h, w, 3), uint8 RGB, of any size.
+        tracks: N tracks over the same frames. Non-finite positions are skipped.
+        trail: Age in frames at which a trail has faded to 5%. Dense, fast tracks fade sooner. 0
+            disables trails.
+        colors: (N, 3) or (T, N, 3) uint8 RGB colors. Defaults to `track_colors`.
+        numbered: Label each visible point with its track index.
 
     Yields:
-        (h', w', 3) uint8 RGB, T times.
+        T annotated uint8 RGB frames.
 
     Raises:
-        OmniError: the number of frames is not that of the tracks (an iterator: at its end).
+        OmniError: The frames and tracks differ in length. For an iterator, this is raised during
+            iteration.
     """
     num_frames = tracks.tracks.shape[1]
     if isinstance(frames, Sized):
@@ -122,11 +120,11 @@ def draw_tracks(
     return _render_overlay(frames, tracks, trail, np.asarray(colors), numbered)
 
 
-def _check_length(given: int, expected: int) -> None:
-    if given != expected:
+def _check_length(actual: int, expected: int) -> None:
+    if actual != expected:
         raise OmniError(
-            f"the video has {given} frames but the tracks span {expected}: "
-            "draw tracks on the frames they were made from"
+            f"the video has {actual} frames but the tracks span {expected}: "
+            "use the video that was tracked"
         )
 
 
@@ -137,54 +135,55 @@ def _render_overlay(
     colors: np.ndarray,
     numbered: bool,
 ) -> Iterator[np.ndarray]:
-    """One premultiplied RGBA layer holds the trails and is dimmed a little every frame.
+    """Yield the annotated frames for `draw_tracks`.
 
-    So the cost of a frame does not depend on the length of the trails.
+    Trails accumulate in one premultiplied RGBA layer that is dimmed every frame, so the cost does
+    not depend on their length.
     """
     num_frames, count = tracks.tracks.shape[1], 0
-    together = int(tracks.visible.sum(0).max(initial=0))
+    max_visible = int(tracks.visible.sum(0).max(initial=0))
     layer: np.ndarray | None = None
     previous: _FixedPoints | None = None
     for t, frame in enumerate(frames):
         if t >= num_frames:
-            raise OmniError(f"the video has more frames than the {num_frames} of the tracks")
+            raise OmniError(
+                f"the video has more frames than the tracks ({num_frames}): use the video that "
+                "was tracked"
+            )
         canvas = _enlarge(frame)
-        size, now = canvas.shape[:2], colors if colors.ndim == 2 else colors[t]
-        unit = _choose_line_scale(size, together)
-        anywhere = ~tracks.visible[:, t] & (
-            tracks.sigma[:, t] > _MAX_SIGMA_FRACTION * min(tracks.size)
-        )
-        xy = np.where(anywhere[:, None], np.float32(np.nan), tracks.tracks[:, t])
-        here = _to_fixed_point(rescale(xy, tracks.size, size), size)
+        size, frame_colors = canvas.shape[:2], colors if colors.ndim == 2 else colors[t]
+        line_scale = _choose_line_scale(size, max_visible)
+        lost = ~tracks.visible[:, t] & (tracks.sigma[:, t] > _MAX_SIGMA_FRACTION * min(tracks.size))
+        xy = np.where(lost[:, None], np.float32(np.nan), tracks.tracks[:, t])
+        current = _to_fixed_point(rescale(xy, tracks.size, size), size)
         if layer is None or previous is None:
             layer = np.zeros((*size, 4), np.uint8)
         elif trail > 0:
-            seen = tracks.visible[:, t - 1] & tracks.visible[:, t]
+            visible = tracks.visible[:, t - 1] & tracks.visible[:, t]
             # Truncated, not rounded: rounding would never bring a small value down to 0.
-            faded = max(
-                1 / trail, _measure_relative_speed(previous, here, seen, size) / _MAX_TRAIL_SPACINGS
+            fade_rate = max(
+                1 / trail,
+                _measure_relative_speed(previous, current, visible, size) / _MAX_TRAIL_SPACINGS,
             )
-            layer = cv2.convertScaleAbs(layer, alpha=0.05**faded, beta=-0.5)
-            _draw_segments(layer, previous, here, seen, now, unit)
+            layer = cv2.convertScaleAbs(layer, alpha=0.05**fade_rate, beta=-0.5)
+            _draw_segments(layer, previous, current, visible, frame_colors, line_scale)
         marks = layer.copy()
-        _draw_points(marks, here, tracks.visible[:, t], now, unit)
+        _draw_points(marks, current, tracks.visible[:, t], frame_colors, line_scale)
         if numbered:
-            _draw_numbers(marks, here, tracks.visible[:, t], now, unit)
+            _draw_numbers(marks, current, tracks.visible[:, t], frame_colors, line_scale)
         yield _composite(canvas, marks)
-        previous, count = here, t + 1
+        previous, count = current, t + 1
     _check_length(count, num_frames)
 
 
 def _measure_relative_speed(
-    before: _FixedPoints, now: _FixedPoints, seen: np.ndarray, size: tuple[int, int]
+    previous: _FixedPoints, current: _FixedPoints, visible: np.ndarray, size: tuple[int, int]
 ) -> float:
-    """Median step of the tracks that are `seen` (N,), in units of the distance between them;
-    infinite where none is, as at a cut.
-    """
-    if not seen.any():
+    """Return the median step of the visible tracks in track spacings, or infinity without any."""
+    if not visible.any():
         return math.inf
-    steps = length((now[0] - before[0])[seen]) / (1 << _SUBPIXEL_BITS)
-    return float(np.median(steps)) / _estimate_spacing(size, int(seen.sum()))
+    steps = length((current[0] - previous[0])[visible]) / (1 << _SUBPIXEL_BITS)
+    return float(np.median(steps)) / _estimate_spacing(size, int(visible.sum()))
 
 
 def _enlarge(frame: np.ndarray) -> np.ndarray:
@@ -196,31 +195,30 @@ def _enlarge(frame: np.ndarray) -> np.ndarray:
 
 
 def _to_fixed_point(xy: np.ndarray, size: tuple[int, int]) -> _FixedPoints:
-    """Raster points (N, 2) as cv2 fixed-point indices (N, 2) int, and (N,) whether drawable.
+    """Convert (N, 2) positions to OpenCV fixed-point coordinates and an (N,) validity mask.
 
-    cv2 puts a pixel's centre at its index, the raster half a pixel further. Far positions are
-    clipped: cv2 overflows on them, and what they would draw is outside the frame anyway.
+    OpenCV puts pixel centers at integers. Distant positions are clipped to avoid overflow.
     """
     valid = np.isfinite(xy).all(1)
-    reach = 4.0 * max(size)
-    index = np.clip(np.where(valid[:, None], xy, 0) - 0.5, -reach, reach)
+    limit = 4.0 * max(size)
+    index = np.clip(np.where(valid[:, None], xy, 0) - 0.5, -limit, limit)
     return np.rint(index * (1 << _SUBPIXEL_BITS)).astype(np.int64), valid
 
 
 def _is_near_image(points: np.ndarray, size: tuple[int, int], margin: float) -> np.ndarray:
-    """(N,) whether fixed-point positions lie within `margin` pixels of the picture."""
+    """Test which (N, 2) fixed-point positions lie within `margin` pixels of the image."""
     low, high = -margin, np.array([size[1], size[0]]) + margin
     index = points / (1 << _SUBPIXEL_BITS)
     return np.all((index >= low) & (index <= high), axis=1)
 
 
 def _choose_line_scale(size: tuple[int, int], count: int) -> float:
-    """1 on a 480p frame; less where many tracks share one, so that the picture still shows."""
+    """Return the scale of lines and markers: 1 at 480p, and smaller for dense tracks."""
     return min(min(size) / 480, _estimate_spacing(size, count) / 14)
 
 
 def _estimate_spacing(size: tuple[int, int], count: int) -> float:
-    """Pixels between so many tracks, spread over a picture."""
+    """Return the spacing in pixels of `count` points spread evenly over an image."""
     return math.sqrt(size[0] * size[1] / max(1, count))
 
 
@@ -228,66 +226,76 @@ def _draw_segments(
     layer: np.ndarray,
     start: _FixedPoints,
     end: _FixedPoints,
-    seen: np.ndarray,
+    visible: np.ndarray,
     colors: np.ndarray,
-    unit: float,
+    line_scale: float,
 ) -> None:
-    """Newest piece of each trail; (N,) `seen` where both its ends are visible."""
+    """Draw the newest segment of each trail; `visible` (N,) marks those with both ends visible."""
     (a, valid_a), (b, valid_b) = start, end
     size = layer.shape[:2]
-    full, thin = max(1, round(2 * unit)), max(1, round(unit))
-    # A hidden step is drawn half: consecutive steps make a dashed line.
-    b = np.where(seen[:, None], b, (a + b) // 2)
+    full, thin = max(1, round(2 * line_scale)), max(1, round(line_scale))
+    # Draw half of each occluded step, which produces a dashed line.
+    b = np.where(visible[:, None], b, (a + b) // 2)
     drawn = valid_a & valid_b & (a != b).any(1)
     drawn &= _is_near_image(a, size, 4) | _is_near_image(b, size, 4)
-    for hidden in (True, False):
-        rows = drawn & (seen != hidden)
-        rgba = _premultiply(colors[rows], 0.5 if hidden else 0.9)
-        width = thin if hidden else full
+    for occluded in (True, False):
+        rows = drawn & (visible != occluded)
+        rgba = _premultiply(colors[rows], 0.5 if occluded else 0.9)
+        width = thin if occluded else full
         for p, q, color in zip(a[rows].tolist(), b[rows].tolist(), rgba, strict=True):
             cv2.line(layer, p, q, color, width, cv2.LINE_AA, _SUBPIXEL_BITS)
 
 
 def _draw_points(
-    layer: np.ndarray, place: _FixedPoints, visible: np.ndarray, colors: np.ndarray, unit: float
+    layer: np.ndarray,
+    positions: _FixedPoints,
+    visible: np.ndarray,
+    colors: np.ndarray,
+    line_scale: float,
 ) -> None:
-    """Rings for hidden points, then discs with a dark rim for visible ones."""
-    points, valid = place
+    """Draw rings for occluded points, then outlined discs for visible points."""
+    points, valid = positions
     size = layer.shape[:2]
-    radius = 3.2 * unit
-    one = 1 << _SUBPIXEL_BITS
-    disc, rim, ring = (round(r * one) for r in (radius, radius + 0.9 * unit, 0.8 * radius))
-    shown = valid & _is_near_image(points, size, 2 * radius)
-    hidden, width = shown & ~visible, max(1, round(unit))
-    rgba = _premultiply(colors[hidden], 0.75)
-    for p, color in zip(points[hidden].tolist(), rgba, strict=True):
+    radius = 3.2 * line_scale
+    subpixels = 1 << _SUBPIXEL_BITS
+    disc, rim, ring = (
+        round(r * subpixels) for r in (radius, radius + 0.9 * line_scale, 0.8 * radius)
+    )
+    drawable = valid & _is_near_image(points, size, 2 * radius)
+    occluded, width = drawable & ~visible, max(1, round(line_scale))
+    rgba = _premultiply(colors[occluded], 0.75)
+    for p, color in zip(points[occluded].tolist(), rgba, strict=True):
         cv2.circle(layer, p, ring, color, width, cv2.LINE_AA, _SUBPIXEL_BITS)
-    rgba = _premultiply(colors[shown & visible], 1.0)
-    for p, color in zip(points[shown & visible].tolist(), rgba, strict=True):
+    rgba = _premultiply(colors[drawable & visible], 1.0)
+    for p, color in zip(points[drawable & visible].tolist(), rgba, strict=True):
         cv2.circle(layer, p, rim, (14, 14, 14, 200), cv2.FILLED, cv2.LINE_AA, _SUBPIXEL_BITS)
         cv2.circle(layer, p, disc, color, cv2.FILLED, cv2.LINE_AA, _SUBPIXEL_BITS)
 
 
 def _draw_numbers(
-    layer: np.ndarray, place: _FixedPoints, visible: np.ndarray, colors: np.ndarray, unit: float
+    layer: np.ndarray,
+    positions: _FixedPoints,
+    visible: np.ndarray,
+    colors: np.ndarray,
+    line_scale: float,
 ) -> None:
-    points, valid = place
-    shown = np.flatnonzero(valid & visible & _is_near_image(points, layer.shape[:2], 0))
-    rgba = _premultiply(colors[shown], 1.0)
-    places = (points[shown] >> _SUBPIXEL_BITS) + round(5 * unit)
-    for index, (x, y), color in zip(shown.tolist(), places.tolist(), rgba, strict=True):
-        font, scale = cv2.FONT_HERSHEY_SIMPLEX, 0.4 * max(0.8, unit)
+    points, valid = positions
+    drawable = np.flatnonzero(valid & visible & _is_near_image(points, layer.shape[:2], 0))
+    rgba = _premultiply(colors[drawable], 1.0)
+    origins = (points[drawable] >> _SUBPIXEL_BITS) + round(5 * line_scale)
+    for index, (x, y), color in zip(drawable.tolist(), origins.tolist(), rgba, strict=True):
+        font, scale = cv2.FONT_HERSHEY_SIMPLEX, 0.4 * max(0.8, line_scale)
         cv2.putText(layer, str(index), (x, y), font, scale, color, 1, cv2.LINE_AA)
 
 
 def _premultiply(colors: np.ndarray, opacity: float) -> list[list[float]]:
-    """(n, 3) RGB as n cv2 colours RGBA, colour already weighted with the opacity."""
+    """Convert (N, 3) RGB colors to premultiplied RGBA lists for OpenCV."""
     alpha = np.full((len(colors), 1), 255.0)
     return (np.concatenate([colors, alpha], 1) * opacity).round().tolist()
 
 
 def _composite(frame: np.ndarray, layer: np.ndarray) -> np.ndarray:
-    """Lay a premultiplied RGBA layer over an opaque frame."""
-    rest = cv2.cvtColor(255 - layer[..., 3], cv2.COLOR_GRAY2RGB)
-    under = cv2.multiply(frame, rest, scale=1 / 255)
-    return cv2.add(under, cv2.cvtColor(layer, cv2.COLOR_RGBA2RGB))
+    """Composite a premultiplied RGBA layer over an opaque frame."""
+    transparency = cv2.cvtColor(255 - layer[..., 3], cv2.COLOR_GRAY2RGB)
+    background = cv2.multiply(frame, transparency, scale=1 / 255)
+    return cv2.add(background, cv2.cvtColor(layer, cv2.COLOR_RGBA2RGB))

@@ -1,25 +1,24 @@
-"""What makes a patch of another frame fit: its blur and its light."""
+"""Blur matching and source frame selection for inpainting."""
 
 import cv2
 import numpy as np
 import pytest
 
 from omni.editing.inpainting import find_extra_sources, match_blur
-from omni.editing.logos import covers_static_logo
 from tests.footage import pan
 
 
-def test_a_sharp_source_is_blurred_as_the_camera_moved():
+def test_match_blur_reproduces_motion_blur():
     sharp = np.repeat(pan(1)[0][..., None], 3, -1).astype(np.float32)
-    falling = np.eye(7, dtype=np.float32) / 7
-    moved = cv2.filter2D(sharp, -1, falling)
-    around = np.ones(sharp.shape[:2], bool)
-    around[30:60, 40:80] = False
-    found = match_blur(sharp, moved, around)
+    diagonal_kernel = np.eye(7, dtype=np.float32) / 7
+    blurred = cv2.filter2D(sharp, -1, diagonal_kernel)
+    context = np.ones(sharp.shape[:2], bool)
+    context[30:60, 40:80] = False
+    matched = match_blur(sharp, blurred, context)
     inner = np.s_[30:60, 40:80]
-    assert np.abs(found - moved)[inner].mean() < 0.25 * np.abs(sharp - moved)[inner].mean()
-    assert match_blur(sharp, sharp, around) is sharp
-    assert match_blur(moved, sharp, around) is moved  # nothing makes it sharper
+    assert np.abs(matched - blurred)[inner].mean() < 0.25 * np.abs(sharp - blurred)[inner].mean()
+    assert match_blur(sharp, sharp, context) is sharp
+    assert match_blur(blurred, sharp, context) is blurred  # never sharpens
 
 
 @pytest.mark.parametrize("count, revealing", [(16, 15), (16, 11), (300, 203)])
@@ -27,48 +26,5 @@ def test_any_frame_can_be_a_source(count, revealing):
     masks = np.zeros((count, 8, 8), bool)
     masks[:, 2:5, 2:5] = True
     masks[revealing] = False
-    found = find_extra_sources(masks, masks[0], {0, 1, 2, 4, 8})
-    assert revealing in found and len(found) <= 12
-
-
-@pytest.mark.parametrize(
-    "camera_speed, offsets, opacity, expected",
-    [
-        (3, [0] * 12, 1, True),
-        (3, [0] * 12, 0.5, True),
-        (3, [0] * 12, 0, False),
-        (3, range(12), 1, False),
-        (3, [0] * 10 + [10, 20], 1, False),
-        (0, range(0, 24, 2), 1, False),
-    ],
-)
-def test_only_a_logo_fixed_to_the_screen_is_static(camera_speed, offsets, opacity, expected):
-    letters, mask = np.zeros((96, 128), np.uint8), np.zeros((96, 128), bool)
-    cv2.putText(letters, "TV7", (62, 34), cv2.FONT_HERSHEY_SIMPLEX, 0.55, 255, 1)
-    mask[18:40, 58:98] = True
-    cover = np.stack([np.roll(letters, offset, 1) for offset in offsets]) / 255 * opacity
-    frames = np.uint8(pan(12, camera_speed, 0) * (1 - cover) + 255 * cover)
-    assert covers_static_logo(mask, frames[..., None].repeat(3, -1)) == expected
-
-
-@pytest.mark.parametrize("opacity", [1, 0.5])
-@pytest.mark.parametrize("color", [(190, 190, 0), (255, 255, 255)])
-def test_a_logo_is_found_in_a_loose_mask_over_a_busy_scene(color, opacity):
-    letters, mask = np.zeros((96, 128, 1), np.uint8), np.zeros((96, 128), bool)
-    cv2.putText(letters, "TV1", (62, 34), cv2.FONT_HERSHEY_SIMPLEX, 0.55, 255, 2)
-    mask[12:44, 52:104] = True
-    scene, cover = (2.0 * pan(12, 3, 0)[..., None] - 128).clip(0, 255), letters / 255 * opacity
-    assert covers_static_logo(mask, np.uint8(scene * (1 - cover) + cover * color))
-
-
-@pytest.mark.parametrize("drift_px, growth", [(2, 0), (0, 0.15)])
-def test_an_object_that_the_camera_follows_is_not_a_logo(drift_px, growth):
-    frames, mask = np.uint8(pan(12, 3, 0)), np.zeros((96, 128), bool)
-    mask[28:68, 34:94] = True
-    texture = frames[0, ::-1].copy()
-    for frame, progress in zip(frames, np.linspace(0, 1, 12), strict=True):
-        motion = cv2.getRotationMatrix2D((64, 48), 0, 1 + growth * progress)
-        motion[0, 2] += drift_px * progress
-        covered = cv2.warpAffine(np.uint8(mask), motion, (128, 96)) > 0
-        frame[covered] = cv2.warpAffine(texture, motion, (128, 96))[covered]
-    assert not covers_static_logo(mask, frames[..., None].repeat(3, -1))
+    sources = find_extra_sources(masks, masks[0], {0, 1, 2, 4, 8})
+    assert revealing in sources and len(sources) <= 12

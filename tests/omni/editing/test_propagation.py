@@ -1,4 +1,4 @@
-"""Masks carried through the generated run of tests: a square moves by (3, 1) pixels a frame."""
+"""Mask propagation and refinement. In `plate_run`, a square moves by (3, 1) px per frame."""
 
 import cv2
 import numpy as np
@@ -15,12 +15,12 @@ from omni.tracking.pins import ControlPoints
 NAMES = [f"shot.{number}.png" for number in range(1001, 1009)]
 
 
-def iou(found, true):
-    return (found & true).sum() / (found | true).sum()
+def iou(predicted, truth):
+    return (predicted & truth).sum() / (predicted | truth).sum()
 
 
 @pytest.fixture(params=[pytest.param("sam2", marks=pytest.mark.slow), "flow alone"])
-def followed(request, plate_run):
+def mask_tracker(request, plate_run):
     if request.param == "sam2":
         request.getfixturevalue("sam2")
     yield
@@ -28,7 +28,7 @@ def followed(request, plate_run):
 
 
 @pytest.mark.usefixtures("followed")
-def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_path, monkeypatch):
+def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_path, monkeypatch):
     masks = [np.array(Image.open(plate_run.folder.parent / "masks" / name)) for name in NAMES]
     for t in (0, 7):
         write_labels(tmp_path / NAMES[t], 3 * masks[t])
@@ -36,12 +36,12 @@ def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_
     propagate_masks(plate_run.folder, out, tmp_path, unknown=255)
     assert sorted(path.name for path in out.iterdir()) == NAMES
     for t, name in enumerate(NAMES):
-        found = Image.open(out / name)
-        labels, true = np.array(found), masks[t] > 0
-        assert found.mode == "P" and found.getpalette()[9:12] == [128, 128, 0]
+        predicted = Image.open(out / name)
+        labels, truth = np.array(predicted), masks[t] > 0
+        assert predicted.mode == "P" and predicted.getpalette()[9:12] == [128, 128, 0]
         assert set(np.unique(labels)) <= {0, 3, 255} and (labels == 255).mean() < 0.15
         known = labels != 255
-        assert iou((labels == 3) & known, true & known) > (0.85 if t in (0, 7) else 0.75)
+        assert iou((labels == 3) & known, truth & known) > (0.85 if t in (0, 7) else 0.75)
     # The cached result is reused without the weights.
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "empty"))
     propagate_masks(plate_run.folder, tmp_path / "again", tmp_path, unknown=255)
@@ -49,17 +49,17 @@ def test_masks_follow_their_things_under_the_names_of_the_frames(plate_run, tmp_
         assert (tmp_path / "again" / name).read_bytes() == (out / name).read_bytes()
 
 
-@pytest.mark.parametrize("value, told", [(0, "are empty"), (1, "label everything alike")])
-def test_masks_that_label_nothing_are_refused(plate_run, tmp_path, value, told):
+@pytest.mark.parametrize("value, told", [(0, "are empty"), (1, "have no background")])
+def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
     write_labels(tmp_path / NAMES[0], np.full((96, 128), value, np.uint8))
-    with pytest.raises(OmniError, match=told):
+    with pytest.raises(OmniError, match=message):
         propagate_masks(plate_run.folder, tmp_path / "out", tmp_path / NAMES[0])
     with pytest.raises(OmniError, match="would overwrite the input"):
         propagate_masks(plate_run.folder, tmp_path, tmp_path / NAMES[0])
 
 
-class Lost:
-    """Flows that lead nowhere, as over a cut."""
+class UnreliableFlowGraph:
+    """Flow graph with zero confidence everywhere, as across a cut."""
 
     size, gaps, num_frames = (96, 128), (), 2
 
@@ -67,42 +67,42 @@ class Lost:
         return xy, np.zeros(len(xy), np.float32)
 
 
-def test_a_pin_leads_labels_on_where_flow_has_lost_them():
-    """A square that has moved, and changed its colour."""
+def test_pin_recovers_a_mask_that_flow_has_lost():
+    """The square both moves and changes color."""
     frames = np.random.default_rng(0).integers(0, 90, (2, 96, 128, 3), np.uint8)
     frames[0, 20:50, 10:40] += np.array([150, 0, 30], np.uint8)
     frames[1, 50:80, 80:110] += np.array([0, 140, 60], np.uint8)
     labels = np.zeros((96, 128), np.uint8)
     labels[20:50, 10:40] = 1
-    true = np.zeros((96, 128), bool)
-    true[50:80, 80:110] = True
+    truth = np.zeros((96, 128), bool)
+    truth[50:80, 80:110] = True
     path = np.array([[[25, 35], [95, 65]]], np.float32)
     for count in (0, 1):
         pinned = ControlPoints(path, path[:, [0, 0]], path[..., 0] > 0, 6.0)
-        some = ControlPoints(*(value[:count] for value in list(vars(pinned).values())[:3]), 6.0)
-        found = MaskPropagator({0: labels}, Lost(), some)
-        assert (iou(found.labels(1, frames[1]) > 0, true) > 0.9) == count
+        pins = ControlPoints(*(value[:count] for value in list(vars(pinned).values())[:3]), 6.0)
+        propagator = MaskPropagator({0: labels}, UnreliableFlowGraph(), pins)
+        assert (iou(propagator.labels(1, frames[1]) > 0, truth) > 0.9) == count
 
 
-def test_borders_are_drawn_to_the_edges_of_the_picture():
-    """Of a disc of which only a shifted, coarse shape is known."""
+def test_refinement_aligns_a_mask_with_image_edges():
+    """The initial mask is a shifted, blocky approximation of a disc."""
     y, x = np.mgrid[:120, :160]
     disc = (y - 60) ** 2 + (x - 80) ** 2 < 30**2
-    picture = np.where(disc[..., None], (180, 60, 40), (60, 110, 70)).astype(np.float32)
-    picture += np.random.default_rng(0).normal(0, 12, picture.shape)
+    image = np.where(disc[..., None], (180, 60, 40), (60, 110, 70)).astype(np.float32)
+    image += np.random.default_rng(0).normal(0, 12, image.shape)
     coarse = np.where((y // 12 - 4.5) ** 2 + (x // 12 - 7) ** 2 < 2.6**2, 2.0, -2.0)
     coarse = cv2.GaussianBlur(coarse, (0, 0), 6)
     assert iou(coarse > 0, disc) < 0.7
-    found = refine_logits(picture.clip(0, 255).astype(np.uint8), coarse.astype(np.float32)) > 0
-    assert iou(found, disc) > 0.87
+    predicted = refine_logits(image.clip(0, 255).astype(np.uint8), coarse.astype(np.float32)) > 0
+    assert iou(predicted, disc) > 0.87
 
 
-def test_soft_masks_hold_how_much_of_a_pixel_is_covered(monkeypatch):
+def test_matte_recovers_fractional_coverage(monkeypatch):
     pytest.importorskip("pymatting")
     monkeypatch.setattr("numba.config.DISABLE_JIT", True)  # it would compile for minutes
     y, x = np.mgrid[:250, :70]
     disc = ((y - 120) ** 2 + (x - 35) ** 2 < 20**2).astype(np.float32)
     covered = cv2.GaussianBlur(disc, (0, 0), 1)
-    picture = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
-    found = estimate_matte(picture.astype(np.uint8), covered > 0.5)
-    assert np.abs(found - covered).max() < 0.03
+    image = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
+    predicted = estimate_matte(image.astype(np.uint8), covered > 0.5)
+    assert np.abs(predicted - covered).max() < 0.03

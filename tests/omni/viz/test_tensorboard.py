@@ -1,4 +1,4 @@
-"""Everything is read from the real TensorBoard server, over HTTP."""
+"""TensorBoard logging, checked over HTTP against a real server."""
 
 import io
 import json
@@ -19,15 +19,17 @@ from tensorboard.backend.event_processing.plugin_event_accumulator import EventA
 
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
-from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block, table_markdown
+from omni.viz.summaries import format_summary_table
+from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tensorboard_server import serve_tensorboard
 
+REPORT = {"stages": {"fit": {"seconds": 1.23456, "peak_memory_mb": 3}}}
 SERVE = (
-    "import sys; from omni.viz.tensorboard_log import serve_tensorboard; serve(sys.argv[1], port=0)"
+    "import sys; from omni.viz.tensorboard_server import *; serve_tensorboard(sys.argv[1], port=0)"
 )
 
 
-def moving_square() -> np.ndarray:
+def make_moving_square() -> np.ndarray:
     frames = np.zeros((6, 40, 60, 3), np.uint8)
     for t, frame in enumerate(frames):
         frame[10:20, 5 * t : 5 * t + 10] = (255, 80, 0)
@@ -35,25 +37,25 @@ def moving_square() -> np.ndarray:
 
 
 def write_run(run: Path) -> None:
-    with TensorBoardWriter(run / "tensorboard") as board:
+    with TensorBoardWriter(run / "tensorboard") as writer:
         for step in range(10):
-            board.scalars({"loss/flow": 1 / (step + 1), "loss/total": step}, step)
+            writer.add_scalars({"loss/flow": 1 / (step + 1), "loss/total": step}, step)
         for step in range(15):
-            board.image("tracks/depth", np.full((30, 40, 3), step, np.uint8), step)
-        board.animation("tracks/animation", frames := moving_square(), len(frames), 9)
-        board.text("run/config", format_yaml_block(to_yaml(Config())))
-        board.text("run/summary", table_markdown({"error, px": 1.23456, "a|b": 3}), 9)
+            writer.add_image("tracks/depth", np.full((30, 40, 3), step, np.uint8), step)
+        writer.add_animation("tracks/animation", frames := make_moving_square(), len(frames), 9)
+        writer.add_text("run/config", format_yaml_block(to_yaml(Config())))
+        writer.add_text("run/summary", format_summary_table(REPORT), 9)
         vertices = np.random.default_rng(0).normal(size=(25_000, 3))
         vertices[0] = np.nan
-        board.points("tracks3d/points", vertices, np.zeros((25_000, 3), np.uint8), 9)
+        writer.add_point_cloud("tracks3d/points", vertices, np.zeros((25_000, 3), np.uint8), 9)
 
 
 def resume_run(run: Path) -> None:
-    with TensorBoardWriter(run / "tensorboard", purge_step=5) as board:
+    with TensorBoardWriter(run / "tensorboard", purge_step=5) as writer:
         for step in range(5, 8):
-            board.scalars({"loss/flow": -1.0, "loss/total": -1.0}, step)
-    with TensorBoardWriter(run / "tensorboard") as board:
-        board.scalars({"loss/flow": -2.0, "loss/total": -2.0}, 8)
+            writer.add_scalars({"loss/flow": -1.0, "loss/total": -1.0}, step)
+    with TensorBoardWriter(run / "tensorboard") as writer:
+        writer.add_scalars({"loss/flow": -2.0, "loss/total": -2.0}, 8)
 
 
 class Server:
@@ -71,16 +73,16 @@ class Server:
         return json.loads(self.get(path, **query)[0])
 
     def wait(self) -> None:
-        """Until every run and tag written has been read: the last one written is the mesh."""
+        """Wait until both runs show their mesh, which is written last."""
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
-            tags = self.json("plugin/mesh/tags") if self.up() else {}
+            tags = self.json("plugin/mesh/tags") if self.is_up() else {}
             if sum(bool(names) for names in tags.values()) == 2:
                 return
             time.sleep(0.1)
         raise AssertionError("TensorBoard did not show both runs within 30 s")
 
-    def up(self) -> bool:
+    def is_up(self) -> bool:
         try:
             return "scalars" in self.json("plugins_listing")
         except urllib.error.URLError:
@@ -108,10 +110,11 @@ def server(tmp_path_factory) -> Iterator[Server]:
         process.wait()
 
 
-RUN, RESUMED = "first/tensorboard", "second/tensorboard"
+RUN = "first/tensorboard"
+RESUMED = "second/tensorboard"
 
 
-def test_every_tab_lists_what_was_written(server):
+def test_every_dashboard_lists_its_tags(server):
     listing = server.json("plugins_listing")
     assert all(listing[tab]["enabled"] for tab in ("scalars", "images", "text", "mesh"))
     assert set(server.json("plugin/scalars/tags")[RUN]) == {"loss/flow", "loss/total"}
@@ -143,24 +146,24 @@ def test_resumed_run_has_one_curve_in_the_python_loader_too(tmp_path):
     assert [(row.step, row.tensor_proto.float_val[0]) for row in tensors] == EXPECTED
 
 
-def picture(server, tag: str, row: int) -> tuple[Image.Image, str, int]:
+def fetch_image(server, tag: str, row: int) -> tuple[Image.Image, str, int]:
     rows = server.json("plugin/images/images", run=RUN, tag=tag, sample=0)
     key = dict(urllib.parse.parse_qsl(rows[row]["query"]))
-    data, kind = server.get("plugin/images/individualImage", **key)
-    return Image.open(io.BytesIO(data)), kind, len(rows)
+    data, content_type = server.get("plugin/images/individualImage", **key)
+    return Image.open(io.BytesIO(data)), content_type, len(rows)
 
 
-def test_more_than_ten_pictures_of_a_tag_are_kept(server):
-    image, kind, count = picture(server, "tracks/depth", 3)
-    assert (kind, image.size, count) == ("image/png", (40, 30), 15)
+def test_more_than_ten_images_per_tag_are_served(server):
+    image, content_type, count = fetch_image(server, "tracks/depth", 3)
+    assert (content_type, image.size, count) == ("image/png", (40, 30), 15)
     assert (np.asarray(image) == 3).all()
 
 
-def test_animation_served_is_an_animation(server):
-    image, kind, _ = picture(server, "tracks/animation", 0)
-    assert kind == "image/png" and image.n_frames == 6
+def test_served_animation_has_all_frames(server):
+    image, content_type, _ = fetch_image(server, "tracks/animation", 0)
+    assert content_type == "image/png" and image.n_frames == 6
     image.seek(4)
-    np.testing.assert_array_equal(np.asarray(image.convert("RGB")), moving_square()[4])
+    np.testing.assert_array_equal(np.asarray(image.convert("RGB")), make_moving_square()[4])
 
 
 def test_config_and_summary_are_rendered_as_markdown(server):
@@ -169,10 +172,10 @@ def test_config_and_summary_are_rendered_as_markdown(server):
         return row["text"]
 
     assert "<code" in text("run/config") and "cycle_threshold: 1.5" in text("run/config")
-    assert "<td>1.235</td>" in text("run/summary") and "<td>a|b</td>" in text("run/summary")
+    assert "<td>1.2</td>" in text("run/summary") and "<td>fit</td>" in text("run/summary")
 
 
-def test_point_cloud_is_thinned_to_20000(server):
+def test_point_cloud_is_subsampled_to_20000_points(server):
     metadata = server.json("plugin/mesh/meshes", run=RUN, tag="tracks3d/points", sample=0)
     assert {tuple(row["data_shape"]) for row in metadata} == {(1, 20_000, 3)}
 

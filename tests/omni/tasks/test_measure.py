@@ -1,5 +1,7 @@
-"""Measurements of a run by command: its ground pans by (-2, -1) pixels a frame, and a square moves
-over it by (3, 1)."""
+"""The `omni measure` command.
+
+In `plate_run`, the background moves by (-2, -1) px per frame and a square by (3, 1).
+"""
 
 import json
 
@@ -16,83 +18,85 @@ from omni.pipeline.stages import track
 from omni.tasks.measure import measure_points
 from omni.tasks.strain import measure_strain
 
-pytestmark = pytest.mark.slow
-
-POINTS = ["--points", "0,35,55", "0,80,20", "--names", "thing", "ground"]
+POINTS = ["--points", "0,35,55", "0,80,20", "--names", "square", "ground"]
 
 
-def table(path):
+def read_table(path):
     return np.genfromtxt(path, delimiter=",", names=True, skip_header=1)
 
 
-def test_speeds_are_those_beside_the_ground_in_the_units_that_are_known(plate_run, tmp_path):
+def test_speeds_are_relative_to_the_background_and_calibrated(plate_run, tmp_path):
     out = tmp_path / "m.csv"
     command = ["measure", str(plate_run.folder), "-o", str(out), *POINTS, "--still", "camera"]
-    main([*command, "--distance", "thing,ground"])
-    found, facts = table(out), json.loads(out.read_text().splitlines()[0][2:])
-    assert facts["still"] == "camera" and facts["cutoff_unit"] == "cycles per frame"
-    assert found["frame"].tolist() == list(range(1001, 1009)) and np.isnan(found["seconds"]).all()
-    speed = found["thing_speed_px_per_frame"]
+    main([*command, "--distance", "square,ground"])
+    columns, metadata = read_table(out), json.loads(out.read_text().splitlines()[0][2:])
+    assert metadata["still"] == "camera" and metadata["cutoff_unit"] == "cycles per frame"
+    assert (
+        columns["frame"].tolist() == list(range(1001, 1009)) and np.isnan(columns["seconds"]).all()
+    )
+    speed = columns["square_speed_px_per_frame"]
     assert np.isnan(speed[[0, -1]]).all()
     np.testing.assert_allclose(speed[1:-1], np.hypot(5, 2), rtol=0.05)
-    assert np.nanmax(found["ground_displacement_px"]) < 0.5
-    assert found["ground_y_px"][0] == pytest.approx(SIZE[0] - 80, abs=0.1)
-    start = [found[f"thing_ground_distance{part}_px"][0] for part in ("", "_se")]
+    assert np.nanmax(columns["ground_displacement_px"]) < 0.5
+    assert columns["ground_y_px"][0] == pytest.approx(SIZE[0] - 80, abs=0.1)
+    start = [columns[f"square_ground_distance{part}_px"][0] for part in ("", "_se")]
     assert start[0] == pytest.approx(np.hypot(45, 35), abs=0.2) and 0 < start[1] < 1
     main([*command, "--scale", "0,80,10:0,80,110=50mm", "--fps", "100"])
-    found = table(out)
-    np.testing.assert_allclose(found["thing_speed_mm_per_s"][1:-1], 50 * np.hypot(5, 2), rtol=0.05)
-    assert found["seconds"][3] == pytest.approx(0.03)
+    columns = read_table(out)
+    np.testing.assert_allclose(
+        columns["square_speed_mm_per_s"][1:-1], 50 * np.hypot(5, 2), rtol=0.05
+    )
+    assert columns["seconds"][3] == pytest.approx(0.03)
 
 
 @pytest.mark.parametrize("name", ["m.png", "m.mp4", "m.parquet"])
-def test_measurements_are_drawn_or_written_by_the_extension(plate_run, tmp_path, name):
+def test_extension_selects_the_output_format(plate_run, tmp_path, name):
     points = [*POINTS[:4], "corner_se", "left_angle"]  # names that resemble parts of column names
     main(["measure", str(plate_run.folder), "-o", str(tmp_path / name), *points])
     assert (tmp_path / name).stat().st_size > 1000
 
 
-def test_ground_that_only_moves_is_not_strained(plate_run, tmp_path):
+def test_pure_translation_has_no_strain(plate_run, tmp_path):
     for name in ("s.npz", "s.csv", "s.####.exr", "s.####.png"):
         measure_strain(plate_run.folder, tmp_path / name, (0, 73, 60, 23), step=2, window=8)
-    with np.load(tmp_path / "s.npz", allow_pickle=False) as found:
-        assert found["xx"].shape == (8, *found["points"].shape[:2])
-        assert np.nanmedian(np.abs(found["xx"][3])) < 0.002
-        u, v = np.nanmedian(found["u"][3]), np.nanmedian(found["v"][3])
+    with np.load(tmp_path / "s.npz", allow_pickle=False) as maps:
+        assert maps["xx"].shape == (8, *maps["points"].shape[:2])
+        assert np.nanmedian(np.abs(maps["xx"][3])) < 0.002
+        u, v = np.nanmedian(maps["u"][3]), np.nanmedian(maps["v"][3])
         assert (u, v) == (pytest.approx(-6, abs=0.1), pytest.approx(3, abs=0.1))
-        rows = found["u"].size
-    assert len(table(tmp_path / "s.csv")) == rows
+        rows = maps["u"].size
+    assert len(read_table(tmp_path / "s.csv")) == rows
     assert len(list(tmp_path.glob("s.*.exr"))) == len(list(tmp_path.glob("s.*.png"))) == 8
 
 
-def test_smart_vectors_lead_over_one_two_and_four_frames(plate_run, tmp_path):
+def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
     written = export_maps(plate_run.folder, tmp_path / "v.####.exr", "smartvector")
     for t, gap, name in ((0, 4, "n"), (4, 4, "p"), (2, 2, "n"), (3, 1, "p")):
         source = oiio.ImageInput.open(str(written[t]))
-        names, picture = source.spec().channelnames, source.read_image("float")
+        names, image = source.spec().channelnames, source.read_image("float")
         layer = f"smartvector_f{gap:02d}_v01.{name}"
-        u, v = (picture[80:90, 10:30, names.index(f"{layer}_{axis}")] for axis in "uv")
+        u, v = (image[80:90, 10:30, names.index(f"{layer}_{axis}")] for axis in "uv")
         sign = 1 if name == "n" else -1
         np.testing.assert_allclose(
             (np.median(u), np.median(v)), (-2 * gap * sign, gap * sign), atol=0.2
         )
         empty = names.index("smartvector_f08_v01.n_u")
-        assert not picture[..., empty].any()  # there is no frame 8
+        assert not image[..., empty].any()  # there is no frame 8
 
 
 @pytest.mark.parametrize(
     ("options", "told"),
     [
         ([], "name points with --points"),
-        ([*POINTS, "--scale", "0,80,10:0,80,10=5mm"], "the scale has no length"),
+        ([*POINTS, "--scale", "0,80,10:0,80,10=5mm"], "--scale needs two different points"),
         ([*POINTS, "--scale", "5mm"], "are not t,y,x"),
-        ([*POINTS, "--axis", "0,80,10"], "cannot be understood: write it as 0,100,50:0,100,450"),
-        ([*POINTS, "--angle", "thing,ground"], "2 points, not 3"),
-        ([*POINTS, "--angle", "thing,thing,ground"], "names a point twice"),
+        ([*POINTS, "--axis", "0,80,10"], "--axis '0,80,10': use the format 0,100,50:0,100,450"),
+        ([*POINTS, "--angle", "square,ground"], "2 points, not 3"),
+        ([*POINTS, "--angle", "square,square,ground"], "names a point twice"),
         (POINTS[:-1], "1 names for 2 points"),
-        (["--strain", "--region", "100,0,90,90"], "does not lie in the picture"),
+        (["--strain", "--region", "100,0,90,90"], "extends outside the 128 x 96 frame"),
         ([*POINTS[:4], "a", "a"], "duplicate point name"),
-        ([*POINTS, "--scale", "0,8,1:0,8,9=1.2.3mm"], "cannot be understood"),
+        ([*POINTS, "--scale", "0,8,1:0,8,9=1.2.3mm"], "invalid --scale"),
         ([*POINTS, "--scale", "0,8,1:99,8,9=1mm"], "invalid frame 99"),
         ([*POINTS, "--fps", "0"], "invalid --fps"),
         ([*POINTS, "--fps", "30", "--cutoff", "13"], "invalid --cutoff 13"),
@@ -102,14 +106,14 @@ def test_smart_vectors_lead_over_one_two_and_four_frames(plate_run, tmp_path):
         (["--strain", "--region", "wide"], "is not X,Y,WIDTH,HEIGHT"),
     ],
 )
-def test_what_cannot_be_measured_is_told_in_a_sentence(plate_run, tmp_path, capsys, options, told):
+def test_invalid_options_exit_with_a_message(plate_run, tmp_path, capsys, options, message):
     with pytest.raises(SystemExit) as stop:
         main(["measure", str(plate_run.folder), "-o", str(tmp_path / "m.csv"), *options])
-    assert stop.value.code == 2 and told in capsys.readouterr().err
+    assert stop.value.code == 2 and message in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
 
-def test_another_extension_is_refused(plate_run, tmp_path):
+def test_unsupported_extension_is_rejected(plate_run, tmp_path):
     with pytest.raises(OmniError, match=r"\.mp4, \.gif"):
         measure_strain(plate_run.folder, tmp_path / "s.txt")
 
@@ -121,6 +125,7 @@ def test_the_api_rejects_invalid_options(plate_run, tmp_path):
         measure_points(plate_run.folder, tmp_path / "m.png", [[0, 9, 9]], frequencies=["a"])
 
 
+@pytest.mark.slow
 def test_speed_is_constant_across_a_missing_file(tmp_path):
     noise = np.random.default_rng(0).integers(0, 256, (16, 24, 3), np.uint8)
     surface = cv2.resize(noise, (96, 64), interpolation=cv2.INTER_CUBIC)
@@ -129,5 +134,7 @@ def test_speed_is_constant_across_a_missing_file(tmp_path):
         cv2.imwrite(str(tmp_path / f"frames/{t:04d}.png"), surface[:, 2 * t : 2 * t + 64])
     track(tmp_path / "frames", tmp_path / "run", "draft")
     measure_points(tmp_path / "run", tmp_path / "m.csv", [[0, 32, 40]], ["a"], cutoff=0.2)
-    np.testing.assert_allclose(table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07)
+    np.testing.assert_allclose(
+        read_table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07
+    )
     assert '"filter": "none", "cutoff": 0.0' in (tmp_path / "m.csv").read_text()  # too few frames
