@@ -1,7 +1,7 @@
-"""Labelled frames of DeepLabCut: read from its projects, and written to them.
+"""Read and write the labeled frames of a DeepLabCut project.
 
-A project keeps them as `labeled-data/VIDEO/CollectedData_SCORER.csv`, with the pictures beside it.
-The centres of its pixels are whole numbers.
+A project stores labels in `labeled-data/VIDEO/CollectedData_SCORER.csv`, next to the images.
+DeepLabCut places pixel centers at integer coordinates, 0.5 px less than omni's.
 """
 
 import csv
@@ -11,28 +11,32 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
+from pydantic import TypeAdapter, ValidationError
 
 from omni.errors import OmniError
 from omni.io.images.encoding import write_png
 from omni.io.images.reading import read_image
 from omni.runtime.files import atomic_path, file_crc32, make_folder, read_json, write_atomic
 
-__all__ = ["read_best_labeled_frame", "check_labels_unedited", "write_labeled_frames"]
+__all__ = ["check_labels_unedited", "read_best_labeled_frame", "write_labeled_frames"]
 
 _CHECKSUM_FILE = ".omni-checksums.json"
 
 
 def check_labels_unedited(project: Path, video: str) -> None:
-    """Check that any label tables that `write_labeled_frames` would replace are its own, unchanged.
+    """Check that `write_labeled_frames` would replace only unmodified tables that omni wrote.
 
     Raises:
         OmniError: A table was created or edited by another program.
     """
     folder = project / "labeled-data" / video
-    checksums = read_json(folder / _CHECKSUM_FILE)
+    try:
+        checksums = TypeAdapter(list[int]).validate_python(read_json(folder / _CHECKSUM_FILE))
+    except ValidationError:
+        checksums = []
     for suffix in (".csv", ".h5"):
-        path = folder / f"CollectedData_{_scorer(project)}{suffix}"
-        if path.is_file() and not (isinstance(checksums, list) and file_crc32(path) in checksums):
+        path = folder / f"CollectedData_{_read_scorer(project)}{suffix}"
+        if path.is_file() and (file_crc32(path) not in checksums):
             raise OmniError(
                 f"{path} holds labels that omni did not write: move them, or choose another "
                 "project with -o"
@@ -42,35 +46,37 @@ def check_labels_unedited(project: Path, video: str) -> None:
 def write_labeled_frames(
     project: Path,
     video: str,
-    pictures: Mapping[int, np.ndarray],
+    images: Mapping[int, np.ndarray],
     names: Sequence[str],
     xy: np.ndarray,
 ) -> Path:
-    """Write labelled frames of one video.
+    """Write labeled frames of one video into a DeepLabCut project.
 
     Args:
-        project: of DeepLabCut, whose scorer is taken over; another folder is given the same files.
-        video: its name.
-        pictures: by frame: F of (H, W, 3) uint8.
-        names: N body parts.
-        xy: (F, N, 2) raster pixels, NaN where hidden.
+        project: Project folder. The scorer name comes from its `config.yaml`, if there is one.
+        video: Name of the video's folder in `labeled-data`.
+        images: F uint8 RGB images (H, W, 3), keyed by frame index.
+        names: Names of the N body parts.
+        xy: (F, N, 2) positions in pixels, NaN where not visible.
 
     Returns:
-        the folder of the video.
+        The folder that contains the images and label tables.
 
     Raises:
-        OmniError: pandas or pytables is missing, or it cannot be written.
+        OmniError: pandas or PyTables is not installed, or a file cannot be written.
     """
     try:
         import pandas as pd
         import tables  # noqa: F401 - pandas needs it to write .h5
     except ImportError:
-        raise OmniError('labels need pandas: pip install "omni-motion[science]"') from None
-    scorer, folder, rows = _scorer(project), project / "labeled-data" / video, []
+        raise OmniError(
+            'writing DeepLabCut labels needs pandas: pip install "omni-motion[science]"'
+        ) from None
+    scorer, folder, rows = _read_scorer(project), project / "labeled-data" / video, []
     make_folder(folder)
-    for t, picture in pictures.items():
-        name = f"img{t:0{max(4, len(str(max(pictures))))}d}.png"
-        write_png(folder / name, picture)
+    for t, image in images.items():
+        name = f"img{t:0{max(4, len(str(max(images))))}d}.png"
+        write_png(folder / name, image)
         rows.append(("labeled-data", video, name))
     levels = [[scorer], list(names), ["x", "y"]]
     columns = pd.MultiIndex.from_product(levels, names=["scorer", "bodyparts", "coords"])
@@ -86,43 +92,49 @@ def write_labeled_frames(
     return folder
 
 
-def _scorer(project: Path) -> str:
-    """The scorer of a project; `omni` where it has no settings."""
+def _read_scorer(project: Path) -> str:
+    """Read the project's scorer (annotator) name, which defaults to `omni`."""
     config = project / "config.yaml"
     if not config.is_file():
         return "omni"
-    found = re.search(r"^scorer:\s*['\"]?([\w .-]+?)['\"]?\s*$", config.read_text("utf-8"), re.M)
-    return found[1] if found else "omni"
+    match = re.search(r"^scorer:\s*['\"]?([\w .-]+?)['\"]?\s*$", config.read_text("utf-8"), re.M)
+    return match[1] if match else "omni"
 
 
 def read_best_labeled_frame(project: Path) -> tuple[tuple[str, ...], np.ndarray, np.ndarray]:
-    """The labelled frame that shows most body parts.
+    """Read the frame of a project that has the most labeled body parts.
 
     Returns:
-        names of the N that it shows, their positions (N, 2) in raster pixels, and the picture
-        (H, W, 3) uint8.
+        The names of the N labeled body parts, their (N, 2) positions in pixels, and the (H, W, 3)
+        image.
 
     Raises:
-        OmniError: there are no labels, or those of several animals.
+        OmniError: The project has no labels, or is a multi-animal project.
     """
     best: tuple[int, Path, list[str], np.ndarray] | None = None
     for path in sorted(project.glob("labeled-data/*/CollectedData_*.csv")):
         with open(path, newline="", encoding="utf-8") as file:
             rows = list(csv.reader(file))
-        head = {row[0]: row for row in rows[:4] if row}
-        if "individuals" in head or not {"bodyparts", "coords"} <= head.keys():
-            raise OmniError(f"{path} is no table of labels of a project with one animal")
-        start = head["coords"].index("x")
+        header = {row[0]: row for row in rows[:4] if row}
+        if "individuals" in header or not {"bodyparts", "coords"} <= header.keys():
+            raise OmniError(
+                f"{path} is not a single-animal DeepLabCut label table: use a project with one "
+                "animal"
+            )
+        first_column = header["coords"].index("x")
         for row in rows[3:]:
-            values = [float(value) if value else np.nan for value in row[start:]]
+            values = [float(value) if value else np.nan for value in row[first_column:]]
             xy = np.array(values).reshape(-1, 2) + 0.5
-            known = int(np.isfinite(xy).all(1).sum())
-            if best is None or known > best[0]:
-                picture = path.parent / Path(row[start - 1]).name
-                best = known, picture, head["bodyparts"][start::2], xy
+            num_labeled = int(np.isfinite(xy).all(1).sum())
+            if best is None or num_labeled > best[0]:
+                image_path = path.parent / Path(row[first_column - 1]).name
+                best = num_labeled, image_path, header["bodyparts"][first_column::2], xy
     if best is None:
-        raise OmniError(f"{project} has no labels: labeled-data/VIDEO/CollectedData_SCORER.csv")
+        raise OmniError(
+            f"{project} has no labels: expected labeled-data/VIDEO/CollectedData_SCORER.csv; "
+            "label a frame in DeepLabCut first"
+        )
     _, path, names, xy = best
-    shown = np.isfinite(xy).all(1)
-    kept = tuple(names[row] for row in np.flatnonzero(shown))
-    return kept, xy[shown], read_image(path)
+    labeled = np.isfinite(xy).all(1)
+    labeled_names = tuple(names[row] for row in np.flatnonzero(labeled))
+    return labeled_names, xy[labeled], read_image(path)

@@ -13,28 +13,32 @@ __all__ = ["check_exr_pattern", "write_maps"]
 
 
 def check_exr_pattern(pattern: Path) -> None:
-    """Raise where a name is not one of EXR files that `write_maps` could write.
+    """Check that a path is a valid output pattern for `write_maps`.
 
     Raises:
-        OmniError: it has another extension, or no place for the number.
+        OmniError: The extension is not `.exr`, or the name has no frame number placeholder.
     """
     if format_frame_path(pattern, 0) == pattern or pattern.suffix.lower() != ".exr":
-        raise OmniError(f"{pattern} must name an EXR for each frame: write it as NAME.####.exr")
+        raise OmniError(f"output {pattern} is not an EXR sequence pattern: use NAME.####.exr")
 
 
 def write_maps(
     pattern: Path, numbers: np.ndarray, maps: Iterator[dict[str, np.ndarray]], half: bool = False
 ) -> list[Path]:
-    """One EXR for each frame, each written whole.
+    """Write one EXR file per frame, each atomically.
 
     Args:
-        pattern: such as `st.%04d.exr` or `st.####.exr`.
-        numbers: (T,) of the frames.
-        maps: channels (H, W) by name, for each frame.
-        half: 16 instead of 32 bits: too few for places in large pictures, enough for motion.
+        pattern: Output pattern, such as `st.%04d.exr` or `st.####.exr`.
+        numbers: (T,) frame numbers for the file names.
+        maps: For each frame, (H, W) arrays keyed by channel name.
+        half: Store 16-bit floats. These are precise enough for motion vectors, but not for absolute
+            positions in large frames.
+
+    Returns:
+        The paths of the written files.
 
     Raises:
-        OmniError: the pattern has no place for the number, or a file cannot be written.
+        OmniError: The pattern is invalid, or a file cannot be written.
     """
     check_exr_pattern(pattern)
     written = []

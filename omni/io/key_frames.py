@@ -12,7 +12,7 @@ __all__ = ["read_key_frame"]
 
 
 def read_key_frame(path: Path, source: VideoSource) -> np.ndarray:
-    """Read a paint layer or an edited frame, ready for `VideoSource.store`.
+    """Read a paint layer or an edited frame, ready for `VideoSource.to_native`.
 
     An image without color metadata is assumed to be in the video's color space already.
 
@@ -20,7 +20,7 @@ def read_key_frame(path: Path, source: VideoSource) -> np.ndarray:
         (H, W, 3) RGB, or (H, W, 4) with straight alpha; uint8, uint16 or float32.
 
     Raises:
-        OmniError: the file cannot be decoded.
+        OmniError: The file cannot be decoded.
     """
     image, profile = read_layer(path), read_profile(path)
     if profile is None:
@@ -29,9 +29,9 @@ def read_key_frame(path: Path, source: VideoSource) -> np.ndarray:
     is_linear = source.levels is not None and source.levels.linear
     if same_type and (is_linear or image.dtype == np.float32):
         return image  # compositors keep the plate's working space, whatever the header says
-    target = SRGB  # also for linear video, since `store` decodes sRGB
-    if not is_linear and (facts := source.media.facts):
-        target = parse_cicp(facts.properties.primaries, facts.properties.transfer)
+    target = SRGB  # also for linear video, since `to_native` decodes sRGB
+    if not is_linear and (info := source.media.info):
+        target = parse_cicp(info.properties.primaries, info.properties.transfer)
     elif not is_linear and (first := source.files[0]):
         target = read_profile(first) or SRGB
     image[..., :3] = profile.convert(image[..., :3], target)

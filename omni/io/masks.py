@@ -1,4 +1,4 @@
-"""Object masks of a video: which file belongs to which frame, and what its values mean."""
+"""Read object masks, match them to the frames of a video, and convert them to labels."""
 
 import io
 import logging
@@ -18,79 +18,81 @@ from omni.io.images.reading import (
     list_images,
     read_mask,
 )
-from omni.io.images.stacks import read_animation, tiff_shape
+from omni.io.images.stacks import read_animation, read_tiff_shape
 from omni.io.video.source import VideoSource, check_size, open_video
 from omni.runtime.files import make_write_error, write_atomic
 from omni.runtime.memory import require_memory
 
-__all__ = ["match_files_to_frames", "load_masks", "write_labels"]
+__all__ = ["load_masks", "match_files_to_frames", "write_labels"]
 
-_MOST = 254
-"""Most objects: 0 is the background, 255 unknown."""
-_SOFT = 128
-"""Least largest value of a mask with soft edges: labels are small numbers."""
-_LOSSY, _RIPPLE = {".jpg", ".jpeg", ".webp", ".avif"}, 0.1
-"""Formats that change even areas, and by which share of the largest value."""
-_ANIMATED = {".avif", ".png", ".webp"}
-_LOSSLESS_STACKS = {".npy", ".npz", ".png", ".tif", ".tiff"}
+_MAX_OBJECTS = 254
+"""Label 0 is reserved for the background and 255 for unknown pixels."""
+_MIN_BINARY_FOREGROUND_LEVEL = 128
+"""Gray masks whose maximum is below this level hold object labels, not a binary mask."""
+_LOSSY_SUFFIXES = {".jpg", ".jpeg", ".webp", ".avif"}
+_COMPRESSION_ERROR_FRACTION = 0.1
+"""Error that lossy compression causes in uniform areas, as a fraction of the maximum value."""
+_ANIMATED_SUFFIXES = {".avif", ".png", ".webp"}
+_LOSSLESS_STACK_SUFFIXES = {".npy", ".npz", ".png", ".tif", ".tiff"}
 
 _log = logging.getLogger(__name__)
 
 
 def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
-    """Object masks of some or all frames.
+    """Load object masks for some or all frames of a video.
 
-    A mask belongs to the frame of the same file name, else of the same number; of a video file see
-    `_counted`. Where that leaves some out although there are as many masks as frames (which count
-    by letters), they belong to the frames in order; a single mask without a number belongs to the
-    first selected one.
+    Masks are matched to frames by file name, then by frame number. If that fails and there are as
+    many masks as frames, they are matched in order. A single mask without a number belongs to the
+    first selected frame.
 
-    Indexed images are labels, 255 unknown; grey ones are labels, too, unless they hold one value
-    beside 0 apart from soft edges and the traces of compression.
+    Palette images hold labels, with 255 for unknown. So do gray images, unless they have only one
+    foreground value apart from soft edges and compression artifacts; that object gets label 1.
 
     Args:
-        path: folder of masks, one mask, or a video or stack of them with one for each frame.
-        source: the video they belong to.
+        path: A folder of masks, a single mask, or a video or stack with one mask per frame.
+        source: Video that the masks annotate.
 
     Returns:
-        selected index to (H, W) uint8 labels, 0 background, at the size of the video.
+        (H, W) uint8 labels, 0 for the background, keyed by index among the selected frames.
 
     Raises:
-        OmniError: no such path, unreadable, another size than the video, two masks of one frame, no
-            frame fits, or a video of masks is shorter or longer.
+        OmniError: The path is missing or unreadable, the size or length differs from the video's,
+            two masks match the same frame, or no mask matches a selected frame.
     """
     path = Path(path)
     if path.is_dir():
         files = list_images(path)
     elif not path.is_file():
         raise OmniError(f"{path} does not exist: give a mask or a folder of masks")
-    elif _is_film(path):
-        lossy = path.suffix.lower() not in _LOSSLESS_STACKS
-        return _as_labels(path, _filmed(path, source), _RIPPLE * lossy)
+    elif _has_multiple_frames(path):
+        lossy = path.suffix.lower() not in _LOSSLESS_STACK_SUFFIXES
+        return _convert_to_labels(
+            path, _read_mask_video(path, source), _COMPRESSION_ERROR_FRACTION * lossy
+        )
     else:
         files = [path]
-    chosen = _chosen(path, files, source)
+    files_by_index = _select_mask_files(path, files, source)
     height, width = source.size
-    needed = 3 * len(chosen) * height * width  # as read, and as labels
-    require_memory(needed, f"reading the masks in {path}", "give masks of fewer frames")
+    required_bytes = 3 * len(files_by_index) * height * width  # up to 2 bytes decoded, 1 as labels
+    require_memory(required_bytes, f"reading the masks in {path}", "give masks of fewer frames")
     raw = {}
-    for index, file in chosen.items():
+    for index, file in files_by_index.items():
         raw[index] = read_mask(file)
         check_size(f"mask {file}", raw[index][0].shape, source.size)
-    lossy = any(file.suffix.lower() in _LOSSY for file in chosen.values())
-    return _as_labels(path, raw, _RIPPLE * lossy)
+    lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files_by_index.values())
+    return _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION * lossy)
 
 
 def write_labels(path: Path, labels: np.ndarray) -> None:
-    """Write labels (H, W) uint8 as an indexed PNG with the colours of PASCAL VOC and DAVIS.
+    """Write (H, W) uint8 labels as an indexed PNG with the palette of PASCAL VOC and DAVIS.
 
     Raises:
-        OmniError: it cannot be written.
+        OmniError: The file cannot be written.
     """
     index = np.arange(256)[:, None]
-    bits = sum(((index >> (3 * k + np.arange(3))) & 1) << (7 - k) for k in range(8))
+    palette = sum(((index >> (3 * k + np.arange(3))) & 1) << (7 - k) for k in range(8))
     image, buffer = Image.fromarray(labels), io.BytesIO()
-    image.putpalette(np.asarray(bits, np.uint8).tobytes())
+    image.putpalette(np.asarray(palette, np.uint8).tobytes())
     image.save(buffer, "PNG")
     try:
         write_atomic(path, buffer.getvalue())
@@ -98,154 +100,180 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
         raise make_write_error(path, error) from None
 
 
-def _is_film(path: Path) -> bool:
-    """Whether a file holds masks of many frames."""
+def _has_multiple_frames(path: Path) -> bool:
+    """Return whether a file is a video, an animation or a stack rather than a single image."""
     suffix = path.suffix.lower()
-    if suffix in _ANIMATED:
+    if suffix in _ANIMATED_SUFFIXES:
         return count_frames(path) > 1
-    return suffix not in IMAGE_SUFFIXES or (suffix in (".tif", ".tiff") and tiff_shape(path)[0] > 1)
+    return suffix not in IMAGE_SUFFIXES or (
+        suffix in (".tif", ".tiff") and read_tiff_shape(path)[0] > 1
+    )
 
 
-def _filmed(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
+def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
-    film, source = open_video(path), source.with_all_frames()
+    mask_video, source = open_video(path), source.with_all_frames()
     positions = range(len(source.media))
-    if len(film) != len(positions):
+    if len(mask_video) != len(positions):
         positions = source.frames
-    if len(film) != len(positions):
+    if len(mask_video) != len(positions):
         raise OmniError(
-            f"{path} holds {len(film)} masks, {source.path} has {len(positions)} frames: give one "
-            "for each frame"
+            f"{path} holds {len(mask_video)} masks, but {source.path} has {len(positions)} "
+            "frames: give one mask per frame"
         )
-    check_size(f"{path}: a mask", film.size, source.size)
-    if path.suffix.lower() in _ANIMATED:
-        frames = read_animation(path, film.frames, alpha=True)
+    check_size(f"{path}: a mask", mask_video.size, source.size)
+    if path.suffix.lower() in _ANIMATED_SUFFIXES:
+        frames = read_animation(path, mask_video.frames, alpha=True)
     else:
-        frames = film.native_rgba_frames() if film.has_alpha else film.native_frames()
-    if film.levels is None:  # 10-bit mattes share the scale of binarized alpha
+        frames = (
+            mask_video.native_rgba_frames() if mask_video.has_alpha else mask_video.native_frames()
+        )
+    if mask_video.levels is None:  # 10-bit mattes share the scale of binarized alpha
         frames = map(reduce_to_8bit, frames)
-    found = {}
+    masks = {}
     for position, frame in zip(positions, frames, strict=True):
         if position in source.frames:
             values = extract_mask(frame, path)
             if values.dtype == np.float32:  # arrays of other integer types
                 values = np.rint(values.clip(0, 65535)).astype(np.uint16)
-            found[source.frames.index(position)] = values, False
-    return found
+            masks[source.frames.index(position)] = values, False
+    return masks
 
 
-def _chosen(path: Path, files: list[Path], source: VideoSource) -> dict[int, Path]:
-    """The mask of each selected frame that has one."""
-    chosen: dict[int, Path] = {}
-    for file, position in zip(files, _positions(files, source), strict=True):
+def _select_mask_files(path: Path, files: list[Path], source: VideoSource) -> dict[int, Path]:
+    """Map the index of each selected frame that has a mask to its mask file."""
+    files_by_index: dict[int, Path] = {}
+    for file, position in zip(files, _match_positions(files, source), strict=True):
         if position not in source.frames:
             continue
         index = source.frames.index(position)
-        if index in chosen:
+        if index in files_by_index:
             raise OmniError(
-                f"masks {chosen[index].name} and {file.name} in {path} both belong to frame "
+                f"masks {files_by_index[index].name} and {file.name} in {path} both belong to frame "
                 f"{source.timeline.numbers[index]:g}: give one label image for each frame"
             )
-        chosen[index] = file
-    if not chosen:
+        files_by_index[index] = file
+    if not files_by_index:
         raise OmniError(
             f"no mask in {path} belongs to a selected frame of {source.path}: name each mask like "
             "its frame (or by its frame number)"
         )
-    return chosen
+    return files_by_index
 
 
 def match_files_to_frames(files: list[Path], source: VideoSource) -> list[int]:
-    """Selected index of the frame that each picture belongs to, as `load_masks` finds it.
+    """Return each image's index among the selected frames, by the rules of `load_masks`.
 
     Raises:
-        OmniError: the name of one tells no selected frame.
+        OmniError: A file name does not match any selected frame.
     """
-    found = _positions(files, source)
-    for file, position in zip(files, found, strict=True):
+    positions = _match_positions(files, source)
+    for file, position in zip(files, positions, strict=True):
         if position not in source.frames:
             raise OmniError(
-                f"{file.name} names no frame of {source.path} that is read: call it as its frame"
+                f"{file.name} does not match any selected frame of {source.path}: rename it to "
+                "the file name or number of its frame"
             )
-    return [source.frames.index(position) for position in found]
+    return [source.frames.index(position) for position in positions]
 
 
-def _positions(files: list[Path], source: VideoSource) -> list[int]:
-    """Position in the footage that each mask belongs to, -1 where there is none."""
-    footage, stems = source.media, [file.stem for file in files]
-    frame_stems = [file.stem for file in footage.files] if footage.is_sequence else []
+def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
+    """Return the zero-based position of each file's frame in the whole video, or -1 if none."""
+    media, stems = source.media, [file.stem for file in files]
+    frame_stems = [file.stem for file in media.files] if media.is_sequence else []
     by_name = {stem: position for position, stem in enumerate(frame_stems)}
     numbers = parse_frame_numbers(stems)
-    found = [by_name.get(stem, -1) for stem in stems]
-    if numbers is not None and -1 in found:
-        counted = _counted(files, numbers, source)
-        by_number = {number: position for position, number in enumerate(counted.tolist())}
-        pairs = zip(found, numbers, strict=True)
-        found = [by_number.get(number, -1) if at < 0 else at for at, number in pairs]
-    if -1 in found and len(files) >= len(footage):
-        if footage.is_cut:  # only the whole file tells whether there are as many masks as frames
-            return _positions(files, source.with_all_frames())
-        if len(files) == len(footage) and not by_name.keys() & set(stems):
+    positions = [by_name.get(stem, -1) for stem in stems]
+    if numbers is not None and -1 in positions:
+        frame_numbers = _infer_frame_numbering(files, numbers, source)
+        by_number = {number: position for position, number in enumerate(frame_numbers.tolist())}
+        pairs = zip(positions, numbers, strict=True)
+        positions = [
+            by_number.get(number, -1) if position < 0 else position for position, number in pairs
+        ]
+    if -1 in positions and len(files) >= len(media):
+        if media.is_partial:  # comparing the counts requires the full length
+            return _match_positions(files, source.with_all_frames())
+        if len(files) == len(media) and not by_name.keys() & set(stems):
             return list(range(len(files)))
-    if found == [-1] and numbers is None:
+    if positions == [-1] and numbers is None:
         return [source.frames[0]]
-    return found
+    return positions
 
 
-def _counted(files: list[Path], numbers: list[int], source: VideoSource) -> np.ndarray:
-    """The numbers (T,) by which pictures call the frames of the footage.
+def _infer_frame_numbering(
+    files: list[Path], numbers: list[int], source: VideoSource
+) -> np.ndarray:
+    """Infer the (T,) numbers by which the image files refer to the frames of the video.
 
-    The frames of a video file have no names. OpenCV counts from 0 those that it decodes; FFmpeg
-    from 1, and repeats one where the recording has lost another. It is FFmpeg's count where no
-    picture is 0, and one is the first or the last. Where that is a guess, it is told.
+    For a video file, these depend on the program that extracted the frames. OpenCV counts decoded
+    frames from 0. FFmpeg counts from 1 and fills in dropped frames. FFmpeg's numbering is assumed
+    if no image is numbered 0 and one has FFmpeg's first or last number. Guesses are logged.
     """
-    footage, timeline = source.media, source.media.timeline
-    if footage.is_sequence:
+    media, timeline = source.media, source.media.timeline
+    if media.is_sequence:
         return timeline.numbers
-    last = set() if footage.is_cut else {len(footage), timeline.numbers[-1] + 1}
-    first = int(0 not in numbers and not ({1} | last).isdisjoint(numbers))
+    last_numbers = set() if media.is_partial else {len(media), timeline.numbers[-1] + 1}
+    first = int(0 not in numbers and not ({1} | last_numbers).isdisjoint(numbers))
     if 0 not in numbers:
         program = "FFmpeg" if first else "OpenCV"
-        given = files[0].name, numbers[0], source.path.name, first, program
-        _log.info("%s is taken for frame %d of %s counted from %d, as %s does", *given)
-    is_decoded = max(numbers) < len(footage) + first
-    return (timeline.positions if is_decoded else timeline.numbers) + first
+        details = files[0].name, numbers[0], source.path.name, first, program
+        _log.info("assuming %s is frame %d of %s, counted from %d, as %s does", *details)
+    counts_decoded_frames = max(numbers) < len(media) + first
+    return (timeline.positions if counts_decoded_frames else timeline.numbers) + first
 
 
-def _as_labels(
-    path: Path, masks: dict[int, tuple[np.ndarray, bool]], ripple: float
+def _convert_to_labels(
+    path: Path, masks: dict[int, tuple[np.ndarray, bool]], tolerance: float
 ) -> dict[int, np.ndarray]:
-    """Masks as labels, decided over all of them: one of them may lack the object."""
-    grey = [mask for mask, indexed in masks.values() if not indexed]
-    if grey and (top := max(int(mask.max()) for mask in grey)) and _is_binary(grey, top, ripple):
-        half = top / 2
+    """Convert masks to uint8 labels, interpreting them jointly because some may be empty.
+
+    Args:
+        path: Source of the masks, for messages.
+        masks: (H, W) values and whether they are palette indices, keyed by frame index.
+        tolerance: Expected compression error, as a fraction of the maximum value.
+    """
+    gray = [mask for mask, indexed in masks.values() if not indexed]
+    if (
+        gray
+        and (max_value := max(int(mask.max()) for mask in gray))
+        and _is_binary(gray, max_value, tolerance)
+    ):
+        threshold = max_value / 2
         return {
-            index: mask if indexed else (mask > half).astype(np.uint8)
+            index: mask if indexed else (mask > threshold).astype(np.uint8)
             for index, (mask, indexed) in masks.items()
         }
     values = sorted(set().union(*(np.unique(mask).tolist() for mask, _ in masks.values())) | {0})
     if values[-1] <= 255:
         return {index: mask.astype(np.uint8) for index, (mask, _) in masks.items()}
-    if len(values) > _MOST + 1:
-        raise OmniError(f"{path} holds {len(values) - 1} labels: give at most {_MOST}")
+    if len(values) > _MAX_OBJECTS + 1:
+        raise OmniError(f"{path} holds {len(values) - 1} labels: give at most {_MAX_OBJECTS}")
     _log.info(
-        "labels of %s are numbered anew: %s become 1 to %d", path, values[1:], len(values) - 1
+        "renumbering the labels of %s to fit 8 bits: %s become 1 to %d",
+        path,
+        values[1:],
+        len(values) - 1,
     )
     table = np.zeros(values[-1] + 1, np.uint8)
     table[values] = range(len(values))
     return {index: table[mask] for index, (mask, _) in masks.items()}
 
 
-def _is_binary(masks: list[np.ndarray], top: int, ripple: float) -> bool:
-    """Whether grey masks show one object, by the values of their even areas.
+def _is_binary(masks: list[np.ndarray], max_value: int, tolerance: float) -> bool:
+    """Return whether all uniform areas of gray masks are close to either 0 or `max_value`.
 
-    The pixels of a soft edge, and those that compression has changed, differ from their neighbours.
+    Considering only uniform areas ignores soft edges and compression artifacts.
     """
-    if top < _SOFT:
+    if max_value < _MIN_BINARY_FOREGROUND_LEVEL:
         return False
-    low, high, box = ripple * top, (1 - ripple) * top, np.ones((5, 5), np.uint8)
+    low, high, kernel = (
+        tolerance * max_value,
+        (1 - tolerance) * max_value,
+        np.ones((5, 5), np.uint8),
+    )
     for mask in masks:
-        even = cv2.dilate(mask, box) == cv2.erode(mask, box)
-        if (even & (mask > low) & (mask < high)).any():
+        uniform = cv2.dilate(mask, kernel) == cv2.erode(mask, kernel)
+        if (uniform & (mask > low) & (mask < high)).any():
             return False
     return True

@@ -1,4 +1,4 @@
-"""Columns of numbers in files for spreadsheets and data frames."""
+"""Write numeric tables as CSV or Parquet files."""
 
 import csv
 import json
@@ -14,30 +14,30 @@ from omni.runtime.files import atomic_path, make_folder, make_write_error
 __all__ = ["TABLE_SUFFIXES", "write_table"]
 
 TABLE_SUFFIXES = (".csv", ".parquet")
-"""Extensions that `write_table` knows."""
+"""File extensions that `write_table` supports."""
 
 
-def write_table(path: Path, columns: Mapping[str, np.ndarray], facts: Mapping[str, Any]) -> None:
-    """Write columns of one length, and what they mean; NaN is an empty cell.
+def write_table(path: Path, columns: Mapping[str, np.ndarray], metadata: Mapping[str, Any]) -> None:
+    """Write a table and its metadata atomically.
 
     Args:
-        path: `.csv`, whose first line is a comment with the facts as JSON; or `.parquet`, which has
-            them in its metadata under `omni`.
-        columns: by name.
-        facts: plain values.
+        path: Output file. A `.csv` file has the metadata as a JSON comment in its first line; a
+            `.parquet` file has it in the schema metadata under `omni`.
+        columns: One-dimensional arrays of equal length, keyed by name. NaN is an empty CSV cell.
+        metadata: JSON-serializable description of the table, such as its units.
 
     Raises:
-        OmniError: a library is missing, or it cannot be written.
+        OmniError: Parquet is requested without pyarrow, or the file cannot be written.
     """
     make_folder(path.parent)
-    text = json.dumps(dict(facts))
+    metadata_json = json.dumps(dict(metadata))
     try:
         with atomic_path(path) as temporary:
             if path.suffix.lower() == ".parquet":
-                _write_parquet(temporary, columns, text)
+                _write_parquet(temporary, columns, metadata_json)
                 return
             with open(temporary, "w", encoding="utf-8", newline="") as file:
-                file.write(f"# {text}\n")
+                file.write(f"# {metadata_json}\n")
                 writer = csv.writer(file)
                 writer.writerow(columns)
                 values = (column.tolist() for column in columns.values())
@@ -47,11 +47,11 @@ def write_table(path: Path, columns: Mapping[str, np.ndarray], facts: Mapping[st
         raise make_write_error(path, error) from None
 
 
-def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], text: str) -> None:
+def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json: str) -> None:
     try:
         import pyarrow as pa
         import pyarrow.parquet as pq
     except ImportError:
         raise OmniError('.parquet needs pyarrow: pip install "omni-motion[science]"') from None
     table = pa.table({name: pa.array(column) for name, column in columns.items()})
-    pq.write_table(table.replace_schema_metadata({"omni": text}), path)
+    pq.write_table(table.replace_schema_metadata({"omni": metadata_json}), path)

@@ -5,6 +5,7 @@ high bit depths or to preserve a header.
 """
 
 from pathlib import Path
+from typing import Any
 
 import imageio.v3 as iio
 import numpy as np
@@ -14,7 +15,7 @@ from omni.runtime.files import write_atomic
 __all__ = ["decode_image", "encode_image", "write_png"]
 
 
-def encode_image(image: np.ndarray, extension: str, **options: int) -> bytes:
+def encode_image(image: np.ndarray, extension: str, **options: Any) -> bytes:
     """Encode an image in memory.
 
     Args:

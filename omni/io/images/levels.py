@@ -1,9 +1,8 @@
-"""From the values of a camera or a renderer to the 8 bits of a display.
+"""Map high-bit-depth and low-contrast images to the 8-bit display range.
 
-Pictures of more than 8 bits rarely use their whole range: microscopes and depth cameras store 12
-bits or a few hundred values in 16. So black and white are found in the clip itself, once, and are
-the same for all of its frames. Video of 8 bits is shown as it is; where it is dark or dull, points
-are followed in a copy that has the contrast of other video (`contrast_lut`).
+High-bit-depth images rarely use their full range: microscopes and depth cameras may store only a
+few hundred values in 16 bits. Black and white levels are therefore estimated once per clip. 8-bit
+video is displayed unchanged, but dark or low-contrast clips are enhanced for tracking.
 """
 
 from collections.abc import Iterable
@@ -11,28 +10,28 @@ from dataclasses import dataclass
 
 import numpy as np
 
-__all__ = ["Levels", "reduce_to_8bit", "contrast_lut", "white_level"]
+__all__ = ["Levels", "contrast_lut", "reduce_to_8bit", "saturate_cast", "white_level"]
 
-_TAIL = 0.05
-"""Percent of the values beyond black and beyond white: dead and hot pixels, highlights."""
-_SAMPLES = 1 << 16
-"""Values looked at in each frame."""
-_FEW = 0.5
-"""Share of all 256 levels from which a clip has contrast enough."""
-_BARS = 4
-"""Levels that do not count: black bars and borders may be larger than the picture."""
-_DARK = 0.15
-"""Median, as a share of white, below which a clip is dark."""
+_CLIPPED_PERCENT = 0.05
+"""Values clipped at each end of the range, to ignore dead pixels, hot pixels and highlights."""
+_SAMPLES_PER_FRAME = 1 << 16
+_MIN_CONTRAST_FRACTION = 0.5
+"""Clips that span a smaller fraction of the 8-bit range are stretched."""
+_IGNORED_BLACK_LEVELS = 4
+"""The darkest gray levels are ignored, because letterbox bars can dominate the histogram."""
+_DARK_MEDIAN_FRACTION = 0.15
+"""A clip is dark if its median is below this fraction of white."""
 
 
 @dataclass(frozen=True)
 class Levels:
-    """Values that are shown as black and as white.
+    """The pixel values that are displayed as black and white.
 
     Attributes:
-        black: in the unit of the files; of 8-bit files among deeper ones times 257.
-        white: the same.
-        linear: whether values are proportional to light, so that the sRGB curve is applied.
+        black: Black level in the files' native values. In a sequence of mixed bit depths, 8-bit
+            frames are first scaled to 16 bits.
+        white: White level in the same units.
+        linear: Whether values are linear light, which is displayed through the sRGB curve.
     """
 
     black: float
@@ -40,37 +39,39 @@ class Levels:
     linear: bool
 
     @classmethod
-    def of(cls, images: Iterable[np.ndarray], linear: bool) -> "Levels":
-        """Levels of a clip, from some of its frames `(h, w, 3)` of any type.
+    def estimate(cls, images: Iterable[np.ndarray], linear: bool) -> "Levels":
+        """Estimate the levels of a clip from the percentiles of sample frames.
 
         Args:
-            images: the frames.
-            linear: whether values are proportional to light; black is then 0.
+            images: (h, w, 3) frames of any dtype.
+            linear: Whether values are linear light, in which case black is fixed at 0.
         """
         low, high = [], []
         for image in images:
-            values = _values(image).reshape(-1)
-            values = values[:: max(1, len(values) // _SAMPLES)]
+            values = _to_float32(image).reshape(-1)
+            values = values[:: max(1, len(values) // _SAMPLES_PER_FRAME)]
             values = values[np.isfinite(values)]
             if len(values):
-                low.append(np.percentile(values, _TAIL))
-                high.append(np.percentile(values, 100 - _TAIL))
+                low.append(np.percentile(values, _CLIPPED_PERCENT))
+                high.append(np.percentile(values, 100 - _CLIPPED_PERCENT))
         black, white = (float(min(low)), float(max(high))) if low else (0.0, 1.0)
         black = 0.0 if linear else black
         return cls(black, white if white > black else black + 1, linear)
 
-    def show(self, image: np.ndarray) -> np.ndarray:
-        """`(h, w, 3)` of any type as uint8; what is no number becomes black."""
-        shown = (_values(image) - np.float32(self.black)) / np.float32(self.white - self.black)
-        shown = np.nan_to_num(shown, nan=0.0, posinf=1.0, neginf=0.0).clip(0, 1)
+    def to_uint8(self, image: np.ndarray) -> np.ndarray:
+        """Convert an (h, w, 3) image from native values to uint8. NaN becomes black."""
+        normalized = (_to_float32(image) - np.float32(self.black)) / np.float32(
+            self.white - self.black
+        )
+        normalized = np.nan_to_num(normalized, nan=0.0, posinf=1.0, neginf=0.0).clip(0, 1)
         if self.linear:
             # IEC 61966-2-1.
-            curved = 1.055 * np.power(shown, np.float32(1 / 2.4)) - 0.055
-            shown = np.where(shown <= 0.0031308, 12.92 * shown, curved)
-        return np.rint(shown * 255).astype(np.uint8)
+            curved = 1.055 * np.power(normalized, np.float32(1 / 2.4)) - 0.055
+            normalized = np.where(normalized <= 0.0031308, 12.92 * normalized, curved)
+        return np.rint(normalized * 255).astype(np.uint8)
 
-    def store(self, image: np.ndarray) -> np.ndarray:
-        """`(h, w, 3)` uint8 as float32 in the unit of the files: the inverse of `show`."""
+    def to_native(self, image: np.ndarray) -> np.ndarray:
+        """Convert an (h, w, 3) uint8 image to float32 native values, inverting `to_uint8`."""
         values = image.astype(np.float32) / 255
         if self.linear:
             curved = np.power((values + 0.055) / 1.055, np.float32(2.4))
@@ -78,65 +79,72 @@ class Levels:
         return values * np.float32(self.white - self.black) + np.float32(self.black)
 
     def __str__(self) -> str:
+        # This text is hashed into the video fingerprint: changing it invalidates existing runs.
         light = " of linear light" if self.linear else ""
         return f"values {self.black:.6g} to {self.white:.6g}{light} are shown as black to white"
 
 
 def contrast_lut(images: Iterable[np.ndarray]) -> np.ndarray | None:
-    """Curve `(256,)` uint8 that gives a dark or dull clip the contrast of others; None for others.
+    """Build a lookup table that enhances a dark or low-contrast clip for tracking.
 
-    Black and white are spread over all levels where they use less than half of them. The square
-    root then lightens night scenes, whose lamps leave no room to spread anything; it makes the
-    noise of light, which grows with the root of its brightness, the same everywhere (Anscombe).
+    The histogram is stretched if it spans less than half of the range. If the result is still dark,
+    as in a night scene with bright lamps, a square root is applied. This also equalizes the
+    variance of photon noise (Anscombe transform).
 
     Args:
-        images: some frames `(h, w, 3)` uint8.
+        images: Sample frames, (h, w, 3) uint8.
+
+    Returns:
+        A (256,) uint8 lookup table, or None if the clip needs no enhancement.
     """
     counts = np.sum([np.bincount(image.ravel(), minlength=256) for image in images], 0)
-    counts[:_BARS] = 0
-    limits = np.array([_TAIL / 100, 0.5, 1 - _TAIL / 100]) * counts.sum()
-    black, middle, white = np.searchsorted(np.cumsum(counts), limits).tolist()
+    counts[:_IGNORED_BLACK_LEVELS] = 0
+    limits = np.array([_CLIPPED_PERCENT / 100, 0.5, 1 - _CLIPPED_PERCENT / 100]) * counts.sum()
+    black, median, white = np.searchsorted(np.cumsum(counts), limits).tolist()
     if white == black:
         return None
-    if white - black >= _FEW * 255:
+    if white - black >= _MIN_CONTRAST_FRACTION * 255:
         black, white = 0, 255
-    shown = np.clip((np.arange(256) - black) / (white - black), 0, 1)
-    if shown[middle] < _DARK:
-        shown = np.sqrt(shown)
-    curve = np.rint(255 * shown).astype(np.uint8)
+    normalized = np.clip((np.arange(256) - black) / (white - black), 0, 1)
+    if normalized[median] < _DARK_MEDIAN_FRACTION:
+        normalized = np.sqrt(normalized)
+    curve = np.rint(255 * normalized).astype(np.uint8)
     return None if (curve == np.arange(256)).all() else curve
 
 
-def white_level(kind: np.dtype) -> int:
-    """The value that is white, and opaque, in a type of pictures.
+def white_level(dtype: np.dtype) -> int:
+    """Return the value that represents white, or full opacity, in an image dtype.
 
-    >>> white_of(np.dtype(np.uint16)), white_of(np.dtype(np.float32))
-    (65535, 1)
+    Examples:
+        >>> white_level(np.dtype(np.uint16)), white_level(np.dtype(np.float32))
+        (65535, 1)
     """
-    return int(np.iinfo(kind).max) if kind.kind == "u" else 1
+    return int(np.iinfo(dtype).max) if dtype.kind == "u" else 1
 
 
-def saturate_cast(picture: np.ndarray, kind: np.dtype) -> np.ndarray:
-    """Computed values of a picture in its own type, rounded and within its range.
+def saturate_cast(image: np.ndarray, dtype: np.dtype) -> np.ndarray:
+    """Cast an image to a dtype, rounding and clipping if that is an unsigned integer type.
 
-    >>> in_type(np.array([-3.0, 7.6, 300.0]), np.dtype(np.uint8)).tolist()
-    [0, 8, 255]
+    Examples:
+        >>> saturate_cast(np.array([-3.0, 7.6, 300.0]), np.dtype(np.uint8)).tolist()
+        [0, 8, 255]
     """
-    if kind.kind == "u":
-        picture = np.rint(picture).clip(0, white_level(kind))
-    return picture.astype(kind)
+    if dtype.kind == "u":
+        image = np.rint(image).clip(0, white_level(dtype))
+    return image.astype(dtype)
 
 
 def reduce_to_8bit(image: np.ndarray) -> np.ndarray:
-    """An image of 8 or 16 bits as uint8, whose white is the largest value of its type.
+    """Convert a uint8 or uint16 image to uint8 by keeping the most significant byte.
 
-    >>> full_range(np.array([65535], np.uint16)).tolist()
-    [255]
+    Examples:
+        >>> reduce_to_8bit(np.array([65535], np.uint16)).tolist()
+        [255]
     """
     return image if image.dtype == np.uint8 else (image >> 8).astype(np.uint8)
 
 
-def _values(image: np.ndarray) -> np.ndarray:
-    """Float32 values, 8-bit ones as in 16 bits."""
+def _to_float32(image: np.ndarray) -> np.ndarray:
+    """Convert an image to float32, scaling uint8 values to the 16-bit range."""
     scale = 257 if image.dtype == np.uint8 else 1
     return image.astype(np.float32) * np.float32(scale)

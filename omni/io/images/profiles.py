@@ -14,7 +14,7 @@ from omni.io.images.transfer import to_linear
 
 __all__ = ["SRGB", "Profile", "convert_cmyk", "parse_cicp", "parse_metadata"]
 
-_CODES = np.linspace(0, 1, 4096)
+_ENCODED_VALUES = np.linspace(0, 1, 4096)
 _D50_XYZ = np.array([0.9642, 1.0, 0.8249])
 _BRADFORD = np.array(
     [[0.8951, 0.2664, -0.1614], [-0.7502, 1.7135, 0.0367], [0.0389, -0.0685, 1.0296]]
@@ -26,7 +26,7 @@ _CHROMATICITIES = {
     12: (0.3127, 0.329, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06),
 }
 """(x, y) of white, red, green and blue by H.273 code: BT.709, BT.2020, DCI-P3, Display P3."""
-_LINEAR = 8
+_LINEAR_TRANSFER = 8
 """H.273 transfer characteristic."""
 
 
@@ -36,7 +36,7 @@ class Profile:
 
     Attributes:
         to_xyz: (3, 3) matrix from linear RGB to XYZ, adapted to D50 as in ICC profiles.
-        curves: for each channel, the linear light of 4096 evenly spaced values; diffuse white is 1.
+        curves: For each channel, the linear light of 4096 evenly spaced values; diffuse white is 1.
     """
 
     to_xyz: np.ndarray
@@ -51,10 +51,12 @@ class Profile:
         white = white_level(image.dtype)
         light = image / white
         for c, curve in enumerate(self.curves):
-            if not np.array_equal(curve, _CODES):  # linear values may exceed 1
-                light[..., c] = np.interp(light[..., c], _CODES, curve)
+            if not np.array_equal(curve, _ENCODED_VALUES):  # linear values may exceed 1
+                light[..., c] = np.interp(light[..., c], _ENCODED_VALUES, curve)
         light = light @ matrix.T
-        codes = np.dstack([np.interp(light[..., c], target.curves[c], _CODES) for c in range(3)])
+        codes = np.dstack(
+            [np.interp(light[..., c], target.curves[c], _ENCODED_VALUES) for c in range(3)]
+        )
         return saturate_cast(codes * white, image.dtype)
 
 
@@ -64,8 +66,8 @@ def parse_cicp(primaries: int, transfer: int) -> Profile:
     SDR video curves count as sRGB, since frame grabbers and browsers pass such values unchanged.
     HDR curves (BT.2100) have their diffuse white where BT.2408 puts it.
     """
-    gray = np.stack([_CODES] * 3, -1)
-    curve = _CODES if transfer == _LINEAR else to_linear(gray, transfer)[:, 0]
+    gray = np.stack([_ENCODED_VALUES] * 3, -1)
+    curve = _ENCODED_VALUES if transfer == _LINEAR_TRANSFER else to_linear(gray, transfer)[:, 0]
     return Profile(_build_matrix(_CHROMATICITIES.get(primaries, _CHROMATICITIES[1])), [curve] * 3)
 
 
@@ -76,7 +78,7 @@ def parse_metadata(metadata: Mapping[str, Any]) -> Profile | None:
         metadata: Pillow's `Image.info`, with H.273 codes under `cicp` if there are any.
 
     Raises:
-        ValueError: the metadata is damaged, or an ICC profile consists of lookup tables only.
+        ValueError: The metadata is damaged, or an ICC profile consists of lookup tables only.
     """
     if metadata.get("cicp"):
         return parse_cicp(*metadata["cicp"][:2])
@@ -90,7 +92,7 @@ def parse_metadata(metadata: Mapping[str, Any]) -> Profile | None:
                 return None
             exponent = 1 / metadata.get("gamma", 1 / 2.2)
             # Encoders write 2.2 for sRGB and 1.96 for BT.709.
-            curve = SRGB.curves[0] if 1.9 < exponent < 2.3 else _CODES**exponent
+            curve = SRGB.curves[0] if 1.9 < exponent < 2.3 else _ENCODED_VALUES**exponent
             matrix = _build_matrix(metadata.get("chromaticity", _CHROMATICITIES[1]))
             return Profile(matrix, [curve] * 3)
     except (ArithmeticError, LookupError, struct.error) as error:
@@ -144,17 +146,21 @@ def _parse_icc(data: bytes) -> Profile:
 
 
 def _parse_curve(tag: memoryview) -> np.ndarray:
-    """Sample an ICC `curv` or `para` tag at `_CODES`."""
+    """Sample an ICC `curv` or `para` tag at `_ENCODED_VALUES`."""
     if bytes(tag[:4]) == b"curv":
         values = np.frombuffer(tag, ">u2", int.from_bytes(tag[8:12]), 12)
         if len(values) < 2:
-            return _CODES ** (values[0] / 256 if len(values) else 1)
-        return np.interp(_CODES, np.linspace(0, 1, len(values)), values / 65535)
+            return _ENCODED_VALUES ** (values[0] / 256 if len(values) else 1)
+        return np.interp(_ENCODED_VALUES, np.linspace(0, 1, len(values)), values / 65535)
     kind = int.from_bytes(tag[8:10])
-    given = np.frombuffer(tag, ">i4", (1, 3, 4, 5, 7)[kind], 12) / 65536
-    g, a, b, c, d, e, f = np.concatenate([given, [1, 1, 0, 0, 0, 0, 0][len(given) :]])
-    power = np.maximum(a * _CODES + b, 0) ** g
-    return power + c if kind < 3 else np.where(d <= _CODES, power + e, c * _CODES + f)
+    parameters = np.frombuffer(tag, ">i4", (1, 3, 4, 5, 7)[kind], 12) / 65536
+    g, a, b, c, d, e, f = np.concatenate([parameters, [1, 1, 0, 0, 0, 0, 0][len(parameters) :]])
+    power = np.maximum(a * _ENCODED_VALUES + b, 0) ** g
+    return (
+        power + c
+        if kind < 3
+        else np.where(d <= _ENCODED_VALUES, power + e, c * _ENCODED_VALUES + f)
+    )
 
 
 SRGB = parse_cicp(1, 13)

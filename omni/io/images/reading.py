@@ -1,7 +1,8 @@
-"""Image files as they come: any depth, palette, orientation, data window or mask.
+"""Read images and masks of any bit depth, palette, orientation or data window.
 
-Pillow reads what it reads to the last bit, OpenImageIO the rest: plates (EXR, DPX, TIFF) and PNG of
-16 bits. Sizes are (height, width) as displayed.
+Pillow reads the common 8-bit formats, and OpenImageIO reads the others (EXR, DPX, TIFF, 16-bit
+PNG). Both are used directly for their access to color metadata and palettes. Sizes are (height,
+width) as displayed.
 """
 
 import logging
@@ -15,34 +16,34 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from omni.errors import OmniError
-from omni.io.images.display import Display, opaque
+from omni.io.images.display import DisplayTransform, drop_alpha
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
 from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
 from omni.runtime.memory import require_memory
 
 if TYPE_CHECKING:
-    # Loaded where it is needed: most commands do without.
+    # Imported lazily, because most commands do not need it.
     import OpenImageIO as oiio
 
 __all__ = [
     "IMAGE_SUFFIXES",
     "count_frames",
     "extract_mask",
-    "read_image_fps",
-    "read_image_size",
     "is_premultiplied",
     "list_images",
-    "require_single_sequence",
     "read_image",
+    "read_image_fps",
+    "read_image_size",
     "read_layer",
     "read_mask",
     "read_profile",
     "read_rgba",
+    "require_single_sequence",
 ]
 
-_PILLOW = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
-IMAGE_SUFFIXES = _PILLOW | {
+_PILLOW_SUFFIXES = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
+IMAGE_SUFFIXES = _PILLOW_SUFFIXES | {
     ".tif",
     ".tiff",
     ".exr",
@@ -56,14 +57,13 @@ IMAGE_SUFFIXES = _PILLOW | {
 }
 """Extensions, in lower case, of files that count as images."""
 
-_MOST_RATE = 1e6
-"""Frames per second: what is not set in a DPX header may be any number."""
+_MAX_PLAUSIBLE_FPS = 1e6
+"""Unset fields of a DPX header can contain arbitrary values."""
 _ORIENTATION_TAG = 0x0112
-_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
-"""Pillow goes by content, whatever the name, and passes some formats to other programs."""
-_DEEP_PNG = 24, 16
-"""The 25th byte of a PNG is its bits per channel."""
-_MAX_TINT = 0.1
+_ALLOWED_PILLOW_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
+"""Pillow detects formats by content and runs external programs for some, so it is restricted."""
+_PNG_BIT_DEPTH_OFFSET_BYTES = 24
+_MAX_TINT_FRACTION = 0.1
 """Difference between the channels of a gray mask that compression may cause, relative to white."""
 _MAX_PALETTE_LABELS = 32
 """A palette image with transparency and more colors than this is a cut-out, not a label image."""
@@ -72,12 +72,10 @@ _log = logging.getLogger(__name__)
 
 
 def list_images(path: Path) -> list[Path]:
-    """The image files of a folder in natural order (2 before 10).
-
-    Other files and hidden ones (macOS `._x.jpg`) do not count.
+    """List the image files of a folder in natural order (2 before 10), skipping hidden files.
 
     Raises:
-        OmniError: there are none, the folder cannot be read, or it holds several sequences.
+        OmniError: The folder is unreadable, has no images, or contains several sequences.
     """
     try:
         # Only regular files: opening a pipe would wait forever.
@@ -87,30 +85,40 @@ def list_images(path: Path) -> list[Path]:
             if file.suffix.lower() in IMAGE_SUFFIXES and file.name[0] != "." and file.is_file()
         ]
     except OSError as error:
-        raise OmniError(f"folder {path} cannot be read ({error.strerror})") from None
+        raise OmniError(
+            f"folder {path} cannot be read ({error.strerror}): check the path and its permissions"
+        ) from None
     if not files:
-        inner = [file.parent for file in path.glob("*/*") if file.suffix.lower() in IMAGE_SUFFIXES]
-        example = f", such as {min(inner)}" if inner else " (jpg, png, exr, ...)"
+        subfolders = [
+            file.parent for file in path.glob("*/*") if file.suffix.lower() in IMAGE_SUFFIXES
+        ]
+        example = f", such as {min(subfolders)}" if subfolders else " (jpg, png, exr, ...)"
         raise OmniError(f"folder {path} holds no images: give a folder of frames{example}")
     return require_single_sequence(sorted(files, key=natural_key), path)
 
 
 def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
-    """Sorted files, checked to be one sequence: names that differ in numbers, or in all.
+    """Check that files form a single sequence, and return them.
+
+    The names must either differ only in their numbers or all be unrelated.
+
+    Args:
+        files: Image files in natural order.
+        path: Folder or pattern that they came from, for the error message.
 
     Raises:
-        OmniError: there are masks, previews or other sequences among the frames.
+        OmniError: The files mix several sequences, such as frames and masks.
     """
     patterns: dict[str, Path] = {}
     for file in files:
         patterns.setdefault(replace_numbers(file), file)
-    seen: dict[str, Path] = {}
+    by_stem: dict[str, Path] = {}
     for file in files:
-        same = seen.setdefault(f"{natural_key(file)[0]}", file)
-        if same.suffix != file.suffix:
-            patterns = {same.suffix: same, file.suffix: file}
+        first_with_stem = by_stem.setdefault(f"{natural_key(file)[0]}", file)
+        if first_with_stem.suffix != file.suffix:
+            patterns = {first_with_stem.suffix: first_with_stem, file.suffix: file}
             break
-    if 1 < len(patterns) < len(files) or len(patterns) == 2 == len(files) and len(seen) == 1:
+    if 1 < len(patterns) < len(files) or len(patterns) == 2 == len(files) and len(by_stem) == 1:
         names = sorted({infer_pattern(file) for file in patterns.values()})
         raise OmniError(
             f"{path} holds several sequences ({', '.join(names[:4])}): give one of them, such as "
@@ -119,35 +127,34 @@ def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
     return files
 
 
-def _is_deep_png(path: Path) -> bool:
-    place, bits = _DEEP_PNG
+def _is_16bit_png(path: Path) -> bool:
     with open(path, "rb") as file:
-        header = file.read(place + 1)
-    return header.startswith(b"\x89PNG") and len(header) > place and header[place] == bits
+        header = file.read(_PNG_BIT_DEPTH_OFFSET_BYTES + 1)
+    return header.startswith(b"\x89PNG") and header[_PNG_BIT_DEPTH_OFFSET_BYTES:] == bytes([16])
 
 
-def _for_pillow(path: Path) -> bool:
-    return path.suffix.lower() in _PILLOW and not _is_deep_png(path)
+def _is_pillow_format(path: Path) -> bool:
+    return path.suffix.lower() in _PILLOW_SUFFIXES and not _is_16bit_png(path)
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
-    """An image open for reading.
+def _open_image(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
+    """Open an untrusted image with Pillow or OpenImageIO.
 
     Raises:
-        OmniError: it cannot be read, or memory does not hold it.
+        OmniError: The image cannot be decoded or does not fit in memory.
     """
-    remedy = "use a smaller one"
+    remedy = "use a smaller image"
     try:
-        if _for_pillow(path):
-            with Image.open(path, formats=_FORMATS) as image:
+        if _is_pillow_format(path):
+            with Image.open(path, formats=_ALLOWED_PILLOW_FORMATS) as image:
                 require_memory(12 * image.width * image.height, f"image {path}", remedy)
                 yield image
             return
         import OpenImageIO as oiio
 
         settings = oiio.ImageSpec()
-        settings["oiio:UnassociatedAlpha"] = 1  # colours as stored
+        settings["oiio:UnassociatedAlpha"] = 1  # do not premultiply the colors
         source = oiio.ImageInput.open(str(path), settings)
         if source is None:
             raise ValueError(oiio.geterror())
@@ -166,55 +173,59 @@ def _opened(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
 
 
 def read_image_size(path: Path) -> tuple[int, int]:
-    """Size (H, W) as displayed, from the header alone.
+    """Read the displayed size (H, W) from the header of an image.
 
     Raises:
-        OmniError: not an image.
+        OmniError: The file is not an image.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             orientation = image.getexif().get(_ORIENTATION_TAG, 1)
-            return Display.of_orientation(orientation).size((image.height, image.width))
+            return DisplayTransform.from_orientation(orientation).size((image.height, image.width))
         spec = image.spec()
-        return _display(spec).size((spec.full_height, spec.full_width))
+        return _read_display_transform(spec).size((spec.full_height, spec.full_width))
 
 
 def count_frames(path: Path) -> int:
     """Count the frames of an animated PNG, WebP or AVIF; a still has one.
 
     Raises:
-        OmniError: the file is not an image.
+        OmniError: The file is not an image.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         return getattr(image, "n_frames", 1)
 
 
 def read_image_fps(path: Path) -> float:
-    """Frames per second that the header of an EXR or DPX file states; NaN without.
+    """Read the frame rate from the header of an EXR or DPX file; NaN if there is none.
 
     Raises:
-        OmniError: not an image.
+        OmniError: The file is not an image.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             return math.nan
         spec = image.spec()
-        above, below = spec.getattribute("FramesPerSecond") or (0, 1)  # EXR: a fraction
-        film, video = (
+        numerator, denominator = spec.getattribute("FramesPerSecond") or (0, 1)  # EXR: a fraction
+        film_fps, video_fps = (
             spec.get_float_attribute(f"dpx:{name}FrameRate") for name in ("", "Temporal")
         )
-        found = [rate for rate in (above / (below or 1), film, video) if 0 < rate < _MOST_RATE]
-        return found[0] if found else math.nan
+        rates = [
+            rate
+            for rate in (numerator / (denominator or 1), film_fps, video_fps)
+            if 0 < rate < _MAX_PLAUSIBLE_FPS
+        ]
+        return rates[0] if rates else math.nan
 
 
 def read_profile(path: Path) -> Profile | None:
     """Read the color space of an image; None if it has none or, with a warning, an unusable one.
 
     Raises:
-        OmniError: the file is not an image.
+        OmniError: The file is not an image.
     """
     metadata: dict[Any, Any] = {}
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             metadata |= image.info
         elif image.format_name() == "png":
@@ -252,17 +263,17 @@ def read_layer(path: Path) -> np.ndarray:
         uint8, uint16 or float32 values in the file's color space, oriented as displayed.
 
     Raises:
-        OmniError: the file cannot be decoded.
+        OmniError: The file cannot be decoded.
     """
     premultiplied = False
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             values = np.array(convert_cmyk(ImageOps.exif_transpose(image)).convert("RGBA"))
         else:
             spec = image.spec()
             if spec.alpha_channel < 0:
-                return _read_deep(image, _color_channels(spec))
-            values = _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
+                return _read_channels(image, _find_rgb_channels(spec))
+            values = _read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel])
             premultiplied = _stores_premultiplied(image)
     colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_level(values.dtype))
     # Compositors write an alpha of zero for images that have none.
@@ -274,33 +285,33 @@ def read_layer(path: Path) -> np.ndarray:
 
 
 def read_image(path: Path) -> np.ndarray:
-    """Decode to `(H, W, 3)` RGB as displayed; what is transparent is black.
+    """Decode an image to RGB as displayed, with fully transparent pixels set to black.
 
     Returns:
-        the values as stored, uint8, uint16 or float32.
+        (H, W, 3) uint8, uint16 or float32 values in the file's color space.
 
     Raises:
-        OmniError: the file cannot be decoded.
+        OmniError: The file cannot be decoded.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             image = ImageOps.exif_transpose(image)
             if image.has_transparency_data:
-                return opaque(np.array(image.convert("RGBA")))
+                return drop_alpha(np.array(image.convert("RGBA")))
             return np.array(convert_cmyk(image).convert("RGB"))
         spec = image.spec()
         if spec.alpha_channel < 0:
-            return _read_deep(image, _color_channels(spec))
-        return opaque(_read_deep(image, [*_color_channels(spec), spec.alpha_channel]))
+            return _read_channels(image, _find_rgb_channels(spec))
+        return drop_alpha(_read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel]))
 
 
 def is_premultiplied(path: Path) -> bool:
     """Return whether the stored colors of an image are multiplied by its alpha.
 
     Raises:
-        OmniError: not an image.
+        OmniError: The file is not an image.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         return not isinstance(image, Image.Image) and _stores_premultiplied(image)
 
 
@@ -314,9 +325,9 @@ def read_rgba(path: Path) -> np.ndarray | None:
     """Decode to (H, W, 4) with the stored values, even where transparent; None without alpha.
 
     Raises:
-        OmniError: the file cannot be decoded.
+        OmniError: The file cannot be decoded.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image):
             if not image.has_transparency_data:
                 return None
@@ -324,41 +335,43 @@ def read_rgba(path: Path) -> np.ndarray | None:
         spec = image.spec()
         if spec.alpha_channel < 0:
             return None
-        return _read_deep(image, [*_color_channels(spec), spec.alpha_channel])
+        return _read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel])
 
 
-def _display(spec: "oiio.ImageSpec") -> Display:
+def _read_display_transform(spec: "oiio.ImageSpec") -> DisplayTransform:
     aspect = spec.get_float_attribute("PixelAspectRatio", 1.0)
-    return Display.of_orientation(spec.get_int_attribute("Orientation", 1), aspect)
+    return DisplayTransform.from_orientation(spec.get_int_attribute("Orientation", 1), aspect)
 
 
-def _color_channels(spec: "oiio.ImageSpec") -> list[int]:
-    """Indices of red, green and blue; of the first channel three times where there are none."""
+def _find_rgb_channels(spec: "oiio.ImageSpec") -> list[int]:
+    """Return the indices of the R, G and B channels; the first channel three times for gray."""
     names = [name.rpartition(".")[2].upper() for name in spec.channelnames]
     if {"R", "G", "B"} <= set(names):
         return [names.index(name) for name in "RGB"]
     return [0, 1, 2] if spec.nchannels >= 3 else [0, 0, 0]
 
 
-def _read_deep(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray:
-    """Some channels of an open image, within its display window."""
+def _read_channels(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray:
+    """Read channels at their full bit depth, cropped or padded to the display window."""
     spec = source.spec()
-    kind = str(spec.format)
-    kind = kind if kind in ("uint8", "uint16") else "float"
-    pixels = source.read_image(0, 0, 0, spec.nchannels, kind)
+    sample_type = str(spec.format)
+    sample_type = sample_type if sample_type in ("uint8", "uint16") else "float"
+    pixels = source.read_image(0, 0, 0, spec.nchannels, sample_type)
     if pixels is None:
         raise ValueError(source.geterror())
     pixels = pixels.reshape(spec.height, spec.width, -1)[..., channels]
     window = (spec.full_x, spec.full_y, spec.full_width, spec.full_height)
     if window != (spec.x, spec.y, spec.width, spec.height):
         # Renderers store only the part of the frame that is not empty, or some overscan.
-        whole = np.zeros((spec.full_height, spec.full_width, len(channels)), pixels.dtype)
+        canvas = np.zeros((spec.full_height, spec.full_width, len(channels)), pixels.dtype)
         x, y = spec.x - spec.full_x, spec.y - spec.full_y
-        part = pixels[max(0, -y) :, max(0, -x) :]
-        part = part[: max(0, spec.full_height - max(0, y)), : max(0, spec.full_width - max(0, x))]
-        whole[max(0, y) :, max(0, x) :][: part.shape[0], : part.shape[1]] = part
-        pixels = whole
-    return _display(spec).show(pixels)
+        overlap = pixels[max(0, -y) :, max(0, -x) :]
+        overlap = overlap[
+            : max(0, spec.full_height - max(0, y)), : max(0, spec.full_width - max(0, x))
+        ]
+        canvas[max(0, y) :, max(0, x) :][: overlap.shape[0], : overlap.shape[1]] = overlap
+        pixels = canvas
+    return _read_display_transform(spec).apply(pixels)
 
 
 def read_mask(path: Path) -> tuple[np.ndarray, bool]:
@@ -368,9 +381,9 @@ def read_mask(path: Path) -> tuple[np.ndarray, bool]:
         `(H, W)` uint8 or uint16 values, oriented as displayed, and whether they are labels.
 
     Raises:
-        OmniError: the file cannot be decoded or is in color.
+        OmniError: The file cannot be decoded or is in color.
     """
-    with _opened(path) as image:
+    with _open_image(path) as image:
         if isinstance(image, Image.Image) and image.mode == "P" and _holds_labels(image):
             return np.array(ImageOps.exif_transpose(image)), True
     values = read_layer(path)
@@ -383,7 +396,7 @@ def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
     """Return the mask `(H, W)` in an RGB(A) image: its binarized alpha, or else its gray values.
 
     Raises:
-        OmniError: the image, read from `path`, is opaque and in color.
+        OmniError: The image, read from `path`, is opaque and in color.
     """
     if image.shape[2] == 4:
         alpha, white = image[..., 3], white_level(image.dtype)
@@ -391,7 +404,7 @@ def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
             # The object may be translucent or absent, and lossy alpha is never exactly 0.
             return (alpha > max(alpha.max() / 2, white / 10)).astype(np.uint8) * np.uint8(255)
     colors = image[..., :3]
-    if np.ptp(colors, axis=-1).max() > _MAX_TINT * max(
+    if np.ptp(colors, axis=-1).max() > _MAX_TINT_FRACTION * max(
         float(colors.max()), white_level(image.dtype) / 4
     ):
         raise OmniError(f"mask {path} is a color image: save it as indexed, gray or with alpha")
@@ -399,7 +412,7 @@ def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
 
 
 def _holds_labels(image: Image.Image) -> bool:
-    """Tell label images from cut-outs and black-and-white masks that were saved with a palette."""
+    """Return whether a palette image holds labels, rather than a cut-out or a binary mask."""
     indices, first = np.unique(np.array(image), return_index=True)
     colors = np.array(image.convert("RGBA")).reshape(-1, 4)[first]
     rgb, alpha = colors[:, :3], colors[:, 3]

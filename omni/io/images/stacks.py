@@ -1,4 +1,4 @@
-"""Many frames in one file that is no video: TIFF stacks, numpy arrays, animated pictures."""
+"""Read multi-frame image files: TIFF stacks, NumPy arrays and animated images."""
 
 import math
 import re
@@ -11,73 +11,75 @@ import tifffile
 from PIL import Image, ImageSequence
 
 from omni.errors import OmniError
-from omni.io.images.display import opaque
+from omni.io.images.display import drop_alpha
 from omni.runtime.files import read_arrays
 from omni.runtime.memory import require_memory
 
 __all__ = [
-    "animation_seconds",
-    "array_shape",
     "read_animation",
+    "read_animation_times",
     "read_array",
+    "read_array_shape",
     "read_tiff",
-    "tiff_rate",
-    "tiff_shape",
+    "read_tiff_fps",
+    "read_tiff_shape",
 ]
 
-_SECONDS = {"ms": 1e-3, "msec": 1e-3, "min": 60, "h": 3600, "hour": 3600}
-"""Of the units of time in which microscopes tell the interval between frames; others are one."""
-_NAMES = {"C": "channels", "Z": "depths", "T": "times", "S": "samples"}
+_SECONDS_PER_UNIT = {"ms": 1e-3, "msec": 1e-3, "min": 60, "h": 3600, "hour": 3600}
+"""Time units used in microscopy metadata. Other units are treated as seconds."""
+_AXIS_NAMES = {"C": "channels", "Z": "z-slices", "T": "time points", "S": "samples"}
 
 
-def tiff_shape(path: Path) -> tuple[int, tuple[int, int]]:
-    """Number of frames and size (H, W) of a TIFF file.
-
-    Raises:
-        OmniError: unreadable, or it has several channels, depths or positions beside the times.
-    """
-    with _series(path) as series:
-        count = _times(path, series)
-        return count, _size(series)
-
-
-def tiff_rate(path: Path) -> float:
-    """Frames per second that ImageJ or OME have noted in a TIFF file; NaN without.
+def read_tiff_shape(path: Path) -> tuple[int, tuple[int, int]]:
+    """Read the frame count and frame size (H, W) of a TIFF stack.
 
     Raises:
-        OmniError: as `tiff_shape`.
+        OmniError: The file is unreadable, or has several channels or more than one stack axis.
     """
-    with _opened(path) as file:
-        facts = dict(file.imagej_metadata or {})
+    with _open_series(path) as series:
+        count = _count_tiff_frames(path, series)
+        return count, _get_frame_size(series)
+
+
+def read_tiff_fps(path: Path) -> float:
+    """Read the frame rate from the ImageJ or OME metadata of a TIFF file; NaN if there is none.
+
+    Raises:
+        OmniError: The file cannot be read.
+    """
+    with _open_tiff(path) as file:
+        metadata = dict(file.imagej_metadata or {})
         for name, value in re.findall(
             r'(TimeIncrement|TimeIncrementUnit)="([^"]*)"', file.ome_metadata or ""
         ):
-            facts[{"TimeIncrement": "finterval"}.get(name, "tunit")] = value
-        interval = float(facts.get("finterval", 0)) * _SECONDS.get(str(facts.get("tunit")), 1)
-        # ImageJ's `fps` is how fast it plays; people without an interval mean the same by it.
-        rate = 1 / interval if interval else float(facts.get("fps", 0))
+            metadata[{"TimeIncrement": "finterval"}.get(name, "tunit")] = value
+        interval = float(metadata.get("finterval", 0)) * _SECONDS_PER_UNIT.get(
+            str(metadata.get("tunit")), 1
+        )
+        # ImageJ's `fps` is the playback speed, so it is only a fallback for the frame interval.
+        rate = 1 / interval if interval else float(metadata.get("fps", 0))
         return rate if 0 < rate < math.inf else math.nan
 
 
 def read_tiff(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
-    """Frames `(H, W, 3)` of a TIFF stack, as stored.
+    """Yield the (H, W, 3) frames at the given positions of a TIFF stack, in native values.
 
     Raises:
-        OmniError: as `tiff_shape`.
+        OmniError: The file is unreadable, or has several channels or more than one stack axis.
     """
-    with _series(path) as series:
-        count, size = _times(path, series), _size(series)
-        whole: np.ndarray | None = None
+    with _open_series(path) as series:
+        count, size = _count_tiff_frames(path, series), _get_frame_size(series)
+        stack: np.ndarray | None = None
         if len(series.pages) != count:
             # ImageJ writes stacks beyond 4 GB as one page, never compressed.
-            whole = tifffile.memmap(path, series=0, mode="r").reshape(count, *size, -1)
+            stack = tifffile.memmap(path, series=0, mode="r").reshape(count, *size, -1)
         for position in positions:
-            frame = _page(series, position) if whole is None else whole[position]
+            frame = _read_page(series, position) if stack is None else stack[position]
             planar = frame.ndim == 3 and frame.shape[:2] != size
-            yield _as_rgb(np.moveaxis(frame, 0, -1) if planar else frame)
+            yield _convert_to_rgb(np.moveaxis(frame, 0, -1) if planar else frame)
 
 
-def _page(series: tifffile.TiffPageSeries, position: int) -> np.ndarray:
+def _read_page(series: tifffile.TiffPageSeries, position: int) -> np.ndarray:
     page = series.pages[position]
     if page is None:
         raise ValueError(f"page {position} is missing")
@@ -85,16 +87,16 @@ def _page(series: tifffile.TiffPageSeries, position: int) -> np.ndarray:
 
 
 @contextmanager
-def _series(path: Path) -> Iterator[tifffile.TiffPageSeries]:
-    with _opened(path) as file:
+def _open_series(path: Path) -> Iterator[tifffile.TiffPageSeries]:
+    with _open_tiff(path) as file:
         series = file.series[0]
-        height, width = _size(series)
-        require_memory(12 * height * width, f"a frame of {path}", "use a smaller one")
+        height, width = _get_frame_size(series)
+        require_memory(12 * height * width, f"a frame of {path}", "use a lower resolution")
         yield series
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[tifffile.TiffFile]:
+def _open_tiff(path: Path) -> Iterator[tifffile.TiffFile]:
     try:
         with tifffile.TiffFile(path) as file:
             yield file
@@ -106,88 +108,92 @@ def _opened(path: Path) -> Iterator[tifffile.TiffFile]:
         raise OmniError(f"{path} cannot be read ({reason}): {remedy}") from None
 
 
-def _size(series: tifffile.TiffPageSeries) -> tuple[int, int]:
+def _get_frame_size(series: tifffile.TiffPageSeries) -> tuple[int, int]:
     return series.shape[series.axes.index("Y")], series.shape[series.axes.index("X")]
 
 
-def _times(path: Path, series: tifffile.TiffPageSeries) -> int:
-    """Number of frames along the one axis that is neither Y, X nor the samples of a pixel."""
+def _count_tiff_frames(path: Path, series: tifffile.TiffPageSeries) -> int:
+    """Return the length of the single stack axis, which is interpreted as time."""
     sizes = zip(series.axes, series.shape, strict=True)
-    others = {axis: size for axis, size in sizes if axis not in "YXS" and size > 1}
-    if len(others) > 1 or "C" in others:
-        found = " and ".join(f"{size} {_NAMES.get(axis, axis)}" for axis, size in others.items())
-        raise OmniError(f"{path} holds {found}: save one channel and one depth as a stack of times")
-    return max(others.values(), default=1)
+    stack_axes = {axis: size for axis, size in sizes if axis not in "YXS" and size > 1}
+    if len(stack_axes) > 1 or "C" in stack_axes:
+        contents = " and ".join(
+            f"{size} {_AXIS_NAMES.get(axis, axis)}" for axis, size in stack_axes.items()
+        )
+        raise OmniError(
+            f"{path} holds {contents}: save a time series of a single channel and z-slice"
+        )
+    return max(stack_axes.values(), default=1)
 
 
-def array_shape(path: Path) -> tuple[int, tuple[int, int]]:
-    """Number of frames and size (H, W) of a `.npy` or `.npz` file.
+def read_array_shape(path: Path) -> tuple[int, tuple[int, int]]:
+    """Read the frame count and frame size (H, W) of an `.npy` or `.npz` file.
 
     Raises:
-        OmniError: unreadable, or it holds no frames `(T, H, W)` or `(T, H, W, 3)`.
+        OmniError: The file is unreadable or has no array of shape (T, H, W) or (T, H, W, 3).
     """
-    shape = _array(path).shape
+    shape = _load_frame_array(path).shape
     return shape[0], (shape[1], shape[2])
 
 
 def read_array(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
-    """Frames `(H, W, 3)` of an array in a file, as stored.
+    """Yield the (H, W, 3) frames at the given positions of an `.npy` or `.npz` file.
 
     Raises:
-        OmniError: as `array_shape`.
+        OmniError: The file is unreadable or has no array of frames.
     """
-    frames = _array(path)
+    frames = _load_frame_array(path)
     for position in positions:
-        yield _as_rgb(frames[position])
+        yield _convert_to_rgb(frames[position])
 
 
-def _array(path: Path) -> np.ndarray:
-    """The frames of a file: of `.npz` the array `video` or `frames`, else the only fitting one."""
+def _load_frame_array(path: Path) -> np.ndarray:
+    """Load the array named `video` or `frames`, or else the only one shaped like a video."""
     if path.suffix.lower() == ".npz":
         arrays = read_arrays(path, ())
         named = [arrays[name] for name in ("video", "frames") if name in arrays]
-        found = named[:1] or list(arrays.values())
+        candidates = named[:1] or list(arrays.values())
     else:
         try:
-            found = [np.load(path, mmap_mode="r", allow_pickle=False)]
+            candidates = [np.load(path, mmap_mode="r", allow_pickle=False)]
         except Exception as error:  # a hostile header can fail anywhere in numpy's parser
             reason = " ".join(str(error).split())[:200]
             raise OmniError(f"{path} cannot be read ({reason}): save it with numpy again") from None
-    fitting = [array for array in found if _holds_frames(array)]
-    if len(fitting) != 1:
+    frame_arrays = [array for array in candidates if _holds_frames(array)]
+    if len(frame_arrays) != 1:
         raise OmniError(
-            f"{path} holds {len(fitting)} arrays of frames: save one of shape (T, H, W) or "
+            f"{path} holds {len(frame_arrays)} arrays of frames: save one of shape (T, H, W) or "
             "(T, H, W, 3), in an .npz under the name video"
         )
-    return fitting[0]
+    return frame_arrays[0]
 
 
 def _holds_frames(array: np.ndarray) -> bool:
-    colored = array.ndim == 4 and array.shape[3] in (1, 3, 4)
-    return array.dtype.kind in "buif" and (array.ndim == 3 or colored) and 0 not in array.shape
+    has_channels = array.ndim == 4 and array.shape[3] in (1, 3, 4)
+    return array.dtype.kind in "buif" and (array.ndim == 3 or has_channels) and 0 not in array.shape
 
 
-def _as_rgb(frame: np.ndarray) -> np.ndarray:
-    """`(H, W, 3)` of uint8, uint16 or float32."""
+def _convert_to_rgb(frame: np.ndarray) -> np.ndarray:
+    """Convert a gray or color frame to (H, W, 3) uint8, uint16 or float32."""
     frame = frame[..., None] if frame.ndim == 2 else frame
     frame = frame[..., :3] if frame.shape[2] >= 3 else np.repeat(frame[..., :1], 3, axis=2)
-    exact = frame.dtype in (np.uint8, np.uint16)
-    return np.ascontiguousarray(frame if exact else frame.astype(np.float32))
+    keep_dtype = frame.dtype in (np.uint8, np.uint16)
+    return np.ascontiguousarray(frame if keep_dtype else frame.astype(np.float32))
 
 
-def animation_seconds(path: Path) -> np.ndarray:
-    """When each frame of an animated WebP, PNG or AVIF appears, in seconds; one for a still.
+def read_animation_times(path: Path) -> np.ndarray:
+    """Read the (T,) frame start times of a WebP, PNG or AVIF file in seconds; [0] for a still.
 
     Raises:
-        OmniError: unreadable.
+        OmniError: The file cannot be read.
     """
-    with _animation(path) as image:
+    with _open_animation(path) as image:
         if getattr(image, "n_frames", 1) < 2:
             return np.zeros(1)
-        pauses = [
+        durations_ms = [
             frame.convert("RGB").info.get("duration", 0) for frame in ImageSequence.Iterator(image)
         ]
-        return np.concatenate([[0.0], np.cumsum(pauses[:-1]) / 1000])
+        return np.concatenate([[0.0], np.cumsum(durations_ms[:-1]) / 1000])
 
 
 def read_animation(
@@ -196,21 +202,21 @@ def read_animation(
     """Yield uint8 frames of an animated image: `(H, W, 3)`, or `(H, W, 4)` with `alpha`.
 
     Raises:
-        OmniError: unreadable.
+        OmniError: The file cannot be read.
     """
-    with _animation(path) as image:
+    with _open_animation(path) as image:
         for position in positions:
             image.seek(position)
             rgba = np.array(image.convert("RGBA"))
-            yield rgba if alpha else opaque(rgba)
+            yield rgba if alpha else drop_alpha(rgba)
 
 
 @contextmanager
-def _animation(path: Path) -> Iterator[Image.Image]:
+def _open_animation(path: Path) -> Iterator[Image.Image]:
     try:
         with Image.open(path, formats=("WEBP", "PNG", "AVIF")) as image:
             require_memory(
-                12 * image.width * image.height, f"a frame of {path}", "use a smaller one"
+                12 * image.width * image.height, f"a frame of {path}", "use a lower resolution"
             )
             yield image
     except OmniError:

@@ -4,13 +4,16 @@ import numpy as np
 
 __all__ = ["HDR_TRANSFERS", "compress_highlights", "from_linear", "to_linear"]
 
-_PQ, _HLG, _BT2020 = 16, 18, 9
+# Code points of ITU-T H.273.
+_PQ = 16
+_HLG = 18
+_BT2020 = 9
 HDR_TRANSFERS = (_PQ, _HLG)
-"""Code points of ITU-T H.273."""
 
 _WHITE_NITS = 203
 """Diffuse white of HDR video (ITU-R BT.2408)."""
-_KNEE = 0.6
+_KNEE_LEVEL = 0.6
+"""Linear light, relative to diffuse white, above which highlights are compressed."""
 _BT2020_TO_BT709 = np.array(
     [[1.6605, -0.5876, -0.0728], [-0.1246, 1.1329, -0.0083], [-0.0182, -0.1006, 1.1187]]
 )
@@ -40,5 +43,7 @@ def from_linear(light: np.ndarray) -> np.ndarray:
 
 def compress_highlights(light: np.ndarray) -> np.ndarray:
     """Tone-map linear RGB (..., 3) to below 1, preserving hue and midtones."""
-    excess = np.maximum(light.max(-1, keepdims=True) - _KNEE, 0)
-    return light * (_KNEE + excess / (1 + excess / (1 - _KNEE))) / (_KNEE + excess)
+    excess = np.maximum(light.max(-1, keepdims=True) - _KNEE_LEVEL, 0)
+    return (
+        light * (_KNEE_LEVEL + excess / (1 + excess / (1 - _KNEE_LEVEL))) / (_KNEE_LEVEL + excess)
+    )

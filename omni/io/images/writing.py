@@ -1,4 +1,4 @@
-"""Writing of single images that keep the depth and the metadata of a source frame."""
+"""Write images with OpenImageIO, preserving the bit depth and metadata of a source frame."""
 
 from pathlib import Path
 from typing import Any
@@ -10,7 +10,7 @@ from omni.runtime.files import atomic_path, make_write_error
 
 __all__ = ["describe_header", "write_image"]
 
-_KEPT = (
+_PRESERVED_ATTRIBUTES = (
     "compression",
     "chromaticities",
     "oiio:ColorSpace",
@@ -22,7 +22,7 @@ _KEPT = (
     "FramesPerSecond",
     "smpte:TimeCode",
 )
-"""What the header of a plate says of its colours, storage and time."""
+"""Header attributes for color, compression and timing that are copied from the source frame."""
 
 
 def describe_header(path: Path) -> tuple[bool, tuple[str, ...]]:
@@ -50,25 +50,25 @@ def write_image(
     half: bool = False,
     premultiplied: bool = False,
 ) -> None:
-    """Write one picture, in whatever format its extension names.
+    """Write an image atomically, in the format given by its extension.
 
     Args:
-        path: the file to make or replace.
-        image: (H, W) or (H, W, C); uint8, uint16 or float32.
-        like: a file of the same format whose depth and colour space it takes over.
-        names: of the channels; default grey, RGB or RGBA.
-        half: whether floats are stored in 16 bits.
-        premultiplied: whether the colors are multiplied by alpha, as they must be for EXR.
+        path: File to create or replace.
+        image: (H, W) or (H, W, C) uint8, uint16 or float32 values.
+        like: Image whose bit depth and color metadata are copied, if it has the same extension.
+        names: Channel names. Defaults to gray, RGB or RGBA.
+        half: Store 16-bit floats.
+        premultiplied: Whether the colors are multiplied by alpha, as they must be for EXR.
 
     Raises:
-        OmniError: it cannot be written.
+        OmniError: The file cannot be written.
     """
     import OpenImageIO as oiio
 
     image = np.ascontiguousarray(image if image.ndim == 3 else image[..., None])
     height, width, channels = image.shape
-    kind = "half" if half else str(image.dtype).replace("float32", "float")
-    spec = oiio.ImageSpec(width, height, channels, kind)
+    sample_type = "half" if half else str(image.dtype).replace("float32", "float")
+    spec = oiio.ImageSpec(width, height, channels, sample_type)
     if names:
         spec.channelnames = names
     elif channels == 4:
@@ -76,41 +76,43 @@ def write_image(
         straight = not premultiplied and path.suffix.lower() != ".exr"
         spec.attribute("oiio:UnassociatedAlpha", int(straight))
     if like is not None and like.suffix.lower() == path.suffix.lower():
-        _take_over(spec, like)
+        _copy_header(spec, like)
     try:
         with atomic_path(path) as temporary:
             output = oiio.ImageOutput.create(str(temporary))
             if not (output and output.open(str(temporary), spec) and output.write_image(image)):
-                raise _failure(path, output or oiio)
+                raise _make_write_error(path, output or oiio)
             output.close()
             # On a full disk, closing loses the last bytes and reports success.
             written = oiio.ImageInput.open(str(temporary))
-            if not written or written.read_image(kind) is None:
-                raise _failure(path, written or oiio)
-            written.close()  # Windows renames no file that is open
+            if not written or written.read_image(sample_type) is None:
+                raise _make_write_error(path, written or oiio)
+            written.close()  # Windows cannot rename an open file
     except OSError as error:
         raise make_write_error(path, error) from None
 
 
-def _take_over(spec: Any, like: Path) -> None:
-    """Give a new file the sample type and the colours of another one."""
+def _copy_header(spec: Any, like: Path) -> None:
+    """Copy the sample type and the preserved attributes of the image `like` into `spec`."""
     import OpenImageIO as oiio
 
-    found = oiio.ImageInput.open(str(like))
-    if found is None:
+    reference = oiio.ImageInput.open(str(like))
+    if reference is None:
         return
-    header: Any = found.spec()
-    found.close()
+    header: Any = reference.spec()
+    reference.close()
     if str(header.format) == "half":
         spec.set_format(header.format)
     model = b"GRAY" if spec.nchannels == 1 else b"RGB "
     for attribute in header.extra_attribs:
         # An ICC profile names its color model in bytes 16 to 19; it must match the new image.
-        fits = attribute.name == "ICCProfile" and bytes(attribute.value[16:20]) == model
-        if fits or attribute.name in _KEPT:
+        is_matching_profile = (
+            attribute.name == "ICCProfile" and bytes(attribute.value[16:20]) == model
+        )
+        if is_matching_profile or attribute.name in _PRESERVED_ATTRIBUTES:
             spec.attribute(attribute.name, attribute.type, attribute.value)
 
 
-def _failure(path: Path, source: Any) -> OmniError:
+def _make_write_error(path: Path, source: Any) -> OmniError:
     reason = " ".join(source.geterror().split())
     return OmniError(f"cannot write {path} ({reason}): check the free disk space and the extension")

@@ -1,6 +1,6 @@
-"""Tracks in the files of other programs: one writer a module, and the table that names them.
+"""Track file formats: one writer per module, and a registry that selects among them.
 
-A writer takes tracks, their names and the file to write. Libraries that only some people need are
-imported when they are used; without them an error names the command that installs them. Other
-packages add formats by entry points of the group `omni.tracks`.
+Every writer has the signature `write(tracks, names, path)`. Writers are imported on first use, so
+their libraries are optional. Other packages can add formats through the `omni.tracks` entry point
+group.
 """

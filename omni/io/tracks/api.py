@@ -14,12 +14,12 @@ class Tracks(TrackData):
     """Point trajectories with visibility and uncertainty; see `TrackData` for the attributes."""
 
     def save(self, path: Path | str, **options: Any) -> None:
-        """Write a file for `omni` or for another program, by its extension; never half of one.
+        """Export the tracks atomically, in the format given by the file extension.
 
         Args:
-            path: `.npz`, `.csv`, `.nk`, ...: see docs/formats.md.
-            options: `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
-                `visible_only`, as `omni.io.tracks.registry.save_tracks` takes them.
+            path: Output file, such as `tracks.npz`, `tracks.csv` or `tracks.nk`.
+            **options: Any of `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma` and
+                `visible_only`; see `omni.io.tracks.registry.save_tracks`.
 
         Raises:
             OmniError: The format is unknown or lacks its library, the file cannot be written, or
@@ -28,18 +28,18 @@ class Tracks(TrackData):
         save_tracks(self, path, **options)
 
     def to_pandas(self) -> Any:
-        """One row for each track and frame, with the columns of a `.csv`, as a pandas DataFrame."""
+        """Return a pandas DataFrame with one row per track and frame, as in the CSV export."""
         import pandas as pd
 
-        parts = [
+        chunks = [
             pd.DataFrame(columns) for columns in iter_table_chunks(self, default_track_names(self))
         ]
-        return pd.concat(parts, ignore_index=True) if parts else pd.DataFrame()
+        return pd.concat(chunks, ignore_index=True) if chunks else pd.DataFrame()
 
     def to_xarray(self) -> Any:
-        """Arrays with named dimensions `track`, `time` and `xy`, as an xarray Dataset."""
+        """Return an xarray Dataset with the dimensions `track`, `time` and `xy`."""
         import xarray as xr
 
-        facts = {"size": list(self.size), "fps": self.fps}
-        found = xr.Dataset(self.to_labeled_arrays(), {"xy": ["x", "y"]}, facts)
-        return found.set_coords(["frame", "seconds"]).rename(query_points="query")
+        attributes = {"size": list(self.size), "fps": self.fps}
+        dataset = xr.Dataset(self.to_labeled_arrays(), {"xy": ["x", "y"]}, attributes)
+        return dataset.set_coords(["frame", "seconds"]).rename(query_points="query")

@@ -1,7 +1,7 @@
-"""A Python script for Blender's text editor, which has no importer for tracks.
+"""Export tracks as a Python script for Blender, which has no track importer.
 
-Open the clip in the movie clip editor, then run the script: it adds the tracks to that clip, or to
-the only one there is. Frames count from 1.
+Run the script in Blender's text editor. It adds the tracks to the clip that is open in the movie
+clip editor, or to the only loaded clip. Frames are numbered from 1.
 """
 
 import json
@@ -47,21 +47,21 @@ for track in TRACKS:
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Places are shares of the frame from its bottom left corner."""
-    require_integer_frames(tracks)  # refuses times between frames
-    # Blender looks for a frame of a video by its time (anim_movie.cc), and holds one marker each.
-    numbers, shown = np.unique(
+    """Write the script, with positions normalized to [0, 1] from the bottom-left corner."""
+    require_integer_frames(tracks)  # raises for fractional or repeated frames
+    # Blender locates video frames by timestamp (anim_movie.cc) and allows one marker per frame.
+    numbers, time_indices = np.unique(
         np.rint(tracks.timeline.time_based_numbers).astype(int), return_index=True
     )
-    tracks = tracks.select_times(shown)
+    tracks = tracks.select_times(time_indices)
     (height, width), numbers = tracks.size, numbers.tolist()
-    places = (tracks.tracks / (width, height)).astype(np.float64)
-    places[..., 1] = 1 - places[..., 1]
-    begin, end = _SCRIPT.split("%s")
+    normalized_xy = (tracks.tracks / (width, height)).astype(np.float64)
+    normalized_xy[..., 1] = 1 - normalized_xy[..., 1]
+    prefix, suffix = _SCRIPT.split("%s")
     with open(path, "w", encoding="utf-8", newline="\n") as file:
-        file.write(f"# {format_metadata(tracks)}\n{begin}[")
+        file.write(f"# {format_metadata(tracks)}\n{prefix}[")
         for index, name in enumerate(names):
-            hidden = (~tracks.visible[index]).astype(int).tolist()
-            one = [name, numbers, places[index].round(7).tolist(), hidden]
-            file.write(",\n" * bool(index) + json.dumps(one))
-        file.write(f"]{end}")
+            muted = (~tracks.visible[index]).astype(int).tolist()
+            record = [name, numbers, normalized_xy[index].round(7).tolist(), muted]
+            file.write(",\n" * bool(index) + json.dumps(record))
+        file.write(f"]{suffix}")

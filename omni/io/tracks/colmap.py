@@ -1,6 +1,7 @@
-"""A COLMAP database: keypoints of every frame, and matches between frames along the tracks.
+"""Export tracks as a COLMAP database of keypoints and pairwise matches.
 
-COLMAP's pixels are ours. Cameras and poses are left to COLMAP: `colmap mapper --database_path ...`.
+COLMAP uses the same pixel convention as omni. To estimate cameras and poses from the database, run
+`colmap mapper --database_path ...`.
 """
 
 import logging
@@ -16,7 +17,7 @@ from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
-_TABLES = """
+_SCHEMA_SQL = """
 CREATE TABLE cameras (camera_id INTEGER PRIMARY KEY AUTOINCREMENT NOT NULL, model INTEGER NOT NULL,
     width INTEGER NOT NULL, height INTEGER NOT NULL, params BLOB,
     prior_focal_length INTEGER NOT NULL);
@@ -36,46 +37,52 @@ CREATE TABLE two_view_geometries (pair_id INTEGER PRIMARY KEY NOT NULL, rows INT
 
 _log = logging.getLogger(__name__)
 
-_SIMPLE_RADIAL, _CALIBRATED_UNKNOWN = 2, 3
-_MOST_IMAGES = 2147483647
-_FOCAL = 1.2
-"""First guess of the focal length, larger sides of the picture: COLMAP's own."""
-_FEWEST = 15
-"""Least matches of two frames: COLMAP ignores fewer."""
+_SIMPLE_RADIAL_MODEL_ID = 2
+_UNCALIBRATED_GEOMETRY_ID = 3
+_MAX_IMAGE_ID = 2147483647
+_FOCAL_LENGTH_FACTOR = 1.2
+"""Initial focal length as a multiple of the longer image side (COLMAP's default)."""
+_MIN_MATCHES = 15
+"""COLMAP ignores image pairs with fewer matches."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Keypoints are the visible positions; frames are matched that share enough of them."""
+    """Write visible positions as keypoints, and match all frames that share enough tracks."""
     height, width = tracks.size
-    focal = _FOCAL * max(height, width)
+    focal = _FOCAL_LENGTH_FACTOR * max(height, width)
     camera = np.array([focal, width / 2, height / 2, 0.0])
     if not tracks.timeline.names.all():
-        _log.warning("pictures are taken to be called frame000000.png, ...: --images names them")
-    pictures = [
+        _log.warning(
+            "assuming the images are named frame000000.png, ...: pass --images FOLDER to use "
+            "their actual names"
+        )
+    image_names = [
         name or f"frame{number:06d}.png"
         for name, number in zip(
             tracks.timeline.names.tolist(), require_integer_frames(tracks), strict=True
         )
     ]
-    shown = tracks.visible.T
-    place = np.cumsum(shown, axis=1) - 1  # of each track among the keypoints of a frame
+    visible = tracks.visible.T
+    keypoint_index = np.cumsum(visible, axis=1) - 1  # (T, N) row among the keypoints of each frame
     with sqlite3.connect(path) as database:
-        database.executescript(_TABLES)
-        facts = (1, _SIMPLE_RADIAL, width, height, camera.tobytes(), 0)
-        database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", facts)
-        for t, picture in enumerate(pictures):
-            points = tracks.tracks[shown[t], t].astype(np.float32)
-            database.execute("INSERT INTO images VALUES (?, ?, ?)", (t + 1, picture, 1))
+        database.executescript(_SCHEMA_SQL)
+        camera_row = (1, _SIMPLE_RADIAL_MODEL_ID, width, height, camera.tobytes(), 0)
+        database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", camera_row)
+        for t, image_name in enumerate(image_names):
+            points = tracks.tracks[visible[t], t].astype(np.float32)
+            database.execute("INSERT INTO images VALUES (?, ?, ?)", (t + 1, image_name, 1))
             row = (t + 1, len(points), 2, points.tobytes())
             database.execute("INSERT INTO keypoints VALUES (?, ?, ?, ?)", row)
-        for first, second in combinations(range(len(pictures)), 2):
-            both = shown[first] & shown[second]
-            if both.sum() < _FEWEST:
+        for first, second in combinations(range(len(image_names)), 2):
+            covisible = visible[first] & visible[second]
+            if covisible.sum() < _MIN_MATCHES:
                 continue
-            matched = np.stack([place[first, both], place[second, both]], axis=1).astype(np.uint32)
-            row = (_MOST_IMAGES * (first + 1) + second + 1, len(matched), 2, matched.tobytes())
+            matched = np.stack(
+                [keypoint_index[first, covisible], keypoint_index[second, covisible]], axis=1
+            ).astype(np.uint32)
+            row = (_MAX_IMAGE_ID * (first + 1) + second + 1, len(matched), 2, matched.tobytes())
             database.execute("INSERT INTO matches VALUES (?, ?, ?, ?)", row)
-            geometry = (*row, _CALIBRATED_UNKNOWN, None, None, None, None, None)
-            places = ", ".join("?" * len(geometry))
-            database.execute(f"INSERT INTO two_view_geometries VALUES ({places})", geometry)
+            geometry = (*row, _UNCALIBRATED_GEOMETRY_ID, None, None, None, None, None)
+            placeholders = ", ".join("?" * len(geometry))
+            database.execute(f"INSERT INTO two_view_geometries VALUES ({placeholders})", geometry)
     database.close()

@@ -1,8 +1,7 @@
-"""A Nuke script with a CornerPin2D node: what lies in the picture's corners moves with four tracks.
+"""Export four tracks as a Nuke script with a CornerPin2D node.
 
-The pin maps where the tracks are in one frame to where they are in each. The corners are given as
-people read them, row by row or around, from the upper left one; or from the lower left one, as Nuke
-counts them.
+The node maps the corner positions in a reference frame to those in every frame. List the corners
+row by row or around the quadrilateral, starting at the upper left or, as Nuke does, the lower left.
 """
 
 from collections.abc import Sequence
@@ -13,21 +12,21 @@ import numpy as np
 from omni.core.tracks import TrackData
 from omni.errors import OmniError
 from omni.io.tracks.metadata import format_metadata, require_integer_frames
-from omni.io.tracks.nuke import curve
+from omni.io.tracks.nuke import format_curve
 
 __all__ = ["format_corner_pin", "order_corners", "write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """All four corners have a key in every frame, hidden or not.
+    """Write the node with a keyframe for every corner in every frame, even where it is occluded.
 
     Raises:
-        OmniError: not four tracks.
+        OmniError: There are not exactly four tracks.
     """
-    (upper_left, upper_right, lower_left, lower_right), moment = order_corners(tracks)
+    (upper_left, upper_right, lower_left, lower_right), reference = order_corners(tracks)
     corners = tracks.tracks[[lower_left, lower_right, upper_right, upper_left]]
     node = format_corner_pin(
-        corners[:, moment], corners, require_integer_frames(tracks), tracks.size[0]
+        corners[:, reference], corners, require_integer_frames(tracks), tracks.size[0]
     )
     path.write_text(f"# {format_metadata(tracks)}\n{node}", encoding="utf-8")
 
@@ -35,41 +34,51 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
 def format_corner_pin(
     start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, height: int
 ) -> str:
-    """The node that takes four points (4, 2) to where they are (4, T, 2) in frames (T,).
+    """Format a CornerPin2D node as Nuke script text.
 
-    They go around from the lower left one, in pixels of a picture of some height.
+    Args:
+        start: (4, 2) source corners in pixels, counterclockwise from the lower left.
+        corners: (4, T, 2) destination corners in pixels, in the same order.
+        numbers: (T,) frame numbers.
+        height: Frame height in pixels, used to flip the y axis.
     """
-    every, lines = np.ones(len(numbers), bool), ["CornerPin2D {"]
+    all_frames, lines = np.ones(len(numbers), bool), ["CornerPin2D {"]
     for index, (x, y) in enumerate(np.moveaxis(corners, -1, 1), 1):
-        across, up = curve(x, every, numbers), curve(height - y, every, numbers)
-        lines.append(f" to{index} {{{across} {up}}}")
+        x_curve, y_curve = (
+            format_curve(x, all_frames, numbers),
+            format_curve(height - y, all_frames, numbers),
+        )
+        lines.append(f" to{index} {{{x_curve} {y_curve}}}")
     for index, (x, y) in enumerate(start, 1):
         lines.append(f" from{index} {{{x:.4f} {height - y:.4f}}}")
     return "\n".join([*lines, " name omni_cornerpin", "}", ""])
 
 
 def order_corners(tracks: TrackData) -> tuple[list[int], int]:
-    """The upper left, upper right, lower left and lower right of four tracks, and a moment.
+    """Identify the corners of the quadrilateral that four tracks form.
 
     Returns:
-        indices of the tracks, and that of the first time at which most of them are visible: only
-        there their places say how they lie to each other.
+        The track indices of the upper-left, upper-right, lower-left and lower-right corners, and
+        the index of the frame used to order them: the first with the most visible corners.
 
     Raises:
-        OmniError: not four tracks.
+        OmniError: There are not exactly four tracks.
     """
     if len(tracks.tracks) != 4:
-        raise OmniError(f"a corner pin is made of four tracks, not {len(tracks.tracks)}")
-    moment = int(tracks.visible.sum(0).argmax())
-    xy = tracks.tracks[:, moment].astype(np.float64)
-    away = xy - xy.mean(0)
-    around = np.argsort(np.arctan2(away[:, 1], away[:, 0])).tolist()  # clockwise on the screen
-    opposite = around[(around.index(0) + 2) % 4]
-    if opposite == 1:  # neither row by row nor around: as they lie
-        start = around.index(int(np.argmin(away.sum(1))))
-        upper_left, upper_right, lower_right, lower_left = around[start:] + around[:start]
-        return [upper_left, upper_right, lower_left, lower_right], moment
-    rest = 5 - opposite  # the indices of the last two given add up to 5
-    if around[(around.index(0) + 1) % 4] == 1:
-        return [0, 1, rest, opposite], moment
-    return [rest, opposite, 0, 1], moment
+        raise OmniError(
+            f"a corner pin requires four tracks, not {len(tracks.tracks)}: select exactly four "
+            "points"
+        )
+    reference = int(tracks.visible.sum(0).argmax())
+    xy = tracks.tracks[:, reference].astype(np.float64)
+    offsets = xy - xy.mean(0)
+    clockwise = np.argsort(np.arctan2(offsets[:, 1], offsets[:, 0])).tolist()
+    opposite = clockwise[(clockwise.index(0) + 2) % 4]
+    if opposite == 1:  # the input order follows no convention, so use the screen positions
+        start = clockwise.index(int(np.argmin(offsets.sum(1))))
+        upper_left, upper_right, lower_right, lower_left = clockwise[start:] + clockwise[:start]
+        return [upper_left, upper_right, lower_left, lower_right], reference
+    remaining = 5 - opposite  # the other one of tracks 2 and 3
+    if clockwise[(clockwise.index(0) + 1) % 4] == 1:
+        return [0, 1, remaining, opposite], reference
+    return [remaining, opposite, 0, 1], reference

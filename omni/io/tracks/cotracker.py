@@ -1,4 +1,4 @@
-"""The arrays that CoTracker returns: a batch of one, time first, pixel centres at whole numbers."""
+"""Export tracks in CoTracker's layout: a batch of one, time first, integer pixel centers."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,7 +11,11 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """`pred_tracks` (1, T, N, 2), `pred_visibility` (1, T, N), `queries` (1, N, 3) as t, x, y."""
+    """Write an `.npz` file of CoTracker's arrays.
+
+    These are `pred_tracks` (1, T, N, 2), `pred_visibility` (1, T, N) and `queries` (1, N, 3) as (t,
+    x, y).
+    """
     queries = tracks.query_points[:, [0, 2, 1]] - np.array([0, 0.5, 0.5], np.float32)
     with open(path, "wb") as file:
         np.savez(

@@ -1,6 +1,6 @@
-"""A long table as text: a line of JSON that says what it is, a header, a row for each position.
+"""Export tracks as a long-format CSV table with one row per track and frame.
 
-pandas.read_csv("tracks.csv", skiprows=1)
+The first line is a JSON comment, so read the file with `pandas.read_csv(path, skiprows=1)`.
 """
 
 import csv
@@ -15,18 +15,18 @@ from omni.io.tracks.metadata import COLUMNS, FLOAT32_COLUMNS, format_metadata, i
 __all__ = ["write"]
 
 
-_DIGITS = dict.fromkeys(FLOAT32_COLUMNS, 4) | {"seconds": 6}
+_DECIMAL_PLACES = dict.fromkeys(FLOAT32_COLUMNS, 4) | {"seconds": 6}
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Positions to a thousandth of a pixel."""
+    """Write the table, with positions rounded to four decimal places."""
     with open(path, "w", newline="", encoding="utf-8") as file:
         file.write(f"# {format_metadata(tracks)}\n")
         writer = csv.writer(file)
         writer.writerow(COLUMNS)
         for columns in iter_table_chunks(tracks, names):
             columns["visible"] = columns["visible"].astype(np.uint8)
-            for name, digits in _DIGITS.items():
+            for name, digits in _DECIMAL_PLACES.items():
                 values = columns[name].astype(np.float64).round(digits)
                 columns[name] = values.astype(object)
                 columns[name][np.isnan(values)] = None  # an empty cell

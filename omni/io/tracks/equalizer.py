@@ -1,7 +1,7 @@
-"""Text of 2D tracks as 3DEqualizer exports and imports it, which most match-movers read.
+"""Export tracks in 3DEqualizer's 2D track format, which most matchmoving programs read.
 
-The number of tracks; for each its name, colour, number of keys, and a line `frame x y` for each.
-Frames count from 1, pixels from the bottom left corner.
+The file starts with the number of tracks. Each track has a name, a color, a keyframe count, and one
+line `frame x y` per keyframe. Frames are numbered from 1, and the origin is at the bottom left.
 """
 
 from collections.abc import Sequence
@@ -14,11 +14,11 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Hidden positions are left out; names lose their line breaks."""
+    """Write the visible positions, collapsing any whitespace in the names to single spaces."""
     numbers, height = require_integer_frames(tracks), tracks.size[0]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
         file.write(f"{len(names)}\n")
-        for xy, shown, name in zip(tracks.tracks, tracks.visible, names, strict=True):
-            keys = zip(numbers[shown].tolist(), xy[shown].tolist(), strict=True)
-            file.write(f"{' '.join(name.split()) or '_'}\n0\n{shown.sum()}\n")
+        for xy, visible, name in zip(tracks.tracks, tracks.visible, names, strict=True):
+            keys = zip(numbers[visible].tolist(), xy[visible].tolist(), strict=True)
+            file.write(f"{' '.join(name.split()) or '_'}\n0\n{visible.sum()}\n")
             file.writelines(f"{frame} {x:.4f} {height - y:.4f}\n" for frame, (x, y) in keys)

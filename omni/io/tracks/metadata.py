@@ -1,4 +1,4 @@
-"""What every file says about itself, and what several writers need."""
+"""Metadata, frame numbers and table rows shared by the track writers."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -14,29 +14,28 @@ __all__ = [
     "FLOAT32_COLUMNS",
     "build_metadata",
     "format_metadata",
-    "require_integer_frames",
     "iter_table_chunks",
+    "require_integer_frames",
 ]
 
 CONVENTION = (
-    "x, y in pixels of the video as displayed, from its top left corner; the centre of the first "
+    "x, y in pixels of the video as displayed, from its top left corner; the center of the first "
     "pixel is 0.5, 0.5"
 )
 
 COLUMNS = "track frame x y visible visibility confidence sigma time seconds name file".split()
-COLUMNS += ["aspect", "correlation"]  # last, for programs that count the others
-"""Of long tables: one row for each track and frame. `frame` is the footage's number, `time` counts
-the frames read from 0."""
+COLUMNS += ["aspect", "correlation"]  # appended, so that the other columns keep their indices
+"""Columns of long-format tables, which have one row per track and frame. `frame` is the source
+frame number, and `time` is the zero-based index among the selected frames."""
 
 FLOAT32_COLUMNS = ("x", "y", "visibility", "confidence", "sigma", "aspect", "correlation")
-"""The columns of single precision."""
+"""Columns stored in single precision."""
 
-_BLOCK = 1 << 18
-"""Rows at a time."""
+_ROWS_PER_CHUNK = 1 << 18
 
 
 def build_metadata(tracks: TrackData) -> dict[str, Any]:
-    """What is needed to read tracks alone, in plain values."""
+    """Return the JSON-serializable metadata needed to interpret tracks without their video."""
     (height, width), numbers = tracks.size, tracks.timeline.numbers
     return {
         "made_by": "omni",
@@ -50,45 +49,46 @@ def build_metadata(tracks: TrackData) -> dict[str, Any]:
 
 
 def format_metadata(tracks: TrackData) -> str:
-    """The same as one line of JSON in ASCII."""
+    """Format the result of `build_metadata` as one line of ASCII JSON."""
     return json.dumps(build_metadata(tracks))
 
 
 def require_integer_frames(tracks: TrackData) -> np.ndarray:
-    """Whole frame numbers (T,) int64, for programs that know no others.
+    """Return the (T,) int64 frame numbers, for formats that cannot store fractional frames.
 
     Raises:
-        OmniError: a number is not whole, or there twice.
+        OmniError: A frame number is fractional or repeated.
     """
     numbers = tracks.timeline.numbers
-    wrong = np.ones(len(numbers), bool)
-    wrong[np.unique(numbers, return_index=True)[1]] = False
-    wrong |= numbers != np.rint(numbers)
-    if wrong.any():
-        found = tracks.timeline.times[wrong][0]
-        fault = "is there twice" if found.is_integer() else "lies between two frames"
+    invalid = np.ones(len(numbers), bool)
+    invalid[np.unique(numbers, return_index=True)[1]] = False
+    invalid |= numbers != np.rint(numbers)
+    if invalid.any():
+        time = tracks.timeline.times[invalid][0]
+        problem = "is repeated" if time.is_integer() else "lies between two frames"
         raise OmniError(
-            f"this format needs whole frames, each once, but time {found:g} {fault}: ask for whole "
-            "frames, or write .npz, .csv, .parquet, .usdc or .zarr, which keep any times"
+            f"this format requires distinct integer frames, but time {time:g} {problem}: change "
+            "--times, or write .npz, .csv, .parquet, .usdc or .zarr, which support arbitrary "
+            "times"
         )
     return numbers.astype(np.int64)
 
 
 def iter_table_chunks(tracks: TrackData, names: Sequence[str]) -> Iterator[dict[str, np.ndarray]]:
-    """The COLUMNS of some tracks after the other, so that memory stays bounded.
+    """Yield the long-format table in chunks of tracks, to bound memory use.
 
-    Positions that are no numbers are left out.
+    Each chunk maps the names in `COLUMNS` to arrays. Rows with non-finite positions are omitted.
     """
-    timeline, count = tracks.timeline, tracks.tracks.shape[1]
-    whole = np.array_equal(timeline.numbers, np.rint(timeline.numbers))
-    numbers = timeline.numbers.astype(np.int64) if whole else timeline.numbers
+    timeline, num_frames = tracks.timeline, tracks.tracks.shape[1]
+    all_integers = np.array_equal(timeline.numbers, np.rint(timeline.numbers))
+    numbers = timeline.numbers.astype(np.int64) if all_integers else timeline.numbers
     labels = np.asarray(names, object)
-    together = max(1, _BLOCK // max(1, count))
-    for start in range(0, len(tracks.tracks), together):
-        track, t = np.nonzero(np.isfinite(tracks.tracks[start : start + together]).all(-1))
+    tracks_per_chunk = max(1, _ROWS_PER_CHUNK // max(1, num_frames))
+    for start in range(0, len(tracks.tracks), tracks_per_chunk):
+        track, t = np.nonzero(np.isfinite(tracks.tracks[start : start + tracks_per_chunk]).all(-1))
         track += start
-        found = {name: values[track, t] for name, values in tracks.arrays.items()}
-        found["x"], found["y"] = found["tracks"].T
-        found |= {"track": track, "name": labels[track], "file": timeline.names[t]}
-        found |= {"frame": numbers[t], "time": timeline.times[t], "seconds": timeline.seconds[t]}
-        yield {name: found[name] for name in COLUMNS}
+        columns = {name: values[track, t] for name, values in tracks.arrays.items()}
+        columns["x"], columns["y"] = columns["tracks"].T
+        columns |= {"track": track, "name": labels[track], "file": timeline.names[t]}
+        columns |= {"frame": numbers[t], "time": timeline.times[t], "seconds": timeline.seconds[t]}
+        yield {name: columns[name] for name in COLUMNS}

@@ -1,4 +1,4 @@
-"""Our own file (docs/data_format.md)."""
+"""Export tracks in omni's native `.npz` format."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,5 +9,5 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Plain numpy arrays; tracks have no names in it."""
+    """Write the tracks as NumPy arrays. The format does not store track names."""
     path.write_bytes(tracks.to_bytes())

@@ -1,4 +1,4 @@
-"""The same long table for columns of data: Apache Parquet, with its facts as metadata."""
+"""Export tracks as a long-format Parquet table, with metadata under the schema key `omni`."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,13 +11,18 @@ from omni.io.tracks.metadata import COLUMNS, FLOAT32_COLUMNS, format_metadata, i
 
 __all__ = ["write"]
 
-_KINDS = {"track": pa.int64(), "visible": pa.bool_(), "name": pa.string(), "file": pa.string()}
-_KINDS |= {name: pa.float32() for name in FLOAT32_COLUMNS}
+_COLUMN_TYPES = {
+    "track": pa.int64(),
+    "visible": pa.bool_(),
+    "name": pa.string(),
+    "file": pa.string(),
+}
+_COLUMN_TYPES |= {name: pa.float32() for name in FLOAT32_COLUMNS}
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """One row group for each block of tracks."""
-    schema = pa.schema([(name, _KINDS.get(name, pa.float64())) for name in COLUMNS])
+    """Write the table with one row group per chunk of tracks."""
+    schema = pa.schema([(name, _COLUMN_TYPES.get(name, pa.float64())) for name in COLUMNS])
     schema = schema.with_metadata({"omni": format_metadata(tracks)})
     with pq.ParquetWriter(path, schema) as writer:
         for columns in iter_table_chunks(tracks, names):

@@ -1,4 +1,4 @@
-"""Queries from files: `.npz`, or a table that anybody can write."""
+"""Read query points from `.npz` files and text tables."""
 
 import csv
 from pathlib import Path
@@ -10,70 +10,77 @@ from omni.runtime.files import read_arrays
 
 __all__ = ["read_queries"]
 
-_TABLES = (".csv", ".tsv", ".txt")
-_COLUMNS = {
+_TABLE_SUFFIXES = (".csv", ".tsv", ".txt")
+_COLUMN_LAYOUTS = {
     ("t", "y", "x"): (0, 0, 0),
-    ("time", "y", "x"): (0, 0, 0),  # our own tables of tracks
-    ("axis-0", "axis-1", "axis-2"): (0, 0.5, 0.5),  # napari: pixel centres are whole numbers
+    ("time", "y", "x"): (0, 0, 0),  # track tables exported by omni
+    ("axis-0", "axis-1", "axis-2"): (0, 0.5, 0.5),  # napari has integer pixel centers
     ("slice", "y", "x", " "): (-1, 0, 0),  # ImageJ counts from 1; its first column has no name
     ("frame", "y", "x", " "): (-1, 0, 0),
 }
-"""Names of t, y and x in the tables of programs, and what is added to their values."""
+"""Column names of (t, y, x) in each supported layout, and the offsets to omni's convention."""
 
 
 def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
-    """Queries `(N, 3)` float32 `(t, y, x)`, and their names where a table has some.
+    """Read query points and their optional names.
 
     Args:
-        path: `.npz` with `query_points` (N, 3), or `.csv` with the columns `t`, `y`, `x` and maybe
-            `name`, also with semicolons and decimal commas; or as napari and ImageJ save points.
+        path: An `.npz` file with `query_points` (N, 3), a table with the columns `t`, `y`, `x` and
+            optionally `name`, or a point table saved by napari or ImageJ. Tables may use commas,
+            tabs or semicolons as separators, and decimal commas.
+
+    Returns:
+        (N, 3) float32 queries (t, y, x), and their names, or None unless every query has one.
 
     Raises:
-        OmniError: no such file, unreadable, empty, something is missing or of another shape, or a
-            value is no finite number.
+        OmniError: The file is missing, unreadable, empty or malformed, or a value is not finite.
     """
     path = Path(path)
-    points, names = (_from_table if path.suffix.lower() in _TABLES else _from_npz)(path)
+    points, names = (_read_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
     if len(points) == 0:
-        raise OmniError(f"{path} holds no queries: give one at least")
+        raise OmniError(f"{path} holds no queries: add at least one point")
     return points, names
 
 
-def _from_npz(path: Path) -> tuple[np.ndarray, None]:
+def _read_npz(path: Path) -> tuple[np.ndarray, None]:
     points = read_arrays(path, ("query_points",))["query_points"]
     if points.ndim != 2 or points.shape[1] != 3:
-        raise OmniError(f"{path}: query_points must be of shape (N, 3), t y x")
+        raise OmniError(
+            f"{path}: query_points must be of shape (N, 3) with columns t, y, x; got {points.shape}"
+        )
     with np.errstate(over="ignore"):
         points = points.astype(np.float32)
     if not np.isfinite(points).all():
-        raise OmniError(f"{path}: query_points holds values that are not finite")
+        raise OmniError(f"{path}: query_points holds values that are not finite: remove those rows")
     return points, None
 
 
-def _from_table(path: Path) -> tuple[np.ndarray, list[str] | None]:
-    separator, found = ",", "no columns"
+def _read_table(path: Path) -> tuple[np.ndarray, list[str] | None]:
+    separator, header_text = ",", "no columns"
     try:
         with open(path, newline="", encoding="utf-8-sig") as file:
             header, *lines = [line for line in file if not line.startswith("#")] or [","]
         if not lines:
             return np.empty((0, 3), np.float32), None
         separator = max(";\t,", key=header.count)
-        spaced = not header.startswith(" ")  # else the space is a name
+        skip_spaces = not header.startswith(" ")  # ImageJ names its first column " "
         table = csv.DictReader(
-            [header.lower(), *lines], delimiter=separator, skipinitialspace=spaced
+            [header.lower(), *lines], delimiter=separator, skipinitialspace=skip_spaces
         )
         table.fieldnames = [name.strip() or name for name in table.fieldnames or ()]
-        found, rows = f"{', '.join(table.fieldnames)!r:.200}", list(table)
-        columns, offset = next(one for one in _COLUMNS.items() if {*one[0]} <= {*table.fieldnames})
-        # Much of the world writes decimal commas.
+        header_text, rows = f"{', '.join(table.fieldnames)!r:.200}", list(table)
+        columns, offset = next(
+            layout for layout in _COLUMN_LAYOUTS.items() if {*layout[0]} <= {*table.fieldnames}
+        )
+        # Accept decimal commas.
         values = [[float(row[name].replace(",", ".")) for name in columns[:3]] for row in rows]
         points = np.array(values, np.float32).reshape(-1, 3) + np.array(offset, np.float32)
         if not np.isfinite(points).all():
             raise ValueError("a value is not finite")
     except (OSError, StopIteration, AttributeError, ValueError, csv.Error) as error:
         raise OmniError(
-            f"{path} must be a table with the columns t, y and x of numbers; it has {found}, "
+            f"{path} must be a table with the numeric columns t, y and x; it has {header_text}, "
             f"separated by {separator!r} ({error!s:.200})".replace(" ()", "")
         ) from None
-    named = bool(rows) and all(row.get("name") for row in rows)
-    return points, [row["name"] for row in rows] if named else None
+    has_names = bool(rows) and all(row.get("name") for row in rows)
+    return points, [row["name"] for row in rows] if has_names else None

@@ -1,4 +1,4 @@
-"""The table of formats, and writing a file of any of them so that no half one is ever seen."""
+"""The registry of track formats, and atomic export to any of them."""
 
 import os
 import re
@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from pydantic import AliasPath, BaseModel, Field, ValidationError
 
 from omni.core.timeline import Timeline
 from omni.core.tracks import TrackData
@@ -17,15 +18,15 @@ from omni.errors import OmniError, reject_options
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, make_write_error, read_json, reject_folder
 
-__all__ = ["FORMATS", "check_replaceable", "find_format", "save_tracks", "default_track_names"]
+__all__ = ["FORMATS", "check_replaceable", "default_track_names", "find_format", "save_tracks"]
 
-Write = Callable[[TrackData, Sequence[str], Path], None]
+TrackWriter = Callable[[TrackData, Sequence[str], Path], None]
 
-ENTRY_POINTS = "omni.tracks"
-"""Group in which installed packages offer formats: a name, and a function `write(tracks, names,
-path)` whose attribute `suffixes` lists extensions, if it has any."""
+ENTRY_POINT_GROUP = "omni.tracks"
+"""Entry point group of format plugins. Each entry names a function `write(tracks, names, path)`,
+whose optional attribute `suffixes` lists its file extensions."""
 
-_STRAY = re.compile("[\udc80-\udcff]")
+_SURROGATE_ESCAPES = re.compile("[\udc80-\udcff]")
 
 _UNSUPPORTED_OPTIONS = {
     "npz": ("names",),
@@ -42,37 +43,37 @@ _UNSUPPORTED_OPTIONS = {
     "rerun": ("images",),
     "usd": ("images",),
 }
-"""Options of `save_tracks` that each format has no place for."""
+"""Options of `save_tracks` that each format cannot represent."""
 
 
 @dataclass(frozen=True)
 class Format:
-    """How tracks are written for a program.
+    """An export format for tracks.
 
     Attributes:
-        name: for `--format`.
-        suffixes: extensions that choose it; the first format that has one wins.
-        opens: programs that read it.
-        function: that writes it, of another package; ours lie in the module of that name.
-        extra: what has to be installed for it, as pip takes it; empty where nothing.
-        one_row_each: positions have rows of their own, so that hidden ones can be left out.
-        first: what the program calls the footage's first frame; None: what the footage does.
-        decoded: it counts frames as they decode, so that lost ones leave no gap.
+        name: Value of `--format` that selects the format.
+        suffixes: File extensions that select the format. The first matching format is used.
+        applications: Programs that read the format.
+        function: Writer of a plugin format. Built-in writers are imported from the module `name`.
+        extra: Name of the pip extra that the writer requires, or empty.
+        is_long_table: Whether each position has its own row, so occluded ones can be omitted.
+        first: Number that the target program gives the first frame; None keeps the source number.
+        counts_decoded_frames: Whether frames are numbered without gaps for dropped frames.
     """
 
     name: str
     suffixes: tuple[str, ...]
-    opens: str
-    function: Write | None = None
+    applications: str
+    function: TrackWriter | None = None
     extra: str = ""
-    one_row_each: bool = False
+    is_long_table: bool = False
     first: int | None = None
-    decoded: bool = False
+    counts_decoded_frames: bool = False
 
     def supports(self, option: str) -> bool:
         """Check whether an option of `save_tracks` affects files of this format."""
         if option == "visible_only":
-            return self.one_row_each
+            return self.is_long_table
         return option not in _UNSUPPORTED_OPTIONS.get(self.name, ())
 
     @validate_arguments
@@ -88,16 +89,16 @@ class Format:
         unsupported = {name: value for name, value in options.items() if not self.supports(name)}
         reject_options(f"not supported by the {self.name} format", **unsupported)
 
-    def writer(self) -> Write:
-        """The function that writes it.
+    def writer(self) -> TrackWriter:
+        """Import and return the writer function.
 
         Raises:
-            OmniError: a library is missing.
+            OmniError: A required library is not installed.
         """
         if self.function:
             return self.function
         try:
-            write: Write = import_module(f"omni.io.tracks.{self.name}").write
+            write: TrackWriter = import_module(f"omni.io.tracks.{self.name}").write
         except ImportError as error:
             raise OmniError(
                 f"the format {self.name} needs {error.name}: "
@@ -108,74 +109,92 @@ class Format:
 
 FORMATS = (
     Format("npz", (".npz",), "numpy, omni"),
-    Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", one_row_each=True),
-    Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", one_row_each=True),
+    Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", is_long_table=True),
+    Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", is_long_table=True),
     Format("nuke", (".nk",), "Nuke: Tracker4"),
     Format("cornerpin", (), "Nuke: CornerPin2D, of four tracks"),
     Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack", first=1),
     Format("aftereffects", (), "After Effects: keyframe data to paste", first=0),
     Format("blender", (".py",), "Blender: run it in the text editor", first=1),
     Format("colmap", (".db",), "COLMAP, GLOMAP, pycolmap"),
-    Format("deeplabcut", (), "DeepLabCut, and its CSV's readers", first=0, decoded=True),
-    Format("deeplabcut_h5", (".h5",), "DeepLabCut, napari", extra="science", first=0, decoded=True),
+    Format(
+        "deeplabcut", (), "DeepLabCut and compatible tools", first=0, counts_decoded_frames=True
+    ),
+    Format(
+        "deeplabcut_h5",
+        (".h5",),
+        "DeepLabCut, napari",
+        extra="science",
+        first=0,
+        counts_decoded_frames=True,
+    ),
     Format("tapvid", (".pkl",), "TAP-Vid's evaluation"),
-    Format("cotracker", (), "what reads CoTracker's arrays"),
+    Format("cotracker", (), "code written for CoTracker's output"),
     Format("rerun", (".rrd",), "rerun", extra="vfx"),
     Format("usd", (".usdc", ".usda"), "Houdini, Maya, usdview", extra="vfx"),
     Format("zarr", (".zarr",), "xarray, dask, napari", extra="science"),
 )
-"""Every format of ours; where several share an extension, `--format` names the others.
+"""Built-in formats. Those without an extension of their own are selected with `--format`.
 
-Frames are counted as in tracksperanto's import/equalizer4.rb, in what After Effects copies itself,
-by the default of bpy.types.MovieClip.frame_start, and in deeplabcut.utils.auxfun_videos.
+Sources for the frame numbering: tracksperanto's import/equalizer4.rb, After Effects' clipboard
+data, the default of bpy.types.MovieClip.frame_start, and deeplabcut.utils.auxfun_videos.
 """
 
 
 def find_format(path: Path, name: str = "") -> Format:
-    """The format of a file, by its name or its extension.
+    """Look up a format by name or, if `name` is empty, by the extension of `path`.
 
-    Other packages are imported only where no format of ours fits.
+    Plugins are imported only if no built-in format matches.
 
     Raises:
-        OmniError: there is none, or the package that offers it cannot be imported.
+        OmniError: No format matches, or its plugin cannot be imported.
 
-    >>> chosen_format(Path("tracks.nk")).opens
-    'Nuke: Tracker4'
+    Examples:
+        >>> find_format(Path("tracks.nk")).applications
+        'Nuke: Tracker4'
     """
     suffix = path.suffix.lower()
-    for one in FORMATS:
-        if one.name == name or (not name and suffix in one.suffixes):
-            return one
-    offered = entry_points(group=ENTRY_POINTS)
-    if name in offered.names:
-        return _offered(offered[name])
+    for candidate in FORMATS:
+        if candidate.name == name or (not name and suffix in candidate.suffixes):
+            return candidate
+    plugins = entry_points(group=ENTRY_POINT_GROUP)
+    if name in plugins.names:
+        return _load_plugin_format(plugins[name])
     if name:
-        names = ", ".join([*(one.name for one in FORMATS), *sorted(offered.names)])
-        raise OmniError(f"there is no format {name!r}: choose one of {names}")
-    known = [one for ours in FORMATS for one in ours.suffixes]
-    advice = ": name one, or give --format"
-    for point in offered:
+        names = ", ".join([*(candidate.name for candidate in FORMATS), *sorted(plugins.names)])
+        raise OmniError(f"unknown --format {name!r}: choose one of {names}")
+    known_suffixes = [extension for builtin in FORMATS for extension in builtin.suffixes]
+    advice = ": change the extension, or pass --format"
+    for entry_point in plugins:
         try:
-            one = _offered(point)
-        except OmniError as error:  # the extension may be that of another package
+            candidate = _load_plugin_format(entry_point)
+        except OmniError as error:  # another plugin may still match
             advice = f", and {error}"
             continue
-        if suffix in one.suffixes:
-            return one
-        known += one.suffixes
-    raise OmniError(f"{path} has no extension of a known format ({' '.join(known)}){advice}")
+        if suffix in candidate.suffixes:
+            return candidate
+        known_suffixes += candidate.suffixes
+    raise OmniError(
+        f"{path} does not have the extension of a known format ({' '.join(known_suffixes)}){advice}"
+    )
 
 
-def _offered(point: EntryPoint) -> Format:
-    """The format that an installed package offers under ENTRY_POINTS."""
+def _load_plugin_format(entry_point: EntryPoint) -> Format:
+    """Import the format that an installed package registers as an entry point."""
     try:
-        write: Write = point.load()
-    except Exception as error:  # whatever another package raises
+        write: TrackWriter = entry_point.load()
+    except Exception as error:  # a plugin can raise anything on import
         raise OmniError(
-            f"the format {point.name} ({point.value}) could not be loaded "
+            f"the format {entry_point.name} ({entry_point.value}) could not be loaded "
             f"({type(error).__name__}: {error}): repair its package, or choose another format"
         ) from error
-    return Format(point.name, tuple(getattr(write, "suffixes", ())), point.value, write)
+    return Format(entry_point.name, tuple(getattr(write, "suffixes", ())), entry_point.value, write)
+
+
+class _ZarrMetadata(BaseModel):
+    """The entry of `zarr.json` that lists the arrays written by omni."""
+
+    arrays: list[str] = Field(validation_alias=AliasPath("attributes", "omni_arrays"))
 
 
 def check_replaceable(path: Path, format: str = "") -> None:
@@ -187,10 +206,9 @@ def check_replaceable(path: Path, format: str = "") -> None:
     if (format or path.suffix.lower()[1:]) != "zarr":
         return reject_folder(path)
     try:
-        arrays = "|".join(
-            map(re.escape, read_json(path / "zarr.json")["attributes"]["omni_arrays"])
-        )
-    except (KeyError, TypeError):
+        metadata = _ZarrMetadata.model_validate(read_json(path / "zarr.json"))
+        arrays = "|".join(map(re.escape, metadata.arrays))
+    except ValidationError:
         arrays = ""
     exported = re.compile(rf"zarr\.json|({arrays})(/zarr\.json|/c(/\d+)*)?")
     for file in path.rglob("*"):
@@ -203,7 +221,7 @@ def check_replaceable(path: Path, format: str = "") -> None:
 
 
 def default_track_names(tracks: TrackData) -> list[str]:
-    """Names of tracks that were given none."""
+    """Return the names `track_0`, `track_1`, ..., zero-padded to equal length."""
     digits = len(str(max(0, len(tracks.tracks) - 1)))
     return [f"track_{index:0{digits}d}" for index in range(len(tracks.tracks))]
 
@@ -220,20 +238,19 @@ def save_tracks(
     max_sigma: float | None = None,
     visible_only: bool = False,
 ) -> None:
-    """Write tracks for another program; a file that is there is replaced when the new one is whole.
+    """Export tracks, replacing any existing file atomically.
 
     Args:
-        tracks: to write.
-        path: its extension chooses the format.
-        format: name of the format, where the extension does not tell.
-        names: of the N tracks; default `track_0`, ...
-        first_frame: number of the footage's first frame; default: its own, or 0 or 1 where the
-            program counts so.
-        fps: frame numbers per second; default: as the footage says.
-        images: folder of the footage's frames as pictures, whose names the file then uses.
-        max_sigma: pixels; positions less certain are hidden.
-        visible_only: leave hidden positions out of tables, where they have rows of their own
-            (`.csv`, `.parquet`).
+        tracks: Tracks to export.
+        path: Output file. Its extension selects the format unless `format` is given.
+        format: Name of a format in `FORMATS`, or of a plugin format.
+        names: Names of the N tracks. Defaults to `track_0`, `track_1`, ...
+        first_frame: Number of the video's first frame. Defaults to the convention of the target
+            program if it has one, and otherwise to the source frame number.
+        fps: Frame rate of the source video, overriding the recorded one.
+        images: Folder with one image per video frame, whose file names the export refers to.
+        max_sigma: Mark positions with a larger uncertainty, in pixels, as not visible.
+        visible_only: Omit the rows of positions that are not visible (`.csv` and `.parquet`).
 
     Raises:
         OmniError: The format is unknown, lacks its library, or does not support an option or the
@@ -242,8 +259,8 @@ def save_tracks(
     path = Path(path)
     if tracks.output_guard is not None:
         tracks.output_guard(path)
-    chosen = find_format(path, format)
-    chosen.check_options(
+    file_format = find_format(path, format)
+    file_format.check_options(
         fps,
         max_sigma,
         names=names,
@@ -251,23 +268,29 @@ def save_tracks(
         images=images,
         visible_only=visible_only,
     )
-    write, names = chosen.writer(), default_track_names(tracks) if names is None else list(names)
+    write, names = (
+        file_format.writer(),
+        default_track_names(tracks) if names is None else list(names),
+    )
     if len(names) != len(tracks.tracks):
-        raise OmniError(f"there are {len(names)} names for {len(tracks.tracks)} tracks")
+        raise OmniError(
+            f"--names has {len(names)} names for {len(tracks.tracks)} tracks: give one name per "
+            "track"
+        )
     if max_sigma is not None:
         if tracks.sigma.size and np.isnan(tracks.sigma).all():
             reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
         tracks = replace(tracks, visible=tracks.visible & ~(tracks.sigma > max_sigma))
     if visible_only:
-        shown = tracks.visible[..., None]
-        tracks = replace(tracks, tracks=np.where(shown, tracks.tracks, np.float32(np.nan)))
-    timeline = tracks.timeline if images is None else _with_names(tracks, Path(images))
+        visible = tracks.visible[..., None]
+        tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))
+    timeline = tracks.timeline if images is None else _attach_image_names(tracks, Path(images))
     timeline = timeline if fps is None else timeline.with_rate(fps)
-    if chosen.decoded:
+    if file_format.counts_decoded_frames:
         timeline = replace(timeline, numbers=timeline.positions, first=0)
-    first = chosen.first if first_frame is None else first_frame
+    first = file_format.first if first_frame is None else first_frame
     timeline = timeline if first is None else timeline.renumber(first)
-    texts = (_readable(np.asarray(text, str)) for text in (timeline.names, names))
+    texts = (_decode_non_utf8_names(np.asarray(text, str)) for text in (timeline.names, names))
     files, names = next(texts), next(texts).tolist()
     tracks = replace(tracks, timeline=replace(timeline, names=files))
     check_replaceable(path, format)
@@ -279,27 +302,30 @@ def save_tracks(
         raise make_write_error(path, error) from None
 
 
-def _readable(names: np.ndarray) -> np.ndarray:
-    """Names whose bytes are no UTF-8, which no file could hold, as Latin-1."""
+def _decode_non_utf8_names(names: np.ndarray) -> np.ndarray:
+    """Reinterpret names that are not valid UTF-8 as Latin-1, so that they can be written."""
     return np.array(
-        [os.fsencode(name).decode("latin-1") if _STRAY.search(name) else name for name in names],
+        [
+            os.fsencode(name).decode("latin-1") if _SURROGATE_ESCAPES.search(name) else name
+            for name in names
+        ],
         str,
     )
 
 
-def _with_names(tracks: TrackData, folder: Path) -> Timeline:
-    """The timeline with the names of a folder's pictures, one for each frame of the footage."""
+def _attach_image_names(tracks: TrackData, folder: Path) -> Timeline:
+    """Return the timeline of the tracks with frame names taken from the images in a folder."""
     from omni.io.images.reading import list_images, read_image_size
     from omni.io.video.source import check_size
 
     files, timeline = list_images(folder), tracks.timeline
     check_size(f"{files[0]}", read_image_size(files[0]), tracks.size)
-    # FFmpeg repeats a picture where the recording has lost a frame, other programs do not.
-    is_counted = len(files) == timeline.positions.max() + 1
-    places = timeline.positions if is_counted else timeline.numbers - timeline.first
-    if places.max() >= len(files):
+    # When extracting images, FFmpeg fills in dropped frames; other programs do not.
+    has_only_decoded_frames = len(files) == timeline.positions.max() + 1
+    indices = timeline.positions if has_only_decoded_frames else timeline.numbers - timeline.first
+    if indices.max() >= len(files):
         raise OmniError(
-            f"{folder} holds {len(files)} pictures, but the tracks reach frame "
+            f"{folder} holds {len(files)} images, but the tracks reach frame "
             f"{timeline.numbers.max():g}: give a folder with all frames"
         )
-    return replace(timeline, names=np.array([files[round(place)].name for place in places]))
+    return replace(timeline, names=np.array([files[round(index)].name for index in indices]))

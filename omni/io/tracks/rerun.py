@@ -1,4 +1,4 @@
-"""A recording for the rerun viewer: points and their trails on a timeline of frames."""
+"""Export tracks as a Rerun recording of points and their trails."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,12 +11,11 @@ from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
 
-_TRAIL = 12
-"""Frames."""
+_TRAIL_LENGTH_FRAMES = 12
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Entities `video/points` and `video/trails`; hidden points are left out."""
+    """Log the visible points to the entities `video/points` and `video/trails`."""
     numbers = require_integer_frames(tracks).tolist()
     recording = rr.RecordingStream("omni")
     recording.save(path)
@@ -25,15 +24,15 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         recording.set_time("frame", sequence=number)
         if np.isfinite(seconds := float(tracks.timeline.seconds[t])):
             recording.set_time("time", duration=seconds)
-        shown = tracks.visible[:, t]
+        visible = tracks.visible[:, t]
         points = rr.Points2D(
-            tracks.tracks[shown, t],
-            class_ids=ids[shown],
-            radii=np.clip(np.nan_to_num(tracks.sigma[shown, t]), 1, 20),
-            labels=[labels[index] for index in np.flatnonzero(shown)],
+            tracks.tracks[visible, t],
+            class_ids=ids[visible],
+            radii=np.clip(np.nan_to_num(tracks.sigma[visible, t]), 1, 20),
+            labels=[labels[index] for index in np.flatnonzero(visible)],
             show_labels=False,
         )
         recording.log("video/points", points)
-        trails = tracks.tracks[shown, max(0, t - _TRAIL) : t + 1]
-        recording.log("video/trails", rr.LineStrips2D(trails, class_ids=ids[shown]))
+        trails = tracks.tracks[visible, max(0, t - _TRAIL_LENGTH_FRAMES) : t + 1]
+        recording.log("video/trails", rr.LineStrips2D(trails, class_ids=ids[visible]))
     recording.disconnect()

@@ -1,4 +1,4 @@
-"""A TAP-Vid pickle of one clip: shares of the frame, and `occluded`."""
+"""Export tracks as a TAP-Vid pickle with one clip."""
 
 import pickle
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Without the video, which TAP-Vid's own files hold as well."""
+    """Write normalized positions, occlusion flags and queries, without the video frames."""
     height, width = tracks.size
     points = (tracks.tracks / np.array([width, height])).astype(np.float32)
     clip = {"points": points, "occluded": ~tracks.visible, "query_points": tracks.query_points}

@@ -1,6 +1,7 @@
-"""A USD stage with all tracks as one point cloud, sampled in every frame.
+"""Export tracks as a USD stage with one animated point cloud.
 
-One unit is a pixel, y points up from the bottom of the frame, z is 0: depth has an order only.
+One unit is one pixel, and y points up from the bottom of the frame. z is 0 because omni does not
+estimate metric depth.
 """
 
 from collections.abc import Sequence
@@ -16,7 +17,7 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Hidden points have width 0, and `visible` as a primvar."""
+    """Write the stage. Occluded points have zero width and a false `visible` primvar."""
     stage = Usd.Stage.CreateNew(str(path))
     numbers = tracks.timeline.numbers.tolist()  # time codes may be fractional
     if np.isfinite(rate := tracks.timeline.rate):
@@ -35,13 +36,15 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     primvars = UsdGeom.PrimvarsAPI(cloud)
     labels = primvars.CreatePrimvar("name", Sdf.ValueTypeNames.StringArray, UsdGeom.Tokens.vertex)
     labels.Set(Vt.StringArray(list(names)))
-    seen = primvars.CreatePrimvar("visible", Sdf.ValueTypeNames.BoolArray, UsdGeom.Tokens.vertex)
+    visible_primvar = primvars.CreatePrimvar(
+        "visible", Sdf.ValueTypeNames.BoolArray, UsdGeom.Tokens.vertex
+    )
     for t, number in enumerate(numbers):
-        place = np.zeros((len(names), 3), np.float32)
-        place[:, 0] = tracks.tracks[:, t, 0]
-        place[:, 1] = tracks.size[0] - tracks.tracks[:, t, 1]
-        cloud.GetPointsAttr().Set(Vt.Vec3fArray.FromNumpy(place), number)
-        shown = tracks.visible[:, t]
-        cloud.GetWidthsAttr().Set(Vt.FloatArray.FromNumpy(shown.astype(np.float32) * 3), number)
-        seen.Set(Vt.BoolArray(shown.tolist()), number)
+        xyz = np.zeros((len(names), 3), np.float32)
+        xyz[:, 0] = tracks.tracks[:, t, 0]
+        xyz[:, 1] = tracks.size[0] - tracks.tracks[:, t, 1]
+        cloud.GetPointsAttr().Set(Vt.Vec3fArray.FromNumpy(xyz), number)
+        visible = tracks.visible[:, t]
+        cloud.GetWidthsAttr().Set(Vt.FloatArray.FromNumpy(visible.astype(np.float32) * 3), number)
+        visible_primvar.Set(Vt.BoolArray(visible.tolist()), number)
     stage.Save()

@@ -1,1 +1,1 @@
-"""Video and image files: reading frames and masks, writing videos and images."""
+"""Decode videos from any supported source, and encode edited videos and previews."""

@@ -16,7 +16,7 @@ from av.container import OutputContainer
 from av.filter import Graph
 
 from omni.io.video.decoding import open_container
-from omni.io.video.properties import portable_tags
+from omni.io.video.properties import select_portable_tags
 
 __all__ = ["AudioTrack", "Excerpt", "plan_audio"]
 
@@ -37,10 +37,10 @@ class Excerpt:
     """The part of a file that is written.
 
     Attributes:
-        path: the source file.
-        origin: the source time that becomes time 0, in seconds.
-        trim_start: whether audio before `origin` is removed.
-        end: the output time at which audio stops, in seconds.
+        path: The source file.
+        origin: The source time that becomes time 0, in seconds.
+        trim_start: Whether audio before `origin` is removed.
+        end: The output time at which audio stops, in seconds.
     """
 
     path: Path
@@ -54,10 +54,10 @@ class AudioTrack:
     """One audio track to write.
 
     Attributes:
-        excerpt: the source.
-        index: among the audio streams of the source.
+        excerpt: Source file and time range.
+        index: Index among the audio streams of the source.
         encoder: FFmpeg's name of the encoder; None copies the packets.
-        language: ISO 639-2 code; None copies that of the source.
+        language: ISO 639-2 code; None keeps the language of the source.
     """
 
     excerpt: Excerpt
@@ -74,7 +74,7 @@ class AudioTrack:
                 stream.time_base = Fraction(1, source.rate)
             else:
                 stream = _add_encoder(output, self.encoder, source)
-            stream.metadata.update(portable_tags(source.metadata))
+            stream.metadata.update(select_portable_tags(source.metadata))
             if self.language:
                 stream.metadata["language"] = self.language
             stream.disposition = source.disposition
@@ -92,14 +92,14 @@ class AudioTrack:
         for packet in self._demux():
             if packet.pts is None or not packet.size:
                 continue
-            unit = packet.time_base
-            pts = packet.pts - round(excerpt.origin / unit)
-            if pts * unit >= excerpt.end:
+            time_base = packet.time_base
+            pts = packet.pts - round(excerpt.origin / time_base)
+            if pts * time_base >= excerpt.end:
                 return
-            if pts <= previous or (excerpt.trim_start and pts * unit < -preroll):
+            if pts <= previous or (excerpt.trim_start and pts * time_base < -preroll):
                 continue
             if packet.duration:
-                packet.duration = math.ceil(min(packet.duration, excerpt.end / unit - pts))
+                packet.duration = math.ceil(min(packet.duration, excerpt.end / time_base - pts))
             packet.pts = packet.dts = previous = pts
             packet.stream = stream
             yield packet
@@ -110,10 +110,10 @@ class AudioTrack:
         for packet in self._demux():
             with suppress(av.InvalidDataError):
                 for frame in cast(list[av.AudioFrame], packet.decode()):
-                    stamp = round(((frame.time or 0) - self.excerpt.origin) * frame.rate)
+                    timestamp = round(((frame.time or 0) - self.excerpt.origin) * frame.rate)
                     # Follow gaps, but not the container's rounding of timestamps.
-                    if position is None or stamp - position > 0.005 * frame.rate:
-                        position = stamp
+                    if position is None or timestamp - position > 0.005 * frame.rate:
+                        position = timestamp
                     if position >= self.excerpt.end * frame.rate:
                         return
                     frame.pts, frame.time_base = position, Fraction(1, frame.rate)
@@ -152,7 +152,7 @@ def _add_encoder(output: OutputContainer, encoder: str, source: AudioStream) -> 
     stream = cast(AudioStream, output.add_stream(encoder, rate, layout=layout))
     stream.codec_context.time_base = Fraction(1, rate)
     formats = codec.audio_formats or [source.format]
-    stream.format = min(formats, key=lambda each: abs(each.bits - source.format.bits))
+    stream.format = min(formats, key=lambda candidate: abs(candidate.bits - source.format.bits))
     if lossy:
         stream.bit_rate = _BIT_RATE_PER_CHANNEL * source.channels
     return stream
@@ -174,7 +174,9 @@ def plan_audio(excerpt: Excerpt, muxer: str) -> tuple[list[AudioTrack], list[str
         encoders = [codec, None, fallback] if recode else [None, fallback]
         if muxer == "mp4" and codec.startswith("pcm_"):
             encoders = [fallback]  # the muxer accepts PCM, but editors and FFmpeg 5 misread it
-        options = [AudioTrack(excerpt, index, each) for each in encoders if codec != "unknown"]
+        options = [
+            AudioTrack(excerpt, index, candidate) for candidate in encoders if codec != "unknown"
+        ]
         track = next((option for option in options if _write_sample(option, muxer)), None)
         if track is None:
             notes.append(f"audio track {index + 1} ({codec}) omitted")

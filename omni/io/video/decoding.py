@@ -1,4 +1,4 @@
-"""Video files through PyAV: what they hold, and their frames as displayed RGB images."""
+"""Probe and decode video files with PyAV."""
 
 import logging
 import math
@@ -19,150 +19,158 @@ from av.video.stream import VideoStream
 
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.io.images.display import Display
+from omni.io.images.display import DisplayTransform
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["VideoFacts", "decode_frames", "decode_images", "open_container", "probe"]
+__all__ = ["VideoInfo", "decode_frames", "decode_images", "open_container", "probe_video"]
 
-_PIXEL_BYTES = 12
-"""Memory per pixel of a frame while it is decoded and converted."""
-_REGULAR = 0.75
-"""Least share of equal intervals between frames at which a video has a constant rate."""
-_COARSEST = 1e-3
-"""Seconds to which containers round the times of frames, at worst; longer units are frames."""
-_PAUSE = 2.6
-"""Usual intervals from which a longer one is a pause of any length, not frames that were lost."""
+_DECODING_BYTES_PER_PIXEL = 12
+"""Memory needed to decode and convert a frame."""
+_MIN_REGULAR_FRACTION = 0.75
+"""Fraction of the frame intervals that must be equal for the frame rate to count as constant."""
+_MAX_ROUNDING_SECONDS = 1e-3
+"""Coarsest timestamp rounding. A container with a longer time base counts whole frames."""
+_MIN_PAUSE_FRAMES = 2.6
+"""Gaps of at least this length are pauses, which need not last a whole number of frames."""
 
 _MAX_REORDERED_FRAMES = 16
-_FEWEST_LINES = 16
-"""Of interlaced video and its columns: the filter refuses smaller pictures."""
+_MIN_DEINTERLACE_SIDE_PX = 16
+"""The deinterlacing filter rejects smaller frames."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class VideoFacts:
-    """What a file holds, found by decoding it once.
+class VideoInfo:
+    """Properties of a video file, determined by decoding it once.
 
     Attributes:
-        size: (H, W) as displayed.
-        timeline: of the frames that decode. Their numbers leave out those that are lost, their
-            frames per second the pauses.
-        properties: how the stream is stored.
-        display: the mapping from stored to displayed pixels.
-        first_seconds: timestamp of the first frame.
-        origin_seconds: timestamp at which playback starts; not 0 in transport streams.
-        has_audio: whether the file has an audio track.
+        size: Displayed frame size (H, W).
+        timeline: Timing of the decodable frames. Frame numbers skip dropped frames, and the frame
+            rate excludes pauses.
+        properties: Codec, pixel format and metadata of the stream.
+        display: Transform from stored to displayed pixels.
+        first_seconds: Timestamp of the first frame.
+        origin_seconds: Timestamp at which playback starts; nonzero in transport streams.
+        has_audio: Whether the file has an audio track.
     """
 
     size: tuple[int, int]
     timeline: Timeline
     properties: StreamProperties
-    display: Display
+    display: DisplayTransform
     first_seconds: float
     origin_seconds: float
     has_audio: bool
 
 
 @dataclass
-class _Losses:
-    """What went wrong while a file was decoded.
+class _DamageLog:
+    """A record of the errors encountered while decoding a file.
 
     Attributes:
-        after: number of frames before the first damage, None without.
-        packets: pieces of the file that were read, damaged ones included.
+        first_position: Number of frames decoded before the first error, or None without errors.
+        packets: Number of packets read, including damaged ones.
     """
 
-    after: int | None = None
+    first_position: int | None = None
     packets: int = 0
 
-    def note(self, count: int) -> None:
-        if self.after is None:
-            self.after = count
+    def record(self, count: int) -> None:
+        """Record a decoding error that occurred after `count` frames."""
+        if self.first_position is None:
+            self.first_position = count
 
 
 @dataclass
-class _Stamps:
+class _Timestamps:
     """Presentation times of the frames decoded, in seconds, None where the file has none."""
 
     seconds: list[float | None] = field(default_factory=list)
 
     def intervals(self) -> np.ndarray:
+        """Return the seconds between consecutive frames; empty if any timestamp is missing."""
         known = [second for second in self.seconds if second is not None]
         return np.diff(known) if len(known) == len(self.seconds) else np.zeros(0)
 
 
-def probe(path: Path, stop: int = 0) -> VideoFacts:
-    """Decode a file once: the header of a truncated file declares more frames than it holds.
+def probe_video(path: Path, stop: int = 0) -> VideoInfo:
+    """Decode a video once to determine its size, timing and stream properties.
 
-    Damage is reported once, through logging, as is the choice among several streams.
+    The header is not sufficient, because a truncated file declares more frames than it contains.
+    Missing frames and the choice among several streams are logged.
 
     Args:
-        path: the video file.
-        stop: do not look beyond this many frames; 0 reads all.
+        path: Video file.
+        stop: Maximum number of frames to examine; 0 examines all.
 
     Raises:
-        OmniError: not a video, nothing in it can be decoded, or its frames differ in size.
+        OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
-    size, stamps, losses = None, _Stamps(), _Losses()
-    with _open(path) as (container, stream):
-        _tell_stream(path, container, stream)
-        unit = float(stream.time_base or 0)
+    size, timestamps, damage = None, _Timestamps(), _DamageLog()
+    with _open_video_stream(path) as (container, stream):
+        _log_stream_choice(path, container, stream)
+        tick_seconds = float(stream.time_base or 0)
         # AVI stores no presentation times, so reordered frames carry those of other frames.
         is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
-        for frame in _decode(container, stream, losses):
-            shown = _display(stream, frame).size((frame.height, frame.width))
+        for frame in _decode_intact_frames(container, stream, damage):
+            frame_size = _read_display_transform(stream, frame).size((frame.height, frame.width))
             if size is None:
-                size, display = shown, _display(stream, frame)
+                size, display = frame_size, _read_display_transform(stream, frame)
                 properties = StreamProperties.read(container, stream, frame)
-            if shown != size:
+            if frame_size != size:
                 raise OmniError(
-                    f"{path} changes its size at frame {len(stamps.seconds)}, from "
-                    f"{size[1]}x{size[0]} to {shown[1]}x{shown[0]}: convert it to one size"
+                    f"{path} changes its size at frame {len(timestamps.seconds)}, from "
+                    f"{size[1]}x{size[0]} to {frame_size[1]}x{frame_size[0]}: re-encode it at a "
+                    "constant size"
                 )
-            stamps.seconds.append(None if frame.pts is None else frame.pts * unit)
-            if stop and len(stamps.seconds) == stop + _MAX_REORDERED_FRAMES * is_shuffled:
+            timestamps.seconds.append(None if frame.pts is None else frame.pts * tick_seconds)
+            if stop and len(timestamps.seconds) == stop + _MAX_REORDERED_FRAMES * is_shuffled:
                 break
-        if is_shuffled and None not in stamps.seconds:
-            ordered = sorted(second or 0.0 for second in stamps.seconds)
-            stamps.seconds = [second - ordered[0] for second in ordered]
-        stamps.seconds = stamps.seconds[: stop or None]
-        declared, listed = float(stream.average_rate or 0), stream.frames
-        seconds = _declared_seconds(container, stream)
+        if is_shuffled and None not in timestamps.seconds:
+            ordered = sorted(second or 0.0 for second in timestamps.seconds)
+            timestamps.seconds = [second - ordered[0] for second in ordered]
+        timestamps.seconds = timestamps.seconds[: stop or None]
+        declared_fps, declared_frames = float(stream.average_rate or 0), stream.frames
+        declared_seconds = _read_declared_duration(container, stream)
         has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
         origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
         has_audio = bool(container.streams.audio)
     if size is None:
         raise OmniError(f"{path} is not a readable video (no frame decodes): give another file")
-    whole = len(stamps.seconds) != stop
-    timeline = _clock(stamps, min(unit, _COARSEST), declared)
-    if losses.after is not None and whole:
-        # Some containers count frames instead of telling their time.
-        lost = max(0, listed - losses.packets) * (timeline.times >= losses.after)
+    reached_end = len(timestamps.seconds) != stop
+    timeline = _build_timeline(timestamps, min(tick_seconds, _MAX_ROUNDING_SECONDS), declared_fps)
+    if damage.first_position is not None and reached_end:
+        # Containers that store frame counts instead of timestamps leave no gap at the damage.
+        lost = max(0, declared_frames - damage.packets) * (timeline.times >= damage.first_position)
         timeline = replace(timeline, numbers=timeline.numbers + lost)
     # An edit list that starts between two frames declares a fraction of a frame too much.
-    missing_seconds = seconds - timeline.seconds[-1] - 1 / timeline.fps
-    breaks_off = whole and missing_seconds > max(0.1 * seconds, 0.999 / timeline.fps)
-    _tell_losses(path, timeline.numbers.astype(int).tolist(), losses, breaks_off)
-    return VideoFacts(
-        size, timeline, properties, display, stamps.seconds[0] or 0, origin, has_audio
+    missing_seconds = declared_seconds - timeline.seconds[-1] - 1 / timeline.fps
+    is_truncated = reached_end and missing_seconds > max(
+        0.1 * declared_seconds, 0.999 / timeline.fps
+    )
+    _warn_about_missing_frames(path, timeline.numbers.astype(int).tolist(), damage, is_truncated)
+    return VideoInfo(
+        size, timeline, properties, display, timestamps.seconds[0] or 0, origin, has_audio
     )
 
 
-def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, Display]]:
+def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, DisplayTransform]]:
     """Yield the deinterlaced frames at the `selected` positions, and how they are displayed.
 
     Always decodes from the start: seeking is not frame-accurate in every container.
 
     Raises:
-        OmniError: not a video.
+        OmniError: The file is not a readable video.
     """
-    with _open(path) as (container, stream):
-        for position, frame in enumerate(_whole(_decode(container, stream, _Losses()))):
+    with _open_video_stream(path) as (container, stream):
+        for position, frame in enumerate(
+            _deinterlace(_decode_intact_frames(container, stream, _DamageLog()))
+        ):
             if position in selected:
-                yield frame, _display(stream, frame)
+                yield frame, _read_display_transform(stream, frame)
             if position >= selected[-1]:
                 return
 
@@ -171,17 +179,17 @@ def decode_images(path: Path, selected: range) -> Iterator[np.ndarray]:
     """Yield frames as displayed RGB(A) (H, W, 3 or 4): uint8, or uint16 beyond 8 bits.
 
     Raises:
-        OmniError: not a video.
+        OmniError: The file is not a readable video.
     """
     for frame, display in decode_frames(path, selected):
-        yield display.show(frame_to_image(frame))
+        yield display.apply(frame_to_image(frame))
 
 
 def open_container(path: Path) -> InputContainer:
     """Open an untrusted media file.
 
     Raises:
-        OmniError: it cannot be read.
+        OmniError: The file cannot be read.
     """
     try:
         # The whitelist keeps playlists disguised as videos from reaching the network.
@@ -196,32 +204,37 @@ def open_container(path: Path) -> InputContainer:
 
 
 @contextmanager
-def _open(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
+def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
+    """Open the main video stream, limiting the frame size to the available memory."""
     with open_container(path) as container:
-        stream = _main_stream(path, container)
+        stream = _select_main_stream(path, container)
         codec = stream.codec_context
         pixels = codec.width * codec.height
-        require_memory(_PIXEL_BYTES * pixels, f"a frame of {path}", "use a smaller video")
-        # Frames may grow on the way.
-        most = min(available_memory() // _PIXEL_BYTES, (1 << 31) - 1)
-        codec.options = {"max_pixels": str(most)}
-        # With threads for frames, whether a damaged one is noticed differs from time to time.
+        require_memory(
+            _DECODING_BYTES_PER_PIXEL * pixels, f"a frame of {path}", "use a smaller video"
+        )
+        # Later frames may be larger than the header declares.
+        max_pixels = min(available_memory() // _DECODING_BYTES_PER_PIXEL, (1 << 31) - 1)
+        codec.options = {"max_pixels": str(max_pixels)}
+        # Frame threading would make the detection of damaged frames nondeterministic.
         stream.thread_type = "SLICE"
         yield container, stream
 
 
-def _main_stream(path: Path, container: InputContainer) -> VideoStream:
-    """What a player shows: no cover picture, the default stream, and of several the largest."""
-    # FFmpeg draws plain text as a terminal screen; that is never meant.
-    found = [] if container.format.name == "tty" else list(container.streams.video)
-    moving = [stream for stream in found if not stream.disposition & Disposition.attached_pic]
-    if not moving:
-        raise OmniError(f"{path} holds no video: give another file")
-    known = [stream for stream in moving if stream.codec_context is not None]
-    if not known:
-        raise OmniError(f"{path} is coded in a way that FFmpeg does not know: convert it")
+def _select_main_stream(path: Path, container: InputContainer) -> VideoStream:
+    """Select the stream that a player would show: the default, else the largest; no cover art."""
+    # FFmpeg would render a plain text file as a video of a terminal.
+    streams = [] if container.format.name == "tty" else list(container.streams.video)
+    videos = [stream for stream in streams if not stream.disposition & Disposition.attached_pic]
+    if not videos:
+        raise OmniError(f"{path} holds no video stream: give another file")
+    decodable = [stream for stream in videos if stream.codec_context is not None]
+    if not decodable:
+        raise OmniError(
+            f"{path} uses a codec that FFmpeg cannot decode: convert it, for example to H.264"
+        )
     return max(
-        known,
+        decodable,
         key=lambda stream: (
             bool(stream.disposition & Disposition.default),
             stream.codec_context.width * stream.codec_context.height,
@@ -230,54 +243,53 @@ def _main_stream(path: Path, container: InputContainer) -> VideoStream:
     )
 
 
-def _tell_stream(path: Path, container: InputContainer, stream: VideoStream) -> None:
+def _log_stream_choice(path: Path, container: InputContainer, stream: VideoStream) -> None:
     if len(container.streams.video) > 1:
         size = f"{stream.codec_context.width}x{stream.codec_context.height}"
         count = len(container.streams.video)
-        _log.info(
-            "%s holds %d pictures or videos: using stream %d, %s", path, count, stream.index, size
-        )
+        _log.info("%s holds %d video streams: using stream %d, %s", path, count, stream.index, size)
 
 
-def _decode(
-    container: InputContainer, stream: VideoStream, losses: _Losses
+def _decode_intact_frames(
+    container: InputContainer, stream: VideoStream, damage: _DamageLog
 ) -> Iterator[av.VideoFrame]:
-    """Frames in display order; what is damaged is left out and noted."""
+    """Yield frames in display order, skipping corrupt ones and recording them in `damage`."""
     count = 0
-    for frames in _decode_packets(container, stream, losses):
+    for frames in _decode_packets(container, stream, damage):
         if frames is None:
-            losses.note(count)
+            damage.record(count)
         for frame in frames or ():
             if frame.is_corrupt:
-                losses.note(count)
+                damage.record(count)
                 continue
             yield frame
             count += 1
 
 
-def _whole(frames: Iterator[av.VideoFrame]) -> Iterator[av.VideoFrame]:
-    """As many frames, those of interlaced video without its combs: a frame shows one moment.
+def _deinterlace(frames: Iterator[av.VideoFrame]) -> Iterator[av.VideoFrame]:
+    """Deinterlace frames where necessary, yielding one output frame per input frame.
 
-    Such a frame holds two moments in turn, one in its odd and one in its even rows. The filter
-    keeps the first and fills in the other rows from the frames around.
+    The filter keeps the first field and interpolates the other rows from neighboring frames.
     """
     graph, layout = None, None
     for frame in frames:
-        given = frame.width, frame.height, frame.format.name
-        if graph and given != layout:
-            yield from _filtered(graph, None)
+        frame_layout = frame.width, frame.height, frame.format.name
+        if graph and frame_layout != layout:
+            yield from _apply_filter(graph, None)
             graph = None
-        if not graph and not (frame.interlaced_frame and min(given[:2]) >= _FEWEST_LINES):
+        if not graph and not (
+            frame.interlaced_frame and min(frame_layout[:2]) >= _MIN_DEINTERLACE_SIDE_PX
+        ):
             yield frame
             continue
         if not graph:
-            graph, layout = _deinterlacer(frame), given
-        yield from _filtered(graph, frame)
+            graph, layout = _build_deinterlacer(frame), frame_layout
+        yield from _apply_filter(graph, frame)
     if graph:
-        yield from _filtered(graph, None)
+        yield from _apply_filter(graph, None)
 
 
-def _deinterlacer(frame: av.VideoFrame) -> Graph:
+def _build_deinterlacer(frame: av.VideoFrame) -> Graph:
     graph = Graph()
     graph.link_nodes(
         graph.add_buffer(
@@ -289,8 +301,8 @@ def _deinterlacer(frame: av.VideoFrame) -> Graph:
     return graph
 
 
-def _filtered(graph: Graph, frame: av.VideoFrame | None) -> Iterator[av.VideoFrame]:
-    """What comes out of a graph after one more frame, or at the end."""
+def _apply_filter(graph: Graph, frame: av.VideoFrame | None) -> Iterator[av.VideoFrame]:
+    """Push a frame into a filter graph and yield the available output. None flushes the graph."""
     graph.vpush(frame)
     while True:
         try:
@@ -300,13 +312,13 @@ def _filtered(graph: Graph, frame: av.VideoFrame | None) -> Iterator[av.VideoFra
 
 
 def _decode_packets(
-    container: InputContainer, stream: VideoStream, losses: _Losses
+    container: InputContainer, stream: VideoStream, damage: _DamageLog
 ) -> Iterator[list[av.VideoFrame] | None]:
-    """Frames that each packet completes, None where it is damaged; the last drains the decoder."""
+    """Yield the frames of each packet, or None if it is damaged, and then flush the decoder."""
     decoder = _choose_decoder(stream)
     try:
         for packet in container.demux(stream):
-            losses.packets += packet.dts is not None or packet.size > 0
+            damage.packets += packet.dts is not None or packet.size > 0
             if packet.size:
                 yield _decode_packet(decoder, packet)
     except av.FFmpegError:
@@ -335,16 +347,16 @@ def _decode_packet(
         return None
 
 
-def _display(stream: VideoStream, frame: av.VideoFrame) -> Display:
+def _read_display_transform(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
     aspect = float(stream.sample_aspect_ratio or 1)
     matrix = frame.side_data.get("DISPLAYMATRIX")
     if isinstance(matrix, SideData):
-        return Display.of_matrix(np.frombuffer(bytes(matrix), np.int32), aspect)
-    return Display(aspect)
+        return DisplayTransform.from_matrix(np.frombuffer(bytes(matrix), np.int32), aspect)
+    return DisplayTransform(aspect)
 
 
-def _declared_seconds(container: InputContainer, stream: VideoStream) -> float:
-    """Duration that the header promises for the frames, 0 where it does not say."""
+def _read_declared_duration(container: InputContainer, stream: VideoStream) -> float:
+    """Return the duration of the stream in seconds according to the header, or 0 if unknown."""
     if stream.duration is not None and stream.time_base is not None:
         return float(stream.duration * stream.time_base)
     if len(container.streams) == 1 and container.duration is not None:
@@ -352,67 +364,75 @@ def _declared_seconds(container: InputContainer, stream: VideoStream) -> float:
     return 0.0
 
 
-def _usual(intervals: np.ndarray, unit: float) -> np.ndarray:
-    """Intervals of a constant frame rate, empty where the rate varies.
+def _select_regular_intervals(intervals: np.ndarray, tick_seconds: float) -> np.ndarray:
+    """Return the frame intervals that match a constant frame rate; empty if the rate varies.
 
-    Frames of a constant rate that were lost leave whole multiples of its interval, up to the `unit`
-    in which the container tells the time.
+    At a constant rate, dropped frames leave gaps that are whole multiples of the regular interval,
+    up to the timestamp resolution `tick_seconds`.
     """
-    forward = intervals[intervals > 0]
-    if not len(forward):
-        return forward
-    usual = forward[np.abs(forward - np.median(forward)) < 0.1 * np.median(forward) + unit]
-    if len(usual) < _REGULAR * len(forward):
-        return forward[:0]
-    ratio = forward / usual.mean()
-    ratio = ratio[ratio < _PAUSE]
-    uneven = np.abs(ratio - np.rint(ratio)) > 0.3 + unit / usual.mean()
-    return forward[:0] if uneven.any() else usual
+    positive = intervals[intervals > 0]
+    if not len(positive):
+        return positive
+    regular = positive[
+        np.abs(positive - np.median(positive)) < 0.1 * np.median(positive) + tick_seconds
+    ]
+    if len(regular) < _MIN_REGULAR_FRACTION * len(positive):
+        return positive[:0]
+    ratio = positive / regular.mean()
+    ratio = ratio[ratio < _MIN_PAUSE_FRAMES]
+    uneven = np.abs(ratio - np.rint(ratio)) > 0.3 + tick_seconds / regular.mean()
+    return positive[:0] if uneven.any() else regular
 
 
-def _clock(stamps: _Stamps, unit: float, declared: float) -> Timeline:
-    """How a file counts the frames decoded.
+def _build_timeline(timestamps: _Timestamps, tick_seconds: float, declared_fps: float) -> Timeline:
+    """Derive frame numbers, times and the frame rate from presentation timestamps.
 
-    Of a constant rate frames are numbered by their time, and evenly spaced although the container
-    rounds; others are counted and keep their own times.
+    At a constant rate, frames are numbered by their time and the container's rounding is undone. At
+    a variable rate, frames are numbered consecutively and keep their timestamps.
 
     Args:
-        stamps: of the frames.
-        unit: in which they are told, seconds.
-        declared: frames per second, 0 without.
+        timestamps: Timestamps of the decoded frames.
+        tick_seconds: Resolution of the timestamps.
+        declared_fps: Frame rate in the header, or 0 if unknown.
     """
-    count, intervals = len(stamps.seconds), stamps.intervals()
-    usual = _usual(intervals, unit)
-    measured = usual if len(usual) else intervals[intervals > 0]
+    count, intervals = len(timestamps.seconds), timestamps.intervals()
+    regular = _select_regular_intervals(intervals, tick_seconds)
+    measured = regular if len(regular) else intervals[intervals > 0]
     rate = 1 / float(measured.mean()) if len(measured) else 0.0
-    # Roundings of consecutive intervals cancel; each one that is left out may add a unit.
-    rounding = (1 + len(intervals) - len(measured)) * unit * rate / max(1, len(measured))
-    rate = declared if math.isclose(declared, rate, rel_tol=0.01 + rounding) else rate or declared
-    counted = Timeline.uniform(count, rate or math.nan)
-    if len(usual):
+    # Rounding errors of consecutive intervals cancel; each excluded interval may add one tick.
+    rounding = (1 + len(intervals) - len(measured)) * tick_seconds * rate / max(1, len(measured))
+    rate = (
+        declared_fps
+        if math.isclose(declared_fps, rate, rel_tol=0.01 + rounding)
+        else rate or declared_fps
+    )
+    timeline = Timeline.uniform(count, rate or math.nan)
+    if len(regular):
         steps = np.maximum(1, np.rint(intervals * rate))
-        counted = replace(counted, numbers=np.concatenate([[0], np.cumsum(steps)]))
+        timeline = replace(timeline, numbers=np.concatenate([[0], np.cumsum(steps)]))
     if len(intervals) != count - 1 or (intervals <= 0).any():
-        return counted
+        return timeline
     seconds = np.concatenate([[0.0], np.cumsum(intervals)])
-    even = counted.numbers / counted.fps
-    is_even = len(usual) and np.abs(seconds - even).max() <= 1.01 * unit
-    return replace(counted, seconds=even if is_even else seconds)
+    uniform_seconds = timeline.numbers / timeline.fps
+    is_uniform = len(regular) and np.abs(seconds - uniform_seconds).max() <= 1.01 * tick_seconds
+    return replace(timeline, seconds=uniform_seconds if is_uniform else seconds)
 
 
-def _tell_losses(path: Path, numbers: list[int], losses: _Losses, breaks_off: bool) -> None:
+def _warn_about_missing_frames(
+    path: Path, numbers: list[int], damage: _DamageLog, is_truncated: bool
+) -> None:
     """Log which frames are missing."""
     gaps = [
         f"{before + 1}" if after == before + 2 else f"{before + 1} to {after - 1}"
         for before, after in pairwise(numbers)
         if after > before + 1
     ]
-    if breaks_off:
+    if is_truncated:
         gaps.append(f"all after {numbers[-1]}")
-    damaged = losses.after is not None
+    damaged = damage.first_position is not None
     if not gaps and not damaged:
         return
-    how = "breaks off" if breaks_off else "is damaged" if damaged else "has pauses"
+    problem = "is truncated" if is_truncated else "is damaged" if damaged else "has pauses"
     missing = f"it lacks frames {', '.join(gaps)}" if gaps else "no frame is missing"
-    errors = "; those that follow may show errors" if damaged and not breaks_off else ""
-    _log.warning("%s %s: %s%s; using %d frames", path, how, missing, errors, len(numbers))
+    errors = "; later frames may show artifacts" if damaged and not is_truncated else ""
+    _log.warning("%s %s: %s%s; using %d frames", path, problem, missing, errors, len(numbers))

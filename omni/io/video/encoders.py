@@ -10,7 +10,7 @@ from omni.errors import OmniError
 from omni.io.video.pixels import PixelFormat
 from omni.io.video.properties import StreamProperties
 
-__all__ = ["CONTAINERS", "adapt_properties", "candidate_codecs", "encoder_settings"]
+__all__ = ["CONTAINERS", "adapt_properties", "build_encoder_settings", "list_candidate_codecs"]
 
 
 @dataclass(frozen=True)
@@ -41,11 +41,11 @@ _DEFAULT_CRF = 16
 _PRORES_PROFILES = {"Proxy": "proxy", "LT": "lt", "Standard": "standard"}
 
 
-def candidate_codecs(path: Path, codec: str | None, crf: int | None, alpha: bool) -> list[str]:
+def list_candidate_codecs(path: Path, codec: str | None, crf: int | None, alpha: bool) -> list[str]:
     """List the codecs that satisfy the options of a video output, in order of preference.
 
     Raises:
-        OmniError: the extension, codec, rate factor and need for alpha contradict each other.
+        OmniError: The extension, codec, rate factor and need for alpha contradict each other.
     """
     suffix = path.suffix.lower()
     names = list(CONTAINERS[suffix])
@@ -53,7 +53,7 @@ def candidate_codecs(path: Path, codec: str | None, crf: int | None, alpha: bool
         if codec not in _CODECS:
             raise OmniError(f"unknown codec {codec!r}: choose one of {', '.join(_CODECS)}")
         if codec not in names:
-            others = " or ".join(key for key, held in CONTAINERS.items() if codec in held)
+            others = " or ".join(key for key, codecs in CONTAINERS.items() if codec in codecs)
             raise OmniError(f"{path} cannot hold {codec}: write {others}, or change --codec")
         names = [codec]
     if alpha and not (names := [name for name in names if _holds_alpha(name, suffix)]):
@@ -125,7 +125,9 @@ def _adapt_pixels(
     if codec in ("h264", "hevc") and (width % x or height % y):
         pixels = replace(pixels, layout="444")
         notes.append(f"the odd size {width}x{height} needs 4:4:4 chroma, which some players lack")
-    formats = {each.name for each in av.Codec(_CODECS[codec].encoder, "w").video_formats or ()}
+    formats = {
+        supported.name for supported in av.Codec(_CODECS[codec].encoder, "w").video_formats or ()
+    }
     depths = [bits for bits in (8, 10, 12) if replace(pixels, bits=bits).name in formats]
     needed = 10 if wanted.bits == 16 else wanted.bits  # 12-bit video is rarely playable
     pixels = replace(pixels, bits=next((bits for bits in depths if bits >= needed), depths[-1]))
@@ -138,7 +140,9 @@ def _adapt_pixels(
     return pixels, notes
 
 
-def encoder_settings(target: StreamProperties, crf: int | None) -> tuple[str, str, dict[str, str]]:
+def build_encoder_settings(
+    target: StreamProperties, crf: int | None
+) -> tuple[str, str, dict[str, str]]:
     """Return FFmpeg's encoder name, pixel format name and options; a `crf` of 0 is lossless."""
     name, options = target.pixels.name, {"crf": str(_DEFAULT_CRF if crf is None else crf)}
     display, light = target.mastering_display, target.light_level

@@ -1,4 +1,4 @@
-"""The output of an edit, as a video or as images, preserving whatever the edit did not change."""
+"""Write edited frames as a video or images, preserving whatever the edit did not change."""
 
 import logging
 import math
@@ -10,15 +10,15 @@ from typing import Literal
 import numpy as np
 
 from omni.errors import OmniError
-from omni.io.images.display import Display
+from omni.io.images.display import DisplayTransform
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.images.reading import IMAGE_SUFFIXES, is_premultiplied
 from omni.io.images.transfer import HDR_TRANSFERS, compress_highlights, from_linear, to_linear
 from omni.io.images.writing import describe_header, write_image
 from omni.io.video.audio import AudioTrack, Excerpt, plan_audio
-from omni.io.video.decoding import VideoFacts, decode_frames
-from omni.io.video.encoders import CONTAINERS, adapt_properties, candidate_codecs
+from omni.io.video.decoding import VideoInfo, decode_frames
+from omni.io.video.encoders import CONTAINERS, adapt_properties, list_candidate_codecs
 from omni.io.video.pixels import BT709, PixelFormat
 from omni.io.video.properties import StreamProperties, shift_timecode
 from omni.io.video.source import VideoSource
@@ -27,12 +27,12 @@ from omni.runtime.files import make_folder
 
 __all__ = ["EditOutput", "check_output_format"]
 
-_ALPHA_IMAGES = (".png", ".exr", ".tif", ".tiff", ".tga", ".webp", ".dpx")
-_LINEAR_IMAGES = (".exr", ".hdr")
-_FLOAT_IMAGES = (*_LINEAR_IMAGES, ".tif", ".tiff")
-_DEEP_IMAGES = (*_FLOAT_IMAGES, ".png", ".dpx", ".jp2", ".ppm", ".pgm")
-_VISIBLE_WHITE = 0.1, 2.0
-"""Brightest value, relative to nominal white, of footage that is viewable without rescaling."""
+_ALPHA_SUFFIXES = (".png", ".exr", ".tif", ".tiff", ".tga", ".webp", ".dpx")
+_LINEAR_SUFFIXES = (".exr", ".hdr")
+_FLOAT_SUFFIXES = (*_LINEAR_SUFFIXES, ".tif", ".tiff")
+_HIGH_DEPTH_SUFFIXES = (*_FLOAT_SUFFIXES, ".png", ".dpx", ".jp2", ".ppm", ".pgm")
+_VIEWABLE_WHITE_RANGE = 0.1, 2.0
+"""Range of white levels, relative to nominal white, that is viewable without rescaling."""
 
 _log = logging.getLogger(__name__)
 
@@ -46,19 +46,31 @@ def check_output_format(
 ) -> None:
     """Validate the name and the options of an output, without reading the source.
 
+    Args:
+        path: Output file or image sequence pattern.
+        alpha: Whether the output must store transparency.
+        still: Whether the output is a single image.
+        codec: Requested video codec, if any.
+        crf: Requested constant rate factor, if any.
+
     Raises:
-        OmniError: `path` names no video or image sequence (no image, if `still`), cannot hold
-            `alpha`, or contradicts `codec` or `crf`.
+        OmniError: The format is unsupported, or is incompatible with one of the options.
     """
     suffix = path.suffix.lower()
     if still and suffix not in IMAGE_SUFFIXES:
-        raise OmniError(f"{path}: one frame is written as .png, .exr, ...")
+        raise OmniError(
+            f"unsupported output {path} for a single frame: use an image extension such as .png "
+            "or .exr"
+        )
     if suffix in CONTAINERS:
-        candidate_codecs(path, codec, crf, alpha)
+        list_candidate_codecs(path, codec, crf, alpha)
     elif not (still or (suffix in IMAGE_SUFFIXES and format_frame_path(path, 0) != path)):
         videos = ", ".join(CONTAINERS)
-        raise OmniError(f"{path}: frames are written as {videos} or NAME.####.png, .exr, ...")
-    elif alpha and suffix not in _ALPHA_IMAGES:
+        raise OmniError(
+            f"unsupported output {path}: use a video extension ({videos}) or an image sequence "
+            "pattern such as NAME.####.png or NAME.####.exr"
+        )
+    elif alpha and suffix not in _ALPHA_SUFFIXES:
         raise OmniError(f"{path} cannot hold transparency: write .mov, NAME.####.png or .exr")
     elif codec is not None or crf is not None:
         raise OmniError(f"--codec and --crf apply only to video files: omit them for {path}")
@@ -72,19 +84,19 @@ class EditOutput:
     Args:
         path: `.mp4`, `.mov`, `.mkv`, `.webm`, or `NAME.####.EXT` for one image per frame, numbered
             as in the source.
-        source: the footage being edited.
-        content: what `write` receives, with colors in the values of `source.native_frames`.
+        source: The video being edited.
+        content: Kind of frames passed to `write`, in the value range of `source.native_frames`.
             `edited`: (H, W, 3), aligned with the source, whose alpha is restored.
             `holes`: the same, with a fourth channel that is 0 where the output is transparent.
             `warped`: (H, W, 3), or (H, W, 4) with the warped alpha if the source has alpha.
             `layer`: (H, W, 4) float32, premultiplied by an alpha in [0, 1].
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
-        crf: constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
-        adds_color: whether the edit adds color, so that a grayscale source cannot stay grayscale.
-        still: index of the only frame, which is written to the image `path`.
+        crf: Constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
+        adds_color: Whether the edit adds color, so that a grayscale source cannot stay grayscale.
+        still: Index of the only frame, which is written to the image `path`.
 
     Raises:
-        OmniError: as `check_output_format`, or the encoder rejects the frame size.
+        OmniError: The format or options are invalid, or the encoder rejects the frame size.
     """
 
     def __init__(
@@ -107,14 +119,14 @@ class EditOutput:
         self._premultiplied = first is not None and is_premultiplied(first)
         is_same_format = first is not None and first.suffix.lower() == suffix
         self._premultiply = suffix == ".exr" or (is_same_format and self._premultiplied)
-        self._stream = _describe(source, self._dtype)
+        self._stream = _describe_source(source, self._dtype)
         pixels = replace(self._stream.pixels, alpha=needs_alpha or source.has_alpha)
         if pixels.layout == "gray" and (adds_color or pixels.alpha):
             pixels = replace(pixels, layout="rgb")
         self._writer: VideoWriter | None = None
         self._notes = [f"{name} not kept" for name in self._stream.extras]
         if suffix in CONTAINERS:
-            codecs = candidate_codecs(path, codec, crf, needs_alpha)
+            codecs = list_candidate_codecs(path, codec, crf, needs_alpha)
             self._writer = self._plan_video(pixels, codecs, crf)
             self._pixels = self._writer.target.pixels
         else:
@@ -129,37 +141,42 @@ class EditOutput:
         """Write one frame for each selected frame of the source.
 
         Raises:
-            OmniError: the source cannot be read or the output cannot be written.
+            OmniError: The source cannot be read or the output cannot be written.
         """
         images, source = map(self._convert, self._attach_alpha(frames)), self._source
         if self._writer is not None:
             self._writer.write(self._to_planes(images, self._writer.target))
             return
         make_folder(self._path.parent)
-        for number, image, like in zip(source.timeline.numbers, images, source.files, strict=True):
+        for number, image, source_file in zip(
+            source.timeline.numbers, images, source.files, strict=True
+        ):
             image = image[..., 0] if self._pixels.layout == "gray" else image
             write_image(
-                format_frame_path(self._path, number), image, like, premultiplied=self._premultiply
+                format_frame_path(self._path, number),
+                image,
+                source_file,
+                premultiplied=self._premultiply,
             )
         warn_about_leftovers(self._path, source.timeline.numbers)
 
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
         muxer = "matroska" if self._suffix == ".mkv" else self._suffix[1:]
-        source, facts = self._source, self._source.media.facts
-        timeline = facts.timeline.select_range(source.frames) if facts else source.timeline
+        source, info = self._source, self._source.media.info
+        timeline = info.timeline.select_range(source.frames) if info else source.timeline
         seconds, step = timeline.seconds, source.frames.step
         if not (np.diff(seconds) > 0).all():
             seconds = np.arange(len(source)) / timeline.playback_fps
         seconds = np.append(seconds, seconds[-1] + 1 / timeline.playback_fps)
         audio: list[AudioTrack] = []
-        if facts is None:
+        if info is None:
             seconds -= seconds[0]
         else:
             rate = timeline.playback_fps * step
             timecode = shift_timecode(target.timecode, round(seconds[0] * rate), rate, step)
             target = replace(target, timecode=timecode)
-            seconds, excerpt = _cut(source, facts, seconds)
+            seconds, excerpt = _trim_timeline(source, info, seconds)
             audio, conversions = plan_audio(excerpt, muxer)
             notes += conversions
         writer = VideoWriter(self._path, muxer, target, timeline.playback_fps, crf, seconds, audio)
@@ -168,26 +185,26 @@ class EditOutput:
         return writer
 
     def _plan_images(self, pixels: PixelFormat) -> PixelFormat:
-        bits = 16 if pixels.bits > 8 and self._suffix in _DEEP_IMAGES else 8
+        bits = 16 if pixels.bits > 8 and self._suffix in _HIGH_DEPTH_SUFFIXES else 8
         if bits < pixels.bits:
             self._notes.append(f"reduced to {bits} bits")
         if self._stream.aspect != 1:
             self._notes.append("resampled to square pixels")
-        if (facts := self._source.media.facts) and facts.has_audio:
+        if (info := self._source.media.info) and info.has_audio:
             self._notes.append("images hold no audio")
         is_gray = pixels.layout == "gray" and self._suffix not in (".webp", ".hdr")
-        alpha = pixels.alpha and self._suffix in _ALPHA_IMAGES
+        alpha = pixels.alpha and self._suffix in _ALPHA_SUFFIXES
         return PixelFormat("gray" if is_gray else "rgb", bits, alpha)
 
     def _plan_colors(self) -> None:
         """Decide the sample type, the values of black and white, and the transfer functions."""
         levels, is_float = self._source.levels, self._dtype.kind == "f"
-        is_linear, wants_linear = bool(levels and levels.linear), self._suffix in _LINEAR_IMAGES
-        holds_float = wants_linear or (is_float and self._suffix in _FLOAT_IMAGES)
+        is_linear, wants_linear = bool(levels and levels.linear), self._suffix in _LINEAR_SUFFIXES
+        holds_float = wants_linear or (is_float and self._suffix in _FLOAT_SUFFIXES)
         self._output_dtype = np.dtype(np.float32) if holds_float else self._pixels.dtype
         self._range = 0.0, float(white_level(self._dtype))
         loses_depth = not holds_float and (is_float or self._pixels.bits < self._stream.pixels.bits)
-        dimmest, brightest = (bound * self._range[1] for bound in _VISIBLE_WHITE)
+        dimmest, brightest = (bound * self._range[1] for bound in _VIEWABLE_WHITE_RANGE)
         if levels and loses_depth and not is_linear and not dimmest < levels.white < brightest:
             self._range = levels.black, levels.white
             self._notes.append(str(levels))
@@ -254,26 +271,26 @@ class EditOutput:
 
         Those samples skip the trip through RGB, which rounds and clips them.
         """
-        source, pixels, facts = self._source, target.pixels, self._source.media.facts
-        display = facts.display if facts else Display()
-        is_alike = (pixels, target.size) == (self._stream.pixels, self._stream.size)
-        reuses = facts is not None and is_alike and self._content == "edited"
+        source, pixels, info = self._source, target.pixels, self._source.media.info
+        display = info.display if info else DisplayTransform()
+        is_same_format = (pixels, target.size) == (self._stream.pixels, self._stream.size)
+        reuses = info is not None and is_same_format and self._content == "edited"
         originals = decode_frames(source.path, source.frames) if reuses else None
         for image in images:
-            planes = pixels.to_planes(display.store(image, target.size))
+            planes = pixels.to_planes(display.invert(image, target.size))
             if originals is not None:
                 original = pixels.read_planes(next(originals)[0])
-                shown = display.show(pixels.to_image(original))
-                unedited = pixels.to_planes(display.store(shown, target.size))
+                displayed = display.apply(pixels.to_image(original))
+                unedited = pixels.to_planes(display.invert(displayed, target.size))
                 for plane, before, samples in zip(planes, unedited, original, strict=True):
                     np.copyto(plane, samples, where=plane == before)
             yield planes
 
 
-def _describe(source: VideoSource, dtype: np.dtype) -> StreamProperties:
+def _describe_source(source: VideoSource, dtype: np.dtype) -> StreamProperties:
     """Return the properties of a video file, or their equivalent for images."""
-    if source.media.facts is not None:
-        return source.media.facts.properties
+    if source.media.info is not None:
+        return source.media.info.properties
     if files := [file for file in source.files if file is not None]:
         is_gray = all(describe_header(file)[0] for file in files)
         extras = describe_header(files[0])[1]
@@ -286,13 +303,15 @@ def _describe(source: VideoSource, dtype: np.dtype) -> StreamProperties:
     return StreamProperties(source.size, "", "", pixels, BT709, color_range=2, extras=extras)
 
 
-def _cut(source: VideoSource, facts: VideoFacts, seconds: np.ndarray) -> tuple[np.ndarray, Excerpt]:
+def _trim_timeline(
+    source: VideoSource, info: VideoInfo, seconds: np.ndarray
+) -> tuple[np.ndarray, Excerpt]:
     """Map frame boundaries (T + 1,) from the source's timeline to output time; select the audio."""
-    frames, known = source.frames, facts.timeline.seconds
+    frames, source_seconds = source.frames, info.timeline.seconds
     following = frames[-1] + frames.step
-    end = known[following] if following < len(known) else seconds[-1]
-    seconds = facts.first_seconds + np.append(seconds[:-1], end if end > 0 else seconds[-1])
-    origin = float(seconds[0] if frames.start else min(facts.origin_seconds, seconds[0]))
-    stops_early = following < len(known) or source.media.is_cut
+    end = source_seconds[following] if following < len(source_seconds) else seconds[-1]
+    seconds = info.first_seconds + np.append(seconds[:-1], end if end > 0 else seconds[-1])
+    origin = float(seconds[0] if frames.start else min(info.origin_seconds, seconds[0]))
+    stops_early = following < len(source_seconds) or source.media.is_partial
     end = float(seconds[-1] - origin) if stops_early else math.inf
     return seconds - origin, Excerpt(source.path, origin, frames.start > 0, end)

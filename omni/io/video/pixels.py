@@ -16,8 +16,9 @@ from omni.io.images.levels import saturate_cast, white_level
 
 __all__ = ["BT709", "PixelFormat", "frame_to_image"]
 
-BT709, _BT601 = 1, 6
-"""Code points of H.273."""
+# Matrix code points of ITU-T H.273.
+BT709 = 1
+_BT601 = 6
 
 _RED_BLUE_WEIGHTS = {
     1: (0.2126, 0.0722),
@@ -37,9 +38,9 @@ class PixelFormat:
 
     Attributes:
         layout: `gray`, `rgb`, or the chroma subsampling of YUV: `420`, `422` or `444`.
-        bits: per sample: 8, 10, 12 or 16.
-        alpha: whether there is an alpha plane.
-        full_range: whether YUV uses all code values instead of 16 to 235.
+        bits: Bits per sample: 8, 10, 12 or 16.
+        alpha: Whether there is an alpha plane.
+        full_range: Whether YUV uses all code values instead of 16 to 235.
         matrix: H.273 code point of the YUV matrix.
     """
 
@@ -125,7 +126,7 @@ class PixelFormat:
 
     def to_planes(self, image: np.ndarray) -> list[np.ndarray]:
         """Convert RGB(A) (H, W, 3 or 4) of any type to planes."""
-        values, top = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
+        values, max_code = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
         planes = list(cv2.split(cv2.transform(values[..., :3], self._from_rgb())))
         (height, width), (x, y) = image.shape[:2], self.chroma_steps
         for index in 1, 2:
@@ -134,19 +135,19 @@ class PixelFormat:
             planes[index] = cv2.resize(padded, size, interpolation=cv2.INTER_AREA)
         planes = planes[:1] if self.layout == "gray" else planes
         if self.alpha:
-            planes.append(values[..., 3] * top)
-        return [np.rint(plane).clip(0, top).astype(self.dtype) for plane in planes]
+            planes.append(values[..., 3] * max_code)
+        return [np.rint(plane).clip(0, max_code).astype(self.dtype) for plane in planes]
 
     def _from_rgb(self) -> np.ndarray:
         """Return the affine map (3, 4) from RGB in [0, 1] to code values."""
-        top, unit = 2**self.bits - 1, 2 ** (self.bits - 8)
+        max_code, unit = 2**self.bits - 1, 2 ** (self.bits - 8)
         if not self.is_yuv:
-            return top * np.eye(4)[[1, 2, 0]]
+            return max_code * np.eye(4)[[1, 2, 0]]
         red, blue = _RED_BLUE_WEIGHTS[self.matrix]
         luma = np.array([red, 1 - red - blue, blue])
         chroma = (np.eye(3)[[2, 0]] - luma) / [[2 - 2 * blue], [2 - 2 * red]]
         if self.full_range:
-            return np.c_[top * np.vstack([luma, chroma]), [0, 128 * unit, 128 * unit]]
+            return np.c_[max_code * np.vstack([luma, chroma]), [0, 128 * unit, 128 * unit]]
         return unit * np.c_[np.vstack([219 * luma, 224 * chroma]), [16, 128, 128]]
 
 

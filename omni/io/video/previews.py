@@ -1,10 +1,10 @@
-"""Writing pictures one after the other: as video, animation, or a numbered file each."""
+"""Write rendered previews as a video, an animated image or a PNG sequence."""
 
 from collections.abc import Iterable
 from pathlib import Path
 
+import imageio.v3 as iio
 import numpy as np
-from PIL import Image
 
 from omni.errors import OmniError
 from omni.io.images.encoding import write_png
@@ -17,56 +17,58 @@ __all__ = ["check_preview_path", "write_preview"]
 
 
 def check_preview_path(path: Path) -> None:
-    """Raise where `write_preview` could not write a file of this name.
+    """Check that `write_preview` supports an output path.
 
     Raises:
-        OmniError: it has another extension, or a PNG no place for the number.
+        OmniError: The extension is unsupported, or a PNG name has no frame number placeholder.
     """
     numbered = path.suffix.lower() == ".png" and format_frame_path(path, 0) != path
     if path.suffix.lower() not in (".mp4", ".gif", ".webp") and not numbered:
-        raise OmniError(f"{path}: pictures are written as .mp4, .gif, .webp or NAME.####.png")
+        raise OmniError(
+            f"unsupported preview output {path}: use .mp4, .gif, .webp or NAME.####.png"
+        )
 
 
 def write_preview(
-    path: Path, pictures: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None = None
+    path: Path, frames: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None = None
 ) -> None:
-    """Write pictures (h, w, 3) uint8 RGB by the extension of a file.
+    """Write frames in the format given by the file extension, showing progress.
 
     Args:
-        path: `.mp4`; `.gif` or `.webp`, which repeat; or `NAME.####.png`, a file for each.
-        pictures: at least one.
-        fps: frames per second.
-        numbers: of the frames, for `NAME.####.png` and the progress; default from 0.
+        path: An `.mp4` video, a looping `.gif` or `.webp`, or a pattern `NAME.####.png`.
+        frames: One or more (h, w, 3) uint8 RGB frames.
+        fps: Frames per second.
+        numbers: (T,) frame numbers for the PNG file names. Defaults to counting from 0.
 
     Raises:
-        OmniError: another extension, or it cannot be written.
+        OmniError: The format is unsupported, or a file cannot be written.
     """
     check_preview_path(path)
     make_folder(path.parent)
     with progress_bar(path.name, None if numbers is None else len(numbers), unit="frames") as bar:
-        _write(path, with_progress(pictures, bar.update), fps, numbers)
+        _write_frames(path, with_progress(frames, bar.update), fps, numbers)
 
 
-def _write(
-    path: Path, pictures: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None
+def _write_frames(
+    path: Path, frames: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None
 ) -> None:
     suffix = path.suffix.lower()
     if suffix == ".mp4":
-        write_video(path, pictures, fps)
+        write_video(path, frames, fps)
     elif suffix in (".gif", ".webp"):
-        first, *others = (Image.fromarray(picture) for picture in pictures)
-        # GIF counts in hundredths of a second; rounded one by one they would add up.
-        ends = np.rint(np.arange(len(others) + 2) * 100 / fps)
-        pause = (10 * np.diff(ends)).astype(int).tolist()
+        images = list(frames)
+        # GIF stores hundredths of a second. Round the end times, so that errors do not accumulate.
+        ends = np.rint(np.arange(len(images) + 1) * 100 / fps)
+        durations_ms = (10 * np.diff(ends)).astype(int).tolist()
         try:
             with atomic_path(path) as temporary:
-                first.save(temporary, save_all=True, append_images=others, duration=pause, loop=0)
+                iio.imwrite(temporary, images, plugin="pillow", duration=durations_ms, loop=0)
         except OSError as error:
             raise make_write_error(path, error) from None
     else:
         written = []
-        for index, picture in enumerate(pictures):
+        for index, frame in enumerate(frames):
             number = index if numbers is None else numbers[index]
-            write_png(format_frame_path(path, number), picture)
+            write_png(format_frame_path(path, number), frame)
             written.append(number)
         warn_about_leftovers(path, written)

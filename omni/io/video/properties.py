@@ -12,7 +12,7 @@ from av.video.stream import VideoStream
 
 from omni.io.video.pixels import BT709, PixelFormat
 
-__all__ = ["StreamProperties", "portable_tags", "shift_timecode"]
+__all__ = ["StreamProperties", "select_portable_tags", "shift_timecode"]
 
 _TRANSIENT_TAGS = re.compile(
     r"encoder|duration|bps|number_of_|_statistics|m..or_(brand|version)|compatible_brands|"
@@ -29,19 +29,19 @@ class StreamProperties:
     Attributes:
         size: (H, W) as stored.
         codec: FFmpeg's name of the codec; empty for images.
-        profile: name of the codec's profile.
-        pixels: format of the samples.
+        profile: Name of the codec's profile.
+        pixels: Format of the samples.
         colorspace: H.273 matrix tag; unlike `pixels.matrix`, it may be unspecified.
         color_range: FFmpeg's range tag: 0 unspecified, 1 limited, 2 full.
         primaries: H.273 color primaries.
         transfer: H.273 transfer characteristic.
         mastering_display: SMPTE ST 2086 metadata in the syntax of x264 and x265, or empty.
         light_level: `MaxCLL,MaxFALL` in cd/m², or empty.
-        aspect: pixel aspect ratio.
-        display_matrix: the nine entries of the rotation metadata, or empty.
+        aspect: Pixel aspect ratio.
+        display_matrix: The nine entries of the rotation metadata, or empty.
         timecode: SMPTE timecode of the first frame, or empty.
-        metadata: tags of the container.
-        extras: descriptions of content that no output preserves.
+        metadata: Tags of the container.
+        extras: Descriptions of content that no output preserves.
     """
 
     size: tuple[int, int]
@@ -69,9 +69,13 @@ class StreamProperties:
             return () if data is None else struct.unpack_from(layout, bytes(data))
 
         tags = [stream.metadata, container.metadata, *(s.metadata for s in container.streams)]
-        timecodes = (v for each in tags for k, v in each.items() if k.lower() == "timecode")
+        timecodes = (
+            value for group in tags for key, value in group.items() if key.lower() == "timecode"
+        )
         # MP4 and QuickTime also store the timecode and the chapter titles as data tracks.
-        data_tracks = [each for each in container.streams.data if "timecode" not in each.metadata]
+        data_tracks = [
+            track for track in container.streams.data if "timecode" not in track.metadata
+        ]
         has_chapters = bool(container.chapters())
         extras = {
             "chapters": has_chapters,
@@ -98,12 +102,12 @@ class StreamProperties:
             aspect=stream.sample_aspect_ratio or Fraction(1),
             display_matrix=unpack("DISPLAYMATRIX", "9i"),
             timecode=next(timecodes, ""),
-            metadata=portable_tags(container.metadata),
+            metadata=select_portable_tags(container.metadata),
             extras=tuple(name for name, present in extras.items() if present),
         )
 
 
-def portable_tags(tags: dict[str, str]) -> dict[str, str]:
+def select_portable_tags(tags: dict[str, str]) -> dict[str, str]:
     """Select the tags that remain valid after re-encoding."""
     return {key: value for key, value in tags.items() if not _TRANSIENT_TAGS.match(key)}
 
@@ -113,7 +117,7 @@ def _format_mastering(rationals: tuple[int, ...]) -> str:
     if not rationals or not all(rationals[1::2]):
         return ""
     parts = zip([50000] * 8 + [10000] * 2, rationals[::2], rationals[1::2], strict=True)
-    values = [round(unit * above / below) for unit, above, below in parts]
+    values = [round(unit * numerator / denominator) for unit, numerator, denominator in parts]
     return "G({2},{3})B({4},{5})R({0},{1})WP({6},{7})L({9},{8})".format(*values)
 
 
@@ -122,12 +126,13 @@ def shift_timecode(timecode: str, frames: int, fps: float, step: int = 1) -> str
 
     Args:
         timecode: `HH:MM:SS:FF`, or `HH:MM:SS;FF` for drop-frame.
-        frames: number of frames to advance by.
-        fps: frame rate of the timecode.
-        step: the result counts frames at `fps / step`.
+        frames: Number of frames to advance by.
+        fps: Frame rate of the timecode.
+        step: Frame stride of the output, whose timecode runs at `fps / step`.
 
-    >>> shift_timecode("00:00:59;28", 2, 29.97)
-    '00:01:00;02'
+    Examples:
+        >>> shift_timecode("00:00:59;28", 2, 29.97)
+        '00:01:00;02'
     """
     match, rate = re.fullmatch(r"(\d+):(\d+):(\d+)([:;.])(\d+)", timecode), round(fps)
     if match is None or rate < step:

@@ -1,9 +1,9 @@
-"""Reading video: files, sequences and stacks of frames as streams of RGB frames.
+"""Open video files, image sequences and stacks as streams of RGB frames.
 
-Nothing here holds a whole clip in memory: a `VideoSource` can be iterated any number of times and
-decodes on the way. *Positions* count the frames of the footage from 0, `start`, `stop` and `stride`
-are positions; frame *numbers* are its own (`shot.1001.exr` is frame 1001); *selected* indices count
-the frames that are read.
+A `VideoSource` decodes frames on demand and can be iterated repeatedly. Frames are identified in
+three ways. A *position* counts all frames of the input from 0, as `start` and `stop` do. A *number*
+is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the selected frames from
+0.
 """
 
 import glob
@@ -24,7 +24,7 @@ from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.geometry.coords import processing_size
-from omni.io.images.display import opaque
+from omni.io.images.display import drop_alpha
 from omni.io.images.levels import Levels, contrast_lut, reduce_to_8bit, white_level
 from omni.io.images.numbering import list_sequence_files, parse_frame_numbers
 from omni.io.images.reading import (
@@ -37,51 +37,51 @@ from omni.io.images.reading import (
     require_single_sequence,
 )
 from omni.io.images.stacks import (
-    animation_seconds,
-    array_shape,
     read_animation,
+    read_animation_times,
     read_array,
+    read_array_shape,
     read_tiff,
-    tiff_rate,
-    tiff_shape,
+    read_tiff_fps,
+    read_tiff_shape,
 )
-from omni.io.video.decoding import VideoFacts, decode_images, probe
+from omni.io.video.decoding import VideoInfo, decode_images, probe_video
 
 __all__ = ["VideoSource", "check_size", "expand_video_glob", "open_configured_video", "open_video"]
 
-_ANIMATED = (".avif", ".png", ".webp")
-_LINEAR = {".exr", ".hdr"}
-"""Formats whose values are proportional to light by convention."""
-_LEVEL_FRAMES = 16
-"""Frames looked at to find black and white."""
-_RANGE = re.compile(r"(-?\d{1,18})-(-?\d{1,18})(?:x([1-9]\d{,17}))?", re.ASCII)
+_ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
+_LINEAR_SUFFIXES = {".exr", ".hdr"}
+"""Formats that store linear light by convention."""
+_LEVEL_SAMPLE_FRAMES = 16
+"""Maximum number of frames sampled to estimate the black and white levels."""
+_FRAME_RANGE = re.compile(r"(-?\d{1,18})-(-?\d{1,18})(?:x([1-9]\d{,17}))?", re.ASCII)
 
 _log = logging.getLogger(__name__)
 
-_Read = Callable[[range], Iterator[np.ndarray]]
+_FrameReader = Callable[[range], Iterator[np.ndarray]]
 
 
 @dataclass(frozen=True)
-class _Footage:
-    """All frames of a file or a sequence.
+class _Media:
+    """All frames of a file or image sequence, before any selection.
 
     Attributes:
-        path: as the user gave it.
-        size: (H, W) as displayed; None where every frame has to be asked.
-        timeline: of all frames.
-        read: frames `(H, W, 3)` at some positions, of uint8, uint16 or float32.
-        files: all of them; of a sequence one for each frame.
-        is_cut: whether a video file was not looked at to its end, and may have more frames.
-        facts: of a video file; None for other footage.
+        path: File, folder or pattern given by the user.
+        size: Displayed size (H, W), or None for a sequence, where each file has its own header.
+        timeline: Numbers and times of all frames.
+        read: Function that yields the (H, W, 3) frames at given positions in their native dtype.
+        files: The single file, or one file per frame of a sequence.
+        is_partial: Whether probing stopped early, so that the video file may have more frames.
+        info: Properties of a video file; None for other inputs.
     """
 
     path: Path
     size: tuple[int, int] | None
     timeline: Timeline
-    read: _Read
+    read: _FrameReader
     files: list[Path]
-    is_cut: bool = False
-    facts: VideoFacts | None = None
+    is_partial: bool = False
+    info: VideoInfo | None = None
 
     @property
     def is_sequence(self) -> bool:
@@ -94,28 +94,28 @@ class _Footage:
 
 @dataclass(frozen=True)
 class VideoSource:
-    """A selected range of frames; iterate to decode `(H, W, 3)` uint8 RGB, as often as needed.
+    """A selected range of frames. Iterating decodes them as (H, W, 3) uint8 RGB.
 
     Attributes:
-        footage: all frames, selected or not.
-        size: (H, W) of every frame, as displayed: turned, mirrored, and with square pixels.
-        frames: the positions selected.
-        fingerprint: hash of content and selection; survives moving and touching the file.
-        levels: how more than 8 bits are shown; None where files have 8.
-        curve: (256,) uint8 that frames go through, None without.
-        crop: x, y, width and height of what is processed, pixels; None: the whole frames.
+        media: The whole input, including frames that are not selected.
+        size: Frame size (H, W) after applying orientation and pixel aspect ratio.
+        frames: Positions of the selected frames in the input.
+        fingerprint: Hash of the content and selection, independent of location and file dates.
+        levels: Black and white levels of high-bit-depth input; None to use the full range.
+        lut: Optional (256,) uint8 lookup table applied to the decoded frames.
+        crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
     """
 
-    media: _Footage
+    media: _Media
     size: tuple[int, int]
     frames: range
     fingerprint: str
     levels: Levels | None
-    curve: np.ndarray | None = None
+    lut: np.ndarray | None = None
     crop: tuple[int, int, int, int] | None = None
 
     def region(self, short_side: int) -> Region:
-        """The part that is processed, at the size that `processing_size` gives it."""
+        """Return the processed region, with its resolution limited by `short_side` pixels."""
         x, y, width, height = self.crop or (0, 0, *self.size[::-1])
         size = processing_size((height, width), short_side)
         return Region(self.size, (x, y), (height, width), size)
@@ -127,7 +127,7 @@ class VideoSource:
 
     @property
     def path_hash(self) -> str:
-        """Hash of where the footage lies: it tells two files of one name apart, and no secrets."""
+        """Hash of the absolute path, which identifies the input without revealing its location."""
         return hashlib.sha256(os.fsencode(self.path.absolute())).hexdigest()[:16]
 
     @property
@@ -137,7 +137,7 @@ class VideoSource:
 
     @property
     def timeline(self) -> Timeline:
-        """How the footage counts the selected frames."""
+        """Frame numbers and times of the selected frames."""
         return self.media.timeline.select_range(self.frames)
 
     def __len__(self) -> int:
@@ -147,7 +147,7 @@ class VideoSource:
         """Decode the selected frames in order.
 
         Raises:
-            OmniError: a frame cannot be decoded, has another size, or is gone since opening.
+            OmniError: A frame cannot be decoded, has the wrong size, or no longer exists.
         """
         count = 0
         numbers = self.timeline.numbers
@@ -160,7 +160,7 @@ class VideoSource:
 
     @property
     def files(self) -> list[Path | None]:
-        """The file of each selected frame of a sequence; None for others."""
+        """The file of each selected frame; all None unless the input is an image sequence."""
         if not self.media.is_sequence:
             return [None] * len(self.frames)
         return [self.media.files[position] for position in self.frames]
@@ -168,14 +168,14 @@ class VideoSource:
     @property
     def has_alpha(self) -> bool:
         """Whether the video file or the first selected image has an alpha channel."""
-        if self.media.facts is not None:
-            return self.media.facts.properties.pixels.alpha
+        if self.media.info is not None:
+            return self.media.info.properties.pixels.alpha
         first = self.files[0]
         return first is not None and read_rgba(first) is not None
 
     def native_rgba_frames(self) -> Iterator[np.ndarray]:
         """Yield the frames (H, W, 4) of a source with alpha, including transparent colors."""
-        if self.media.facts is not None:
+        if self.media.info is not None:
             yield from decode_images(self.path, self.frames)
         for file in filter(None, self.files):
             if (image := read_rgba(file)) is None:
@@ -196,40 +196,40 @@ class VideoSource:
         return select([0, 1, 2]), select([3, 3, 3])
 
     def native_frames(self) -> Iterator[np.ndarray]:
-        """The selected frames `(H, W, 3)` in the values of the files: uint8, uint16 or float32.
+        """Decode the selected (H, W, 3) frames in their native uint8, uint16 or float32 values.
 
         Raises:
-            OmniError: as by iteration.
+            OmniError: A frame cannot be decoded.
         """
         return self.media.read(self.frames)
 
     def to_uint8(self, image: np.ndarray) -> np.ndarray:
-        """A frame of `stored` as uint8, as iteration gives it."""
-        shown = reduce_to_8bit(image) if self.levels is None else self.levels.show(image)
-        return shown if self.curve is None else cv2.LUT(shown, self.curve)
+        """Convert a frame from `native_frames` to the uint8 values that iteration yields."""
+        converted = reduce_to_8bit(image) if self.levels is None else self.levels.to_uint8(image)
+        return converted if self.lut is None else cv2.LUT(converted, self.lut)
 
     def to_native(self, image: np.ndarray, like: np.ndarray) -> np.ndarray:
-        """A picture (H, W, 3) as float32 in the values of a frame `like` of `stored`."""
+        """Convert an (H, W, 3) image to float32 in the value range of the native frame `like`."""
         if image.dtype == like.dtype:
             return image.astype(np.float32)
-        shown = reduce_to_8bit(image) if image.dtype == np.uint16 else image
-        if shown.dtype != np.uint8:
-            shown = np.rint(shown.clip(0, 1) * 255).astype(np.uint8)
+        converted = reduce_to_8bit(image) if image.dtype == np.uint16 else image
+        if converted.dtype != np.uint8:
+            converted = np.rint(converted.clip(0, 1) * 255).astype(np.uint8)
         if self.levels is not None:
-            return self.levels.store(shown)
-        return shown.astype(np.float32) * (257 if like.dtype == np.uint16 else 1)
+            return self.levels.to_native(converted)
+        return converted.astype(np.float32) * (257 if like.dtype == np.uint16 else 1)
 
     def with_all_frames(self) -> "VideoSource":
-        """The same selection, with footage that also has the frames after `stop`."""
-        return replace(self, media=_find(self.path, 0)) if self.media.is_cut else self
+        """Return the same selection, with `media` probed to the end of the file."""
+        return replace(self, media=_open_media(self.path, 0)) if self.media.is_partial else self
 
     def contrast_enhanced(self) -> "VideoSource":
-        """The same video, lightened or with more contrast where it needs that to be followed."""
-        some = self.frames[:: -(-len(self.frames) // _LEVEL_FRAMES)]
-        curve = contrast_lut(map(self.to_uint8, self.media.read(some)))
-        if curve is not None:
-            _log.info("%s is dark or dull: it is followed with more contrast", self.path)
-        return replace(self, curve=curve)
+        """Return a copy that is enhanced for tracking if the video is dark or low in contrast."""
+        samples = self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)]
+        lut = contrast_lut(map(self.to_uint8, self.media.read(samples)))
+        if lut is not None:
+            _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path)
+        return replace(self, lut=lut)
 
 
 def open_video(
@@ -241,42 +241,42 @@ def open_video(
     colorspace: str = "auto",
     fps: float = 0,
 ) -> VideoSource:
-    """Open footage of any kind.
+    """Open a video file, an image sequence or a stack, and select a range of frames.
 
-    A video file (anything PyAV reads, also of variable frame rate) is decoded once to find its
-    frames, since the header of a truncated file declares more than it holds.
+    A video file may have any format that PyAV reads, and a variable frame rate. It is decoded once
+    to count its frames, because the header of a truncated file declares too many.
 
     Args:
-        path: video file; folder of images in natural order (2 before 10); pattern of image files
-            such as `plate.####.exr`, `plate.%04d.exr` or `plate.*.exr`; TIFF stack; `.npy` or
-            `.npz` of frames.
-        start: first position.
-        stop: position to stop before; 0 reads to the end.
-        stride: take every stride-th frame; divides `fps`.
-        numbers: read only frames of these numbers, as `1001-1096` or `1001-1096x2`; `start`, `stop`
-            and `stride` then count among them. Empty: all.
-        colorspace: `linear` where values of more than 8 bits are proportional to light, `display`
-            where they are made to be looked at; `auto`: EXR and HDR are linear.
-        fps: frame numbers per second; 0: as the footage says, and unknown where it does not.
+        path: A video file, a folder of images, a pattern such as `plate.####.exr`, `plate.%04d.exr`
+            or `plate.*.exr`, a TIFF stack, or an `.npy` or `.npz` array.
+        start: Zero-based position of the first frame.
+        stop: Position to stop before; 0 reads to the end.
+        stride: Step between selected frames. The frame rate is divided by it.
+        numbers: Inclusive range of frame numbers, such as `1001-1096` or `1001-1096x2`; empty for
+            all frames. `start`, `stop` and `stride` apply within this range.
+        colorspace: Interpretation of high-bit-depth values: `linear` light, `display`-encoded, or
+            `auto`, which treats only EXR and HDR files as linear.
+        fps: Frame rate of the input; 0 reads it from the file, if available.
 
     Raises:
-        OmniError: no such path, no video, no images, several sequences, images of different sizes,
-            a range outside the video or with fewer than 2 frames.
+        OmniError: The input is missing or unreadable, mixes sequences or frame sizes, or the
+            selection is out of range or has fewer than two frames.
     """
     path = Path(path)
     if start < 0 or 0 != stop <= start or stride < 1:
         raise OmniError(
-            f"frames {start}:{stop}:{stride} of {path}: start must not be negative, stop must lie "
-            "after start (or be 0: the end), stride must be at least 1"
+            f"invalid frame selection {start}:{stop}:{stride} for {path}: data.start must not be "
+            "negative, data.stop must be after start (or 0 for the end), and data.stride must be "
+            "at least 1"
         )
-    footage = _find(path, 0 if numbers else stop)
+    media = _open_media(path, 0 if numbers else stop)
     if fps:
-        footage = replace(footage, timeline=footage.timeline.with_rate(fps))
-    chosen = _numbered(footage, numbers) if numbers else range(len(footage))
-    frames = chosen[_select(path, len(chosen), start, stop, stride)]
-    size = footage.size or _common_size(footage, frames)
-    source = VideoSource(footage, size, frames, _fingerprint(footage, frames), None)
-    levels = _levels(source, colorspace)
+        media = replace(media, timeline=media.timeline.with_rate(fps))
+    selection = _select_by_number(media, numbers) if numbers else range(len(media))
+    frames = selection[_select_by_position(path, len(selection), start, stop, stride)]
+    size = media.size or _read_common_size(media, frames)
+    source = VideoSource(media, size, frames, _compute_fingerprint(media, frames), None)
+    levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
     _log.info("%s: %s", path, levels)
@@ -285,59 +285,63 @@ def open_video(
 
 
 def open_configured_video(path: Path | str, data: DataConfig) -> VideoSource:
-    """Open a video as settings say that it is read; see `open_video`.
+    """Open a video with the frame selection, color space and region of the `data` settings.
 
     Raises:
-        OmniError: as `open_video`; or the region does not lie in the frames.
+        OmniError: `open_video` fails, or the region is not inside the frame.
     """
-    chosen = data.start, data.stop, data.stride, data.frames, data.colorspace, data.fps
-    source = open_video(path, *chosen)
+    selection = data.start, data.stop, data.stride, data.frames, data.colorspace, data.fps
+    source = open_video(path, *selection)
     if not data.region:
         return source
-    x, y, width, height = part = parse_region(data.region)
+    x, y, width, height = crop = parse_region(data.region)
     right, bottom = source.size[1] - x - width, source.size[0] - y - height
     if min(x, y, right, bottom) < 0 or min(width, height) < 2:
         raise OmniError(
-            f"the region {data.region} does not lie in the frames of {path}, which have "
-            f"{source.size[1]}x{source.size[0]} pixels"
+            f"the region {data.region} does not fit in {path}: choose X,Y,WIDTH,HEIGHT of at "
+            f"least 2x2 within {source.size[1]}x{source.size[0]} pixels"
         )
-    return replace(source, crop=part)
+    return replace(source, crop=crop)
 
 
 def parse_region(text: str) -> tuple[int, int, int, int]:
-    """Left, top, width and height of a part of a picture, pixels, from `X,Y,WIDTH,HEIGHT`.
+    """Parse `X,Y,WIDTH,HEIGHT` into left, top, width and height in pixels.
 
     Raises:
-        OmniError: it is nothing of the kind.
+        OmniError: The text is not four comma-separated integers.
 
-    >>> parse_region("800,400,300,200")
-    (800, 400, 300, 200)
+    Examples:
+        >>> parse_region("800,400,300,200")
+        (800, 400, 300, 200)
     """
     try:
         left, top, width, height = (int(part) for part in text.split(","))
     except ValueError:
-        raise OmniError(f"the region {text!r:.40} is not X,Y,WIDTH,HEIGHT in pixels") from None
+        raise OmniError(
+            f"invalid region {text!r:.40}: expected X,Y,WIDTH,HEIGHT in pixels"
+        ) from None
     return left, top, width, height
 
 
 def expand_video_glob(video: Path) -> list[Path]:
-    """The videos that a pattern such as `*.mp4` names: `cmd.exe` leaves it to programs.
+    """Expand a glob such as `*.mp4` into videos, since Windows shells do not expand it.
 
-    Pictures are the frames of one video, whose pattern stays, as does anything that is no pattern.
+    A pattern that matches only images denotes one sequence and is returned unexpanded, as is a path
+    that exists or matches nothing.
     """
-    found = [] if video.exists() else [Path(name) for name in sorted(glob.glob(str(video)))]
-    if all(path.suffix.lower() in IMAGE_SUFFIXES and path.is_file() for path in found):
+    matches = [] if video.exists() else [Path(name) for name in sorted(glob.glob(str(video)))]
+    if all(path.suffix.lower() in IMAGE_SUFFIXES and path.is_file() for path in matches):
         return [video]
-    return found
+    return matches
 
 
-def _find(path: Path, stop: int) -> _Footage:
-    """The footage at a path; of a video file no more than `stop` frames, 0 for all."""
+def _open_media(path: Path, stop: int) -> _Media:
+    """Open any supported input, probing at most `stop` frames of a video file (0 for all)."""
     if path.is_dir():
-        return _sequence(path, list_images(path))
+        return _open_sequence(path, list_images(path))
     if not path.exists():
         if files := list_sequence_files(path):
-            return _sequence(path, require_single_sequence(files, path))
+            return _open_sequence(path, require_single_sequence(files, path))
         raise OmniError(
             f"{path} does not exist: give a video file, a folder of frames, or a pattern such as "
             "plate.####.exr"
@@ -346,11 +350,11 @@ def _find(path: Path, stop: int) -> _Footage:
         raise OmniError(f"{path} is neither a file nor a folder: give a video file")
     suffix = path.suffix.lower()
     if suffix in (".npy", ".npz"):
-        return _stack(path, *array_shape(path), math.nan, read_array)
+        return _open_stack(path, *read_array_shape(path), math.nan, read_array)
     if suffix in (".tif", ".tiff"):
-        return _stack(path, *tiff_shape(path), tiff_rate(path), read_tiff)
-    if suffix in _ANIMATED and len(seconds := animation_seconds(path)) > 1:
-        return _animation(path, seconds)
+        return _open_stack(path, *read_tiff_shape(path), read_tiff_fps(path), read_tiff)
+    if suffix in _ANIMATED_SUFFIXES and len(seconds := read_animation_times(path)) > 1:
+        return _open_animation(path, seconds)
     if suffix in IMAGE_SUFFIXES:
         raise OmniError(
             f"{path} is a single image: give its folder, or a pattern such as "
@@ -359,17 +363,17 @@ def _find(path: Path, stop: int) -> _Footage:
     with open(path, "rb") as file:
         if file.read(132)[128:] == b"DICM":
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
-    facts = probe(path, stop)
+    info = probe_video(path, stop)
 
     def read(frames: range) -> Iterator[np.ndarray]:
         for image in decode_images(path, frames):
-            yield opaque(image) if image.shape[2] == 4 else image
+            yield drop_alpha(image) if image.shape[2] == 4 else image
 
-    is_cut = len(facts.timeline.times) == stop
-    return _Footage(path, facts.size, facts.timeline, read, [path], is_cut, facts)
+    is_partial = len(info.timeline.times) == stop
+    return _Media(path, info.size, info.timeline, read, [path], is_partial, info)
 
 
-def _sequence(path: Path, files: list[Path]) -> _Footage:
+def _open_sequence(path: Path, files: list[Path]) -> _Media:
     numbers = parse_frame_numbers([file.stem for file in files])
     if numbers is None or len(set(numbers)) < len(numbers):
         numbers = list(range(len(files)))
@@ -378,93 +382,103 @@ def _sequence(path: Path, files: list[Path]) -> _Footage:
         steps = set(np.diff(numbers).tolist())
         if len(steps) > 1:
             _log.warning(
-                "%s lacks %d frames: those before and after count as neighbours", path, gaps
+                "%s lacks %d frames: treating the frames on both sides of each gap as adjacent",
+                path,
+                gaps,
             )
 
     def read(frames: range) -> Iterator[np.ndarray]:
         return (read_image(files[position]) for position in frames)
 
     timeline = Timeline.from_files(numbers, [file.name for file in files])
-    return _Footage(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
+    return _Media(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
 
 
-def _stack(
+def _open_stack(
     path: Path,
     count: int,
     size: tuple[int, int],
     fps: float,
     read_from: Callable[[Path, range], Iterator[np.ndarray]],
-) -> _Footage:
+) -> _Media:
     timeline = Timeline.uniform(count, fps)
-    return _Footage(path, size, timeline, lambda frames: read_from(path, frames), [path])
+    return _Media(path, size, timeline, lambda frames: read_from(path, frames), [path])
 
 
-def _animation(path: Path, seconds: np.ndarray) -> _Footage:
+def _open_animation(path: Path, seconds: np.ndarray) -> _Media:
     first = next(read_animation(path, [0]))
     timeline = Timeline.uniform(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
     timeline = replace(timeline, seconds=seconds if seconds[-1] else timeline.seconds)
     size = first.shape[:2]
-    return _Footage(path, size, timeline, lambda frames: read_animation(path, frames), [path])
+    return _Media(path, size, timeline, lambda frames: read_animation(path, frames), [path])
 
 
-def _numbered(footage: _Footage, text: str) -> range:
-    """Positions of the frames whose numbers a range such as `1001-1096x2` names."""
-    found = _RANGE.fullmatch(text.strip())
-    if found is None:
-        raise OmniError(f"frames {text!r} are no range: write them as 1001-1096 or 1001-1096x2")
-    first, last, step = int(found[1]), int(found[2]), int(found[3] or 1)
+def _select_by_number(media: _Media, text: str) -> range:
+    """Return the positions of the frames whose numbers are in a range such as `1001-1096x2`."""
+    match = _FRAME_RANGE.fullmatch(text.strip())
+    if match is None:
+        raise OmniError(
+            f"invalid frame range {text!r}: use FIRST-LAST or FIRST-LASTxSTEP, such as 1001-1096x2"
+        )
+    first, last, step = int(match[1]), int(match[2]), int(match[3] or 1)
     wanted = range(first, last + 1, step)
-    numbers = footage.timeline.numbers
+    numbers = media.timeline.numbers
     positions = [p for p, number in enumerate(numbers) if number in wanted]
     if len(positions) < 2:
-        known = f"{numbers[0]:g} to {numbers[-1]:g}"
-        raise OmniError(f"{footage.path} has frames {known}, of which {text} names fewer than 2")
-    chosen = range(positions[0], positions[-1] + 1, positions[1] - positions[0])
-    if list(chosen) != positions:
-        raise OmniError(f"{footage.path} lacks some frames of {text}: name a range without gaps")
-    return chosen
+        available = f"{numbers[0]:g} to {numbers[-1]:g}"
+        raise OmniError(
+            f"the range {text} selects fewer than 2 frames: {media.path} has frames {available}; "
+            "choose a range within them"
+        )
+    selection = range(positions[0], positions[-1] + 1, positions[1] - positions[0])
+    if list(selection) != positions:
+        raise OmniError(f"{media.path} lacks some frames of {text}: choose a range without gaps")
+    return selection
 
 
-def _select(path: Path, total: int, start: int, stop: int, stride: int) -> slice:
+def _select_by_position(path: Path, total: int, start: int, stop: int, stride: int) -> slice:
+    """Return the slice for a selection among `total` frames, checking that it has two or more."""
     if start >= total or stop > total:
         raise OmniError(
-            f"{path} has {total} frames, but start is {start} and stop is {stop}: stay within them"
+            f"{path} has {total} frames, but data.start is {start} and data.stop is {stop}: "
+            "choose a range within the video"
         )
     if len(range(start, stop or total, stride)) < 2:
         raise OmniError(
             f"{path}: fewer than 2 frames are selected (start {start}, stop {stop or total}, "
-            f"stride {stride}): select more"
+            f"stride {stride}): select more frames"
         )
     return slice(start, stop or total, stride)
 
 
-def check_size(what: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:
-    """Check that a picture is as large as the video's.
+def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:
+    """Check that an image of `size` (H, W) has the frame size of the video.
 
     Raises:
-        OmniError: it is not; the message starts with `what`.
+        OmniError: The sizes differ. The message starts with `description`.
     """
     if tuple(size) != tuple(expected):
         raise OmniError(
-            f"{what} is {size[1]}x{size[0]} pixels, but the video is {expected[1]}x{expected[0]}: "
-            "all must have one size"
+            f"{description} is {size[1]}x{size[0]} pixels, but the video is "
+            f"{expected[1]}x{expected[0]}: resize it to match"
         )
 
 
-def _common_size(footage: _Footage, frames: range) -> tuple[int, int]:
-    size = read_image_size(footage.files[frames[0]])
+def _read_common_size(media: _Media, frames: range) -> tuple[int, int]:
+    """Read the frame size (H, W) of a sequence, checking that all selected images share it."""
+    size = read_image_size(media.files[frames[0]])
     for position in frames:
-        file = footage.files[position]
-        check_size(f"{footage.path}: frame {file.name}", read_image_size(file), size)
+        file = media.files[position]
+        check_size(f"{media.path}: frame {file.name}", read_image_size(file), size)
     return size
 
 
-def _fingerprint(footage: _Footage, frames: range) -> str:
-    """Hash of the selection, the names, and the whole content of each file that is read."""
-    files: Iterable[Path] = footage.files
+def _compute_fingerprint(media: _Media, frames: range) -> str:
+    """Hash the selection, the frame names, and the full content of every selected file."""
+    files: Iterable[Path] = media.files
     names: tuple[str, ...] = ()
-    if footage.is_sequence:
-        files = [footage.files[position] for position in frames]
+    if media.is_sequence:
+        files = [media.files[position] for position in frames]
         names = tuple(file.name for file in files)
     digest = hashlib.sha256(repr((frames, names)).encode())
     for path in files:
@@ -473,18 +487,14 @@ def _fingerprint(footage: _Footage, frames: range) -> str:
     return digest.hexdigest()[:16]
 
 
-def _levels(source: VideoSource, colorspace: str) -> Levels | None:
-    """Levels of a clip whose first frame has more than 8 bits, from frames all over it."""
-    footage, frames = source.media, source.frames
-    if (
-        footage.facts
-        and footage.facts.properties.pixels.layout != "gray"
-        and colorspace != "linear"
-    ):
+def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:
+    """Estimate the black and white levels of a high-bit-depth clip; None if it needs none."""
+    media, frames = source.media, source.frames
+    if media.info and media.info.properties.pixels.layout != "gray" and colorspace != "linear":
         return None  # color video has standard black and white levels at any depth
-    first = next(iter(footage.read(frames[:1])), None)
+    first = next(iter(media.read(frames[:1])), None)
     if first is None or first.dtype == np.uint8:
         return None
-    rendered = footage.files[frames[0] * footage.is_sequence].suffix.lower() in _LINEAR
-    linear = colorspace == "linear" or (colorspace == "auto" and rendered)
-    return Levels.of(footage.read(frames[:: -(-len(frames) // _LEVEL_FRAMES)]), linear)
+    is_linear_format = media.files[frames[0] * media.is_sequence].suffix.lower() in _LINEAR_SUFFIXES
+    linear = colorspace == "linear" or (colorspace == "auto" and is_linear_format)
+    return Levels.estimate(media.read(frames[:: -(-len(frames) // _LEVEL_SAMPLE_FRAMES)]), linear)

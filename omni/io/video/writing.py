@@ -18,7 +18,7 @@ from av.video.stream import VideoStream
 
 from omni.errors import OmniError
 from omni.io.video.audio import AudioTrack
-from omni.io.video.encoders import encoder_settings
+from omni.io.video.encoders import build_encoder_settings
 from omni.io.video.properties import StreamProperties
 from omni.io.video.source import check_size, open_video
 from omni.runtime.files import atomic_path, make_folder
@@ -31,13 +31,13 @@ class VideoWriter:
     """The settings of one video file.
 
     Attributes:
-        path: the file to create or replace.
+        path: The file to create or replace.
         muxer: FFmpeg's name of the container.
-        target: how the video stream is stored.
-        fps: nominal frames per second.
-        crf: constant rate factor; None selects the default.
+        target: How the video stream is stored.
+        fps: Nominal frames per second.
+        crf: Constant rate factor; None selects the default.
         seconds: (T + 1,) start of each frame and end of the last; None for a constant rate.
-        audio: the audio tracks.
+        audio: The audio tracks.
     """
 
     path: Path
@@ -52,7 +52,7 @@ class VideoWriter:
         """Open the encoder without writing a file.
 
         Raises:
-            OmniError: it rejects the settings, such as the frame size.
+            OmniError: The encoder rejects the settings, such as the frame size.
         """
         try:
             with av.open(io.BytesIO(), "w", format=self.muxer) as output:
@@ -68,7 +68,7 @@ class VideoWriter:
         """Write the file atomically, from the planes of each frame in `target.pixels`.
 
         Raises:
-            OmniError: the file cannot be written.
+            OmniError: The file cannot be written.
         """
         path = self.path
         make_folder(path.parent)
@@ -110,7 +110,7 @@ class VideoWriter:
 
     def _add_stream(self, output: OutputContainer) -> VideoStream:
         target = self.target
-        encoder, pixel_format, options = encoder_settings(target, self.crf)
+        encoder, pixel_format, options = build_encoder_settings(target, self.crf)
         stream = cast(VideoStream, output.add_stream(encoder, self._rate, options))
         codec = stream.codec_context
         codec.height, codec.width = target.size
@@ -135,11 +135,13 @@ class VideoWriter:
     def _encode(
         self, stream: VideoStream, frames: Iterable[list[np.ndarray]]
     ) -> Iterator[av.Packet]:
-        unit = self._time_base
+        time_base = self._time_base
         durations: dict[int | None, int] = {}
 
-        def ticks(t: int) -> int:
-            return round(float(t / self._rate if self.seconds is None else self.seconds[t]) / unit)
+        def to_ticks(t: int) -> int:
+            return round(
+                float(t / self._rate if self.seconds is None else self.seconds[t]) / time_base
+            )
 
         def encode(frame: av.VideoFrame | None) -> Iterator[av.Packet]:
             for packet in stream.encode(frame):
@@ -148,8 +150,8 @@ class VideoWriter:
 
         for t, planes in enumerate(frames):
             frame = self.target.pixels.make_frame(planes)
-            frame.pts, frame.time_base = ticks(t), unit
-            durations[frame.pts] = ticks(t + 1) - ticks(t)
+            frame.pts, frame.time_base = to_ticks(t), time_base
+            durations[frame.pts] = to_ticks(t + 1) - to_ticks(t)
             self._tag_colors(frame)
             yield from encode(frame)
         yield from encode(None)
@@ -159,13 +161,13 @@ def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf:
     """Write a browser-playable MP4 (H.264, yuv420p, BT.709) atomically.
 
     Args:
-        path: the file to create or replace.
+        path: The file to create or replace.
         frames: (H, W, 3) uint8 RGB each; odd sizes are padded by repeating the last row or column.
-        fps: frames per second.
+        fps: Frames per second.
         crf: x264 quality, from 0 (lossless) to 51.
 
     Raises:
-        OmniError: no frames, frames of different sizes, or the file cannot be written.
+        OmniError: There are no frames, their sizes differ, or the file cannot be written.
     """
     frames = iter(frames)
     first = next(frames, None)
@@ -187,7 +189,7 @@ def check_codecs() -> None:
     """Write a small H.264 video and read it back.
 
     Raises:
-        OmniError: one of the two fails.
+        OmniError: Encoding or decoding fails.
     """
     frames = np.zeros((3, 32, 32, 3), np.uint8)
     with tempfile.TemporaryDirectory() as folder:
