@@ -1,4 +1,4 @@
-"""Footage whose motion is known exactly, in the formats that people have."""
+"""Synthetic test videos with known motion, and helpers to encode them."""
 
 import subprocess
 
@@ -11,16 +11,16 @@ SIZE = (96, 128)
 
 
 def pan(count, x=2, y=1):
-    """`(T, 96, 128)` float: a smooth random picture that moves by whole pixels."""
+    """Return (T, 96, 128) float frames of a smooth texture, panning by (x, y) pixels per frame."""
     noise = np.random.default_rng(0).normal(size=(400, 500)).astype(np.float32)
     noise = cv2.GaussianBlur(noise, (0, 0), 2)
-    picture = 32 + 223 * (noise - noise.min()) / np.ptp(noise)
+    texture = 32 + 223 * (noise - noise.min()) / np.ptp(noise)
     height, width = SIZE
-    return np.stack([picture[40 + y * t :, 40 + x * t :][:height, :width] for t in range(count)])
+    return np.stack([texture[40 + y * t :, 40 + x * t :][:height, :width] for t in range(count)])
 
 
 def write_plate(path, image, kind="half", **attributes):
-    """One picture (h, w) or (h, w, C) by OpenImageIO; `attributes` with a window or metadata."""
+    """Write an (h, w) or (h, w, C) image with OpenImageIO, setting header `attributes`."""
     image = image if image.ndim == 3 else image[..., None]
     spec = oiio.ImageSpec(image.shape[1], image.shape[0], image.shape[2], kind)
     for name, value in attributes.items():
@@ -36,10 +36,11 @@ def write_plate(path, image, kind="half", **attributes):
 
 
 def linear(values):
-    """Light of sRGB grey levels."""
+    """Convert 8-bit sRGB gray levels to linear light."""
     return ((values / 255 + 0.055) / 1.055) ** 2.4
 
 
 def ffmpeg(*arguments):
+    """Run the FFmpeg executable and return its standard output."""
     command = [imageio_ffmpeg.get_ffmpeg_exe(), "-y", "-nostdin", "-loglevel", "error"]
-    subprocess.run([*command, *map(str, arguments)], check=True)
+    return subprocess.check_output([*command, *map(str, arguments)])

@@ -1,4 +1,4 @@
-"""Damaged and hostile files, made of valid ones as a plan describes; Hypothesis draws the plans."""
+"""Corrupt valid seed files according to mutation plans that Hypothesis generates."""
 
 import io
 import json
@@ -6,7 +6,7 @@ import zipfile
 
 from hypothesis import strategies as st
 
-MAGIC = [
+HOSTILE_BYTES = [
     b"",
     b"\x00" * 8,
     b"\xff" * 8,
@@ -25,7 +25,7 @@ MAGIC = [
     b"*a",
     b"&a [*a]",
 ]
-WEIRD = [
+HOSTILE_VALUES = [
     *(None, True, -1, 0, 1 << 70, -(10**400), 0.5, 1e308, float("nan"), float("inf")),
     *("", "../../../escaped", "/escaped", "x" * 5000, "\x00\x1b[31m", "9" * 5000, "1e400"),
     *([], {}, [[]], [[1, 2]], {"a": {"b": []}}, [1e9] * 3, "!!python/object:os.system"),
@@ -36,7 +36,7 @@ edits = st.lists(
         st.sampled_from(["overwrite", "insert", "cut", "truncate", "double", "move"]),
         st.integers(0, 1 << 24),
         st.integers(0, 1 << 24),
-        st.sampled_from(MAGIC) | st.binary(max_size=8),
+        st.sampled_from(HOSTILE_BYTES) | st.binary(max_size=8),
     ),
     min_size=1,
     max_size=5,
@@ -45,51 +45,52 @@ plans = st.tuples(
     st.integers(0, 1 << 10),
     st.sampled_from(["surface", "inside", "values", "keys"]),
     st.integers(0, 1 << 16),
-    st.sampled_from(WEIRD),
+    st.sampled_from(HOSTILE_VALUES),
     edits,
 )
 
 
-def edited(data, changes):
-    for kind, where, length, value in changes:
-        at = where % (len(data) + 1)
+def mutate_bytes(data, changes):
+    """Apply a list of byte-level edits."""
+    for kind, location, length, value in changes:
+        offset = location % (len(data) + 1)
         span = length % 64 if length % 2 else length % (len(data) + 1)
         if kind == "overwrite":
-            data = data[:at] + value + data[at + len(value) :]
+            data = data[:offset] + value + data[offset + len(value) :]
         elif kind == "insert":
-            data = data[:at] + value + data[at:]
+            data = data[:offset] + value + data[offset:]
         elif kind == "cut":
-            data = data[:at] + data[at + span :]
+            data = data[:offset] + data[offset + span :]
         elif kind == "truncate":
-            data = data[:at]
+            data = data[:offset]
         elif kind == "double" and len(data) < 1 << 20:
-            data = data[:at] + data[at : at + span] * 2 + data[at + span :]
+            data = data[:offset] + data[offset : offset + span] * 2 + data[offset + span :]
         elif kind == "move":
-            data = data[:at] + data[at + span :] + data[at : at + span]
+            data = data[:offset] + data[offset + span :] + data[offset : offset + span]
     return data
 
 
-def paths_of(tree, prefix=()):
+def iter_key_paths(tree, prefix=()):
     yield prefix
     if isinstance(tree, dict | list):
         for key, value in tree.items() if isinstance(tree, dict) else enumerate(tree):
-            yield from paths_of(value, (*prefix, key))
+            yield from iter_key_paths(value, (*prefix, key))
 
 
-def with_value(tree, path, value):
+def replace_value(tree, path, value):
     if not path:
         return value
     copy = dict(tree) if isinstance(tree, dict) else list(tree)
-    copy[path[0]] = with_value(tree[path[0]], path[1:], value)
+    copy[path[0]] = replace_value(tree[path[0]], path[1:], value)
     return copy
 
 
-def with_key(tree, path, key):
-    """The tree with the last key of `path` renamed; an entry of a list is dropped."""
+def rename_key(tree, path, key):
+    """Copy a tree, renaming the last key of `path` or removing it if it is a list index."""
     if not path:
         return [tree]
     if len(path) > 1:
-        return with_value(tree, path[:1], with_key(tree[path[0]], path[1:], key))
+        return replace_value(tree, path[:1], rename_key(tree[path[0]], path[1:], key))
     copy = dict(tree) if isinstance(tree, dict) else list(tree)
     value = copy.pop(path[0])
     if isinstance(copy, dict):
@@ -97,38 +98,44 @@ def with_key(tree, path, key):
     return copy
 
 
-def changed(tree, kind, where, value):
-    paths = list(paths_of(tree))
-    return (with_key if kind == "keys" else with_value)(tree, paths[where % len(paths)], value)
+def mutate_tree(tree, kind, location, value):
+    """Replace one key or value of a JSON-like tree."""
+    paths = list(iter_key_paths(tree))
+    return (rename_key if kind == "keys" else replace_value)(
+        tree, paths[location % len(paths)], value
+    )
 
 
-def crafted(seeds, plan, repair=lambda data: data):
-    """The file that a plan makes of one of the seeds."""
-    which, kind, where, value, changes = plan
-    data = seeds[which % len(seeds)]
+def mutate_file(seeds, plan, repair=lambda data: data):
+    """Apply a mutation plan to one of the seed files. `repair` can restore its checksums."""
+    seed_index, kind, location, value, changes = plan
+    data = seeds[seed_index % len(seeds)]
     if kind in ("values", "keys"):
         try:
             tree = json.loads(data)
         except ValueError:
             kind = "inside"
         else:
-            return repair(json.dumps(changed(tree, kind, where, value)).encode())
+            return repair(json.dumps(mutate_tree(tree, kind, location, value)).encode())
     if kind == "inside" and data[:2] == b"PK":
         with zipfile.ZipFile(io.BytesIO(data)) as archive:
             parts = [(member.filename, archive.read(member)) for member in archive.infolist()]
-        name, part = parts[where % len(parts)]
-        parts[where % len(parts)] = name, edited(part, changes)
-        out, packed = io.BytesIO(), zipfile.ZIP_DEFLATED if which % 5 == 0 else zipfile.ZIP_STORED
-        with zipfile.ZipFile(out, "w", packed) as archive:
+        name, part = parts[location % len(parts)]
+        parts[location % len(parts)] = name, mutate_bytes(part, changes)
+        out, compression = (
+            io.BytesIO(),
+            zipfile.ZIP_DEFLATED if seed_index % 5 == 0 else zipfile.ZIP_STORED,
+        )
+        with zipfile.ZipFile(out, "w", compression) as archive:
             for name, part in parts:
                 archive.writestr(name, part)
         return out.getvalue()
-    data = edited(data, changes)
+    data = mutate_bytes(data, changes)
     return repair(data) if kind == "inside" else data
 
 
 def flip(path, position):
-    """Change one bit of a file."""
+    """Flip the lowest bit of one byte of a file."""
     content = bytearray(path.read_bytes())
     content[position] ^= 1
     path.write_bytes(content)

@@ -1,19 +1,18 @@
-"""Feed every reader of untrusted files with crafted ones; each must read or refuse them clearly.
+"""Fuzz every reader of untrusted files: each input must load or raise a clear error.
 
-    python tests/faults/fuzz.py --inputs 20000 [READER ...]
+Usage: `python tests/faults/fuzz.py --inputs 20000 [READER ...]`
 
-Hypothesis chooses what to do to a valid file: bytes overwritten, cut, doubled, moved, sizes made
-absurd, at the surface or inside of an archive whose checksums are then made right again, or values
-and keys of a JSON tree or of a checkpoint replaced. Each reader runs in a process of its own, which
-may take 4 GB more than it starts with and 10 seconds per input. Counted as failures: any exception
-but `OmniError`, a message of more than one line or 1,000 characters, a hang, a crash, a file
-written elsewhere, and more than 512 MB taken by what is read.
+Hypothesis mutates valid files at the byte level, inside archives (with repaired checksums), and in
+the keys and values of JSON files and checkpoints. Each reader runs in its own process, limited to 4
+GB of additional memory and 10 seconds per input.
+
+Failures are: any exception other than `OmniError`, a message longer than one line or 1,000
+characters, a hang, a crash, a file written outside the folder, and memory growth above 512 MB.
 """
 
 import argparse
 import json
 import logging
-import resource
 import signal
 import subprocess
 import sys
@@ -40,10 +39,11 @@ def on_alarm(number, frame):
 
 
 def fuzz(name, inputs, folder):
-    """Try `inputs` crafted files on a reader.
+    """Run a reader on `inputs` mutated files.
 
     Returns:
-        counts of what was `read`, `refused`, and of failures by kind, and an example of each kind.
+        The count of each outcome (`read`, `refused` or a failure type), and one example per failure
+        type.
     """
     counts, examples, tried = Counter(), {}, 0
     with warnings.catch_warnings():
@@ -95,24 +95,28 @@ def fuzz(name, inputs, folder):
 
 
 def peak_memory_mb():
+    import resource  # POSIX only
+
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
 
 
-def failures(result):
-    """Inputs that were neither read nor refused in one clear sentence; 1 more for much memory."""
-    fine = result.get("read", 0) + result.get("refused", 0)
-    return result["inputs"] - fine + result.get("greedy", 0)
+def count_failures(result):
+    """Count the inputs that were neither read nor clearly rejected, plus 1 for excess memory."""
+    handled = result.get("read", 0) + result.get("refused", 0)
+    return result["inputs"] - handled + result.get("excess_memory", 0)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("readers", nargs="*", help=f"of {', '.join(READERS)} (default: all)")
+    parser.add_argument("readers", nargs="*", help=f"any of {', '.join(READERS)} (default: all)")
     parser.add_argument("--inputs", type=int, default=20000)
-    parser.add_argument("--out", type=Path, help="JSON to write")
-    parser.add_argument("--alone", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--out", type=Path, help="output JSON file")
+    parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.alone:
-        import torch  # noqa: F401 - its address space does not count
+    if options.worker:
+        import resource  # POSIX only
+
+        import torch  # noqa: F401 - load it before measuring the address space
 
         used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
         resource.setrlimit(resource.RLIMIT_AS, (used + (4 << 30), resource.RLIM_INFINITY))
@@ -124,29 +128,31 @@ def main():
             result = fuzz(options.readers[0], options.inputs, work)
         result["peak_memory_mb"] = peak_memory_mb()
         if result["peak_memory_mb"] > before + 512:
-            result["greedy"] = 1
-            result["examples"]["greedy"] = f"{before} MB before, {result['peak_memory_mb']} at most"
+            result["excess_memory"] = 1
+            result["examples"]["excess_memory"] = (
+                f"{before} MB before, {result['peak_memory_mb']} at most"
+            )
         print(json.dumps(result))
         return
     results = []
     print(f"{'reader':12} {'inputs':>8} {'read':>8} {'refused':>8} {'failures':>8} {'peak MB':>8}")
     for name in options.readers or READERS:
-        command = [sys.executable, __file__, name, "--alone", "--inputs", str(options.inputs)]
-        done = subprocess.run(command, stdout=subprocess.PIPE, text=True, errors="replace")
-        if done.returncode:
-            print(f"{name:12} crashed with code {done.returncode}")
-            results.append({"reader": name, "inputs": 0, "crashed": done.returncode})
+        command = [sys.executable, __file__, name, "--worker", "--inputs", str(options.inputs)]
+        process = subprocess.run(command, stdout=subprocess.PIPE, text=True, errors="replace")
+        if process.returncode:
+            print(f"{name:12} crashed with code {process.returncode}")
+            results.append({"reader": name, "inputs": 0, "crashed": process.returncode})
             continue
-        result = json.loads(done.stdout.splitlines()[-1])
+        result = json.loads(process.stdout.splitlines()[-1])
         results.append(result)
-        shown = [result.get(key, 0) for key in ("inputs", "read", "refused")]
-        shown += [failures(result), result["peak_memory_mb"]]
-        print(f"{name:12}", *(f"{value:8}" for value in shown), flush=True)
+        columns = [result.get(key, 0) for key in ("inputs", "read", "refused")]
+        columns += [count_failures(result), result["peak_memory_mb"]]
+        print(f"{name:12}", *(f"{value:8}" for value in columns), flush=True)
         for kind, example in result["examples"].items():
             print(f"    {result[kind]} x {kind}: {example}", flush=True)
     if options.out:
         options.out.write_text(json.dumps(results, indent=1))
-    sys.exit(any(r.get("crashed") or failures(r) for r in results))
+    sys.exit(any(r.get("crashed") or count_failures(r) for r in results))
 
 
 if __name__ == "__main__":

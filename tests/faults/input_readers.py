@@ -1,6 +1,6 @@
-"""Readers of untrusted files that a user gives, one class each, and the base of all readers.
+"""Fuzz targets for the files that users supply.
 
-`seeds` are valid files; `read` may raise nothing but `OmniError`.
+Each target creates valid seed files. Its `read` method may raise only `OmniError`.
 """
 
 import io
@@ -8,7 +8,7 @@ import json
 import os
 
 import numpy as np
-from damage import crafted
+from damage import mutate_file
 
 
 class Reader:
@@ -19,20 +19,20 @@ class Reader:
         self.seeds = self.make()
 
     def __call__(self, plan):
-        self.path.write_bytes(crafted(self.seeds, plan, self.repair))
+        self.path.write_bytes(mutate_file(self.seeds, plan, self.repair))
         self.read()
 
     def repair(self, data):
         return data
 
 
-def npz(**arrays):
+def encode_npz(**arrays):
     buffer = io.BytesIO()
     np.savez(buffer, **arrays)
     return buffer.getvalue()
 
 
-def some_tracks():
+def make_track_arrays():
     rng = np.random.default_rng(0)
     return {
         "tracks": rng.uniform(0, 20, (3, 4, 2)).astype(np.float32),
@@ -50,7 +50,7 @@ class TracksReader(Reader):
     suffix = ".npz"
 
     def make(self):
-        return [npz(**some_tracks())]
+        return [encode_npz(**make_track_arrays())]
 
     def read(self):
         from omni.io.tracks.api import Tracks
@@ -67,11 +67,11 @@ class QueriesReader(TracksReader):
 
 class TruthReader(TracksReader):
     def make(self):
-        tracks = some_tracks()
+        tracks = make_track_arrays()
         area = {"annotated": tracks["visible"], "mask_area": np.ones(4), "meta": np.array("text")}
         video = {"video": np.zeros((4, 24, 32, 3), np.uint8)}
         plain = {name: tracks[name] for name in ("tracks", "visible")}
-        return [npz(**tracks, **area), npz(**plain, **video)]
+        return [encode_npz(**tracks, **area), encode_npz(**plain, **video)]
 
     def read(self):
         from omni.evaluation.truth import load_truth
@@ -81,14 +81,14 @@ class TruthReader(TracksReader):
 
 class PredictionReader(TracksReader):
     def make(self):
-        tracks = some_tracks()
-        cotracker = npz(
+        tracks = make_track_arrays()
+        cotracker = encode_npz(
             pred_tracks=tracks["tracks"].transpose(1, 0, 2)[None],
             pred_visibility=tracks["visible"].T[None],
             queries=tracks["query_points"][None],
             size=tracks["size"],
         )
-        return [cotracker, npz(**tracks)]
+        return [cotracker, encode_npz(**tracks)]
 
     def read(self):
         from omni.evaluation.truth import load_prediction
@@ -102,7 +102,7 @@ class PickleReader(Reader):
     def make(self):
         import pickle
 
-        tracks = some_tracks()
+        tracks = make_track_arrays()
         clip = {
             "points": tracks["tracks"] / 32,
             "occluded": ~tracks["visible"],
@@ -163,8 +163,8 @@ class ImageReader(Reader):
             ("EPS", "RGB"),
         ):
             buffer = io.BytesIO()
-            picture = image.convert("I").convert(mode) if mode == "I;16" else image.convert(mode)
-            picture.save(buffer, format, **({"exif": exif} if format == "JPEG" else {}))
+            converted = image.convert("I").convert(mode) if mode == "I;16" else image.convert(mode)
+            converted.save(buffer, format, **({"exif": exif} if format == "JPEG" else {}))
             seeds.append(buffer.getvalue())
         return seeds
 
@@ -183,8 +183,8 @@ class MaskReader(ImageReader):
         assert mask.ndim == 2 and mask.dtype in (np.uint8, np.uint16)
 
 
-class PlateReader(Reader):
-    """Images of the kinds that OpenImageIO reads."""
+class HighDepthImageReader(Reader):
+    """Image formats that are decoded by OpenImageIO."""
 
     def make(self):
         import OpenImageIO as oiio
@@ -205,7 +205,7 @@ class PlateReader(Reader):
     def __call__(self, plan):
         suffix, seed = self.seeds[plan[0] % len(self.seeds)]
         self.path = self.folder / f"input{suffix}"
-        self.path.write_bytes(crafted([seed], plan))
+        self.path.write_bytes(mutate_file([seed], plan))
         self.read()
 
     def read(self):
@@ -215,8 +215,8 @@ class PlateReader(Reader):
         assert read_image(self.path).shape == (*size, 3)
 
 
-class StackReader(PlateReader):
-    """Many frames in one file."""
+class StackReader(HighDepthImageReader):
+    """TIFF stacks and NumPy arrays."""
 
     def make(self):
         import tifffile
@@ -228,7 +228,11 @@ class StackReader(PlateReader):
             seeds.append((".tif", path.read_bytes()))
         np.save(self.folder / "frames.npy", frames)
         seeds.append((".npy", (self.folder / "frames.npy").read_bytes()))
-        return [*seeds, (".npz", npz(video=frames)), (".npz", npz(video=frames, other=frames))]
+        return [
+            *seeds,
+            (".npz", encode_npz(video=frames)),
+            (".npz", encode_npz(video=frames, other=frames)),
+        ]
 
     def read(self):
         from omni.io.video.source import open_video
@@ -275,7 +279,7 @@ class VideoReader(Reader):
 
 
 class NameReader(Reader):
-    """Names of videos and of frames: nothing is read or written outside."""
+    """File names of videos and frames, which must not allow path traversal."""
 
     def make(self):
         return [b"clip.mp4", b"..mp4", b"....mp4", b"frame_0001.png", b"a/../../b.mp4", b"~/x.mp4"]
@@ -284,10 +288,10 @@ class NameReader(Reader):
         from omni.io.images.reading import list_images
         from omni.pipeline.inputs import default_folder
 
-        name = os.fsdecode(crafted(self.seeds, plan)[:200].replace(b"\x00", b""))
-        inside = self.folder / "runs"
-        chosen = self.folder / default_folder(name, None)
-        assert chosen.resolve().parent == inside.resolve(), name
+        name = os.fsdecode(mutate_file(self.seeds, plan)[:200].replace(b"\x00", b""))
+        runs_folder = self.folder / "runs"
+        run_folder = self.folder / default_folder(name, None)
+        assert run_folder.resolve().parent == runs_folder.resolve(), name
         frame = os.path.basename(name).encode("utf-8", "surrogateescape").decode("utf-8", "replace")
         frames = self.folder / "frames"
         frames.mkdir(exist_ok=True)

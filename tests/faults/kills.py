@@ -1,11 +1,10 @@
-"""Kill `omni optimize` at random moments of every stage, run it again, compare its results.
+"""Kill `omni optimize` at random times in every stage, resume it, and compare the results.
 
-    python tests/faults/kills.py --kills 30 [--seed 0] [--out kills.json]
+Usage: `python tests/faults/kills.py --kills 30 [--seed 0] [--out kills.json]`
 
-Every kill gets a run folder of its own. The stages take turns; the moment within a stage and the
-signal (SIGKILL every other time, else SIGINT, SIGTERM or SIGUSR1) are random. A trial counts where
-the second command ends well, tracks and views are byte for byte those of an uninterrupted run, and
-no temporary file is left.
+Each trial has its own run folder. Trials cycle through the stages, and alternate per cycle between
+SIGKILL and a random one of SIGINT, SIGTERM and SIGUSR1. A trial passes if the resumed run succeeds,
+its outputs are byte-identical to those of an uninterrupted run, and no temporary file remains.
 """
 
 import argparse
@@ -40,11 +39,11 @@ SETTINGS = [
     )
 ]
 RESULTS = ["chains.npz", "tracks.npz", "overlay.mp4", "color.mp4", "depth.mp4"]
-SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGUSR1]
+SIGNALS = ["SIGINT", "SIGTERM", "SIGUSR1"]
 
 
 def write_clip(folder, frames=8):
-    """A texture that moves 2 px right and 1 px down per frame, as PNG files."""
+    """Write PNG frames of a texture that moves 2 px right and 1 px down per frame."""
     folder.mkdir()
     rng = np.random.default_rng(0)
     coarse = Image.fromarray(rng.integers(0, 255, (24, 32, 3), dtype=np.uint8))
@@ -55,34 +54,34 @@ def write_clip(folder, frames=8):
     return folder
 
 
-def fitted(run):
+def is_fitted(run):
     try:
         return "fit" in json.loads((run / "report.json").read_text())["stages"]
     except (OSError, ValueError, KeyError):
         return False
 
 
-BEGINS = {
+STAGE_STARTED = {
     "start": lambda run: True,
     "frames": lambda run: (run / "config.yaml").exists(),
     "flow": lambda run: (run / "store" / "flow.partial.npy").exists(),
     "evidence": lambda run: (run / "store" / "evidence.partial.npy").exists(),
     "chains": lambda run: (run / "store" / "evidence.npy").exists(),
     "fit": lambda run: (run / "chains.npz").exists(),
-    "export": fitted,
+    "export": is_fitted,
     "visualize": lambda run: (run / "tracks.npz").exists(),
 }
-"""What shows in a run folder that a stage has begun; in order."""
+"""Predicates on a run folder that detect the start of each stage, in pipeline order."""
 
 
 def command(clip, run):
     return [*OMNI, "optimize", str(clip), "-o", str(run), "--config", "cpu", *SETTINGS]
 
 
-def again(clip, run, *more):
-    """Run the command to its end."""
-    done = [*command(clip, run), *more]
-    return subprocess.run(done, capture_output=True, text=True, timeout=600)
+def run_to_completion(clip, run, *options):
+    """Run or resume `omni optimize` until it exits."""
+    arguments = [*command(clip, run), *options]
+    return subprocess.run(arguments, capture_output=True, text=True, timeout=600)
 
 
 def start(clip, run):
@@ -91,46 +90,46 @@ def start(clip, run):
 
 
 def time_stages(clip, run):
-    """Run to the end; seconds that each stage took."""
-    process, begun = start(clip, run), {}
+    """Run to completion and return the duration of each stage in seconds."""
+    process, start_times = start(clip, run), {}
     while process.poll() is None:
-        for stage, begins in BEGINS.items():
-            if stage not in begun and begins(run):
-                begun[stage] = time.monotonic()
+        for stage, has_started in STAGE_STARTED.items():
+            if stage not in start_times and has_started(run):
+                start_times[stage] = time.monotonic()
         time.sleep(0.002)
     assert process.returncode == 0, process.stderr.read()
-    times = [*begun.values(), time.monotonic()]
-    return {stage: times[i + 1] - times[i] for i, stage in enumerate(begun)}
+    times = [*start_times.values(), time.monotonic()]
+    return {stage: times[i + 1] - times[i] for i, stage in enumerate(start_times)}
 
 
-def kill_once(clip, run, stage, delay, number):
-    """Start, kill `delay` seconds into a stage; whether it came before the end, and its output"""
+def kill_once(clip, run, stage, delay, signal_number):
+    """Send a signal `delay` seconds into a stage; return (was interrupted, stderr)."""
     process = start(clip, run)
-    while process.poll() is None and not BEGINS[stage](run):
+    while process.poll() is None and not STAGE_STARTED[stage](run):
         time.sleep(0.002)
     try:
         process.wait(delay)
     except subprocess.TimeoutExpired:
-        process.send_signal(number)
+        process.send_signal(signal_number)
     _, output = process.communicate(timeout=120)
     return process.returncode != 0, output
 
 
-def trial(clip, run, stage, seconds, number, rng):
-    """Kill a fresh run inside of `stage`, continue it; a record of what happened."""
+def run_trial(clip, run, stage, seconds, signal_number, rng):
+    """Kill a fresh run during `stage`, resume it, and return a record of the outcome."""
     while True:
         delay = rng.uniform(0, 0.95 * seconds)
-        killed, output = kill_once(clip, run, stage, delay, number)
+        killed, output = kill_once(clip, run, stage, delay, signal_number)
         if killed:
             break
         subprocess.run(["rm", "-r", str(run)], check=True)
         seconds *= 0.7  # the machine is faster than when it was measured
-    reached = [name for name, begins in BEGINS.items() if begins(run)][-1]
-    result = again(clip, run)
+    reached = [name for name, has_started in STAGE_STARTED.items() if has_started(run)][-1]
+    result = run_to_completion(clip, run)
     return {
         "stage": stage,
         "reached": reached,
-        "signal": signal.Signals(number).name,
+        "signal": signal.Signals(signal_number).name,
         "delay": round(delay, 3),
         "output": output.strip().splitlines()[-1:] or [""],
         "code": result.returncode,
@@ -143,16 +142,18 @@ def same_file(path, other):
     return path.is_file() and path.read_bytes() == other.read_bytes()
 
 
-def kill_all(folder, kills, seed=0, stages=tuple(BEGINS)):
-    """`kills` trials; yields each one's record, with whether its results are the same bytes."""
+def run_trials(folder, kills, seed=0, stages=tuple(STAGE_STARTED)):
+    """Run `kills` trials and yield their records, including the comparison with a reference run."""
     rng = random.Random(seed)
     clip = write_clip(folder / "frames")
     seconds = time_stages(clip, folder / "reference")
     for index in range(kills):
         stage = stages[index % len(stages)]
-        number = signal.SIGKILL if index // len(stages) % 2 == 0 else rng.choice(SIGNALS)
+        signal_number = (
+            signal.SIGKILL if index // len(stages) % 2 == 0 else signal.Signals[rng.choice(SIGNALS)]
+        )
         run = folder / f"run{index}"
-        record = trial(clip, run, stage, seconds[stage], number, rng)
+        record = run_trial(clip, run, stage, seconds[stage], signal_number, rng)
         record["differ"] = [
             name for name in RESULTS if not same_file(run / name, folder / "reference" / name)
         ]
@@ -164,19 +165,19 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--out", type=Path, help="JSON to write")
+    parser.add_argument("--out", type=Path, help="output JSON file")
     options = parser.parse_args()
     records = []
     with tempfile.TemporaryDirectory() as folder:
-        for record in kill_all(Path(folder), options.kills, options.seed):
+        for record in run_trials(Path(folder), options.kills, options.seed):
             records.append(record)
             result = "same bytes" if record["same"] else "DIFFERS"
             where = f"{record['delay']:6.2f} s into {record['stage']:9}"
-            trouble = [record[name] for name in ("error", "differ", "left") if record[name]]
-            print(f"{len(records):3} {record['signal']:8} {where} {result}", *trouble)
+            problems = [record[name] for name in ("error", "differ", "left") if record[name]]
+            print(f"{len(records):3} {record['signal']:8} {where} {result}", *problems)
             sys.stdout.flush()
     same = sum(record["same"] for record in records)
-    print(f"{same} of {len(records)} runs continued to the same bytes")
+    print(f"{same} of {len(records)} runs resumed to identical outputs")
     if options.out:
         options.out.write_text(json.dumps(records, indent=1))
     sys.exit(same != len(records))

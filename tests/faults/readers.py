@@ -1,17 +1,17 @@
-"""Readers of the files of a run folder, which are not trusted either, and a list of all readers."""
+"""Fuzz targets for the files of a run folder, and the registry of all targets."""
 
 import json
 import zlib
 
 import numpy as np
-from damage import changed, crafted
+from damage import mutate_file, mutate_tree
 from input_readers import (
     ConfigReader,
+    HighDepthImageReader,
     ImageReader,
     MaskReader,
     NameReader,
     PickleReader,
-    PlateReader,
     PredictionReader,
     QueriesReader,
     Reader,
@@ -23,7 +23,7 @@ from input_readers import (
 )
 
 
-def small_field():
+def make_small_config():
     from omni.config import Config, ModelConfig
 
     model = ModelConfig(
@@ -43,7 +43,7 @@ class CheckpointReader(Reader):
         from omni.field.model.field import Field
 
         torch.set_num_threads(1)
-        config = small_field()
+        config = make_small_config()
         state = {
             "key": "k",
             "config": to_dict(config),
@@ -65,7 +65,7 @@ class CheckpointReader(Reader):
 
 
 class ResumeReader(Reader):
-    """A fit that continues a checkpoint, byte for byte or entry by entry not what it saved."""
+    """Resumption of training from a checkpoint with mutated bytes or entries."""
 
     suffix = ".pt"
 
@@ -81,32 +81,36 @@ class ResumeReader(Reader):
 
         torch.set_num_threads(1)
         config = replace(
-            small_field(),
+            make_small_config(),
             sampling=SamplingConfig(pairs=2, points=4, tracks=0),
             optim=OptimConfig(steps=2, evaluate_every=1),
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
         self.trainer = make_trainer(store, config, self.path, torch.device("cpu"))
-        self.fresh = self.trainer.state()
+        self.initial_state = self.trainer.state()
         self.trainer.run()
-        self.trainer.save = lambda: None  # only reading is tried
-        # The settings are not read here, and most of the entries would be theirs.
+        self.trainer.save = lambda: None  # only loading is under test
+        # Drop the config, which is unused here but would attract most of the mutations.
         self.tree = load_checkpoint(self.path) | {"step": 1, "finished": False, "config": {}}
         self.tree["good"]["config"] = {}
-        self.odd = [torch.zeros(1), torch.zeros(0), torch.full((3,), float("nan"))]
-        self.odd += [torch.zeros(1).expand(1 << 40), torch.zeros(2, 3).t(), torch.ones(2).long()]
+        self.hostile_tensors = [torch.zeros(1), torch.zeros(0), torch.full((3,), float("nan"))]
+        self.hostile_tensors += [
+            torch.zeros(1).expand(1 << 40),
+            torch.zeros(2, 3).t(),
+            torch.ones(2).long(),
+        ]
         return [self.path.read_bytes()]
 
     def __call__(self, plan):
         import torch
 
-        which, kind, where, value, _ = plan
-        self.trainer._restore(self.fresh)
+        seed_index, kind, location, value, _ = plan
+        self.trainer._restore(self.initial_state)
         if kind in ("values", "keys"):
-            if kind == "values" and which % 2:
-                value = self.odd[which // 2 % len(self.odd)]
-            tree = changed(self.tree, kind, where, value)
+            if kind == "values" and seed_index % 2:
+                value = self.hostile_tensors[seed_index // 2 % len(self.hostile_tensors)]
+            tree = mutate_tree(self.tree, kind, location, value)
             if not isinstance(tree, dict):
                 return
             torch.save(tree, self.path)
@@ -119,21 +123,21 @@ class ResumeReader(Reader):
 
 
 def write_run(run):
-    """A preprocessed run of four frames of 8 x 12 pixels."""
+    """Write a preprocessed run with four frames of 8x12 pixels."""
     from omni.core.timeline import Timeline
     from omni.storage.store import Store, serialize_timeline
 
     store, pairs = Store(run), [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2]]
-    each = (6 * 8 * 12,)
+    pair_shape = (6 * 8 * 12,)
     checks = {"threshold": 1.5, "sigma": {"1": [0.25, 0.6]}, "gaps": [{"gap": 1}]}
     layout = {
         "frames": ({"frames": ((4, 8, 12, 3), np.uint8)}, {"cuts": [], "shots": [0]}),
         "masks": ({"masks": ((4, 8, 12), np.uint8)}, {}),
         "flow": (
-            {"flow": ((*each, 2), np.int16)},
+            {"flow": ((*pair_shape, 2), np.int16)},
             {"pairs": pairs, "provider": "dis", "size": [8, 12]},
         ),
-        "evidence": ({"evidence": (each, np.uint8)}, checks),
+        "evidence": ({"evidence": (pair_shape, np.uint8)}, checks),
     }
     for name, (arrays, meta) in layout.items():
         with store.stage(name, "k", arrays, len(pairs)) as stage:
@@ -151,7 +155,7 @@ class ManifestReader(Reader):
         return [self.path.read_bytes()]
 
     def repair(self, data):
-        """An attacker writes the right checksum."""
+        """Recompute the checksum, as an attacker would."""
         try:
             tree = json.loads(data)
             rest = {name: value for name, value in tree.items() if name != "crc32"}
@@ -161,16 +165,16 @@ class ManifestReader(Reader):
             return data
 
     def read(self):
-        """As a fit and a read-out do, then as preprocessing does."""
+        """Access the store as training and inference do, and then as preprocessing does."""
         from omni.storage.store import Store
         from omni.tracking.flow_graph import FlowGraph
 
         try:
             store = Store.open(self.folder / "run")
-            links = FlowGraph(store)
+            graph = FlowGraph(store)
             point = np.array([[3.0, 4.0]], np.float32)
-            for source, target in filter(lambda pair: links.has_pair(*pair), store.pairs.tolist()):
-                links.advect(source, target, point)
+            for source, target in filter(lambda pair: graph.has_pair(*pair), store.pairs.tolist()):
+                graph.advect(source, target, point)
             assert store.timeline.playback_fps > 0 and min(store.video_size) > 0
             assert store.masks is None or store.masks.dtype == np.uint8
         finally:
@@ -190,7 +194,7 @@ class ManifestReader(Reader):
 
 
 class ArrayReader(ManifestReader):
-    """Arrays of the store, under a manifest that has their size and checksum right."""
+    """Store arrays whose size and checksum match the manifest."""
 
     def make(self):
         super().make()
@@ -211,10 +215,10 @@ class ArrayReader(ManifestReader):
 
 
 class StageReader(Reader):
-    """The files of an interrupted stage: continued, or started anew."""
+    """Files of an interrupted stage, which must either resume or restart."""
 
     def make(self):
-        self.run, self.turn = self.folder / "run", 0
+        self.run = self.folder / "run"
         self.names = ("flow.partial.json", "flow.done", "flow.partial.npy")
         self.arrays = {"flow": ((6, 8, 12, 2), np.int16)}
         self.reopen()
@@ -236,11 +240,11 @@ class StageReader(Reader):
             assert stage.done.sum() == 4
 
     def __call__(self, plan):
-        which = plan[0] % 3
+        seed_index = plan[0] % 3
         for name, seed in zip(self.names, self.seeds, strict=True):
             (self.run / "store" / name).write_bytes(seed)
-        data = crafted([self.seeds[which]], plan)
-        (self.run / "store" / self.names[which]).write_bytes(data)
+        data = mutate_file([self.seeds[seed_index]], plan)
+        (self.run / "store" / self.names[seed_index]).write_bytes(data)
         self.reopen()
 
 
@@ -281,8 +285,8 @@ class PointsReader(Reader):
         from omni.tracking.keypoint_transfer import KeypointSet
 
         self.path = self.folder / "points.json"
-        looks = np.eye(4, 8, dtype=np.float32)
-        KeypointSet(tuple("abcd"), np.arange(8.0).reshape(4, 2) ** 2, looks).save(self.path)
+        descriptors = np.eye(4, 8, dtype=np.float32)
+        KeypointSet(tuple("abcd"), np.arange(8.0).reshape(4, 2) ** 2, descriptors).save(self.path)
         return [self.path.read_bytes()]
 
     def read(self):
@@ -329,7 +333,7 @@ READERS = {
     "lock": LockReader,
     "image": ImageReader,
     "mask": MaskReader,
-    "plate": PlateReader,
+    "plate": HighDepthImageReader,
     "stack": StackReader,
     "table": TableReader,
     "video": VideoReader,

@@ -1,4 +1,4 @@
-"""`omni doctor`: what it finds, and that it continues whatever is broken."""
+"""`omni doctor` reports problems and completes its checks even if components are broken."""
 
 import os
 import shutil
@@ -7,11 +7,13 @@ import sys
 
 import damage
 import kills
+import pytest
 
 from omni.runtime.diagnostics import examine_machine
 from omni.tasks.doctor import diagnose_pipeline
 
 
+@pytest.mark.slow
 def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     damage.flip(run / "store" / "flow.npy", -5)
@@ -34,26 +36,27 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
     assert "H.264 is written and read back" in result.stdout
 
 
-def test_doctor_says_what_missing_weights_are_good_for():
+def test_doctor_explains_missing_weights():
     missing = [str(finding) for finding in diagnose_pipeline() if "not cached" in finding.message]
     assert "re-detection" in missing[0]
     assert "mask propagation" in missing[1] and "omni weights get sam2" in missing[1]
 
 
-def test_doctor_takes_a_run_that_is_not_fitted_yet_as_no_problem(small_store):
+def test_doctor_accepts_unfitted_run(small_store):
     codecs, *_, store, checkpoint = diagnose_pipeline(small_store.run)
     assert [finding.status for finding in (codecs, store, checkpoint)] == ["ok", "ok", "note"]
     assert "is not fitted yet" in checkpoint.message
 
 
-def test_doctor_says_that_torch_is_broken_and_goes_on(monkeypatch, tmp_path):
+def test_doctor_reports_broken_torch_and_continues(monkeypatch, tmp_path):
     monkeypatch.setitem(sys.modules, "torch", None)
     findings = list(examine_machine(tmp_path))
     broken = [f for f in findings if f.message.startswith("torch does not import")]
     assert [f.status for f in broken] == ["problem"] and len(findings) >= 4
 
 
-def test_doctor_is_content_with_this_machine():
+@pytest.mark.slow
+def test_doctor_passes_on_this_machine():
     result = subprocess.run([*kills.OMNI, "doctor"], capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
     for what in ("torch", "OpenCV", "H.264", "of memory available", "GB free at"):

@@ -1,4 +1,4 @@
-"""Kills, signals and full disks, as docs/reliability.md states: real ones."""
+"""Recovery from real kills, signals and full disks."""
 
 import json
 import os
@@ -17,49 +17,49 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.runtime.signals import Interrupted, interruptible
 
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform == "win32", reason="requires POSIX signals"),
+]
+
 REPO = Path(__file__).resolve().parents[2]
 
 
 @pytest.fixture(scope="module")
 def reference(tmp_path_factory):
-    """A clip, an uninterrupted run of it, and how long its stages took."""
+    """Return a clip, its uninterrupted run, and the duration of each stage."""
     folder = tmp_path_factory.mktemp("reference")
     clip = kills.write_clip(folder / "frames")
     seconds = kills.time_stages(clip, folder / "run")
     return clip, folder / "run", seconds
 
 
-def same_tracks(run, other):
+def have_identical_tracks(run, other):
     return (run / "tracks.npz").read_bytes() == (other / "tracks.npz").read_bytes()
 
 
 # Killed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("stage", "number"),
-    [("flow", signal.SIGUSR1), ("fit", signal.SIGTERM)],
+    ("stage", "name"),
+    [("flow", "SIGUSR1"), ("fit", "SIGTERM")],
 )
-def test_a_stopped_run_continues_to_the_same_bytes(reference, tmp_path, stage, number):
-    """All stages and signals, 30 times: `python tests/faults/kills.py`."""
+def test_interrupted_run_resumes_to_identical_tracks(reference, tmp_path, stage, name):
+    """For all stages and signals, run `python tests/faults/kills.py`."""
     clip, uninterrupted, seconds = reference
     run = tmp_path / "run"
-    killed, output = kills.kill_once(clip, run, stage, 0.3 * seconds[stage], number)
+    killed, output = kills.kill_once(clip, run, stage, 0.3 * seconds[stage], signal.Signals[name])
     assert killed and not (run / "tracks.npz").exists(), (seconds, output)
-    name = signal.Signals(number).name
     last = f"omni: stopped by {name}; run the same command again to continue"
     assert output.strip().splitlines()[-1] == last
     assert not (run / "lock").exists()
-    assert kills.again(clip, run).returncode == 0
-    assert same_tracks(run, uninterrupted)
+    assert kills.run_to_completion(clip, run).returncode == 0
+    assert have_identical_tracks(run, uninterrupted)
 
 
-@pytest.mark.slow
-def test_a_run_that_was_killed_moved_redated_and_damaged_continues_to_the_same_bytes(
-    reference, tmp_path
-):
-    """Clocks that jumped, another place for run and video, one flipped bit in the flows."""
+def test_killed_moved_and_corrupted_run_resumes_to_identical_tracks(reference, tmp_path):
+    """Combine changed timestamps, moved folders and one flipped bit in the flow."""
     clip, uninterrupted, seconds = reference
     assert kills.kill_once(clip, tmp_path / "a", "fit", 0.5 * seconds["fit"], signal.SIGKILL)[0]
     video, run = tmp_path / "elsewhere" / "clip", tmp_path / "elsewhere" / "run"
@@ -69,41 +69,39 @@ def test_a_run_that_was_killed_moved_redated_and_damaged_continues_to_the_same_b
         os.utime(path, (0, 0) if index % 2 else (4e9, 4e9))
     flow = run / "store" / "flow.npy"
     damage.flip(flow, flow.stat().st_size // 2)
-    result = kills.again(video, run)
+    result = kills.run_to_completion(video, run)
     assert result.returncode == 0, result.stderr
     assert "flow in" in result.stderr and "is damaged: computing it again" in result.stderr
-    assert same_tracks(run, uninterrupted)
+    assert have_identical_tracks(run, uninterrupted)
 
 
-@pytest.mark.slow
-def test_manifest_checkpoint_and_report_cut_short_are_made_again(reference, tmp_path):
+def test_truncated_manifest_checkpoint_and_report_are_rebuilt(reference, tmp_path):
     clip, uninterrupted, _ = reference
     run = shutil.copytree(uninterrupted, tmp_path / "run")
     for name in ("manifest.json", "checkpoint.pt", "report.json", "tracks.npz"):
         content = (run / name).read_bytes()
         (run / name).write_bytes(content[: len(content) // 2])
-    result = kills.again(clip, run)
+    result = kills.run_to_completion(clip, run)
     assert result.returncode == 0, result.stderr
     for name in ("manifest.json", "checkpoint.pt"):
         assert f"{name} is damaged" in result.stderr
-    assert same_tracks(run, uninterrupted)
+    assert have_identical_tracks(run, uninterrupted)
     assert len(json.loads((run / "report.json").read_text())["stages"]) == 5
 
 
-@pytest.mark.slow
-def test_a_run_goes_on_when_its_video_is_gone_after_preprocessing(reference, tmp_path):
+def test_run_resumes_without_video_after_preprocessing(reference, tmp_path):
     clip, uninterrupted, seconds = reference
     video, run = shutil.copytree(clip, tmp_path / clip.name), tmp_path / "run"
     assert kills.kill_once(video, run, "fit", 0.2 * seconds["fit"], signal.SIGKILL)[0]
     shutil.rmtree(video)
-    result = kills.again(video, run, "--set=data.resolution=32")
+    result = kills.run_to_completion(video, run, "--set=data.resolution=32")
     assert result.returncode == 2 and "does not exist" in result.stderr
-    result = kills.again(video, run)
+    result = kills.run_to_completion(video, run)
     assert result.returncode == 0 and "is gone: continuing" in result.stderr
-    assert same_tracks(run, uninterrupted)
+    assert have_identical_tracks(run, uninterrupted)
 
 
-def test_a_video_that_goes_while_it_is_read_is_one_clear_error(tmp_path):
+def test_frame_deleted_during_reading_raises_clear_error(tmp_path):
     clip = kills.write_clip(tmp_path / "frames")
     frames = iter(open_video(clip))
     next(frames)
@@ -116,7 +114,7 @@ def test_a_video_that_goes_while_it_is_read_is_one_clear_error(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR2", "SIGXCPU"])
-def test_a_signal_that_announces_the_end_stops_with_one_sentence(name):
+def test_termination_signal_exits_with_one_line_message(name):
     script = (
         "import os, signal, omni.cli, omni.cli.setup\n"
         f"omni.cli.setup.examine_machine = lambda run: os.kill(os.getpid(), signal.{name})\n"
@@ -131,7 +129,7 @@ def test_a_signal_that_announces_the_end_stops_with_one_sentence(name):
     "discarding",
     ["with contextlib.suppress(BaseException): stop()", "weakref.finalize(set(), stop)"],
 )
-def test_a_signal_whose_exception_is_discarded_stops_all_the_same(discarding):
+def test_signal_stops_process_even_if_its_exception_is_suppressed(discarding):
     script = (
         "import contextlib, signal, time, weakref, omni.cli, omni.cli.setup\n"
         "stop = lambda: signal.raise_signal(signal.SIGTERM)\n"
@@ -145,7 +143,7 @@ def test_a_signal_whose_exception_is_discarded_stops_all_the_same(discarding):
     assert result.returncode == 128 + signal.SIGTERM and "stopped by SIGTERM" in result.stderr
 
 
-def test_under_nohup_a_lost_terminal_is_ignored():
+def test_sighup_is_ignored_under_nohup():
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         with interruptible():
@@ -159,22 +157,21 @@ def test_under_nohup_a_lost_terminal_is_ignored():
 # Disks
 
 
-def in_a_mount(script, *arguments):
-    """Run a shell script where it may mount; skips where the system does not allow that."""
+def run_in_mount_namespace(script, *arguments):
+    """Run a shell script in a private mount namespace, or skip the test if that is unsupported."""
     if not shutil.which("unshare") or subprocess.run(["unshare", "-rm", "true"]).returncode:
         pytest.skip("needs unshare -rm")
     command = ["unshare", "-rm", "bash", "-euc", script, "bash", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=600)
 
 
-@pytest.mark.slow
-def test_a_full_disk_stops_with_one_sentence_and_more_room_continues(reference, tmp_path):
-    """Too small for the store; then for the checkpoint; then large enough."""
+def test_full_disk_raises_clear_error_and_run_resumes(reference, tmp_path):
+    """The disk is first too small for the store, then for the checkpoint, then large enough."""
     clip, uninterrupted, _ = reference
     disk, out = tmp_path / "disk", tmp_path / "out"
     disk.mkdir(), out.mkdir()
     omni_command = " ".join(f"'{part}'" for part in kills.command(clip, disk / "run"))
-    result = in_a_mount(
+    result = run_in_mount_namespace(
         f"mount -t tmpfs -o size=600k tmpfs {disk}\n"
         f"set +e; {omni_command} 2>{out}/first; echo $? >{out}/first.code; set -e\n"
         f"mount -o remount,size=1700k {disk}\n"
@@ -189,15 +186,14 @@ def test_a_full_disk_stops_with_one_sentence_and_more_room_continues(reference, 
         assert (out / f"{attempt}.code").read_text() == "2\n", lines
         assert lines[-1].startswith("omni: ") and reason in lines[-1]
         assert "Traceback" not in "".join(lines)
-    assert same_tracks(out, uninterrupted)
+    assert have_identical_tracks(out, uninterrupted)
 
 
-@pytest.mark.slow
-def test_a_read_only_run_can_be_read_but_not_continued(reference, tmp_path):
+def test_read_only_run_can_be_exported_but_not_modified(reference, tmp_path):
     _, uninterrupted, _ = reference
     run, out = tmp_path / "run", tmp_path / "out.npz"
     run.mkdir()
-    result = in_a_mount(
+    result = run_in_mount_namespace(
         f"mount --bind -o ro {uninterrupted} {run}; mount -o remount,ro,bind {run}\n"
         f"{sys.executable} -m omni.cli export {run} -o {out} --grid 32\n"
         f"{sys.executable} -c 'import omni; omni.load(\"{run}\").tracks([[0, 5, 5]])'\n"
@@ -211,11 +207,12 @@ def test_a_read_only_run_can_be_read_but_not_continued(reference, tmp_path):
     )
 
 
-def test_a_stage_takes_its_space_when_it_starts(tmp_path):
-    """A memory map that meets a full disk later would kill the process."""
-    result = in_a_mount(
+def test_stage_preallocates_disk_space(tmp_path):
+    """Writing to a sparse memory map on a full disk would kill the process."""
+    result = run_in_mount_namespace(
         "mount -t tmpfs -o size=1m tmpfs $1; cd $2; $3 -c '"
-        "import sys, numpy as np; from omni.storage.store import Store; from omni.errors import OmniError\n"
+        "import sys, numpy as np; from omni.storage.store import Store\n"
+        "from omni.errors import OmniError\n"
         "try:\n"
         '    with Store(sys.argv[1]).stage("a", "k", {"a": ((2000, 1000), np.uint8)}, 2): pass\n'
         "except OmniError as error: print(error)' $1",

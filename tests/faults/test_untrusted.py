@@ -1,4 +1,4 @@
-"""Damaged, newer and crafted files, and files or answers larger than the memory."""
+"""Handling of corrupt, incompatible, malicious and oversized inputs."""
 
 import os
 import shutil
@@ -19,6 +19,7 @@ import tifffile
 import torch
 from PIL import Image
 
+from omni.cli import main
 from omni.config import load_config
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_prediction, load_truth
@@ -41,14 +42,14 @@ CPU = torch.device("cpu")
 
 
 @pytest.mark.parametrize("name", ["frames", "flow", "evidence"])
-def test_one_flipped_bit_of_the_store_is_found_when_it_is_opened(small_store, tmp_path, name):
+def test_flipped_bit_in_store_is_detected_on_open(small_store, tmp_path, name):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     damage.flip(run / "store" / f"{name}.npy", -5)
     with pytest.raises(DamagedError, match=rf"{name}\.npy is missing or damaged"):
         Store.open(run)
 
 
-def test_one_changed_digit_of_the_manifest_is_found(small_store, tmp_path):
+def test_modified_manifest_is_detected(small_store, tmp_path):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     text = (run / "manifest.json").read_text()
     assert '"fps": 25.0' in text
@@ -57,18 +58,18 @@ def test_one_changed_digit_of_the_manifest_is_found(small_store, tmp_path):
         Store.open(run)
 
 
-def test_an_item_that_did_not_reach_the_disk_is_written_again(tmp_path):
-    """After a power loss the note that an item is done may have survived the item."""
+def test_item_lost_in_power_failure_is_rewritten(tmp_path):
+    """After a power loss an item may be marked as done although its data was lost."""
 
     def attempt(items, stop):
         with Store(tmp_path).stage("a", "k", {"a": ((4, 3), np.uint8)}, 4) as stage:
-            found = stage.done.tolist()
+            done = stage.done.tolist()
             for item in items:
                 stage.arrays["a"][item] = item + 1
                 stage.mark_done(item)
             if stop:
                 raise InterruptedError
-        return found
+        return done
 
     with pytest.raises(InterruptedError):
         attempt([0, 1, 2], stop=True)
@@ -89,23 +90,25 @@ def test_a_checkpoint_of_a_newer_format_is_neither_used_nor_replaced(
 
 
 def test_tracks_of_a_newer_format_are_refused(tmp_path):
-    np.savez(tmp_path / "t.npz", **input_readers.some_tracks() | {"format_version": np.int64(2)})
+    np.savez(
+        tmp_path / "t.npz", **input_readers.make_track_arrays() | {"format_version": np.int64(2)}
+    )
     with pytest.raises(OmniError, match="written in format 2"):
         Tracks.load(tmp_path / "t.npz")
 
 
-def test_one_flipped_bit_of_a_checkpoint_is_found(tmp_path):
+def test_flipped_bit_in_checkpoint_is_detected(tmp_path):
     path = tmp_path / "checkpoint.pt"
     save_checkpoint(path, {"field": {"w": torch.full((1000,), 0.5)}})
     damage.flip(path, path.read_bytes().index(torch.full((8,), 0.5).numpy().tobytes()) + 17)
     assert torch.load(path, weights_only=True)["field"]["w"].unique().numel() == 2, (
-        "torch is silent"
+        "torch should not detect the corruption itself"
     )
     with pytest.raises(DamagedError, match="is damaged"):
         load_checkpoint(path)
 
 
-def test_a_checkpoint_cannot_ask_for_memory(tmp_path):
+def test_checkpoint_cannot_trigger_large_allocations(tmp_path):
     path = tmp_path / "checkpoint.pt"
     torch.save({"format_version": 1, "x": bytearray(3)}, path)
     with pytest.raises(OmniError, match="is damaged"):
@@ -121,45 +124,47 @@ def test_a_checkpoint_cannot_ask_for_memory(tmp_path):
         load_checkpoint(packed)
 
 
-def test_an_npz_that_declares_more_than_it_holds_is_refused_before_it_is_read(tmp_path):
+def test_npz_with_oversized_header_is_rejected(tmp_path):
     path = tmp_path / "liar.npz"
     with zipfile.ZipFile(path, "w") as archive, archive.open("tracks.npy", "w") as member:
-        facts = {"descr": "<f8", "fortran_order": False, "shape": (1 << 40, 3)}
-        np.lib.format.write_array_header_1_0(member, facts)
+        header = {"descr": "<f8", "fortran_order": False, "shape": (1 << 40, 3)}
+        np.lib.format.write_array_header_1_0(member, header)
         member.write(bytes(64))
     with pytest.raises(OmniError, match="promises"):
         read_arrays(path, ())
 
 
-def test_an_npz_that_unpacks_to_more_than_the_memory_is_refused_before_it_is_read(tmp_path):
+def test_npz_decompression_bomb_is_rejected(tmp_path):
     path = tmp_path / "bomb.npz"
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
         for index in range(200):
             archive.writestr(f"{index}.npy", bytes(10))
     content = bytearray(path.read_bytes())
-    at = 0
-    while (at := content.find(b"PK\x01\x02", at)) >= 0:
-        content[at + 24 : at + 28] = (0xFFFFFFF0).to_bytes(4, "little")
-        at += 46
+    offset = 0
+    while (offset := content.find(b"PK\x01\x02", offset)) >= 0:
+        content[offset + 24 : offset + 28] = (0xFFFFFFF0).to_bytes(4, "little")
+        offset += 46
     path.write_bytes(content)
     with pytest.raises(OmniError, match=r"bomb\.npz, unpacked, needs 1718\.\d GB of memory"):
         read_arrays(path, ())
 
 
 @pytest.mark.parametrize("name", ["..mp4", "....mp4", "/", "a/../..mp4", ". .mp4", "\x1b]0;x.mp4"])
-def test_no_name_of_a_video_leads_out_of_the_folder_of_runs(name):
-    chosen = default_folder(name, None)
-    assert chosen.resolve().parent == Path("runs").resolve()
+def test_video_name_cannot_escape_runs_folder(name):
+    run_folder = default_folder(name, None)
+    assert run_folder.resolve().parent == Path("runs").resolve()
 
 
-def test_what_a_message_repeats_cannot_steer_the_terminal(tmp_path):
-    command = [*kills.OMNI, "optimize", "a\x1b]0;gotcha\x07\nsecond line.mp4"]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert result.returncode == 2 and len(result.stderr.splitlines()) == 1
-    assert "\x1b" not in result.stderr and "gotcha" in result.stderr
+def test_error_messages_escape_terminal_control_codes(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(SystemExit) as exit_info:
+        main(["optimize", "a\x1b]0;gotcha\x07\nsecond line.mp4"])
+    stderr = capsys.readouterr().err
+    assert exit_info.value.code == 2 and len(stderr.splitlines()) == 1
+    assert "\x1b" not in stderr and "gotcha" in stderr
 
 
-def test_an_image_of_a_kind_that_other_programs_open_is_refused_whatever_its_name(tmp_path):
+def test_eps_disguised_as_png_is_rejected(tmp_path):
     path = tmp_path / "0.png"
     Image.new("RGB", (4, 4)).save(path, "EPS")
     with Image.open(path) as image:
@@ -168,7 +173,8 @@ def test_an_image_of_a_kind_that_other_programs_open_is_refused_whatever_its_nam
         read_image(path)
 
 
-def test_a_pipe_among_the_frames_is_left_out_and_not_waited_for(tmp_path):
+@pytest.mark.skipif(sys.platform == "win32", reason="requires named pipes")
+def test_named_pipe_in_frame_folder_is_skipped(tmp_path):
     os.mkfifo(tmp_path / "0.png")
     Image.new("RGB", (4, 4)).save(tmp_path / "1.png")
     assert [path.name for path in list_images(tmp_path)] == ["1.png"]
@@ -204,7 +210,7 @@ def test_a_video_whose_frames_do_not_fit_in_memory_is_refused(tmp_path, monkeypa
     monkeypatch.setattr(decoding, "require_memory", lambda *_: None)
     monkeypatch.setattr(decoding, "available_memory", lambda: 12 * 64 * 64 - 1)
     with pytest.raises(OmniError, match="no frame decodes"):
-        open_video(clip)  # as of frames that grow on the way
+        open_video(clip)  # simulates frames larger than the header declares
     monkeypatch.undo()
     monkeypatch.setattr(memory, "available_memory", lambda: 12 * 64 * 64 - 1)
     with pytest.raises(OmniError, match=r"a frame of .*clip\.mp4 needs"):
@@ -239,20 +245,22 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
             read(tmp_path / "t.npz")
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="requires SIGALRM")
 @pytest.mark.parametrize("name", readers.READERS)
-def test_crafted_files_are_read_or_refused_in_one_clear_sentence(name, tmp_path, monkeypatch):
-    """20,000 of each: `python tests/faults/fuzz.py`."""
+def test_fuzzed_files_load_or_raise_clear_error(name, tmp_path, monkeypatch):
+    """For 20,000 inputs per reader, run `python tests/faults/fuzz.py`."""
     for constant in ("PATIENCE", "TAKEOVER_DELAY"):
         monkeypatch.setattr(lock, constant, getattr(lock, constant))
     (tmp_path / "work").mkdir()
     result = fuzz.fuzz(name, 30, tmp_path / "work")
-    assert result["inputs"] >= 30 and fuzz.failures(result) == 0, result["examples"]
+    assert result["inputs"] >= 30 and fuzz.count_failures(result) == 0, result["examples"]
 
 
 # Memory
 
 
-LIMITED = """
+MEMORY_LIMITED_SCRIPT = """
 import resource, sys, logging, torch, numpy as np
 from dataclasses import replace
 from pathlib import Path
@@ -267,29 +275,35 @@ store = Store.open(sys.argv[1])
 config = load_config("cpu", ["model.hidden=64", "optim.steps=2", "sampling.pairs=%s" % sys.argv[3],
                              "sampling.points=64", "sampling.tracks=0", "model.surface=16"])
 trainer = make_trainer(store, config, Path(sys.argv[2]), torch.device("cpu"))
-def leave(megabytes):
+def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
-leave(700)
+limit_memory(700)
 trainer.run()
 print("pairs", trainer.sampler.batch_pairs, "steps", trainer.step)
-leave(4000)  # freed memory still counts as address space, which code compiled by oneDNN needs
+limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
 predictor = TrackPredictor(store, trainer.field.eval(), 1 << 14)
 points = grid_queries(predictor.video_size, 0, 1)
 predictor.tracks(points[::50])
-leave(400)  # more than the answer needs, and less than all points at once
+limit_memory(400)  # enough for the result, but not for all points in one chunk
 predictor.tracks(points, np.linspace(0, 5, 2000))
 print("chunk", predictor.chunk)
 """
 
 
 @pytest.mark.slow
-def test_without_enough_memory_batches_and_chunks_are_halved_and_the_work_goes_on(
-    small_store, tmp_path
-):
-    """A limit on the address space stands in for a small GPU: the allocation truly fails."""
-    command = [sys.executable, "-c", LIMITED, str(small_store.run), str(tmp_path / "c.pt"), "4096"]
-    # Freed arrays leave the address space at once: how much is left does not depend on the fit.
+@pytest.mark.skipif(sys.platform != "linux", reason="requires /proc and RLIMIT_AS")
+def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
+    """Simulate a small GPU with an address space limit, so that allocations really fail."""
+    command = [
+        sys.executable,
+        "-c",
+        MEMORY_LIMITED_SCRIPT,
+        str(small_store.run),
+        str(tmp_path / "c.pt"),
+        "4096",
+    ]
+    # Unmap freed arrays immediately, so that the remaining memory is independent of training.
     environment = os.environ | {"MALLOC_MMAP_THRESHOLD_": str(1 << 20)}
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
@@ -300,9 +314,9 @@ def test_without_enough_memory_batches_and_chunks_are_halved_and_the_work_goes_o
     assert load_checkpoint(tmp_path / "c.pt")["halvings"] > 0
 
 
-def test_an_answer_larger_than_the_memory_is_refused_before_it_is_begun(small_store):
+def test_oversized_prediction_is_rejected_early(small_store):
     points = np.broadcast_to(np.float32([0, 5, 5]), (1 << 30, 3))
     with pytest.raises(OmniError, match="answering 1073741824 queries at 6 times needs"):
         predictor = TrackPredictor(small_store, None, 64)
-        predictor._check_queries = lambda given: given
+        predictor._check_queries = lambda queries: queries
         predictor.tracks(points)

@@ -1,7 +1,6 @@
-"""Maps as arrays and files; tests/omni/run/test_exports.py uses them as compositing programs do."""
+"""Geometry of ST maps and atomic writing of EXR files."""
 
 import os
-import resource
 
 import numpy as np
 import pytest
@@ -16,19 +15,20 @@ from omni.io.tracks.api import Tracks
 
 
 @pytest.mark.parametrize("size, stride", [((100, 150), 16), ((101, 157), 7), ((96, 128), 16)])
-def test_maps_lie_on_the_grid_also_where_its_stride_does_not_divide_the_frame(size, stride):
+def test_stmap_is_accurate_for_any_grid_stride(size, stride):
     queries = grid_queries(size, 0, stride)
     zoomed = 0.9 * queries[:, None, :0:-1]
     ones = np.ones(zoomed.shape[:2], np.float32)
     tracks = Tracks(zoomed, ones > 0, ones, ones, ones, queries, size, Timeline.uniform(1, 24.0))
     (maps,) = compute_dense_maps(tracks, stride, "stmap", Region(size, (0, 0), size, size))
-    found = np.stack([maps["R"] * size[1], (1 - maps["G"]) * size[0]], -1)
+    xy = np.stack([maps["R"] * size[1], (1 - maps["G"]) * size[0]], -1)
     pixels, points = pixel_centers(size), pixel_centers(size, stride)
-    between = ((pixels >= points[0, 0]) & (pixels <= points[-1, -1])).all(-1)
-    np.testing.assert_allclose(found[between], 0.9 * pixels[between], atol=1e-3)
+    interior = ((pixels >= points[0, 0]) & (pixels <= points[-1, -1])).all(-1)
+    np.testing.assert_allclose(xy[interior], 0.9 * pixels[interior], atol=1e-3)
 
 
-def test_an_exr_that_a_full_disk_cut_short_does_not_replace_the_old_one(tmp_path):
+def test_truncated_exr_does_not_replace_existing_file(tmp_path):
+    resource = pytest.importorskip("resource", reason="requires POSIX resource limits")
     pixels = np.random.default_rng(0).random((40, 50), np.float32)
     (path,) = write_maps(tmp_path / "a.#.exr", np.zeros(1), iter([{"Y": pixels}]))
     before, limits = path.read_bytes(), resource.getrlimit(resource.RLIMIT_FSIZE)

@@ -4,6 +4,7 @@ import json
 import pickle
 import re
 import sqlite3
+import sys
 import tracemalloc
 from dataclasses import replace
 
@@ -19,20 +20,19 @@ from omni.evaluation.truth import load_prediction
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format, save_tracks
 
-EXACT = 1e-3
-"""Pixels between what is written and what is read."""
+TOLERANCE_PX = 1e-3
 NAMES = st.text(st.characters(exclude_categories=("Cs", "Cc")), min_size=1, max_size=12)
 
 
 def make_tracks(points=7, times=9, first=1001, size=(120, 200), fps=24.0, seed=0):
-    """Random tracks, a third of them hidden, of numbered plates."""
+    """Create random tracks of a numbered image sequence, with 30% of the positions occluded."""
     rng = np.random.default_rng(seed)
     xy = rng.uniform(-5, max(size) + 5, (points, times, 2)).astype(np.float32)
     visible = rng.random((points, times)) > 0.3
     query = (
         np.column_stack([np.zeros(points), *xy[:, 0, ::-1].T]) if times else np.zeros((points, 3))
     )
-    counted = np.arange(times, dtype=np.float64)
+    indices = np.arange(times, dtype=np.float64)
     names = np.array([f"shot.{first + t}.exr" for t in range(times)], str)
     return Tracks(
         tracks=xy,
@@ -43,13 +43,13 @@ def make_tracks(points=7, times=9, first=1001, size=(120, 200), fps=24.0, seed=0
         query_points=query.astype(np.float32),
         size=size,
         timeline=replace(
-            Timeline.uniform(times, fps), numbers=counted + first, names=names, first=first
+            Timeline.uniform(times, fps), numbers=indices + first, names=names, first=first
         ),
     )
 
 
-def expected(tracks, first=None):
-    """{(track, frame): (x, y)} of all visible positions."""
+def visible_positions(tracks, first=None):
+    """Return {(track, frame): (x, y)} for all visible positions."""
     numbers = tracks.timeline.numbers
     numbers = numbers if first is None or not len(numbers) else numbers - numbers[0] + first
     return {
@@ -58,10 +58,10 @@ def expected(tracks, first=None):
     }
 
 
-def assert_same(found, truth):
-    assert found.keys() == truth.keys()
-    for key, place in truth.items():
-        assert np.abs(np.subtract(found[key], place)).max() < EXACT, key
+def assert_same_positions(actual, truth):
+    assert actual.keys() == truth.keys()
+    for key, point in truth.items():
+        assert np.abs(np.subtract(actual[key], point)).max() < TOLERANCE_PX, key
 
 
 def read_table(frame):
@@ -71,8 +71,8 @@ def read_table(frame):
 
 def read_csv(path, tracks):
     pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
-    facts = json.loads(path.read_text(encoding="utf-8").splitlines()[0].removeprefix("# "))
-    assert (facts["height"], facts["width"]) == tracks.size and facts["fps"] == tracks.fps
+    metadata = json.loads(path.read_text(encoding="utf-8").splitlines()[0].removeprefix("# "))
+    assert (metadata["height"], metadata["width"]) == tracks.size and metadata["fps"] == tracks.fps
     return read_table(pd.read_csv(path, skiprows=1, keep_default_na=False))
 
 
@@ -85,20 +85,20 @@ def read_parquet(path, tracks):
     return read_table(table.to_pandas())
 
 
-def nuke_curve(text):
-    """{frame: value} of a Nuke curve: `x` sets the frame, every value moves on by one."""
-    found, frame = {}, None
-    for part in re.findall(r"[^\s{}]+", text):
-        if part.startswith("x"):
-            frame = int(part[1:])
-        elif part not in ("curve", "K"):
-            found[frame] = float(part)
+def parse_nuke_curve(text):
+    """Parse a curve into {frame: value}. `xN` sets the frame, and each value advances it by one."""
+    keyframes, frame = {}, None
+    for token in re.findall(r"[^\s{}]+", text):
+        if token.startswith("x"):
+            frame = int(token[1:])
+        elif token not in ("curve", "K"):
+            keyframes[frame] = float(token)
             frame += 1
-    return found
+    return keyframes
 
 
-def nuke_rows(text):
-    """Words and braces of a Nuke script as nested lists."""
+def parse_nuke_script(text):
+    """Parse the words and braces of a Nuke script into nested lists."""
     stack = [[]]
     for token in re.findall(r'"[^"]*"|[{}]|[^\s{}"]+', text):
         if token == "{":
@@ -112,34 +112,34 @@ def nuke_rows(text):
     return stack[0]
 
 
-def flat(part):
-    return " ".join(flat(one) if isinstance(one, list) else one for one in part)
+def join_tokens(tokens):
+    return " ".join(join_tokens(token) if isinstance(token, list) else token for token in tokens)
 
 
 def read_nuke(path, tracks):
     _, script = path.read_text(encoding="utf-8").split("\n", 1)
-    node, knobs = nuke_rows(script)
-    (one, columns, count), header, rows = knobs[knobs.index("tracks") + 1]
-    assert node == "Tracker4" and (one, columns) == ("1", "31") and len(header) == 31
+    node, knobs = parse_nuke_script(script)
+    (version, columns, count), header, rows = knobs[knobs.index("tracks") + 1]
+    assert node == "Tracker4" and (version, columns) == ("1", "31") and len(header) == 31
     assert int(count) == len(rows) == len(tracks.tracks) and all(len(row) == 31 for row in rows)
-    found = {}
+    positions = {}
     for index, row in enumerate(rows):
-        x, y, error = (nuke_curve(flat(row[column])) for column in (2, 3, 9))
+        x, y, error = (parse_nuke_curve(join_tokens(row[column])) for column in (2, 3, 9))
         assert x.keys() == y.keys() == error.keys()
-        found |= {(index, frame): (x[frame], tracks.size[0] - y[frame]) for frame in x}
-    return found
+        positions |= {(index, frame): (x[frame], tracks.size[0] - y[frame]) for frame in x}
+    return positions
 
 
 def read_equalizer(path, tracks):
     lines = iter(path.read_text(encoding="utf-8").split("\n"))
-    found = {}
+    positions = {}
     for index in range(int(next(lines))):
         next(lines), next(lines)
         for _ in range(int(next(lines))):
             frame, x, y = next(lines).split()
-            found[index, int(frame)] = float(x), tracks.size[0] - float(y)
+            positions[index, int(frame)] = float(x), tracks.size[0] - float(y)
     assert list(lines) == [""]
-    return found
+    return positions
 
 
 def read_aftereffects(path, tracks):
@@ -147,39 +147,41 @@ def read_aftereffects(path, tracks):
     assert text.startswith("Adobe After Effects 8.0 Keyframe Data\n")
     assert text.endswith("End of Keyframe Data\n")
     assert f"\tSource Width\t{tracks.size[1]}\n" in text
-    found = {}
+    positions = {}
     for index, block in enumerate(re.split(r"\n\n(?=Motion|Effects)", text)[1:]):
         for row in re.findall(r"^\t(-?\d+)\t(\S+)\t(\S+)$", block, re.M):
-            found[index, int(row[0])] = float(row[1]), float(row[2])
-    return found
+            positions[index, int(row[0])] = float(row[1]), float(row[2])
+    return positions
 
 
 def read_blender(path, tracks):
-    """Runs the script with a stand-in for the few calls it makes; see also the test with bpy."""
+    """Check the script's syntax and parse its embedded data, without running Blender."""
     text = path.read_text(encoding="utf-8")
     compile(text, str(path), "exec")
     data = json.loads(re.search(r'json.loads\(r"""\n(.*)\n"""\)', text, re.S)[1])
     height, width = tracks.size
     return {
         (index, frame): (x * width, (1 - y) * height)
-        for index, (_, frames, places, hidden) in enumerate(data)
-        for frame, (x, y), mute in zip(frames, places, hidden, strict=True)
+        for index, (_, frames, coordinates, muted) in enumerate(data)
+        for frame, (x, y), mute in zip(frames, coordinates, muted, strict=True)
         if not mute
     }
 
 
 def read_colmap(path, tracks):
-    """Keypoints, told apart by the matches between frames."""
+    """Read the keypoints, which are stored in the order of the visible tracks."""
     database = sqlite3.connect(path)
     names = [name for (name,) in database.execute("SELECT name FROM images ORDER BY image_id")]
     assert names == tracks.timeline.names.tolist()
-    found = {}
+    positions = {}
     for image, rows, columns, data in database.execute("SELECT * FROM keypoints"):
         points = np.frombuffer(data, np.float32).reshape(rows, columns)
-        shown = np.flatnonzero(tracks.visible[:, image - 1])
+        track_indices = np.flatnonzero(tracks.visible[:, image - 1])
         number = int(tracks.timeline.numbers[image - 1])
-        found |= {(int(n), number): tuple(p) for n, p in zip(shown, points.tolist(), strict=True)}
-    return found
+        positions |= {
+            (int(n), number): tuple(p) for n, p in zip(track_indices, points.tolist(), strict=True)
+        }
+    return positions
 
 
 def read_deeplabcut(path, tracks):
@@ -206,8 +208,8 @@ def read_bodyparts(frame):
 
 def read_tapvid(path, tracks):
     clip = pickle.loads(path.read_bytes())["omni"]
-    places = clip["points"] * [tracks.size[1], tracks.size[0]]
-    return read_arrays(places, ~clip["occluded"], tracks)
+    coordinates = clip["points"] * [tracks.size[1], tracks.size[0]]
+    return read_arrays(coordinates, ~clip["occluded"], tracks)
 
 
 def read_cotracker(path, tracks):
@@ -215,21 +217,21 @@ def read_cotracker(path, tracks):
 
 
 def read_npz(path, tracks):
-    found = Tracks.load(path)
-    assert found.timeline.names.tolist() == tracks.timeline.names.tolist()
-    assert found.to_bytes() == tracks.to_bytes()
+    loaded = Tracks.load(path)
+    assert loaded.timeline.names.tolist() == tracks.timeline.names.tolist()
+    assert loaded.to_bytes() == tracks.to_bytes()
     return read_prediction(path, tracks)
 
 
 def read_prediction(path, tracks):
-    found = load_prediction(path)
-    return read_arrays(found.tracks, found.visible, tracks)
+    prediction = load_prediction(path)
+    return read_arrays(prediction.tracks, prediction.visible, tracks)
 
 
-def read_arrays(places, visible, tracks):
+def read_arrays(coordinates, visible, tracks):
     numbers = tracks.timeline.numbers.astype(int).tolist()
     return {
-        (int(n), numbers[t]): tuple(places[n, t].tolist())
+        (int(n), numbers[t]): tuple(coordinates[n, t].tolist())
         for n, t in zip(*np.nonzero(visible), strict=True)
     }
 
@@ -237,14 +239,16 @@ def read_arrays(places, visible, tracks):
 def read_rerun(path, tracks):
     rr = pytest.importorskip("rerun", reason='needs rerun-sdk: pip install "omni-motion[vfx]"')
     pytest.importorskip("datafusion", reason='needs datafusion: pip install "rerun-sdk[catalog]"')
-    found = {}
+    positions = {}
     with rr.server.Server(datasets={"tracks": [path]}) as server:
         data = server.client().get_dataset("tracks").filter_contents(["/video/points"])
         for _, row in data.reader(index="frame").to_pandas().iterrows():
-            ids, places = (row[f"/video/points:Points2D:{n}"] for n in ("class_ids", "positions"))
-            for n, place in zip(ids, places, strict=True):
-                found[int(n), int(row["frame"])] = tuple(place)
-    return found
+            ids, coordinates = (
+                row[f"/video/points:Points2D:{n}"] for n in ("class_ids", "positions")
+            )
+            for n, point in zip(ids, coordinates, strict=True):
+                positions[int(n), int(row["frame"])] = tuple(point)
+    return positions
 
 
 def read_usd(path, tracks):
@@ -255,13 +259,13 @@ def read_usd(path, tracks):
     stage = Usd.Stage.Open(str(path))
     assert stage.GetFramesPerSecond() == tracks.fps
     cloud = UsdGeom.Points(stage.GetPrimAtPath("/omni/tracks"))
-    found = {}
+    positions = {}
     for number in tracks.timeline.numbers.astype(int).tolist():
-        places, widths = cloud.GetPointsAttr().Get(number), cloud.GetWidthsAttr().Get(number)
-        for n, (place, width) in enumerate(zip(places, widths, strict=True)):
+        coordinates, widths = cloud.GetPointsAttr().Get(number), cloud.GetWidthsAttr().Get(number)
+        for n, (point, width) in enumerate(zip(coordinates, widths, strict=True)):
             if width:
-                found[n, number] = place[0], tracks.size[0] - place[1]
-    return found
+                positions[n, number] = point[0], tracks.size[0] - point[1]
+    return positions
 
 
 def read_zarr(path, tracks):
@@ -271,24 +275,29 @@ def read_zarr(path, tracks):
     return read_arrays(group["tracks"][...], group["visible"][...], tracks)
 
 
-FIRST = dict(equalizer=1, blender=1, aftereffects=0, deeplabcut=0, deeplabcut_h5=0)
-"""What programs call the first frame that do not count as the plate does."""
+FIRST_FRAME_NUMBER = dict(equalizer=1, blender=1, aftereffects=0, deeplabcut=0, deeplabcut_h5=0)
+"""Number of the first frame in formats that do not keep the source numbering."""
 SUFFIX = {
-    one.name: (one.suffixes or {"deeplabcut": (".csv",)}.get(one.name, (".npz",)))[0]
-    for one in FORMATS
+    file_format.name: (
+        file_format.suffixes or {"deeplabcut": (".csv",)}.get(file_format.name, (".npz",))
+    )[0]
+    for file_format in FORMATS
 }
-NAMED = [one.name for one in FORMATS if one.name != "cornerpin"]
+ROUND_TRIP_FORMATS = [
+    file_format.name for file_format in FORMATS if file_format.name != "cornerpin"
+]
 
 
-@pytest.mark.parametrize("name", NAMED)
-def test_tracks_come_back_with_their_frames_and_hidden_points_hidden(tmp_path, name):
+@pytest.mark.parametrize("name", ROUND_TRIP_FORMATS)
+def test_round_trip_preserves_positions_frames_and_visibility(tmp_path, name):
     tracks, path = make_tracks(), tmp_path / f"tracks{SUFFIX[name]}"
     tracks.save(path, format=name)
-    truth = expected(tracks, FIRST.get(name))
-    assert_same(globals()[f"read_{name}"](path, tracks), truth)
-    assert [file.name for file in tmp_path.iterdir()] == [path.name], "something was left behind"
+    truth = visible_positions(tracks, FIRST_FRAME_NUMBER.get(name))
+    assert_same_positions(globals()[f"read_{name}"](path, tracks), truth)
+    assert [file.name for file in tmp_path.iterdir()] == [path.name], "temporary files remain"
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(
     points=st.integers(0, 6),
@@ -298,17 +307,20 @@ def test_tracks_come_back_with_their_frames_and_hidden_points_hidden(tmp_path, n
     fps=st.sampled_from([12.5, 23.976, 24.0, 60.0]),
     seed=st.integers(0, 99),
     names=st.lists(NAMES, min_size=6, max_size=6, unique=True),
-    shown=st.sampled_from([0, 0.5, 1]),
+    visible_fraction=st.sampled_from([0, 0.5, 1]),
 )
 @pytest.mark.parametrize(
     "name", ["npz", "csv", "nuke", "equalizer", "blender", "deeplabcut", "colmap", "tapvid"]
 )
-def test_any_tracks_come_back(
-    tmp_path_factory, name, points, times, first, size, fps, seed, names, shown
+def test_round_trip_of_arbitrary_tracks(
+    tmp_path_factory, name, points, times, first, size, fps, seed, names, visible_fraction
 ):
     tracks = make_tracks(points, times, first, size, fps, seed)
     tracks = replace(
-        tracks, visible=tracks.visible | (shown == 1) if shown else tracks.visible & False
+        tracks,
+        visible=tracks.visible | (visible_fraction == 1)
+        if visible_fraction
+        else tracks.visible & False,
     )
     path = tmp_path_factory.mktemp("any") / f"tracks{SUFFIX[name]}"
     tracks.save(
@@ -317,12 +329,16 @@ def test_any_tracks_come_back(
         names=names[:points] if find_format(path, name).supports("names") else None,
     )
     if name == "deeplabcut" and not points:
-        return  # pandas reads no table without columns
-    assert_same(globals()[f"read_{name}"](path, tracks), expected(tracks, FIRST.get(name)))
+        return  # pandas cannot read a table without columns
+    assert_same_positions(
+        globals()[f"read_{name}"](path, tracks),
+        visible_positions(tracks, FIRST_FRAME_NUMBER.get(name)),
+    )
 
 
-def test_names_that_are_no_unicode_can_be_written(tmp_path):
-    """Linux keeps the bytes of names, here Latin-1; Python hands them on as surrogates."""
+@pytest.mark.skipif(sys.platform == "win32", reason="requires byte-based file names")
+def test_non_utf8_names_are_exported(tmp_path):
+    """Python represents Latin-1 file names on Linux with surrogate escapes."""
     pytest.importorskip("zarr", reason='needs zarr: pip install "omni-motion[science]"')
     tracks = make_tracks(2, 3)
     files = np.array([f"\udce9.{t}.png" for t in range(3)])
@@ -333,40 +349,40 @@ def test_names_that_are_no_unicode_can_be_written(tmp_path):
     assert "é.0.png" in (tmp_path / "t.csv").read_text(encoding="utf-8")
 
 
-def test_colmap_gets_the_names_of_the_pictures_that_are_there(tmp_path, caplog):
-    """FFmpeg calls the first frame of a video 000001."""
+def test_colmap_uses_image_file_names(tmp_path, caplog):
+    """FFmpeg names the first extracted frame 000001."""
     tracks = make_tracks(20, 4)
     tracks = replace(tracks, timeline=Timeline.uniform(6, 24.0).select_range(range(2, 6)))
     tracks.save(tmp_path / "guess.db")
     assert "--images" in caplog.text
-    (tmp_path / "pictures").mkdir()
+    (tmp_path / "images").mkdir()
     for number in range(1, 7):
-        Image.new("L", (200, 120)).save(tmp_path / "pictures" / f"{number:06d}.png")
-    tracks.save(tmp_path / "t.db", images=tmp_path / "pictures")
+        Image.new("L", (200, 120)).save(tmp_path / "images" / f"{number:06d}.png")
+    tracks.save(tmp_path / "t.db", images=tmp_path / "images")
     with sqlite3.connect(tmp_path / "t.db") as database:
         names = [name for (name,) in database.execute("SELECT name FROM images ORDER BY image_id")]
     assert names == [f"{number:06d}.png" for number in range(3, 7)]
-    (tmp_path / "pictures" / "000006.png").unlink()
-    with pytest.raises(OmniError, match="holds 5 pictures, but the tracks reach frame 5"):
-        tracks.save(tmp_path / "t.db", images=tmp_path / "pictures")
+    (tmp_path / "images" / "000006.png").unlink()
+    with pytest.raises(OmniError, match="holds 5 images, but the tracks reach frame 5"):
+        tracks.save(tmp_path / "t.db", images=tmp_path / "images")
 
 
-def four_corners(xy, appears=(0, 0, 0, 0)):
-    """Tracks of four points that move right by 5 pixels a frame, each seen from a frame on."""
+def make_corner_tracks(xy, appears=(0, 0, 0, 0)):
+    """Create four tracks that move right by 5 px per frame and become visible at given frames."""
     steps = 5 * np.arange(5)[:, None] * [1, 0]
     tracks = make_tracks(4, 5)
-    places = (np.asarray(xy, np.float32)[:, None] + steps).astype(np.float32)
-    queries = [[t, *places[n, t, ::-1]] for n, t in enumerate(appears)]
+    coordinates = (np.asarray(xy, np.float32)[:, None] + steps).astype(np.float32)
+    queries = [[t, *coordinates[n, t, ::-1]] for n, t in enumerate(appears)]
     visible = np.arange(5) >= np.asarray(appears)[:, None]
-    return replace(tracks, tracks=places, visible=visible, query_points=np.float32(queries))
+    return replace(tracks, tracks=coordinates, visible=visible, query_points=np.float32(queries))
 
 
-LYING = [[20, 30], [150, 20], [30, 90], [160, 100]]
+CORNERS = [[20, 30], [150, 20], [30, 90], [160, 100]]
 """Upper left, upper right, lower left, lower right."""
 
 
-def pinned(path, tracks):
-    """{corner: places (T, 2)} of After Effects' corner pin."""
+def export_corner_pin(path, tracks):
+    """Export an After Effects corner pin and parse it into {corner name: (T, 2) positions}."""
     tracks.save(path, format="aftereffects")
     blocks = re.split(r"\n\n(?=Effects)", path.read_text(encoding="utf-8"))[1:]
     return {
@@ -380,46 +396,50 @@ def pinned(path, tracks):
 @pytest.mark.parametrize(
     "order", [(0, 1, 2, 3), (0, 1, 3, 2), (2, 3, 1, 0), (2, 3, 0, 1), (1, 2, 0, 3)]
 )
-def test_after_effects_pins_the_corners_as_they_were_given(tmp_path, order):
-    """Row by row or around, from the upper or the lower left one; in disorder as they lie."""
-    tracks = four_corners([LYING[corner] for corner in order], appears=(0, 3, 0, 1))
-    found = pinned(tmp_path / "pin.txt", tracks)
+def test_after_effects_corner_order(tmp_path, order):
+    """Conventional corner orders are respected; others fall back to the screen positions."""
+    tracks = make_corner_tracks([CORNERS[corner] for corner in order], appears=(0, 3, 0, 1))
+    positions = export_corner_pin(tmp_path / "pin.txt", tracks)
     names = ("Upper Left", "Upper Right", "Lower Left", "Lower Right")
-    for name, place in zip(names, LYING, strict=True):
-        np.testing.assert_allclose(found[name][:, 1], place[1], atol=EXACT)
-        np.testing.assert_allclose(found[name][0], place, atol=EXACT)
+    for name, point in zip(names, CORNERS, strict=True):
+        np.testing.assert_allclose(positions[name][:, 1], point[1], atol=TOLERANCE_PX)
+        np.testing.assert_allclose(positions[name][0], point, atol=TOLERANCE_PX)
 
 
-def test_a_picture_lying_on_its_side_is_pinned_as_it_was_given(tmp_path):
-    turned = [LYING[corner] for corner in (1, 3, 0, 2)]  # its upper edge is on the right
-    found = pinned(tmp_path / "pin.txt", four_corners(turned))
-    np.testing.assert_allclose(found["Upper Left"][0], LYING[1], atol=EXACT)
-    np.testing.assert_allclose(found["Lower Left"][0], LYING[0], atol=EXACT)
+def test_rotated_corner_pin_keeps_given_order(tmp_path):
+    rotated = [CORNERS[corner] for corner in (1, 3, 0, 2)]  # its upper edge is on the right
+    positions = export_corner_pin(tmp_path / "pin.txt", make_corner_tracks(rotated))
+    np.testing.assert_allclose(positions["Upper Left"][0], CORNERS[1], atol=TOLERANCE_PX)
+    np.testing.assert_allclose(positions["Lower Left"][0], CORNERS[0], atol=TOLERANCE_PX)
 
 
-def test_a_corner_pin_starts_from_one_moment_though_a_corner_appears_later(tmp_path):
-    save_tracks(four_corners(LYING, appears=(0, 0, 3, 0)), tmp_path / "pin.nk", "cornerpin")
-    _, knobs = nuke_rows((tmp_path / "pin.nk").read_text().split("\n", 1)[1])
+def test_corner_pin_reference_frame_has_all_corners_visible(tmp_path):
+    save_tracks(make_corner_tracks(CORNERS, appears=(0, 0, 3, 0)), tmp_path / "pin.nk", "cornerpin")
+    _, knobs = parse_nuke_script((tmp_path / "pin.nk").read_text().split("\n", 1)[1])
     start = [list(map(float, knobs[knobs.index(f"from{corner}") + 1])) for corner in (1, 2, 3, 4)]
-    expected = [[LYING[n][0] + 15, 120 - LYING[n][1]] for n in (2, 3, 1, 0)]
-    np.testing.assert_allclose(start, expected, atol=EXACT)
+    expected = [[CORNERS[n][0] + 15, 120 - CORNERS[n][1]] for n in (2, 3, 1, 0)]
+    np.testing.assert_allclose(start, expected, atol=TOLERANCE_PX)
 
 
-def test_a_corner_pin_follows_its_four_tracks_from_the_bottom_left(tmp_path):
-    tracks = four_corners([[150, 20], [30, 90], [20, 30], [160, 100]])
+def test_nuke_corner_pin_starts_at_bottom_left(tmp_path):
+    tracks = make_corner_tracks([[150, 20], [30, 90], [20, 30], [160, 100]])
     save_tracks(tracks, tmp_path / "pin.nk", "cornerpin")
     _, script = (tmp_path / "pin.nk").read_text().split("\n", 1)
-    node, knobs = nuke_rows(script)
+    node, knobs = parse_nuke_script(script)
     assert node == "CornerPin2D"
     for corner, index in enumerate((1, 3, 0, 2), 1):
-        x, y = (nuke_curve(flat(curve)) for curve in knobs[knobs.index(f"to{corner}") + 1])
-        np.testing.assert_allclose(list(x.values()), tracks.tracks[index, :, 0], atol=EXACT)
-        np.testing.assert_allclose(list(y.values()), 120 - tracks.tracks[index, :, 1], atol=EXACT)
+        x, y = (
+            parse_nuke_curve(join_tokens(curve)) for curve in knobs[knobs.index(f"to{corner}") + 1]
+        )
+        np.testing.assert_allclose(list(x.values()), tracks.tracks[index, :, 0], atol=TOLERANCE_PX)
+        np.testing.assert_allclose(
+            list(y.values()), 120 - tracks.tracks[index, :, 1], atol=TOLERANCE_PX
+        )
     with pytest.raises(OmniError, match="four tracks, not 3"):
         save_tracks(tracks.subset(slice(3)), tmp_path / "pin.nk", "cornerpin")
 
 
-def test_blender_itself_adds_the_tracks(tmp_path):
+def test_blender_imports_tracks(tmp_path):
     bpy = pytest.importorskip("bpy", reason="needs bpy, Blender as a module: pip install bpy")
     from omni.io.video.writing import write_video
 
@@ -431,16 +451,16 @@ def test_blender_itself_adds_the_tracks(tmp_path):
     tracks.save(tmp_path / "tracks.py")
     loaded = bpy.data.movieclips.load(str(clip))
     exec(compile((tmp_path / "tracks.py").read_text(), "tracks.py", "exec"), {"__name__": "script"})
-    found = {
+    positions = {
         (n, marker.frame): (marker.co[0] * width, (1 - marker.co[1]) * height)
         for n, track in enumerate(loaded.tracking.tracks)
         for marker in track.markers
         if not marker.mute
     }
-    assert_same(found, expected(tracks, 1))
+    assert_same_positions(positions, visible_positions(tracks, 1))
 
 
-def test_colmap_itself_reads_the_matches(tmp_path):
+def test_pycolmap_reads_matches(tmp_path):
     pycolmap = pytest.importorskip("pycolmap", reason="needs pycolmap: pip install pycolmap")
     tracks = make_tracks(60, 4)
     tracks.save(tmp_path / "tracks.db")
@@ -452,14 +472,14 @@ def test_colmap_itself_reads_the_matches(tmp_path):
     both = tracks.visible[:, 0] & tracks.visible[:, 2]
     assert len(matches) == both.sum()
     np.testing.assert_allclose(
-        np.asarray(first)[matches[:, 0], :2], tracks.tracks[both, 0], atol=EXACT
+        np.asarray(first)[matches[:, 0], :2], tracks.tracks[both, 0], atol=TOLERANCE_PX
     )
     np.testing.assert_allclose(
-        np.asarray(second)[matches[:, 1], :2], tracks.tracks[both, 2], atol=EXACT
+        np.asarray(second)[matches[:, 1], :2], tracks.tracks[both, 2], atol=TOLERANCE_PX
     )
 
 
-def test_uncertain_positions_are_hidden_and_hidden_ones_left_out_where_asked_for(tmp_path):
+def test_max_sigma_and_visible_only_filter_rows(tmp_path):
     pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
     tracks = make_tracks()
     tracks.save(
@@ -494,39 +514,39 @@ def test_resizing_transforms_the_covariance():
     np.testing.assert_allclose(resized.covariance, tracks.covariance * [[4, 6], [6, 9]], rtol=1e-5)
 
 
-def at_times(tracks, times):
-    """The tracks at other times; positions are those of the frames before."""
+def resample_tracks(tracks, times):
+    """Resample tracks at arbitrary times, using the position in the preceding frame."""
     picked = tracks.select_times(np.floor(times).astype(int))
     return replace(picked, timeline=tracks.timeline.at(times))
 
 
 @pytest.mark.parametrize("times", [[0, 2, 4], [3, 4, 7], [5], [4, 3, 0]])
 @pytest.mark.parametrize("name", ["nuke", "equalizer", "blender", "aftereffects"])
-def test_some_frames_keep_the_numbers_they_have_among_all(tmp_path, name, times):
+def test_frame_subset_keeps_source_numbers(tmp_path, name, times):
     tracks, path = make_tracks(), tmp_path / "tracks"
-    at_times(tracks, times).save(path, format=name)
-    first = FIRST.get(name, 1001)
-    truth = expected(tracks, first)
-    truth = {key: place for key, place in truth.items() if key[1] - first in times}
-    assert_same(globals()[f"read_{name}"](path, tracks), truth)
+    resample_tracks(tracks, times).save(path, format=name)
+    first = FIRST_FRAME_NUMBER.get(name, 1001)
+    truth = visible_positions(tracks, first)
+    truth = {key: point for key, point in truth.items() if key[1] - first in times}
+    assert_same_positions(globals()[f"read_{name}"](path, tracks), truth)
 
 
 @pytest.mark.parametrize(
     "name", ["nuke", "cornerpin", "equalizer", "aftereffects", "blender", "colmap", "deeplabcut"]
 )
-def test_programs_that_count_whole_frames_get_no_others(tmp_path, name):
+def test_integer_frame_formats_reject_fractional_and_repeated_times(tmp_path, name):
     for times, message in (
         ([0, 0.5, 1, 1.5, 2], r"time 0\.5 lies between two frames: .* write \.npz"),
         ([0.5, 1.5], r"time 0\.5 lies between"),
-        ([0, 1, 1], "time 1 is there twice"),
+        ([0, 1, 1], "time 1 is repeated"),
     ):
         with pytest.raises(OmniError, match=message):
-            at_times(make_tracks(4), times).save(tmp_path / "tracks", format=name)
+            resample_tracks(make_tracks(4), times).save(tmp_path / "tracks", format=name)
     assert not list(tmp_path.iterdir())
 
 
-def test_other_files_keep_times_between_frames(tmp_path):
-    tracks = at_times(make_tracks(), [0, 0.5, 1])
+def test_npz_csv_and_usd_keep_fractional_times(tmp_path):
+    tracks = resample_tracks(make_tracks(), [0, 0.5, 1])
     tracks.save(tmp_path / "t.npz")
     assert Tracks.load(tmp_path / "t.npz").timeline.numbers.tolist() == [1001, 1001.5, 1002]
     tracks.save(tmp_path / "t.csv")
@@ -540,7 +560,7 @@ def test_other_files_keep_times_between_frames(tmp_path):
     assert points.GetTimeSamples() == [1001, 1001.5, 1002]
 
 
-def test_packages_offer_formats_and_a_broken_one_stops_no_other(tmp_path, monkeypatch):
+def test_broken_plugin_does_not_affect_other_formats(tmp_path, monkeypatch):
     (tmp_path / "stillformat.py").write_text(
         "def export_still(tracks, names, path):\n    path.write_text(' '.join(names))\n\n"
         "export_still.suffixes = ('.still',)\n"
@@ -562,32 +582,34 @@ def test_packages_offer_formats_and_a_broken_one_stops_no_other(tmp_path, monkey
     for path, format in (("t.other", "broken"), ("t.json", "")):
         with pytest.raises(OmniError, match=reason):
             tracks.save(tmp_path / path, format=format)
-    with pytest.raises(OmniError, match="no format 'maya': choose one of npz, .*, broken, still"):
+    with pytest.raises(
+        OmniError, match="unknown --format 'maya': choose one of npz, .*, broken, still"
+    ):
         tracks.save(tmp_path / "t.npz", format="maya")
 
 
-def test_tables_in_python_hold_the_same(tmp_path):
+def test_pandas_and_xarray_conversions(tmp_path):
     pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
     pytest.importorskip("xarray", reason='needs xarray: pip install "omni-motion[science]"')
     tracks = make_tracks()
-    assert_same(read_table(tracks.to_pandas()), expected(tracks))
+    assert_same_positions(read_table(tracks.to_pandas()), visible_positions(tracks))
     data = tracks.to_xarray()
     np.testing.assert_array_equal(data.tracks.sel(track=3), tracks.tracks[3])
     assert data.frame.values.tolist() == tracks.timeline.numbers.tolist()
     assert "7 tracks" in tracks._repr_html_()
 
 
-def test_what_cannot_be_written_is_one_sentence_before_any_file(tmp_path, monkeypatch):
+def test_invalid_export_fails_before_creating_files(tmp_path, monkeypatch):
     tracks = make_tracks()
     for path, options, message in (
-        ("t.json", {}, r"t\.json has no extension of a known format"),
-        ("t.npz", {"format": "maya"}, "there is no format 'maya'"),
+        ("t.json", {}, r"t\.json does not have the extension of a known format"),
+        ("t.npz", {"format": "maya"}, "unknown --format 'maya'"),
         ("t.csv", {"names": ["a"]}, "1 names for 7 tracks"),
     ):
         with pytest.raises(OmniError, match=message):
             tracks.save(tmp_path / path, **options)
-    monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
-    monkeypatch.delitem(__import__("sys").modules, "omni.io.tracks.parquet", raising=False)
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    monkeypatch.delitem(sys.modules, "omni.io.tracks.parquet", raising=False)
     with pytest.raises(OmniError, match=r'needs pyarrow.*: pip install "omni-motion\[science\]"'):
         tracks.save(tmp_path / "t.parquet")
     assert not list(tmp_path.iterdir())
@@ -595,7 +617,7 @@ def test_what_cannot_be_written_is_one_sentence_before_any_file(tmp_path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["csv", "nuke", "equalizer"])
-def test_many_tracks_take_little_more_memory_than_themselves(tmp_path, name):
+def test_large_export_has_bounded_memory(tmp_path, name):
     tracks = make_tracks(10_000, 2)
     tracemalloc.start()
     tracks.save(tmp_path / "many", format=name)
@@ -612,10 +634,10 @@ def test_a_failed_write_leaves_the_old_file(tmp_path, monkeypatch):
     path = tmp_path / "t.csv"
     path.write_text("old")
 
-    def failing(tracks, names):
+    def raise_disk_full(tracks, names):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(writer, "rows", failing)
+    monkeypatch.setattr(writer, "iter_table_chunks", raise_disk_full)
     with pytest.raises(OmniError, match="No space left"):
         make_tracks().save(path)
     assert path.read_text() == "old" and len(list(tmp_path.iterdir())) == 1

@@ -1,13 +1,11 @@
-"""What `open_video` gives of many kinds of files, against what ffmpeg itself decodes and shows."""
-
-import subprocess
+"""Compare `open_video` with the FFmpeg executable across containers and codecs."""
 
 import cv2
-import imageio_ffmpeg
 import numpy as np
 import pytest
 
 from omni.io.video.source import open_video
+from tests.footage import ffmpeg
 
 CODECS = {
     "mp4": ["libx264", "libsvtav1"],
@@ -21,14 +19,18 @@ CODECS = {
     "ogv": ["libtheora"],
     "gif": ["gif"],
 }
-PIXELS = {"libx264": ["yuv420p", "yuv444p"], "ffv1": ["gray", "yuv422p10le"], "gif": ["pal8"]}
-PIXELS |= {"prores_ks": ["yuv422p10le"], "mjpeg": ["yuvj422p"], "qtrle": ["rgb24"]}
-KINDS = {
+PIXEL_FORMATS = {
+    "libx264": ["yuv420p", "yuv444p"],
+    "ffv1": ["gray", "yuv422p10le"],
+    "gif": ["pal8"],
+}
+PIXEL_FORMATS |= {"prores_ks": ["yuv422p10le"], "mjpeg": ["yuvj422p"], "qtrle": ["rgb24"]}
+VARIANTS = {
     "plain": [],
     "wide": ["-vf", "setsar=2"],
     "variable": ["-vf", "select=not(mod(n\\,3))+not(mod(n\\,5))", "-fps_mode", "vfr"],
 }
-DISPLAYED = {
+ORIENTATIONS = {
     "90": ["-display_rotation", 90],
     "180": ["-display_rotation", 180],
     "270": ["-display_rotation", 270],
@@ -39,14 +41,9 @@ DISPLAYED = {
 }
 
 
-def ffmpeg(*arguments):
-    command = [imageio_ffmpeg.get_ffmpeg_exe(), "-y", "-nostdin", "-loglevel", "error"]
-    return subprocess.run([*command, *map(str, arguments)], check=True, capture_output=True).stdout
-
-
 @pytest.fixture(scope="module")
-def footage(tmp_path_factory):
-    """Soft colours that move, and a grey bar as long as the number of the frame."""
+def frame_pattern(tmp_path_factory):
+    """Write frames of a moving color texture with a gray bar that encodes the frame number."""
     folder = tmp_path_factory.mktemp("footage")
     noise = np.random.default_rng(0).normal(size=(64, 200, 3)).astype(np.float32)
     noise = cv2.GaussianBlur(noise, (0, 0), 6)
@@ -58,26 +55,27 @@ def footage(tmp_path_factory):
     return folder / "%02d.png"
 
 
-def compare(path):
-    """Check every frame, its time and the rate; returns how many there were.
+def assert_matches_ffmpeg(path):
+    """Compare all frames and timestamps with FFmpeg's, and return the frame count.
 
-    Colours may differ by what two ways of filling in missing colour resolution do, times by the
-    hundredths of a second that GIF counts in.
+    The tolerances allow for different chroma upsampling and for GIF's 10 ms time resolution.
     """
     source = open_video(path)
     square = "format=rgb24,scale=trunc(iw*sar+0.5):ih:flags=bilinear,setsar=1"
     raw = ffmpeg("-i", path, "-vf", square, "-fps_mode", "passthrough", "-f", "rawvideo", "-")
     expected = np.frombuffer(raw, np.uint8).reshape(-1, *source.size, 3)
     assert len(expected) == len(source), path.name
-    for ours, theirs in zip(source, expected, strict=True):
-        apart = cv2.absdiff(ours, theirs)
-        assert apart.mean() < 1.5 and np.percentile(apart, 99) < 8, path.name
-    stamps = ffmpeg("-i", path, "-fps_mode", "passthrough", "-f", "framecrc", "-c", "rawvideo", "-")
+    for frame, reference in zip(source, expected, strict=True):
+        error = cv2.absdiff(frame, reference)
+        assert error.mean() < 1.5 and np.percentile(error, 99) < 8, path.name
+    timestamps = ffmpeg(
+        "-i", path, "-fps_mode", "passthrough", "-f", "framecrc", "-c", "rawvideo", "-"
+    )
     unit, rows = None, []
-    for line in stamps.decode().splitlines():
+    for line in timestamps.decode().splitlines():
         if line.startswith("#tb 0:"):
-            above, below = line.split(": ")[1].split("/")
-            unit = int(above) / int(below)
+            numerator, denominator = line.split(": ")[1].split("/")
+            unit = int(numerator) / int(denominator)
         elif not line.startswith("#"):
             rows.append(int(line.split(",")[2]) * unit)
     np.testing.assert_allclose(source.timeline.seconds, np.subtract(rows, rows[0]), atol=1e-2)
@@ -85,24 +83,24 @@ def compare(path):
 
 
 @pytest.mark.slow
-def test_every_frame_of_every_kind_of_file_is_what_ffmpeg_shows(tmp_path, footage):
+def test_decoded_frames_match_ffmpeg(tmp_path, frame_pattern):
     files = frames = 0
     for suffix, codecs in CODECS.items():
         for codec in codecs:
-            for pixels in PIXELS.get(codec, ["yuv420p"]):
-                for kind, options in KINDS.items():
+            for pixels in PIXEL_FORMATS.get(codec, ["yuv420p"]):
+                for kind, options in VARIANTS.items():
                     path = tmp_path / f"{codec}-{pixels}-{kind}.{suffix}"
-                    given = ["-framerate", 24, "-i", footage, *options]
-                    ffmpeg(*given, "-c:v", codec, "-pix_fmt", pixels, "-g", 6, path)
-                    files, frames = files + 1, frames + compare(path)
-    flat = tmp_path / "libx264-yuv420p-plain.mp4"
-    for name, options in DISPLAYED.items():
-        turned = tmp_path / f"{name}.mp4"
-        ffmpeg(*options, "-i", flat, "-c", "copy", turned)
-        files, frames = files + 1, frames + compare(turned)
+                    inputs = ["-framerate", 24, "-i", frame_pattern, *options]
+                    ffmpeg(*inputs, "-c:v", codec, "-pix_fmt", pixels, "-g", 6, path)
+                    files, frames = files + 1, frames + assert_matches_ffmpeg(path)
+    upright = tmp_path / "libx264-yuv420p-plain.mp4"
+    for name, options in ORIENTATIONS.items():
+        rotated = tmp_path / f"{name}.mp4"
+        ffmpeg(*options, "-i", upright, "-c", "copy", rotated)
+        files, frames = files + 1, frames + assert_matches_ffmpeg(rotated)
     for start in (0.1, 0.4):
         cut = tmp_path / f"cut{start}.mp4"
-        ffmpeg("-ss", start, "-i", flat, "-c", "copy", cut)
-        files, frames = files + 1, frames + compare(cut)
+        ffmpeg("-ss", start, "-i", upright, "-c", "copy", cut)
+        files, frames = files + 1, frames + assert_matches_ffmpeg(cut)
     print(f"{files} files, {frames} frames compared")
     assert files >= 60 and frames >= 900

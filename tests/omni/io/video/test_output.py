@@ -32,7 +32,7 @@ def in_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def create(name, options="", size="64x48", rate="25"):
+def create_video(name, options="", size="64x48", rate="25"):
     """Create 12 frames of color and alpha gradients."""
     image = f"nullsrc={size}:r={rate},trim=end_frame=12,format=yuva444p"
     image += ",geq=lum=80+X+2*N:cb=100+Y:cr=150-X/2:a=2*X"
@@ -44,35 +44,37 @@ def rewrite(name, out, numbers="", content="edited", **options):
     EditOutput(source.path.with_name(out), source, content, **options).write(source.native_frames())
 
 
-def read(name, options):
+def run_ffmpeg(name, options):
     command = [imageio_ffmpeg.get_ffmpeg_exe(), "-nostdin", "-copyts"]
     command += ["-c:v", "libvpx-vp9"] * name.endswith("webm")
-    done = subprocess.run([*command, "-i", name, *options.split(), "-"], capture_output=True)
-    assert done.returncode == 0, done.stderr
-    return done.stdout, done.stderr.decode()
+    process = subprocess.run([*command, "-i", name, *options.split(), "-"], capture_output=True)
+    assert process.returncode == 0, process.stderr
+    return process.stdout, process.stderr.decode()
 
 
-def samples(name, pixel_format="rgba", dtype=np.uint8):
+def decode_samples(name, pixel_format="rgba", dtype=np.uint8):
     flags = "-sws_flags accurate_rnd+full_chroma_int -fps_mode passthrough"
-    return np.frombuffer(read(name, f"{flags} -pix_fmt {pixel_format} -f rawvideo")[0], dtype)
+    return np.frombuffer(run_ffmpeg(name, f"{flags} -pix_fmt {pixel_format} -f rawvideo")[0], dtype)
 
 
 def inspect(name):
     """Return the timestamps, the tags, and FFmpeg's whole report."""
-    report = read(name, "-vf showinfo -f null")[1].replace("sar:0/1", "sar:1/1")  # both are square
+    report = run_ffmpeg(name, "-vf showinfo -f null")[1].replace(
+        "sar:0/1", "sar:1/1"
+    )  # both are square
     tags = dict(re.findall(r"\b(fmt|sar|s|color_\w+):(\S+)", report))
     tags["codec"] = re.search(r"Video: (\w+)", report)[1]
     return np.array(re.findall(r"pts_time:(\S+)", report), float), tags, report
 
 
-def beep_and_end(name, track=0):
+def measure_beep_and_duration(name, track=0):
     options = f"-map 0:a:{track} -af aresample=48000:async=1:min_hard_comp=0.002:first_pts=0"
-    sound = np.frombuffer(read(name, f"{options} -ac 1 -f f32le")[0], np.float32)
+    sound = np.frombuffer(run_ffmpeg(name, f"{options} -ac 1 -f f32le")[0], np.float32)
     return np.argmax(np.abs(sound) > 0.2) / 48000, len(sound) / 48000
 
 
 def assert_same_colors(name, out):
-    error = (samples(out).astype(float) - samples(name)).reshape(-1, 4)
+    error = (decode_samples(out).astype(float) - decode_samples(name)).reshape(-1, 4)
     assert np.abs(error.mean(0)).max() < 1
     assert np.abs(error).mean() < 2
 
@@ -101,17 +103,24 @@ def assert_same_colors(name, out):
 )
 def test_round_trip_preserves_colors_tags_timestamps_and_audio(suffix, options):
     name, out = f"in.{suffix}", f"out.{suffix}"
-    create(name, BEEP + options)
+    create_video(name, BEEP + options)
     rewrite(name, out, content="edited" if open_video(name).has_alpha else "warped")
     before, after = inspect(name), inspect(out)
     assert after[0] == pytest.approx(before[0], abs=1.1e-3)
     assert after[1] == before[1]
     assert_same_colors(name, out)
-    assert beep_and_end(out)[0] == pytest.approx(beep_and_end(name)[0], abs=0.003)
-    assert read(out, "-map 0:a -c copy -f data")[0] == read(name, "-map 0:a -c copy -f data")[0]
+    assert measure_beep_and_duration(out)[0] == pytest.approx(
+        measure_beep_and_duration(name)[0], abs=0.003
+    )
+    assert (
+        run_ffmpeg(out, "-map 0:a -c copy -f data")[0]
+        == run_ffmpeg(name, "-map 0:a -c copy -f data")[0]
+    )
 
 
-@pytest.mark.parametrize("numbers", ["", "4-9", "4-8x2"])
+@pytest.mark.parametrize(
+    "numbers", ["4-9", *(pytest.param(text, marks=pytest.mark.slow) for text in ("", "4-8x2"))]
+)
 @pytest.mark.parametrize(
     ("name", "audio", "out", "codec", "converted"),
     [
@@ -127,9 +136,9 @@ def test_round_trip_preserves_colors_tags_timestamps_and_audio(suffix, options):
     ],
 )
 def test_audio_is_trimmed_in_sync(name, audio, out, codec, converted, numbers, caplog):
-    create(name, f"{BEEP} -pix_fmt yuv420p -c:a {audio}")
+    create_video(name, f"{BEEP} -pix_fmt yuv420p -c:a {audio}")
     rewrite(name, out, numbers, codec=codec)
-    (times, tags, _), (beep, end) = inspect(out), beep_and_end(out)
+    (times, tags, _), (beep, end) = inspect(out), measure_beep_and_duration(out)
     assert tags["codec"] == codec
     assert times == pytest.approx(np.arange(0, 6 if numbers else 12, 1 + ("x" in numbers)) / 25)
     assert beep == pytest.approx(0.08 if numbers else 0.24, abs=0.005)
@@ -140,24 +149,24 @@ def test_audio_is_trimmed_in_sync(name, audio, out, codec, converted, numbers, c
 
 
 def test_transport_stream_starts_at_zero():
-    create("in.ts", f"{BEEP} -c:v libx264 -pix_fmt yuv420p -c:a aac")
+    create_video("in.ts", f"{BEEP} -c:v libx264 -pix_fmt yuv420p -c:a aac")
     rewrite("in.ts", "out.mp4")
     start = inspect("out.mp4")[0][0]
     assert start < 0.03
-    assert beep_and_end("out.mp4")[0] - start == pytest.approx(0.24, abs=0.003)
+    assert measure_beep_and_duration("out.mp4")[0] - start == pytest.approx(0.24, abs=0.003)
 
 
 @pytest.mark.parametrize("out", ["out.mov", "out.mp4", "out.mkv"])
 def test_languages_and_drop_frame_timecode_are_kept(out):
     tracks = "-map 0 -map 1 -map 1 -metadata:s:a:0 language=eng -metadata:s:a:1 language=jpn"
     options = f"{BEEP} {tracks} -c:a pcm_s24le -c:v prores -timecode 10:20:59;28"
-    create("in.mov", options, rate="30000/1001")
+    create_video("in.mov", options, rate="30000/1001")
     rewrite("in.mov", out, "3-11")
     report = inspect(out)[2].partition("Stream mapping")[0]
     codec = "aac" if out.endswith(".mp4") else "pcm_s24le"
     assert re.findall(rf"\((\w+)\): Audio: {codec}", report) == ["eng", "jpn"]
     assert "10:21:00;03" in report and "29.97 fps" in report
-    assert beep_and_end(out, 1)[0] == pytest.approx(0.14, abs=0.002)
+    assert measure_beep_and_duration(out, 1)[0] == pytest.approx(0.14, abs=0.002)
 
 
 def test_timecode_arithmetic():
@@ -170,7 +179,7 @@ def test_timecode_arithmetic():
 
 @pytest.mark.parametrize("out", ["out.mp4", "out.mkv", "out.webm"])
 def test_rotation_stays_metadata(out):
-    create("flat.mp4", "-pix_fmt yuv420p")
+    create_video("flat.mp4", "-pix_fmt yuv420p")
     ffmpeg("-display_rotation", 90, "-i", "flat.mp4", "-c", "copy", "in.mp4")
     rewrite("in.mp4", out)
     assert "rotation of 90" in inspect(out)[2]
@@ -181,7 +190,7 @@ def test_rotation_stays_metadata(out):
 def test_hdr10_metadata_is_kept(codec):
     display = "G(13250,34500)B(7500,3000)R(34000,16000)WP(15635,16450)L(10000000,50)"
     options = f"-c:v libx265 -x265-params master-display={display}:max-cll=900,300"
-    create("in.mp4", f"-pix_fmt yuv420p10le {options}")
+    create_video("in.mp4", f"-pix_fmt yuv420p10le {options}")
     rewrite("in.mp4", "out.mp4", codec=codec)
     for pattern in "has_primaries.*", "MaxCLL.*":
         before, after = (re.search(pattern, inspect(name)[2])[0] for name in ("in.mp4", "out.mp4"))
@@ -190,9 +199,11 @@ def test_hdr10_metadata_is_kept(codec):
 
 @pytest.mark.parametrize("codec", ["ffv1", "h264", "hevc"])
 def test_lossless_output_keeps_samples_outside_the_rgb_gamut(codec):
-    create("in.mkv", "-vf noise=all_strength=100,format=yuv420p10le -c:v ffv1")
+    create_video("in.mkv", "-vf noise=all_strength=100,format=yuv420p10le -c:v ffv1")
     rewrite("in.mkv", "out.mkv", codec=codec, crf=None if codec == "ffv1" else 0)
-    assert np.array_equal(samples("in.mkv", "yuv420p10le"), samples("out.mkv", "yuv420p10le"))
+    assert np.array_equal(
+        decode_samples("in.mkv", "yuv420p10le"), decode_samples("out.mkv", "yuv420p10le")
+    )
 
 
 @pytest.mark.parametrize(("size", "matrix"), [("1280x720", "bt709"), ("720x576", "bt601")])
@@ -208,10 +219,10 @@ def test_untagged_video_is_decoded_by_its_size(size, matrix):
 )
 def test_image_sequence_is_unchanged(suffix, pixel_format):
     name, out = f"in%02d.{suffix}", f"out%02d.{suffix}"
-    create(name, f"-pix_fmt {pixel_format}")
+    create_video(name, f"-pix_fmt {pixel_format}")
     rewrite(name, out)
     assert inspect(out)[1]["fmt"] == pixel_format
-    assert np.array_equal(samples(name, pixel_format), samples(out, pixel_format))
+    assert np.array_equal(decode_samples(name, pixel_format), decode_samples(out, pixel_format))
 
 
 @pytest.mark.parametrize(
@@ -225,20 +236,20 @@ def test_image_sequence_is_unchanged(suffix, pixel_format):
     ],
 )
 def test_odd_sized_images_become_video(pixel_format, out, stored):
-    create("%02d.png", f"-pix_fmt {pixel_format}", "63x47")
+    create_video("%02d.png", f"-pix_fmt {pixel_format}", "63x47")
     rewrite("%02d.png", out)
     assert inspect(out)[1]["fmt"] == stored
     assert_same_colors("%02d.png", out)
 
 
 def test_layer_is_linear_premultiplied_exr_or_straight_prores(tmp_path):
-    create("in.mp4", "-pix_fmt yuv420p")
+    create_video("in.mp4", "-pix_fmt yuv420p")
     layers = np.full((12, 48, 64, 4), (127.5, 0, 64, 0.5), np.float32)
     for name in "##.exr", "out.mov":
         EditOutput(tmp_path / name, open_video("in.mp4"), "layer").write(layers)
-    exr = samples("00.exr", "gbrapf32le", np.float32).reshape(4, -1)[[2, 0, 1, 3], 0]
+    exr = decode_samples("00.exr", "gbrapf32le", np.float32).reshape(4, -1)[[2, 0, 1, 3], 0]
     assert exr == pytest.approx([0.5, 0, 0.108, 0.5], abs=1e-3)
-    assert samples("out.mov")[:4].tolist() == pytest.approx([255, 0, 128, 128], abs=2)
+    assert decode_samples("out.mov")[:4].tolist() == pytest.approx([255, 0, 128, 128], abs=2)
     with av.open("out.mov") as file:
         assert file.streams.video[0].codec_tag == "ap4h"
 
@@ -249,15 +260,15 @@ def test_conversions_are_correct_and_reported_in_one_line(caplog):
     rewrite("*.exr", "out.mp4")
     (line,) = (record.message for record in caplog.records if record.levelname == "WARNING")
     assert "over black" in line and "sRGB" in line
-    assert samples("out.mp4")[:3].tolist() == pytest.approx([64, 128, 0], abs=2)
+    assert decode_samples("out.mp4")[:3].tolist() == pytest.approx([64, 128, 0], abs=2)
 
 
 @pytest.mark.parametrize(("transfer", "white"), [("arib-std-b67", 721), ("smpte2084", 573)])
 def test_hdr_reference_white_is_one_in_exr(transfer, white):
     tags = TAGS.format("bt2020nc", "bt2020", transfer)
-    create("in.mkv", f"{tags},format=yuv420p10le,lutyuv={white}:512:512 -c:v ffv1")
+    create_video("in.mkv", f"{tags},format=yuv420p10le,lutyuv={white}:512:512 -c:v ffv1")
     rewrite("in.mkv", "##.exr")
-    assert np.allclose(samples("00.exr", "gbrpf32le", np.float32), 1, atol=0.01)
+    assert np.allclose(decode_samples("00.exr", "gbrpf32le", np.float32), 1, atol=0.01)
 
 
 @pytest.mark.parametrize("command", [paint_video, inpaint_video, stabilize_video])
@@ -289,7 +300,7 @@ def test_editing_commands_keep_alpha():
     masks[:, 10:40, 90:120] = True
     np.save("masks.npy", masks)
     main(shlex.split("inpaint run --masks masks.npy --holes --plate 1 -o clean.png"))
-    clean = samples("clean.png").reshape(96, 128, 4)
+    clean = decode_samples("clean.png").reshape(96, 128, 4)
     assert np.array_equal(clean[60:], frames[1, 60:]) and clean[25, 105, 3] == 0
 
 
@@ -307,15 +318,15 @@ def test_premultiplied_tiff_keeps_its_convention_and_profile():
 
 
 def test_an_edit_list_is_not_reported_as_truncation(caplog):
-    create("in.mp4")
+    create_video("in.mp4")
     ffmpeg("-ss", "0.3", "-i", "in.mp4", "-c", "copy", "cut.mp4")
     assert len(open_video("cut.mp4")) == 4
-    assert "breaks off" not in caplog.text
+    assert "is truncated" not in caplog.text
 
 
 @pytest.mark.parametrize(("given", "stored"), [("deu", "ger"), ("fre", "fra"), ("haw", None)])
 def test_audio_language_is_kept_in_quicktime_or_reported(given, stored, caplog):
-    create("in.mp4", f"{BEEP} -metadata:s:a language={given}")
+    create_video("in.mp4", f"{BEEP} -metadata:s:a language={given}")
     rewrite("in.mp4", "out.mov")
     assert re.findall(r"\((\w+)\): Audio: aac", inspect("out.mov")[2]) == [stored] * bool(stored)
     assert (f"({given}) not kept" in caplog.text) == (stored is None)
@@ -325,16 +336,16 @@ def test_omitted_chapters_and_data_tracks_are_reported(tmp_path, caplog):
     (tmp_path / "tags").write_text(
         ";FFMETADATA1\n[CHAPTER]\nTIMEBASE=1/25\nSTART=0\nEND=9\ntitle=A\n"
     )
-    create("in.mov", "-i tags -timecode 01:00:00:00")
+    create_video("in.mov", "-i tags -timecode 01:00:00:00")
     rewrite("in.mov", "out.mov")
     assert "chapters not kept" in caplog.text and "data tracks" not in caplog.text
-    create("hinted.mp4", "-movflags rtphint")
+    create_video("hinted.mp4", "-movflags rtphint")
     rewrite("hinted.mp4", "out.mov")
     assert "data tracks not kept" in caplog.text
 
 
 def test_leftover_frames_are_reported_and_kept(tmp_path, caplog):
-    create("in.mp4")
+    create_video("in.mp4")
     rewrite("in.mp4", "####.png")
     assert "older" not in caplog.text
     rewrite("in.mp4", "####.png", "0-5")

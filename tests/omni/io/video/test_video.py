@@ -1,3 +1,5 @@
+"""Frame selection, mask matching, error messages and basic video writing."""
+
 import logging
 import re
 import subprocess
@@ -19,29 +21,29 @@ from omni.io.video.writing import write_video
 SIZE = (64, 96)
 
 
-def coded_frame(number, size=SIZE):
-    """A frame whose grey level is its number, also after lossy coding; the left edge is red."""
+def make_numbered_frame(number, size=SIZE):
+    """Create a frame with a red left edge, whose gray level robustly encodes its number."""
     frame = np.full((*size, 3), 10 + 8 * number, np.uint8)
     frame[:, : size[1] // 4] = (220, 30, 30)
     return frame
 
 
-def frame_number(frame):
+def decode_frame_number(frame):
     return round((float(frame[:, frame.shape[1] // 2 :].mean()) - 10) / 8)
 
 
-def write_av(path, codec, numbers, stamps=None, pixel_format="yuv420p"):
-    """Encode coded frames; `stamps` are presentation times in milliseconds."""
+def write_av(path, codec, numbers, timestamps=None, pixel_format="yuv420p"):
+    """Encode numbered frames; `timestamps` are presentation times in milliseconds."""
     with av.open(str(path), "w") as container:
         stream = container.add_stream(codec, rate=25)
         stream.height, stream.width = SIZE
         stream.pix_fmt = pixel_format
-        if stamps is not None:
+        if timestamps is not None:
             stream.codec_context.time_base = Fraction(1, 1000)
         for index, number in enumerate(numbers):
-            frame = av.VideoFrame.from_ndarray(coded_frame(number), format="rgb24")
-            if stamps is not None:
-                frame.pts, frame.time_base = stamps[index], Fraction(1, 1000)
+            frame = av.VideoFrame.from_ndarray(make_numbered_frame(number), format="rgb24")
+            if timestamps is not None:
+                frame.pts, frame.time_base = timestamps[index], Fraction(1, 1000)
             container.mux(stream.encode(frame))
         container.mux(stream.encode(None))
     return path
@@ -50,7 +52,7 @@ def write_av(path, codec, numbers, stamps=None, pixel_format="yuv420p"):
 def write_folder(folder, names, size=SIZE):
     folder.mkdir(exist_ok=True)
     for number, name in enumerate(names):
-        Image.fromarray(coded_frame(number, size)).save(folder / name)
+        Image.fromarray(make_numbered_frame(number, size)).save(folder / name)
     return folder
 
 
@@ -70,7 +72,7 @@ def test_every_container_yields_all_frames_in_order_twice(tmp_path, name, codec,
     assert source.timeline.fps == pytest.approx(25, rel=1e-3)
     for _ in range(2):
         frames = list(source)
-        assert [frame_number(frame) for frame in frames] == list(range(12))
+        assert [decode_frame_number(frame) for frame in frames] == list(range(12))
     assert frames[0].shape == (*SIZE, 3) and frames[0].dtype == np.uint8
     assert np.abs(frames[3][32, 8].astype(int) - (220, 30, 30)).max() < 25, "not RGB"
 
@@ -80,26 +82,26 @@ def test_range_and_stride_select_the_same_frames_of_file_and_folder(tmp_path):
     names = [f"{number}.png" for number in range(12)]
     folder = open_video(write_folder(tmp_path / "a", names), 2, 11, 3, fps=24)
     for source, fps in ((file, 25), (folder, 24)):
-        assert [frame_number(frame) for frame in source] == [2, 5, 8]
+        assert [decode_frame_number(frame) for frame in source] == [2, 5, 8]
         assert source.num_frames == 3 and source.timeline.fps == pytest.approx(fps / 3)
 
 
 @pytest.mark.parametrize("name, codec", [("v.mp4", "libx264"), ("v.webm", "libvpx")])
 def test_variable_frame_rate_keeps_every_frame_and_reports_the_average(tmp_path, name, codec):
-    stamps = [0, 20, 40, 60, 300, 320, 800, 820, 840, 1000]
-    source = open_video(write_av(tmp_path / name, codec, range(10), stamps))
-    assert [frame_number(frame) for frame in source] == list(range(10))
+    timestamps = [0, 20, 40, 60, 300, 320, 800, 820, 840, 1000]
+    source = open_video(write_av(tmp_path / name, codec, range(10), timestamps))
+    assert [decode_frame_number(frame) for frame in source] == list(range(10))
     assert source.timeline.fps == pytest.approx(9, rel=0.11)
 
 
-@pytest.mark.parametrize("turn", [90, 180, 270])
-def test_rotation_metadata_is_applied(tmp_path, turn):
-    flat = write_av(tmp_path / "flat.mp4", "libx264", range(3))
-    turned = tmp_path / "turned.mp4"
+@pytest.mark.parametrize("degrees", [90, 180, 270])
+def test_rotation_metadata_is_applied(tmp_path, degrees):
+    upright = write_av(tmp_path / "flat.mp4", "libx264", range(3))
+    rotated = tmp_path / "turned.mp4"
     command = [imageio_ffmpeg.get_ffmpeg_exe(), "-loglevel", "error", "-display_rotation"]
-    subprocess.run([*command, str(turn), "-i", flat, "-c", "copy", turned], check=True)
-    expected = [np.rot90(frame, turn // 90) for frame in open_video(flat)]
-    source = open_video(turned)
+    subprocess.run([*command, str(degrees), "-i", upright, "-c", "copy", rotated], check=True)
+    expected = [np.rot90(frame, degrees // 90) for frame in open_video(upright)]
+    source = open_video(rotated)
     assert source.size == expected[0].shape[:2]
     assert all(np.array_equal(a, b) for a, b in zip(source, expected, strict=True))
 
@@ -112,22 +114,22 @@ def test_folder_is_sorted_naturally_and_ignores_other_files(tmp_path):
     (folder / "thumbs").mkdir()
     source = open_video(folder)
     assert source.timeline.names.tolist() == names
-    assert [frame_number(frame) for frame in source] == list(range(6))
+    assert [decode_frame_number(frame) for frame in source] == list(range(6))
 
 
 def test_every_kind_of_image_becomes_8_bit_rgb(tmp_path):
-    grey = np.arange(35 * 47, dtype=np.uint8).reshape(35, 47)
-    color = np.dstack([grey, grey[::-1], grey[:, ::-1]])
-    deep = grey.astype(np.uint16) * 257
-    Image.fromarray(grey).save(tmp_path / "0.png")
+    gray = np.arange(35 * 47, dtype=np.uint8).reshape(35, 47)
+    color = np.dstack([gray, gray[::-1], gray[:, ::-1]])
+    deep = gray.astype(np.uint16) * 257
+    Image.fromarray(gray).save(tmp_path / "0.png")
     Image.fromarray(color).save(tmp_path / "1.png")
-    Image.fromarray(np.dstack([color, np.full_like(grey, 9)])).save(tmp_path / "2.png")
-    Image.fromarray(np.dstack([grey, np.full_like(grey, 9)])).save(tmp_path / "3.png")
+    Image.fromarray(np.dstack([color, np.full_like(gray, 9)])).save(tmp_path / "2.png")
+    Image.fromarray(np.dstack([gray, np.full_like(gray, 9)])).save(tmp_path / "3.png")
     cv2.imwrite(str(tmp_path / "4.png"), deep)
     cv2.imwrite(str(tmp_path / "5.png"), color[..., ::-1].astype(np.uint16) * 257)
-    Image.fromarray(grey).convert("P").save(tmp_path / "6.png")
-    grey3 = np.repeat(grey[..., None], 3, axis=2)
-    expected = [grey3, color, color, grey3, grey3, color, grey3]
+    Image.fromarray(gray).convert("P").save(tmp_path / "6.png")
+    gray_rgb = np.repeat(gray[..., None], 3, axis=2)
+    expected = [gray_rgb, color, color, gray_rgb, gray_rgb, color, gray_rgb]
     source = open_video(tmp_path)
     assert source.size == (35, 47), "odd sizes are kept"
     for name, frame, image in zip(source.timeline.names.tolist(), source, expected, strict=True):
@@ -138,35 +140,33 @@ def test_exif_orientation_is_applied(tmp_path):
     exif = Image.Exif()
     exif[0x0112] = 6
     for number in range(2):
-        Image.fromarray(coded_frame(number)).save(tmp_path / f"{number}.jpg", exif=exif)
+        Image.fromarray(make_numbered_frame(number)).save(tmp_path / f"{number}.jpg", exif=exif)
     source = open_video(tmp_path)
     frame = next(iter(source))
     assert source.size == frame.shape[:2] == SIZE[::-1]
     assert frame[4, 30, 0] > 180 > frame[80, 30, 0], "the red left edge is now on top"
 
 
-def test_fingerprint_follows_content_and_selection_not_place_or_time(tmp_path):
+def test_fingerprint_depends_only_on_content_and_selection(tmp_path):
     first = write_av(tmp_path / "a.mp4", "libx264", range(6))
     (tmp_path / "moved").mkdir()
     copy = tmp_path / "moved" / "b.mp4"
     copy.write_bytes(first.read_bytes())
     other = write_av(tmp_path / "c.mp4", "libx264", range(1, 7))
-    prints = [open_video(first, 0, 6).fingerprint, open_video(first, 0, 6, 2).fingerprint]
-    prints += [open_video(first, 1, 6).fingerprint, open_video(other).fingerprint]
-    assert len(set(prints)) == 4
-    assert open_video(copy).fingerprint == prints[0]
+    fingerprints = [open_video(first, 0, 6).fingerprint, open_video(first, 0, 6, 2).fingerprint]
+    fingerprints += [open_video(first, 1, 6).fingerprint, open_video(other).fingerprint]
+    assert len(set(fingerprints)) == 4
+    assert open_video(copy).fingerprint == fingerprints[0]
     folder = write_folder(tmp_path / "f", ["0.png", "1.png"])
     before = open_video(folder).fingerprint
-    Image.fromarray(coded_frame(5)).save(folder / "1.png")
+    Image.fromarray(make_numbered_frame(5)).save(folder / "1.png")
     assert open_video(folder).fingerprint != before
 
 
 @pytest.mark.parametrize(
     "suffix, codec", [("mkv", "libx264"), ("webm", "libvpx"), ("avi", "mjpeg")]
 )
-def test_video_that_breaks_off_gives_the_frames_that_decode_and_a_warning(
-    tmp_path, caplog, suffix, codec
-):
+def test_truncated_video_yields_intact_frames_and_warns(tmp_path, caplog, suffix, codec):
     pixel_format = "yuvj420p" if codec == "mjpeg" else "yuv420p"
     noise = np.random.default_rng(0).integers(0, 255, (24, *SIZE, 3), np.uint8)
     path = tmp_path / f"clip.{suffix}"
@@ -176,17 +176,17 @@ def test_video_that_breaks_off_gives_the_frames_that_decode_and_a_warning(
         for image in noise:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(image, format="rgb24")))
         container.mux(stream.encode(None))
-    whole = list(open_video(path))
+    original = list(open_video(path))
     data = path.read_bytes()
     path.write_bytes(data[: len(data) // 2])
     assert not caplog.records
     with caplog.at_level(logging.WARNING):
         source = open_video(path)
-    assert "breaks off" in caplog.text
-    assert 2 <= source.num_frames < len(whole)
+    assert "is truncated" in caplog.text
+    assert 2 <= source.num_frames < len(original)
     decoded = list(source)
     assert len(decoded) == source.num_frames
-    assert all(np.array_equal(a, b) for a, b in zip(decoded[:-1], whole, strict=False))
+    assert all(np.array_equal(a, b) for a, b in zip(decoded[:-1], original, strict=False))
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_video_that_breaks_off_gives_the_frames_that_decode_and_a_warning(
         ((0, 0, 6), "fewer than 2"),
     ],
 )
-def test_bad_ranges_are_one_sentence(tmp_path, selection, message):
+def test_invalid_ranges_raise_clear_errors(tmp_path, selection, message):
     path = write_av(tmp_path / "a.mp4", "libx264", range(6))
     folder = write_folder(tmp_path / "f", [f"{number}.png" for number in range(6)])
     for source in (path, folder):
@@ -218,32 +218,32 @@ def check_error(action, *parts):
         assert re.search(part, message), f"{part!r} not in {message!r}"
 
 
-def test_paths_that_are_no_video_are_named(tmp_path):
+def test_error_names_file_that_is_not_a_video(tmp_path):
     check_error(lambda: open_video(tmp_path / "gone.mp4"), "gone.mp4 does not exist")
     for name in ("text.mp4", "text.txt"):
         (tmp_path / name).write_text("this is no video\n" * 200)
         check_error(lambda name=name: open_video(tmp_path / name), name, "video")
     (tmp_path / "zero.mp4").write_bytes(b"")
     check_error(lambda: open_video(tmp_path / "zero.mp4"), "zero.mp4")
-    whole = write_av(tmp_path / "whole.mp4", "libx264", range(6)).read_bytes()
-    (tmp_path / "torn.mp4").write_bytes(whole[: len(whole) // 2])
+    original = write_av(tmp_path / "whole.mp4", "libx264", range(6)).read_bytes()
+    (tmp_path / "torn.mp4").write_bytes(original[: len(original) // 2])
     check_error(lambda: open_video(tmp_path / "torn.mp4"), "torn.mp4")
     with av.open(str(tmp_path / "sound.wav"), "w") as container:
         container.add_stream("pcm_s16le", rate=8000)
     check_error(lambda: open_video(tmp_path / "sound.wav"), "sound.wav")
 
 
-def test_patterns_name_videos_where_no_shell_did(tmp_path):
+def test_video_globs_are_expanded(tmp_path):
     for name in ("b.mp4", "a.mp4", "a.txt", "plate.1001.png", "plate.1002.png"):
         (tmp_path / name).touch()
     (tmp_path / "shots").mkdir()
     assert expand_video_glob(tmp_path / "*.mp4") == [tmp_path / "a.mp4", tmp_path / "b.mp4"]
     assert expand_video_glob(tmp_path / "sh*") == [tmp_path / "shots"]
-    for one in ("plate.*.png", "plate.####.png", "a.mp4", "shots", "none.mp4", "none*.mp4"):
-        assert expand_video_glob(tmp_path / one) == [tmp_path / one]
+    for pattern in ("plate.*.png", "plate.####.png", "a.mp4", "shots", "none.mp4", "none*.mp4"):
+        assert expand_video_glob(tmp_path / pattern) == [tmp_path / pattern]
 
 
-def test_folders_without_frames_are_named(tmp_path):
+def test_error_names_folder_without_frames(tmp_path):
     (tmp_path / "empty").mkdir()
     check_error(lambda: open_video(tmp_path / "empty"), "empty holds no images")
     (tmp_path / "empty" / "readme.txt").write_text("x")
@@ -255,9 +255,9 @@ def test_folders_without_frames_are_named(tmp_path):
 
 def test_frames_of_different_sizes_name_the_file_and_both_sizes(tmp_path):
     folder = write_folder(tmp_path / "f", ["0.png", "1.png", "2.png"])
-    Image.fromarray(coded_frame(0, (20, 30))).save(folder / "1.png")
+    Image.fromarray(make_numbered_frame(0, (20, 30))).save(folder / "1.png")
     check_error(lambda: open_video(folder), "1.png", "30x20", "96x64")
-    assert len(open_video(folder, stride=2)) == 2, "frames left out do not matter"
+    assert len(open_video(folder, stride=2)) == 2, "unselected frames must be ignored"
 
 
 def test_undecodable_frame_is_named(tmp_path):
@@ -276,27 +276,27 @@ def save_indexed(path, labels):
     image.save(path)
 
 
-def labels_of(number):
+def make_labels(number):
     labels = np.zeros(SIZE, np.uint8)
     labels[number : number + 5] = 3
     labels[40:, :7] = 255
     return labels
 
 
-def test_indexed_masks_follow_the_names_of_selected_frames(tmp_path):
+def test_indexed_masks_are_matched_by_frame_name(tmp_path):
     folder = write_folder(tmp_path / "f", [f"x{number}.jpg" for number in range(8)])
     masks = tmp_path / "m"
     masks.mkdir()
     for number in (1, 2, 5, 7):
-        save_indexed(masks / f"x{number}.png", labels_of(number))
-    found = load_masks(masks, open_video(folder, 1, 8, 2))
-    assert sorted(found) == [0, 2, 3]
+        save_indexed(masks / f"x{number}.png", make_labels(number))
+    loaded = load_masks(masks, open_video(folder, 1, 8, 2))
+    assert sorted(loaded) == [0, 2, 3]
     for index, number in ((0, 1), (2, 5), (3, 7)):
-        np.testing.assert_array_equal(found[index], labels_of(number))
-        assert found[index].dtype == np.uint8
+        np.testing.assert_array_equal(loaded[index], make_labels(number))
+        assert loaded[index].dtype == np.uint8
 
 
-def test_masks_of_a_file_follow_numbers_a_count_from_one_or_order(tmp_path):
+def test_masks_of_video_file_are_matched_by_number_or_order(tmp_path):
     source = open_video(write_av(tmp_path / "a.mp4", "libx264", range(6)), 2, 6, 2)
     cases = {
         "numbers": {f"{number:05d}": number for number in range(6)},
@@ -308,30 +308,30 @@ def test_masks_of_a_file_follow_numbers_a_count_from_one_or_order(tmp_path):
         masks = tmp_path / case
         masks.mkdir()
         for name, number in names.items():
-            save_indexed(masks / f"{name}.png", labels_of(number))
-        found = load_masks(masks, source)
+            save_indexed(masks / f"{name}.png", make_labels(number))
+        loaded = load_masks(masks, source)
         expected = {(n - 2) // 2: n for n in names.values() if n in (2, 4)}
-        assert sorted(found) == sorted(expected), case
+        assert sorted(loaded) == sorted(expected), case
         for index, number in expected.items():
-            np.testing.assert_array_equal(found[index], labels_of(number), err_msg=case)
+            np.testing.assert_array_equal(loaded[index], make_labels(number), err_msg=case)
 
 
-def test_masks_belong_to_the_same_frames_however_early_reading_stops(tmp_path):
+def test_mask_matching_is_independent_of_stop(tmp_path):
     video = write_av(tmp_path / "a.mp4", "libx264", range(12))
     for case, first, step in (("every other", 0, 2), ("from one", 1, 1)):
         masks = tmp_path / case
         masks.mkdir()
         for number in range(0, 12, step):
-            save_indexed(masks / f"{number + first:05d}.png", labels_of(number))
+            save_indexed(masks / f"{number + first:05d}.png", make_labels(number))
         for stop in (0, 4, 6, 12):
-            found = load_masks(masks, open_video(video, stop=stop))
-            assert list(found) == list(range(0, stop or 12, step)), (case, stop)
-            for number, labels in found.items():
-                np.testing.assert_array_equal(labels, labels_of(number), f"{case} {stop}")
+            loaded = load_masks(masks, open_video(video, stop=stop))
+            assert list(loaded) == list(range(0, stop or 12, step)), (case, stop)
+            for number, labels in loaded.items():
+                np.testing.assert_array_equal(labels, make_labels(number), f"{case} {stop}")
 
 
-def test_a_few_masks_of_a_video_count_as_the_program_that_wrote_its_frames(tmp_path, caplog):
-    """FFmpeg calls the first frame 000001, OpenCV 0; a lost frame leaves a gap in time alone."""
+def test_sparse_masks_use_ffmpeg_or_opencv_numbering(tmp_path, caplog):
+    """FFmpeg numbers extracted frames from 1, and OpenCV from 0."""
     caplog.set_level("INFO")
     video = open_video(write_av(tmp_path / "a.mp4", "libx264", range(12)))
     lost = [40 * tick for tick in (0, 1, 2, 3, 4, 6, 7, 8, 9, 10)]
@@ -339,39 +339,39 @@ def test_a_few_masks_of_a_video_count_as_the_program_that_wrote_its_frames(tmp_p
     cases = [
         (video, (1, 7), (0, 6), "from 1, as FFmpeg does"),
         (video, (0, 7), (0, 7), ""),
-        (video, (5,), (5,), "000005.png is taken for frame 5 of a.mp4 counted from 0, as OpenCV"),
+        (video, (5,), (5,), "000005.png is frame 5 of a.mp4, counted from 0, as OpenCV"),
         (video, (5, 12), (4, 11), "from 1, as FFmpeg does"),
         (damaged, (0, 7), (0, 7), ""),
         (damaged, (0, 10), (0, 9), ""),  # by time: there are only ten frames
     ]
-    for case, (source, numbers, frames, told) in enumerate(cases):
+    for case, (source, numbers, frames, message) in enumerate(cases):
         masks = tmp_path / f"masks{case}"
         masks.mkdir()
         for number in numbers:
-            save_indexed(masks / f"{number:06d}.png", labels_of(1))
+            save_indexed(masks / f"{number:06d}.png", make_labels(1))
         caplog.clear()
         assert tuple(load_masks(masks, source)) == frames, case
-        assert told in caplog.text and bool(told) == bool(caplog.records), case
+        assert message in caplog.text and bool(message) == bool(caplog.records), case
 
 
 @pytest.mark.parametrize("name, index", [("x4", 2), ("anything", 0), ("mask_00004", 2)])
 def test_single_mask_belongs_to_the_frame_of_its_name_or_the_first(tmp_path, name, index):
     folder = write_folder(tmp_path / "f", [f"x{number}.png" for number in range(6)])
-    save_indexed(tmp_path / f"{name}.png", labels_of(1))
-    found = load_masks(tmp_path / f"{name}.png", open_video(folder, stride=2))
-    assert list(found) == [index]
+    save_indexed(tmp_path / f"{name}.png", make_labels(1))
+    loaded = load_masks(tmp_path / f"{name}.png", open_video(folder, stride=2))
+    assert list(loaded) == [index]
 
 
-def test_masks_with_handles_keep_the_frames_of_their_names(tmp_path):
+def test_masks_outside_frame_range_are_ignored(tmp_path):
     folder = write_folder(tmp_path / "f", [f"{number:05d}.png" for number in range(4, 8)])
     masks = tmp_path / "masks"
     masks.mkdir()
     for number in range(12):
-        save_indexed(masks / f"{number:05d}.png", labels_of(number))
-    found = load_masks(masks, open_video(folder))
-    for position, labels in found.items():
-        np.testing.assert_array_equal(labels, labels_of(position + 4))
-    assert len(found) == 4
+        save_indexed(masks / f"{number:05d}.png", make_labels(number))
+    loaded = load_masks(masks, open_video(folder))
+    for position, labels in loaded.items():
+        np.testing.assert_array_equal(labels, make_labels(position + 4))
+    assert len(loaded) == 4
 
 
 @pytest.mark.parametrize("mode", ["RGBA", "LA"])
@@ -385,7 +385,7 @@ def test_the_mask_of_a_white_cut_out_is_its_alpha(tmp_path, mode):
     assert not indexed and (values == alpha).all()
 
 
-def test_binary_and_soft_grey_masks_become_zero_and_one(tmp_path):
+def test_binary_and_soft_gray_masks_are_binarized(tmp_path):
     source = open_video(write_folder(tmp_path / "f", ["0.png", "1.png", "2.png"]))
     box = np.zeros(SIZE, np.uint8)
     box[10:30, 20:50] = 255
@@ -396,60 +396,60 @@ def test_binary_and_soft_grey_masks_become_zero_and_one(tmp_path):
         Image.fromarray(image).save(masks / "0.png")
         Image.fromarray(image * 0).save(masks / "1.png")
         Image.fromarray(box > 0).save(masks / "2.png")
-        found = load_masks(masks, source)
-        assert set(np.unique(found[0])) == {0, 1} and not found[1].any(), case
-        assert np.abs((found[0] > 0).sum() - (box > 0).sum()) < 40, case
-        np.testing.assert_array_equal(found[2], box > 0)
+        loaded = load_masks(masks, source)
+        assert set(np.unique(loaded[0])) == {0, 1} and not loaded[1].any(), case
+        assert np.abs((loaded[0] > 0).sum() - (box > 0).sum()) < 40, case
+        np.testing.assert_array_equal(loaded[2], box > 0)
 
 
-def test_grey_masks_with_small_values_are_labels(tmp_path):
+def test_gray_masks_with_small_values_are_labels(tmp_path):
     source = open_video(write_folder(tmp_path / "f", ["0.png", "1.png"]))
-    Image.fromarray(labels_of(3)).save(tmp_path / "0.png")
-    np.testing.assert_array_equal(load_masks(tmp_path / "0.png", source)[0], labels_of(3))
+    Image.fromarray(make_labels(3)).save(tmp_path / "0.png")
+    np.testing.assert_array_equal(load_masks(tmp_path / "0.png", source)[0], make_labels(3))
 
 
-def test_bad_masks_are_one_sentence(tmp_path):
+def test_invalid_masks_raise_clear_errors(tmp_path):
     source = open_video(write_folder(tmp_path / "f", ["0.png", "1.png"]))
     masks = tmp_path / "m"
     check_error(lambda: load_masks(masks, source), "m does not exist")
     masks.mkdir()
     check_error(lambda: load_masks(masks, source), "m holds no")
-    save_indexed(masks / "9.png", labels_of(0))
+    save_indexed(masks / "9.png", make_labels(0))
     check_error(lambda: load_masks(masks, source), "no mask in .*m belongs")
-    save_indexed(masks / "1.png", labels_of(0)[:20, :30])
+    save_indexed(masks / "1.png", make_labels(0)[:20, :30])
     check_error(lambda: load_masks(masks, source), "1.png", "30x20", "96x64")
-    Image.fromarray(coded_frame(1)).save(masks / "1.png")
+    Image.fromarray(make_numbered_frame(1)).save(masks / "1.png")
     check_error(lambda: load_masks(masks, source), "1.png is a color image")
     (masks / "1.png").write_bytes(b"x")
     check_error(lambda: load_masks(masks, source), "1.png cannot be read")
 
 
-def test_written_video_plays_in_browsers_and_keeps_frames_colours_and_rate(tmp_path):
+def test_written_video_is_browser_compatible_and_round_trips(tmp_path):
     path = tmp_path / "out.mp4"
-    write_video(path, (coded_frame(number, (63, 95)) for number in range(10)), fps=12.5)
+    write_video(path, (make_numbered_frame(number, (63, 95)) for number in range(10)), fps=12.5)
     with av.open(str(path)) as container:
         stream = container.streams.video[0]
         assert (stream.codec_context.name, stream.codec_context.pix_fmt) == ("h264", "yuv420p")
     data = path.read_bytes()
-    assert data.index(b"moov") < data.index(b"mdat"), "plays while it loads"
+    assert data.index(b"moov") < data.index(b"mdat"), "streaming requires the index first"
     source = open_video(path)
     assert source.size == (64, 96) and source.timeline.fps == 12.5
     frames = list(source)
-    assert [frame_number(frame) for frame in frames] == list(range(10))
+    assert [decode_frame_number(frame) for frame in frames] == list(range(10))
     assert np.abs(frames[4][20, 10].astype(int) - (220, 30, 30)).max() < 6
 
 
-def test_failed_write_leaves_the_old_file_and_no_rest(tmp_path):
+def test_failed_write_keeps_old_file_and_removes_temporary_files(tmp_path):
     path = tmp_path / "out.mp4"
     path.write_bytes(b"old")
 
-    def breaking():
-        yield coded_frame(0)
+    def failing_frames():
+        yield make_numbered_frame(0)
         raise KeyError("the caller's own error")
 
     with pytest.raises(KeyError):
-        write_video(path, breaking(), fps=10)
-    frames = [coded_frame(0), coded_frame(1, (20, 30))]
+        write_video(path, failing_frames(), fps=10)
+    frames = [make_numbered_frame(0), make_numbered_frame(1, (20, 30))]
     check_error(lambda: write_video(path, frames, fps=10), "30x20", "96x64")
     check_error(lambda: write_video(path, [], fps=10), "no frames")
     check_error(lambda: write_video(path / "x.mp4", frames, fps=10), "out.mp4")

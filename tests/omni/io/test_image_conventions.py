@@ -56,9 +56,9 @@ def write_png(path, image, name, data):
 )
 def test_png_colors_are_converted(tmp_path, source, scale, name, data, expected):
     image = np.full((4, 4, 3), (200, 100, 50), np.uint8) * scale
-    found = read_key_frame(write_png(tmp_path / "k.png", image, name, data), source)
-    assert found.dtype == image.dtype
-    np.testing.assert_allclose(found[0, 0] / scale, expected, atol=1)
+    decoded = read_key_frame(write_png(tmp_path / "k.png", image, name, data), source)
+    assert decoded.dtype == image.dtype
+    np.testing.assert_allclose(decoded[0, 0] / scale, expected, atol=1)
 
 
 @pytest.mark.parametrize("name", ["k.jpg", "k.tif", "k.webp"])
@@ -88,8 +88,8 @@ def test_cmyk_is_read_as_rgb(tmp_path, source, name):
 def test_exif_orientation_is_applied(tmp_path, dtype):
     exif, image = Image.Exif(), np.arange(18, dtype=dtype).reshape(2, 3, 3)
     exif[0x0112] = 6
-    found = read_layer(write_png(tmp_path / "k.png", image, b"eXIf", exif.tobytes()[6:]))
-    np.testing.assert_array_equal(found, np.rot90(image, -1))
+    decoded = read_layer(write_png(tmp_path / "k.png", image, b"eXIf", exif.tobytes()[6:]))
+    np.testing.assert_array_equal(decoded, np.rot90(image, -1))
 
 
 @pytest.mark.parametrize("kind, stored", [("assocalpha", 40), ("unassalpha", 200)])
@@ -101,8 +101,8 @@ def test_tiff_alpha_becomes_straight(tmp_path, kind, stored):
 
 def test_exr_is_linear_and_premultiplied(tmp_path, source):
     write_plate(tmp_path / "k.exr", np.full((4, 4, 4), (0.09, 0.5, 0, 0.5), np.float32))
-    found = read_key_frame(tmp_path / "k.exr", source)
-    np.testing.assert_allclose(found[0, 0], (0.461, 1, 0, 0.5), atol=0.002)
+    decoded = read_key_frame(tmp_path / "k.exr", source)
+    np.testing.assert_allclose(decoded[0, 0], (0.461, 1, 0, 0.5), atol=0.002)
 
 
 def test_masks_in_every_convention(tmp_path, source):

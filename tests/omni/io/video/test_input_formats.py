@@ -1,4 +1,4 @@
-"""Footage as people have it: each case was reported for some tracker, reader or flow tool."""
+"""Real-world input formats and defects, drawn from bug reports against other trackers."""
 
 import logging
 from fractions import Fraction
@@ -8,29 +8,29 @@ import cv2
 import numpy as np
 import pytest
 import tifffile
-from footage import SIZE, ffmpeg, linear, pan, write_plate
 from PIL import Image
 
 from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
+from tests.footage import SIZE, ffmpeg, linear, pan, write_plate
 
 
-def shown(source):
+def decode_gray(source):
     return np.stack(list(source))[..., 0].astype(float)
 
 
-def assert_same_picture(source, truth, within=1.5):
-    """Equal but for brightness and contrast, to some grey levels of the truth."""
-    values = shown(source)
+def assert_same_content(source, truth, tolerance=1.5):
+    """Assert that frames match up to brightness and contrast, within a tolerance in gray levels."""
+    values = decode_gray(source)
     slope, offset = np.polyfit(values.ravel(), truth.ravel(), 1)
-    assert slope > 0 and np.abs(slope * values + offset - truth).mean() < within
+    assert slope > 0 and np.abs(slope * values + offset - truth).mean() < tolerance
 
 
 @pytest.fixture(scope="module")
 def intact(tmp_path_factory):
-    """A clip of 24 frames at 24 frames per second, by the suffix of its container."""
+    """Return undamaged one-second clips at 24 fps, keyed by container extension."""
     folder = tmp_path_factory.mktemp("intact")
     codecs = {"mkv": "libx264", "ts": "libx264", "avi": "mpeg4", "mov": "mjpeg", "mp4": "libx264"}
     clips = {suffix: folder / f"clip.{suffix}" for suffix in codecs}
@@ -48,15 +48,15 @@ def test_16_bit_images_use_the_range_of_the_clip(tmp_path, scale, offset, channe
         deep = np.rint(frame * scale + offset).astype(np.uint16)
         cv2.imwrite(str(tmp_path / f"{t}.png"), np.dstack([deep] * channels))
     source = open_video(tmp_path)
-    assert_same_picture(source, truth)
-    assert np.ptp(shown(source)) > 200, "more than 200 grey levels are left"
+    assert_same_content(source, truth)
+    assert np.ptp(decode_gray(source)) > 200, "contrast was lost"
 
 
-def test_levels_are_those_of_the_clip_and_not_of_each_frame(tmp_path):
+def test_levels_are_shared_by_all_frames(tmp_path):
     truth = pan(6) * np.linspace(0.3, 1, 6)[:, None, None]
     for t, frame in enumerate(truth):
         cv2.imwrite(str(tmp_path / f"{t}.png"), (frame * 10).astype(np.uint16))
-    assert_same_picture(open_video(tmp_path), truth)
+    assert_same_content(open_video(tmp_path), truth)
 
 
 @pytest.mark.parametrize("kind", ["plain", "imagej", "zlib", "float"])
@@ -70,13 +70,13 @@ def test_tiff_stacks_are_read(tmp_path, kind):
         tifffile.imwrite(path, (truth * 3 + 90).astype(np.uint16), **options.get(kind, {}))
     source = open_video(path, 1, 8, 2)
     assert source.size == SIZE and source.num_frames == 4
-    assert_same_picture(source, truth[1:8:2])
+    assert_same_content(source, truth[1:8:2])
 
 
-def test_a_stack_of_several_channels_or_depths_says_what_it_holds(tmp_path):
+def test_multichannel_and_volume_stacks_are_rejected(tmp_path):
     for axes, shape, message in (
-        ("TCYX", (4, 2, 16, 16), "4 times and 2 channels"),
-        ("TZYX", (4, 3, 16, 16), "4 times and 3 depths"),
+        ("TCYX", (4, 2, 16, 16), "4 time points and 2 channels"),
+        ("TZYX", (4, 3, 16, 16), "4 time points and 3 z-slices"),
     ):
         path = tmp_path / f"{axes}.ome.tif"
         tifffile.imwrite(path, np.zeros(shape, np.uint8), ome=True, metadata={"axes": axes})
@@ -90,13 +90,15 @@ def test_arrays_are_read(tmp_path):
     colored = np.repeat(truth[..., None], 3, -1).astype(np.uint8)
     np.savez(tmp_path / "b.npz", video=colored, tracks=np.zeros((5, 5, 2)))
     for name in ("a.npy", "b.npz"):
-        np.testing.assert_array_equal(shown(open_video(tmp_path / name)), truth.astype(np.uint8))
+        np.testing.assert_array_equal(
+            decode_gray(open_video(tmp_path / name)), truth.astype(np.uint8)
+        )
     np.savez(tmp_path / "c.npz", x=np.zeros(3))
     with pytest.raises(OmniError, match="holds 0 arrays of frames"):
         open_video(tmp_path / "c.npz")
 
 
-def test_linear_exr_plates_are_shown_with_their_numbers(tmp_path):
+def test_exr_sequence_is_gamma_encoded_and_keeps_frame_numbers(tmp_path):
     truth = pan(8)
     for t, frame in enumerate(truth):
         color = np.dstack([linear(frame)] * 3).astype(np.float32)
@@ -105,32 +107,32 @@ def test_linear_exr_plates_are_shown_with_their_numbers(tmp_path):
         source = open_video(tmp_path / pattern)
         assert source.timeline.numbers.tolist() == list(range(1001, 1009)), pattern
         assert source.timeline.names.tolist()[0] == "plate.1001.exr"
-        assert_same_picture(source, truth)
+        assert_same_content(source, truth)
     part = open_video(tmp_path, numbers="1003-1007x2", fps=24)
     assert part.timeline.numbers.tolist() == [1003, 1005, 1007] and part.timeline.fps == 12
-    raw = shown(open_video(tmp_path, colorspace="display"))
-    assert raw.mean() < shown(source).mean() - 20, "without the curve it is darker"
-    with pytest.raises(OmniError, match="has frames 1001 to 1008, of which 1-5 names fewer"):
+    raw = decode_gray(open_video(tmp_path, colorspace="display"))
+    assert raw.mean() < decode_gray(source).mean() - 20, "the sRGB curve should brighten the image"
+    with pytest.raises(OmniError, match="1-5 selects fewer than 2 .* has frames 1001 to 1008"):
         open_video(tmp_path, numbers="1-5")
-    with pytest.raises(OmniError, match="are no range"):
+    with pytest.raises(OmniError, match="invalid frame range"):
         open_video(tmp_path, numbers="first ten")
 
 
-def test_rates_are_taken_from_where_files_state_them(tmp_path):
-    picture = np.zeros((2, 16, 24, 3), np.float32)
-    stated = {
+def test_frame_rate_is_read_from_image_metadata(tmp_path):
+    images = np.zeros((2, 16, 24, 3), np.float32)
+    headers = {
         "exr": {"FramesPerSecond": (24000, 1001)},
         "dpx": {"dpx:FrameRate": 25.0},
         "hdr": {},
     }
-    for suffix, header in stated.items():
-        for t, image in enumerate(picture):
+    for suffix, header in headers.items():
+        for t, image in enumerate(images):
             write_plate(tmp_path / f"{t}.{suffix}", image, "float", **header)
-    grey, options = np.zeros((5, 16, 24), np.uint16), {"axes": "TYX"}
-    tifffile.imwrite(tmp_path / "j.tif", grey, imagej=True, metadata=options | {"finterval": 0.5})
+    gray, options = np.zeros((5, 16, 24), np.uint16), {"axes": "TYX"}
+    tifffile.imwrite(tmp_path / "j.tif", gray, imagej=True, metadata=options | {"finterval": 0.5})
     units = {"TimeIncrement": 2.0, "TimeIncrementUnit": "min"}
-    tifffile.imwrite(tmp_path / "o.ome.tif", grey, metadata=options | units)
-    tifffile.imwrite(tmp_path / "plain.tif", grey)
+    tifffile.imwrite(tmp_path / "o.ome.tif", gray, metadata=options | units)
+    tifffile.imwrite(tmp_path / "plain.tif", gray)
     expected = {"#.exr": 24000 / 1001, "#.dpx": 25, "j.tif": 2, "o.ome.tif": 1 / 120}
     for name, rate in expected.items():
         timeline = open_video(tmp_path / name).timeline
@@ -144,17 +146,17 @@ def test_rates_are_taken_from_where_files_state_them(tmp_path):
 
 
 @pytest.mark.parametrize("suffix", ["webp", "png", "avif"])
-def test_animated_pictures_are_videos_with_the_times_of_their_frames(tmp_path, suffix):
+def test_animated_images_keep_frame_times(tmp_path, suffix):
     first, *others = [Image.fromarray(frame.astype(np.uint8)) for frame in pan(4)]
-    path, exact = tmp_path / f"a.{suffix}", {"webp": {"lossless": True}}.get(suffix, {})
-    first.save(path, save_all=True, append_images=others, duration=[100, 50, 100, 100], **exact)
+    path, options = tmp_path / f"a.{suffix}", {"webp": {"lossless": True}}.get(suffix, {})
+    first.save(path, save_all=True, append_images=others, duration=[100, 50, 100, 100], **options)
     source = open_video(path)
     assert source.timeline.seconds.tolist() == pytest.approx([0, 0.1, 0.15, 0.25])
-    for ours, picture in zip(source, [first, *others], strict=True):
-        assert np.abs(ours[..., 0].astype(int) - np.asarray(picture)).mean() < 2
+    for frame, image in zip(source, [first, *others], strict=True):
+        assert np.abs(frame[..., 0].astype(int) - np.asarray(image)).mean() < 2
 
 
-def test_what_was_cut_out_is_neither_shown_nor_tracked(tmp_path):
+def test_transparent_pixels_become_black(tmp_path):
     colors = np.full((2, 32, 32, 4), 200, np.uint8)
     colors[:, 8:, :, 3] = 0
     for t, image in enumerate(colors):
@@ -162,11 +164,11 @@ def test_what_was_cut_out_is_neither_shown_nor_tracked(tmp_path):
         cv2.imwrite(str(tmp_path / f"{t}.tif"), image.astype(np.uint16) * 257)
     ffmpeg("-i", tmp_path / "%d.png", "-c:v", "qtrle", "-pix_fmt", "argb", tmp_path / "a.mov")
     for name in ("#.png", "#.tif", "a.mov"):
-        image = shown(open_video(tmp_path / name))
+        image = decode_gray(open_video(tmp_path / name))
         assert image[:, :8].min() > 0 and not image[:, 8:].any(), name
 
 
-def test_what_cannot_be_read_is_said_before_any_work(tmp_path, intact):
+def test_dicom_and_changing_frame_size_are_rejected(tmp_path, intact):
     (tmp_path / "scan.dcm").write_bytes(bytes(128) + b"DICM" + bytes(500))
     with pytest.raises(OmniError, match="is DICOM, which omni does not read: save it as a TIFF"):
         open_video(tmp_path / "scan.dcm")
@@ -178,15 +180,15 @@ def test_what_cannot_be_read_is_said_before_any_work(tmp_path, intact):
         open_video(tmp_path / "both.h264")
 
 
-def test_dpx_of_10_bits_and_a_mix_of_formats(tmp_path):
+def test_10_bit_dpx_and_mixed_format_sequences(tmp_path):
     truth, mixed = pan(4), tmp_path / "mixed"
     mixed.mkdir()
     for t, frame in enumerate(truth):
         color = np.dstack([frame / 255] * 3).astype(np.float32)
         write_plate(tmp_path / f"{t}.dpx", color, "uint16", **{"oiio:BitsPerSample": 10})
         cv2.imwrite(str(mixed / f"{t}{'.png' if t % 2 else '.tif'}"), frame.astype(np.uint8))
-    assert_same_picture(open_video(tmp_path / "#.dpx"), truth)
-    np.testing.assert_array_equal(shown(open_video(mixed)), truth.astype(np.uint8))
+    assert_same_content(open_video(tmp_path / "#.dpx"), truth)
+    np.testing.assert_array_equal(decode_gray(open_video(mixed)), truth.astype(np.uint8))
 
 
 def test_only_the_display_window_of_an_exr_is_shown(tmp_path):
@@ -194,7 +196,7 @@ def test_only_the_display_window_of_an_exr_is_shown(tmp_path):
     window = {"full_x": 0, "full_y": 0, "full_width": 128, "full_height": 96}
     for t, frame in enumerate(inner):
         write_plate(tmp_path / f"{t}.exr", frame, "float", x=20, y=10, **window)
-    images = shown(open_video(tmp_path))
+    images = decode_gray(open_video(tmp_path))
     assert images.shape[1:] == SIZE and not images[:, :10].any() and not images[:, :, 100:].any()
     assert images[:, 10:80, 20:100].min() > 0
 
@@ -212,22 +214,22 @@ def test_pixels_become_square_as_in_a_player(tmp_path, intact, aspect, width):
 
 
 @pytest.mark.parametrize(
-    "names, order, numbers",
+    "names, numbers",
     [
-        (["1305031102.05", "1305031102.1", "1305031102.15"], None, [0, 1, 2]),
-        (["f_-002", "f_-001", "f_0000", "f_0010"], None, [-2, -1, 0, 10]),
-        (["shot-9", "shot-10"], None, [9, 10]),
-        (["v2_009_final", "v2_010_final"], None, [9, 10]),
-        (["2024-01-05T10-59", "2024-01-05T11-00"], None, [0, 1]),
-        (["shot_2014-10-28_14-05-09", "shot_2014-10-28_14-05-10"], None, [0, 1]),
-        (["IMG_20240105_140559", "IMG_20240105_140600"], None, [0, 1]),
-        (["IMG_20240105_140559_007", "IMG_20240105_140559_008"], None, [7, 8]),
-        (["1403636579763555584", "1403636579813555456"], None, [0, 1]),
-        (["a1_f9083", "a2_f12"], None, [1, 2]),
-        (["start", "the end"], None, [0, 1]),
+        (["1305031102.05", "1305031102.1", "1305031102.15"], [0, 1, 2]),
+        (["f_-002", "f_-001", "f_0000", "f_0010"], [-2, -1, 0, 10]),
+        (["shot-9", "shot-10"], [9, 10]),
+        (["v2_009_final", "v2_010_final"], [9, 10]),
+        (["2024-01-05T10-59", "2024-01-05T11-00"], [0, 1]),
+        (["shot_2014-10-28_14-05-09", "shot_2014-10-28_14-05-10"], [0, 1]),
+        (["IMG_20240105_140559", "IMG_20240105_140600"], [0, 1]),
+        (["IMG_20240105_140559_007", "IMG_20240105_140559_008"], [7, 8]),
+        (["1403636579763555584", "1403636579813555456"], [0, 1]),
+        (["a1_f9083", "a2_f12"], [1, 2]),
+        (["start", "the end"], [0, 1]),
     ],
 )
-def test_numbers_in_names_are_read_as_people_write_them(tmp_path, names, order, numbers):
+def test_frame_numbers_are_parsed_from_file_names(tmp_path, names, numbers):
     for name in reversed(names):
         cv2.imwrite(str(tmp_path / f"{name}.png"), np.zeros((16, 16, 3), np.uint8))
     source = open_video(tmp_path)
@@ -238,17 +240,17 @@ def test_numbers_in_names_are_read_as_people_write_them(tmp_path, names, order, 
 
 
 @pytest.mark.parametrize(
-    "others, told",
+    "others, message",
     [
         (["000.jpg", "001.jpg"], r"###\.jpg, ###\.png"),
         (["000_mask.png", "001_mask.png"], r"###\.png, ###_mask\.png"),
         (["preview.png"], r"###\.png, preview\.png"),
     ],
 )
-def test_several_sequences_in_a_folder_are_refused_and_named(tmp_path, others, told):
+def test_several_sequences_in_a_folder_are_refused_and_named(tmp_path, others, message):
     for name in ["000.png", "001.png", "002.png", *others]:
         cv2.imwrite(str(tmp_path / name), np.zeros((16, 16, 3), np.uint8))
-    with pytest.raises(OmniError, match=f"several sequences .{told}"):
+    with pytest.raises(OmniError, match=f"several sequences .{message}"):
         open_video(tmp_path)
     assert open_video(tmp_path / "###.png").num_frames == 3
 
@@ -259,8 +261,8 @@ def test_a_single_image_is_refused_with_its_pattern(tmp_path):
         open_video(tmp_path / "plate.1001.png")
 
 
-def zeroed(path, target):
-    """A copy with zeros over 5 % of its middle."""
+def write_corrupt_copy(path, target):
+    """Copy a file, overwriting 5% of its bytes near the middle with zeros."""
     data = bytearray(path.read_bytes())
     first, last = int(0.45 * len(data)), int(0.5 * len(data))
     data[first:last] = bytes(last - first)
@@ -269,21 +271,23 @@ def zeroed(path, target):
 
 
 @pytest.mark.parametrize("suffix", ["mkv", "ts", "avi", "mov", "mp4"])
-def test_damage_is_told_and_the_other_frames_keep_their_numbers(tmp_path, intact, caplog, suffix):
-    source = open_video(zeroed(intact[suffix], tmp_path / f"torn.{suffix}"))
+def test_damage_is_reported_and_intact_frames_keep_their_numbers(tmp_path, intact, caplog, suffix):
+    source = open_video(write_corrupt_copy(intact[suffix], tmp_path / f"torn.{suffix}"))
     assert "is damaged: it lacks frames" in caplog.text
     assert source.timeline.fps == pytest.approx(24, rel=1e-3) and 12 <= len(source) < 24
-    whole = {number: frame for number, frame in enumerate(open_video(intact[suffix]))}
+    originals = {number: frame for number, frame in enumerate(open_video(intact[suffix]))}
     compared = 0
     for number, frame in zip(source.timeline.numbers.tolist(), source, strict=True):
         if number < 6 or number >= 16:
-            near = min(whole, key=lambda other: np.abs(whole[other].astype(int) - frame).mean())
-            assert near == number
+            nearest = min(
+                originals, key=lambda other: np.abs(originals[other].astype(int) - frame).mean()
+            )
+            assert nearest == number
             compared += 1
     assert compared >= 12
 
 
-def test_cuts_without_new_encoding_are_read_without_a_word(tmp_path, intact, caplog):
+def test_stream_copied_excerpt_opens_without_warnings(tmp_path, intact, caplog):
     for suffix in ("mp4", "mov", "mkv"):
         ffmpeg("-ss", "0.5", "-i", intact[suffix], "-c", "copy", tmp_path / f"cut.{suffix}")
         cut = open_video(tmp_path / f"cut.{suffix}")
@@ -293,7 +297,7 @@ def test_cuts_without_new_encoding_are_read_without_a_word(tmp_path, intact, cap
     assert not caplog.records
 
 
-def test_pauses_and_joints_leave_the_frame_rate(tmp_path, intact, caplog):
+def test_pauses_and_concatenation_preserve_frame_rate(tmp_path, intact, caplog):
     (tmp_path / "list.txt").write_text(f"file '{intact['mp4']}'\n" * 2)
     ffmpeg(
         "-f", "concat", "-safe", 0, "-i", tmp_path / "list.txt", "-c", "copy", tmp_path / "j.mkv"
@@ -308,7 +312,7 @@ def test_pauses_and_joints_leave_the_frame_rate(tmp_path, intact, caplog):
 
 
 @pytest.mark.parametrize("suffix, codec", [("mkv", "libx264"), ("webm", "libvpx"), ("flv", "flv")])
-def test_frames_are_evenly_spaced_though_the_container_counts_milliseconds(tmp_path, suffix, codec):
+def test_millisecond_timestamp_rounding_is_undone(tmp_path, suffix, codec):
     path = tmp_path / f"fast.{suffix}"
     ffmpeg("-f", "lavfi", "-i", "testsrc2=size=64x48:rate=240:duration=0.3", "-c:v", codec, path)
     source = open_video(path)
@@ -318,12 +322,12 @@ def test_frames_are_evenly_spaced_though_the_container_counts_milliseconds(tmp_p
     assert np.diff(source.timeline.seconds) == pytest.approx(1 / 240, rel=1e-3)
 
 
-def test_a_variable_rate_loses_nothing_and_a_dropped_frame_keeps_its_place(tmp_path, caplog):
-    stamps = {
+def test_variable_rate_is_distinguished_from_dropped_frames(tmp_path, caplog):
+    timestamps = {
         "phone": [0, 33, 66, 117, 150, 167, 200, 233, 284, 317],
         "lost": [0, 33, 67, 133, 167, 200, 233],
     }
-    for name, times in stamps.items():
+    for name, times in timestamps.items():
         with av.open(str(tmp_path / f"{name}.mp4"), "w") as container:
             stream = container.add_stream("libx264", rate=30)
             stream.width, stream.height, stream.pix_fmt = 64, 48, "yuv420p"
@@ -335,7 +339,7 @@ def test_a_variable_rate_loses_nothing_and_a_dropped_frame_keeps_its_place(tmp_p
             container.mux(stream.encode(None))
     phone = open_video(tmp_path / "phone.mp4")
     assert phone.timeline.numbers.tolist() == list(range(10)) and not caplog.records
-    assert phone.timeline.seconds == pytest.approx(np.array(stamps["phone"]) / 1000, abs=1e-3)
+    assert phone.timeline.seconds == pytest.approx(np.array(timestamps["phone"]) / 1000, abs=1e-3)
     lost = open_video(tmp_path / "lost.mp4")
     assert lost.timeline.numbers.tolist() == [0, 1, 2, 4, 5, 6, 7]
     assert lost.timeline.positions.tolist() == list(range(7)) and "lacks frames 3" in caplog.text
@@ -361,12 +365,12 @@ def test_depth_video_of_16_bits_keeps_its_range(tmp_path):
     truth = pan(6)
     raw = tmp_path / "raw"
     raw.write_bytes((truth * 2 + 300).astype("<u2").tobytes())
-    picture = ["-f", "rawvideo", "-pix_fmt", "gray16le", "-s", "128x96", "-r", 24]
-    ffmpeg(*picture, "-i", raw, "-c:v", "ffv1", tmp_path / "depth.mkv")
-    assert_same_picture(open_video(tmp_path / "depth.mkv"), truth)
+    input_options = ["-f", "rawvideo", "-pix_fmt", "gray16le", "-s", "128x96", "-r", 24]
+    ffmpeg(*input_options, "-i", raw, "-c:v", "ffv1", tmp_path / "depth.mkv")
+    assert_same_content(open_video(tmp_path / "depth.mkv"), truth)
 
 
-def test_a_video_changed_in_its_middle_has_another_fingerprint(tmp_path, intact):
+def test_fingerprint_covers_whole_file(tmp_path, intact):
     path = tmp_path / "clip.mp4"
     data = bytearray(intact["mp4"].read_bytes() + bytes(3 << 20))
     path.write_bytes(data)
@@ -376,7 +380,7 @@ def test_a_video_changed_in_its_middle_has_another_fingerprint(tmp_path, intact)
     assert open_video(path).fingerprint != before
 
 
-def write_masks(folder, masks, template="{:05d}.png", **options):
+def write_masks(folder, masks, template="{:05d}.png"):
     folder.mkdir()
     for t, mask in enumerate(masks):
         assert cv2.imwrite(str(folder / template.format(t)), mask)
@@ -389,28 +393,28 @@ def frames(tmp_path):
     return open_video(tmp_path / "frames")
 
 
-def test_labels_of_16_bits_are_the_same_in_all_masks(tmp_path, frames):
+def test_16_bit_labels_are_renumbered_consistently(tmp_path, frames):
     masks = np.zeros((3, *SIZE), np.uint16)
     masks[:, 10:40, 10:40], masks[:, 50:80, 50:80] = 5, 200
-    found = load_masks(write_masks(tmp_path / "a", masks), frames)
-    assert all(set(np.unique(found[t])) == {0, 5, 200} for t in range(3))
+    labels = load_masks(write_masks(tmp_path / "a", masks), frames)
+    assert all(set(np.unique(labels[t])) == {0, 5, 200} for t in range(3))
     masks[1][masks[1] == 200] = 300
-    found = load_masks(write_masks(tmp_path / "b", masks), frames)
-    assert [found[t][20, 20] for t in range(3)] == [1, 1, 1]
-    assert [found[t][60, 60] for t in range(3)] == [2, 3, 2]
+    labels = load_masks(write_masks(tmp_path / "b", masks), frames)
+    assert [labels[t][20, 20] for t in range(3)] == [1, 1, 1]
+    assert [labels[t][60, 60] for t in range(3)] == [2, 3, 2]
 
 
 @pytest.mark.parametrize("kind", ["jpg", "soft", "blurred", "alpha"])
-def test_masks_with_soft_edges_show_one_object(tmp_path, frames, kind):
+def test_soft_masks_are_binarized(tmp_path, frames, kind):
     hard = np.zeros(SIZE, np.uint8)
     cv2.circle(hard, (60, 45), 25, 255, -1)
     mask = cv2.GaussianBlur(hard, (0, 0), {"soft": 0.7, "blurred": 6}.get(kind, 1e-3))
     if kind == "alpha":
         mask = np.dstack([pan(1)[0].astype(np.uint8), hard, hard, mask])
     suffix = "jpg" if kind == "jpg" else "png"
-    found = load_masks(write_masks(tmp_path / "m", [mask] * 3, f"{{:05d}}.{suffix}"), frames)
-    assert set(np.unique(found[0])) == {0, 1}
-    assert np.abs((found[0] > 0).sum() - (hard > 0).sum()) < 0.06 * (hard > 0).sum()
+    labels = load_masks(write_masks(tmp_path / "m", [mask] * 3, f"{{:05d}}.{suffix}"), frames)
+    assert set(np.unique(labels[0])) == {0, 1}
+    assert np.abs((labels[0] > 0).sum() - (hard > 0).sum()) < 0.06 * (hard > 0).sum()
 
 
 @pytest.mark.parametrize("name", ["masks.mp4", "masks.npy", "masks.tif"])
@@ -424,20 +428,22 @@ def test_masks_in_one_file_belong_to_the_frames_in_order(tmp_path, frames, name)
         np.save(tmp_path / name, masks > 0)
     else:
         tifffile.imwrite(tmp_path / name, masks // 255, photometric="minisblack")
-    found = load_masks(tmp_path / name, frames)
+    labels = load_masks(tmp_path / name, frames)
     for t in range(3):
-        assert ((found[t] == 1) != (masks[t] > 0)).mean() < (0.01 if name.endswith("mp4") else 1e-9)
+        assert ((labels[t] == 1) != (masks[t] > 0)).mean() < (
+            0.01 if name.endswith("mp4") else 1e-9
+        )
     np.save(tmp_path / "short.npy", masks[:2])
     with pytest.raises(OmniError, match="holds 2 masks, .* has 3 frames"):
         load_masks(tmp_path / "short.npy", frames)
 
 
-def test_masks_follow_one_rule_for_names(tmp_path, frames):
+def test_masks_are_matched_by_number_in_file_name(tmp_path, frames):
     masks = np.zeros((3, *SIZE), np.uint8)
     masks[:, 10:40, 10:40] = [[[1]], [[2]], [[3]]]
     for case, template in enumerate(("frame_{:05d}_id1.png", "{}.png", "{:05d}.png")):
-        found = load_masks(write_masks(tmp_path / f"{case}", masks, template), frames)
-        assert [found[t][20, 20] for t in range(3)] == [1, 2, 3], template
+        labels = load_masks(write_masks(tmp_path / f"{case}", masks, template), frames)
+        assert [labels[t][20, 20] for t in range(3)] == [1, 2, 3], template
     single = tmp_path / "mask_00002.png"
     cv2.imwrite(str(single), masks[2])
     assert list(load_masks(single, frames)) == [2]
@@ -459,44 +465,47 @@ def test_masks_follow_one_rule_for_names(tmp_path, frames):
         ("tape.mov", ["-c:v", "prores_ks", "-flags", "+ildct"]),
     ],
 )
-def test_interlaced_video_gives_one_moment_a_frame(tmp_path, name, codec):
-    """Fifty pictures a second are recorded as 25 frames of two half pictures each."""
-    pictures = pan(16, 3, 2)
-    for t, picture in enumerate(pictures):
-        cv2.imwrite(str(tmp_path / f"{t:02d}.png"), picture.astype(np.uint8))
+def test_deinterlacing_keeps_first_field(tmp_path, name, codec):
+    """Encode 50 fields per second as 25 interlaced frames."""
+    fields = pan(16, 3, 2)
+    for t, image in enumerate(fields):
+        cv2.imwrite(str(tmp_path / f"{t:02d}.png"), image.astype(np.uint8))
     recorded = "-vf", "interlace=lowpass=0,format=yuv422p", "-r", 25
     ffmpeg("-framerate", 50, "-i", tmp_path / "%02d.png", *recorded, *codec, tmp_path / name)
     video = open_video(tmp_path / name)
     assert len(video) == 8 and video.timeline.fps == 25
-    for ours, moment in zip(video, pictures[::2], strict=True):
-        apart = np.abs(ours.astype(float) - moment[..., None])[4:-4, 4:-4]
-        assert apart.mean() < 3, "a frame with both moments is 11 off"
+    for frame, first_field in zip(video, fields[::2], strict=True):
+        error = np.abs(frame.astype(float) - first_field[..., None])[4:-4, 4:-4]
+        assert error.mean() < 3, "the error without deinterlacing is 11"
 
 
-def written(folder, frames):
+def write_sequence(folder, frames):
     folder.mkdir()
     for t, frame in enumerate(frames):
         cv2.imwrite(str(folder / f"{t}.png"), frame.astype(np.uint8))
     return open_video(folder)
 
 
-def test_dark_and_dull_video_is_followed_with_more_contrast(tmp_path):
+def test_dark_and_low_contrast_videos_are_enhanced(tmp_path):
     frames = pan(3)
-    dark, dull = written(tmp_path / "dark", 0.1 * frames), written(tmp_path / "d", 100 + frames / 9)
-    for source in (dark, dull):
-        assert np.ptp(shown(source)) < 30, "what people see stays as it is"
-        assert np.ptp(shown(source.contrast_enhanced())) > 240
+    dark, low_contrast = (
+        write_sequence(tmp_path / "dark", 0.1 * frames),
+        write_sequence(tmp_path / "d", 100 + frames / 9),
+    )
+    for source in (dark, low_contrast):
+        assert np.ptp(decode_gray(source)) < 30, "displayed frames must not be enhanced"
+        assert np.ptp(decode_gray(source.contrast_enhanced())) > 240
         assert source.contrast_enhanced().fingerprint == source.fingerprint
-        assert_same_picture(source.contrast_enhanced(), frames, within=6)
+        assert_same_content(source.contrast_enhanced(), frames, tolerance=6)
     night = 255 * (frames / 255) ** 4
     night[:, :5, :5] = 255
-    lit = shown(written(tmp_path / "night", night).contrast_enhanced())
-    assert np.median(lit) > 1.8 * np.median(night) and lit.max() == 255
+    enhanced = decode_gray(write_sequence(tmp_path / "night", night).contrast_enhanced())
+    assert np.median(enhanced) > 1.8 * np.median(night) and enhanced.max() == 255
 
 
-def test_video_with_contrast_is_followed_as_it_is_also_between_bars(tmp_path):
+def test_normal_and_letterboxed_videos_are_not_enhanced(tmp_path):
     frames = pan(3)
     boxed = np.pad(frames, ((0, 0), (100, 100), (0, 0)))
-    for name, given in (("plain", frames), ("boxed", boxed), ("black", 0 * frames)):
-        source = written(tmp_path / name, given)
-        assert np.array_equal(shown(source.contrast_enhanced()), shown(source))
+    for name, images in (("plain", frames), ("boxed", boxed), ("black", 0 * frames)):
+        source = write_sequence(tmp_path / name, images)
+        assert np.array_equal(decode_gray(source.contrast_enhanced()), decode_gray(source))
