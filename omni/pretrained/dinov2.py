@@ -1,68 +1,138 @@
-"""Frames described patch by patch by DINOv2: parts of an object are alike wherever they are."""
+"""Extract DINOv2 patch descriptors, which match object parts across large changes of view.
+
+Source: Oquab et al., DINOv2: Learning Robust Visual Features without Supervision, 2023, as
+implemented in transformers.
+"""
 
 import logging
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import numpy as np
 import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
 
 from omni.geometry.coords import resize_frame
-from omni.pretrained.dinov2_network import PATCH, VisionTransformer
+from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
 from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["DinoV2"]
 
 logger = logging.getLogger(__name__)
 
-PATCHES = 16
-"""Along the short side of a frame, whatever its size; more find no more points again."""
+PATCH_SIDE_PX = 14
+CHANNELS_PER_HEAD = 64
 
+SHORT_SIDE_PATCHES = 16
+"""Patches along the short side of a frame. A finer grid does not improve re-detection."""
 
-MOST = 2048
-"""Patches of a frame; that of a very long one has fewer along its short side."""
+MAX_PATCHES = 2048
+"""Approximate limit on the patches per frame, which only very elongated frames reach."""
+
+USED_LAYER_FRACTION = 5 / 6
+"""Fraction of the layers to run. The last layers encode object class rather than object part."""
 
 
 class DinoV2:
-    """Describes the patches of frames (a `Describer`).
+    """Feature extractor based on DINOv2.
 
     Args:
-        weights: of DINOv2 without registers, of any size.
-        device: torch device.
+        weights: Small, base or large DINOv2 checkpoint without registers, in the format of
+            transformers. No `config.json` is needed.
+        device: Torch device. CUDA devices use half precision.
 
     Attributes:
-        name: identifies network and weights.
-        width: C, channels of a descriptor.
+        name: Identifier of the network and its weights.
+        channels: Length of a descriptor.
 
     Raises:
-        OmniError: the weights are missing, unreadable or of another network.
+        OmniError: The weights are missing, unreadable or belong to another network.
     """
 
     def __init__(self, weights: Weights, device: str):
         self.name, self._device = weights.name, torch.device(device)
-        remedy = "give another file as descriptors.weights, or leave it empty for the default"
+        remedy = "set descriptors.weights to another file, or leave it empty for the default"
         with wrap_load_errors(weights.path, "DINOv2", remedy):
-            network = VisionTransformer.of(read_weights(weights.path))
+            state = read_weights(weights.path)
+            self.channels = state["embeddings.cls_token"].shape[-1]
+            network = _build_network(state)
         self._network = network.to(self._device)
-        self.width = network.cls_token.shape[-1]
+        self._mean = torch.tensor(IMAGENET_MEAN, device=self._device).view(3, 1, 1)
+        self._std = torch.tensor(IMAGENET_STD, device=self._device).view(3, 1, 1)
         logger.info("descriptors: DINOv2 (%s) on %s", weights.path, self._device)
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
-        """(C, h, w) of the descriptors of frames of `size` (H, W)."""
-        scale = min(PATCHES / min(size), math.sqrt(MOST / math.prod(size)))
-        height, width = (max(1, round(scale * side)) for side in size)
-        return self.width, height, width
+        """Return the descriptor shape (channels, rows, columns) for frames of `size` (H, W)."""
+        scale = min(SHORT_SIDE_PATCHES / min(size), math.sqrt(MAX_PATCHES / math.prod(size)))
+        rows, columns = (max(1, round(scale * side)) for side in size)
+        return self.channels, rows, columns
 
     @torch.inference_mode()
     def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
-        """Descriptors `(C, h, w)` float16 of unit length, of a frame `(H, W, 3)` uint8 RGB.
+        """Compute unit-length float16 descriptors of shape (channels, rows, columns).
 
         Args:
-            image: the frame, or a part of one.
-            patches: (h, w); default as `shape` has them.
+            image: `(H, W, 3)` uint8 RGB frame or crop.
+            patches: Rows and columns of the patch grid. Defaults to the grid given by `shape`.
         """
-        height, width = (PATCH * count for count in patches or self.shape(image.shape[:2])[1:])
-        resized = resize_frame(image, (height, width))
+        rows, columns = patches or self.shape(image.shape[:2])[1:]
+        resized = resize_frame(image, (PATCH_SIDE_PX * rows, PATCH_SIDE_PX * columns))
         batch = torch.from_numpy(resized).to(self._device).permute(2, 0, 1)[None] / 255
         with torch.autocast(self._device.type, enabled=self._device.type == "cuda"):
-            described: np.ndarray = self._network(batch)[0].half().cpu().numpy()
-        return described
+            tokens = self._network((batch - self._mean) / self._std).last_hidden_state
+            descriptors = F.normalize(tokens[0, 1:], dim=-1)  # token 0 is the class token
+        return descriptors.T.reshape(-1, rows, columns).half().cpu().numpy()
+
+
+def _build_network(state: dict[str, Tensor]) -> nn.Module:
+    """Build a truncated `Dinov2Model`, inferring its configuration from the state dict.
+
+    Raises:
+        KeyError: A required parameter is missing or has the wrong shape.
+    """
+    from transformers import Dinov2Config, Dinov2Model  # takes seconds to import
+
+    _, num_tokens, channels = state["embeddings.position_embeddings"].shape
+    num_layers = len({name.split(".")[2] for name in state if name.startswith("encoder.layer.")})
+    config = Dinov2Config(
+        hidden_size=channels,
+        num_hidden_layers=round(USED_LAYER_FRACTION * num_layers),
+        num_attention_heads=channels // CHANNELS_PER_HEAD,
+        patch_size=PATCH_SIDE_PX,
+        image_size=PATCH_SIDE_PX * math.isqrt(num_tokens - 1),
+        use_mask_token=False,
+    )
+    # Unlike `load_state_dict`, this translates the published parameter names to the current ones.
+    with _silence_transformers():
+        model, report = Dinov2Model.from_pretrained(
+            None,
+            config=config,
+            state_dict=state,
+            dtype=torch.float32,
+            ignore_mismatched_sizes=True,
+            output_loading_info=True,
+        )
+    if invalid := [*report["missing_keys"], *(name for name, *_ in report["mismatched_keys"])]:
+        raise KeyError(min(invalid))  # transformers would silently use random values
+    network: nn.Module = model
+    network.layernorm = nn.Identity()  # it was trained for the output of the last layer
+    return network.eval().requires_grad_(False)
+
+
+@contextmanager
+def _silence_transformers() -> Iterator[None]:
+    """Hide the loading progress bar and the warning about the deliberately unused layers."""
+    from transformers.utils import logging as transformers_logging
+
+    verbosity = transformers_logging.get_verbosity()
+    had_progress_bar = transformers_logging.is_progress_bar_enabled()
+    transformers_logging.set_verbosity(logging.ERROR)
+    transformers_logging.disable_progress_bar()
+    try:
+        yield
+    finally:
+        transformers_logging.set_verbosity(verbosity)
+        if had_progress_bar:
+            transformers_logging.enable_progress_bar()

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 import torch
 from PIL import Image
+from random_weights import make_dinov2
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
@@ -21,7 +22,7 @@ from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.pipeline import prepare
 from omni.pretrained import weights as published
-from omni.pretrained.dinov2_network import VisionTransformer
+from omni.pretrained.dinov2 import DinoV2
 from omni.pretrained.weights import find_weights
 from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
 from omni.storage.store import Store
@@ -327,7 +328,7 @@ def dinov2(tmp_path):
     """Weights of a small network, as published ones but for their size."""
     torch.manual_seed(0)
     path = tmp_path / "dinov2.pth"
-    torch.save(VisionTransformer(64, 1 + 5 * 5, 6).state_dict(), path)
+    torch.save(make_dinov2().state_dict(), path)
     return path
 
 
@@ -380,7 +381,7 @@ def test_frames_of_any_shape_are_described_by_few_patches(dinov2, tmp_path, size
 def test_describing_continues_where_it_was_interrupted(clip, dinov2, tmp_path, monkeypatch):
     config = replace(settings(), descriptors=DescriptorConfig(weights=str(dinov2)))
     prepare(clip, tmp_path / "whole", config, progress=False)
-    original, calls = VisionTransformer.forward, []
+    original, calls = DinoV2.extract, []
 
     def interrupted(network, images):
         calls.append(1)
@@ -388,7 +389,7 @@ def test_describing_continues_where_it_was_interrupted(clip, dinov2, tmp_path, m
             raise KeyboardInterrupt
         return original(network, images)
 
-    monkeypatch.setattr(VisionTransformer, "forward", interrupted)
+    monkeypatch.setattr(DinoV2, "extract", interrupted)
     with pytest.raises(KeyboardInterrupt):
         prepare(clip, tmp_path / "run", config, progress=False)
     calls[:] = [1] * 10

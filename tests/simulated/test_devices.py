@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 import torch
 from footage import pan
+from random_weights import make_dinov2
 from safetensors.torch import save_file
 from simulated.devices import MEMORY, WAITS, simulated
 from torch.func import functional_call
@@ -28,7 +29,6 @@ from omni.pipeline.stages import make_trainer, preprocess_video
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.gmflow import GmFlow
 from omni.preprocess.flow.registry import resolve_provider
-from omni.pretrained.dinov2_network import VisionTransformer
 from omni.pretrained.gmflow import GMFlow
 from omni.pretrained.weights import Weights
 from omni.runtime.device import choose_device
@@ -70,7 +70,7 @@ def weights(tmp_path_factory):
     """Files of random weights, by network."""
     folder = tmp_path_factory.mktemp("weights")
     torch.manual_seed(0)
-    networks = {"dinov2": VisionTransformer(64, 17, 2), "gmflow": GMFlow()}
+    networks = {"dinov2": make_dinov2(), "gmflow": GMFlow()}
     for name, network in networks.items():
         save_file(network.state_dict(), folder / f"{name}.safetensors")
     return {name: Weights(folder / f"{name}.safetensors", name, "given") for name in networks}

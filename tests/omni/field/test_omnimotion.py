@@ -10,6 +10,7 @@ import pytest
 import torch
 from fits import at_step, differences, trainer
 from PIL import Image
+from random_weights import make_dinov2
 from safetensors.torch import save_file
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from torchvision.models.optical_flow import raft_small
@@ -21,7 +22,6 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.model.field import Field
 from omni.field.update import term_weights
 from omni.pipeline.run import Run
-from omni.pretrained.dinov2_network import VisionTransformer
 from omni.tracking.field_tracker import FieldTracker
 
 LOSSES = (
@@ -149,7 +149,7 @@ def test_transmittance_detects_an_occluder(small_store):
 def test_the_preset_runs_end_to_end_with_random_weights(scene, tmp_path, caplog):
     torch.manual_seed(0)
     save_file(raft_small().state_dict(), tmp_path / "raft.safetensors")
-    save_file(VisionTransformer(64, 17, 2).state_dict(), tmp_path / "dino.safetensors")
+    save_file(make_dinov2().state_dict(), tmp_path / "dino.safetensors")
     (tmp_path / "clip").mkdir()
     for t in range(5):
         Image.fromarray(scene.frame(t)).resize((64, 48)).save(tmp_path / "clip" / f"{t}.png")
