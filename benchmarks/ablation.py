@@ -1,16 +1,13 @@
-"""Ablation of the fit and of the read-out: the same clips and flows without each part.
+"""Measure the contribution of each part of the fit by disabling it.
 
-    python benchmarks/ablation.py --data ../shared/data/synthetic/dev --config cpu -o ablation.json
+    python benchmarks/ablation.py --data DATASET --config cpu -o ablation.json
 
-Every variant of the fit is scored fused with chains, by the field alone (`field ...`), and by the
-pictures that it renders (`psnr`, dB, every eighth frame). `hidden` is the median distance in pixels
-at 256 x 256 between a point and where it truly is, while another surface occludes it, `field
-median` that of the field from points that are seen.
+Each variant is scored with the complete tracker, with the field alone (columns `field ...`), and by
+the PSNR of its renderings. `occluded error` and `visible error` are median position errors in
+pixels at 256 x 256.
 
-`free-form` replaces the inverse of the bijections by networks of their own, so that nothing
-guarantees that mapping there and back is the identity. It exists here alone. `fitted frames` and
-`omitted frames` both score (delta_avg alone) a fit to every second frame: at the frames that were
-fitted, and half way between them.
+`free-form` replaces the analytic inverse of the bijections with a separate network. `fitted frames`
+and `omitted frames` fit every second frame, and score those frames or the ones between them.
 """
 
 import argparse
@@ -19,13 +16,13 @@ import dataclasses
 from collections.abc import Iterator
 
 import numpy as np
-from runner import Row, compare, fitted, prepared
+from runner import Row, fit_clip, preprocess_clip, run_benchmark
 from torch import Tensor
 
 import omni.field.model.field
 from omni.config import Config, load_config
 from omni.evaluation.datasets import Clip
-from omni.evaluation.metrics import THRESHOLDS_PX, delta, evaluate, sample_queries
+from omni.evaluation.metrics import THRESHOLDS_PX, evaluate, position_accuracy, sample_queries
 from omni.field.model.bijection import RealNVP
 from omni.geometry.coords import inside, rescale
 from omni.io.tracks.api import Tracks
@@ -33,7 +30,7 @@ from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.run import Run
 from omni.tracking.predictor import TrackPredictor
 
-SETTINGS = {
+VARIANT_SETTINGS = {
     "full": [],
     "no photometric": ["loss.photometric.weight=0", "loss.constancy.weight=0"],
     "no constancy": ["loss.constancy.weight=0"],
@@ -42,119 +39,142 @@ SETTINGS = {
     "no chains": ["sampling.tracks=0"],
     "free-form": [],
 }
-CHAINS = "chains alone"
-HALF_RATE = ("fitted frames", "omitted frames")
-VARIANTS = (*SETTINGS, CHAINS, *HALF_RATE)
-SHOWN = ("AJ", "delta_avg", "OA", "TC", "hidden")
-FIELD = ("field AJ", "field delta_avg", "field OA", "field hidden", "field median", "psnr")
-SMALL = (256, 256)
+NO_FIT_VARIANT = "chains alone"
+HALF_RATE_VARIANTS = ("fitted frames", "omitted frames")
+VARIANTS = (*VARIANT_SETTINGS, NO_FIT_VARIANT, *HALF_RATE_VARIANTS)
+TRACKER_COLUMNS = ("AJ", "delta_avg", "OA", "TC", "occluded error")
+FIELD_COLUMNS = (
+    "field AJ",
+    "field delta_avg",
+    "field OA",
+    "field occluded error",
+    "field visible error",
+    "psnr",
+)
+EVALUATION_SIZE = (256, 256)
 
 
 class FreeForm(RealNVP):
-    """A mapping whose inverse is another one of the same size, fitted along with it."""
+    """A mapping whose inverse is a separately trained network of the same size."""
 
     def __init__(self, code, *args, **kwargs):
         super().__init__(code, *args, **kwargs)
-        self.back = RealNVP(code, *args, **kwargs)
+        self.inverse_network = RealNVP(code, *args, **kwargs)
 
     def embed(self, times: Tensor) -> list[Tensor]:
-        """Of both networks, one after the other."""
-        return super().embed(times) + self.back.embed(times)
+        """Concatenate the time embeddings of both networks."""
+        return super().embed(times) + self.inverse_network.embed(times)
 
     def forward(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Local to canonical."""
+        """Map local points to canonical space."""
         return super().forward(points, embedding[: len(self.couplings)])
 
     def inverse(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Canonical to local, by the other network, forwards."""
-        return self.back(points, embedding[len(self.couplings) :])
+        """Map canonical points to local space with the second network."""
+        return self.inverse_network(points, embedding[len(self.couplings) :])
 
 
-def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
-    """Scores of every variant."""
+def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
+    """Yield one row of metrics per variant."""
     for variant in options.variants:
-        if variant in HALF_RATE:
-            found = half_rate(clip, variant, options, config)
-        elif variant == CHAINS:
-            store = open_preprocessed(prepared(clip, options.runs, config)).store
+        if variant in HALF_RATE_VARIANTS:
+            metrics = score_half_rate(clip, variant, options, config)
+        elif variant == NO_FIT_VARIANT:
+            store = open_preprocessed(preprocess_clip(clip, options.runs, config)).store
             predictor = TrackPredictor(store, None, config.output.chunk, settings=config.tracking)
-            found = scores(predictor.tracks(points_of(clip)), clip)
+            metrics = score_tracks(predictor.tracks(get_queries(clip)), clip)
         else:
-            run = fit(clip, variant, options, load_config(config, SETTINGS[variant]))
+            run = fit_variant(
+                clip, variant, options, load_config(config, VARIANT_SETTINGS[variant])
+            )
             predictor = run.predictor
-            found = scores(predictor.tracks(points_of(clip)), clip) | {"psnr": psnr(predictor)}
-            alone = scores(run.tracks(points_of(clip), source="field"), clip)
-            found |= {f"field {name}": value for name, value in alone.items()}
-        yield {"method": variant, **found}
+            metrics = score_tracks(predictor.tracks(get_queries(clip)), clip) | {
+                "psnr": compute_psnr(predictor)
+            }
+            field_metrics = score_tracks(run.tracks(get_queries(clip), source="field"), clip)
+            metrics |= {f"field {name}": value for name, value in field_metrics.items()}
+        yield {"method": variant, **metrics}
 
 
-def points_of(clip: Clip) -> np.ndarray:
-    """The queries `(N, 3)` of a clip, t y x."""
+def get_queries(clip: Clip) -> np.ndarray:
+    """Return the ground-truth queries (N, 3) of a clip as (t, y, x)."""
     return sample_queries(clip.truth, "given").query_points.astype(np.float32)
 
 
-def scores(tracks: Tracks, clip: Clip) -> Row:
-    """Metrics of TAP-Vid, TC, and median distances: `median` where a point is seen, `hidden` where
-    it is not; None where that never is.
-    """
+def score_tracks(tracks: Tracks, clip: Clip) -> Row:
+    """Compute the tracking metrics, and the median errors of visible and of occluded points."""
     truth = sample_queries(clip.truth, "given")
-    places = (rescale(one.tracks, one.size, SMALL) for one in (tracks, truth))
-    distance = np.linalg.norm(np.subtract(*places), axis=-1)
+    positions = (rescale(source.tracks, source.size, EVALUATION_SIZE) for source in (tracks, truth))
+    distance = np.linalg.norm(np.subtract(*positions), axis=-1)
     known = truth.annotated & inside(np.nan_to_num(truth.tracks, nan=-1), truth.size)
-    groups = {"hidden": known & ~truth.visible, "median": known & truth.visible}
-    medians = {n: float(np.median(distance[g])) if g.any() else None for n, g in groups.items()}
+    groups = {"occluded error": known & ~truth.visible, "visible error": known & truth.visible}
+    medians = {
+        name: float(np.median(distance[mask])) if mask.any() else None
+        for name, mask in groups.items()
+    }
     return {**evaluate(tracks, clip.truth, "given"), **medians}
 
 
-def psnr(predictor: TrackPredictor) -> float:
-    """Peak signal-to-noise ratio (dB) of every eighth frame as the field renders it."""
+def compute_psnr(predictor: TrackPredictor) -> float:
+    """Compute the PSNR, in dB, of the field's rendering of every eighth frame."""
     assert predictor.field_predictor is not None
-    square = []
+    squared_errors = []
     for t in range(0, predictor.num_frames, 8):
         color, _ = predictor.field_predictor.render(t)
-        square.append(np.square(color - predictor.frames[t] / np.float32(255)).mean())
-    return float(-10 * np.log10(np.mean(square)))
+        squared_errors.append(np.square(color - predictor.frames[t] / np.float32(255)).mean())
+    return float(-10 * np.log10(np.mean(squared_errors)))
 
 
-def fit(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Run:
+def fit_variant(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Run:
     """Fit a variant, or open its cached run."""
     free = variant == "free-form"
-    with free_form() if free else contextlib.nullcontext():
-        return fitted(clip, options.runs, config, variant if free else "")
+    with use_free_form() if free else contextlib.nullcontext():
+        return fit_clip(clip, options.runs, config, variant if free else "")
 
 
 @contextlib.contextmanager
-def free_form() -> Iterator[None]:
-    """Fields made inside have a `FreeForm` in place of their bijections."""
-    before, omni.field.model.field.RealNVP = omni.field.model.field.RealNVP, FreeForm
+def use_free_form() -> Iterator[None]:
+    """Make new fields use `FreeForm` instead of `RealNVP` within this context."""
+    original, omni.field.model.field.RealNVP = omni.field.model.field.RealNVP, FreeForm
     try:
         yield
     finally:
-        omni.field.model.field.RealNVP = before
+        omni.field.model.field.RealNVP = original
 
 
-def half_rate(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Row:
-    """delta_avg of a fit to every second frame, at those frames or between them."""
+def score_half_rate(clip: Clip, variant: str, options: argparse.Namespace, config: Config) -> Row:
+    """Fit every second frame, and compute delta_avg at or between the fitted frames."""
     data = dataclasses.replace(config.data, stride=2)
-    predictor = fit(clip, variant, options, dataclasses.replace(config, data=data)).predictor
+    predictor = fit_variant(
+        clip, variant, options, dataclasses.replace(config, data=data)
+    ).predictor
     truth = clip.truth
-    points = points_of(clip)
+    points = get_queries(clip)
     rows = points[:, 0] % 2 == 0
     frames = np.arange(variant == "omitted frames", 2 * predictor.num_frames - 1, 2)
     halved = points[rows] / np.array([2, 1, 1], np.float32)
-    found = predictor.tracks(halved, frames / 2).tracks
-    found = rescale(found, predictor.video_size, SMALL)
-    true = rescale(truth.tracks[rows][:, frames], truth.size, SMALL)
+    predicted = predictor.tracks(halved, frames / 2).tracks
+    predicted = rescale(predicted, predictor.video_size, EVALUATION_SIZE)
+    true = rescale(truth.tracks[rows][:, frames], truth.size, EVALUATION_SIZE)
     visible = truth.visible[rows][:, frames]
     scored = truth.annotated[rows][:, frames] & (frames != points[rows, :1])
-    shares = [delta(found, true, visible, scored, distance) for distance in THRESHOLDS_PX]
-    return {"delta_avg": float(np.mean(shares))}
+    accuracies = [
+        position_accuracy(predicted, true, visible, scored, distance) for distance in THRESHOLDS_PX
+    ]
+    return {"delta_avg": float(np.mean(accuracies))}
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """What is fitted."""
+    """Add the option that selects variants."""
     parser.add_argument("--variants", nargs="+", choices=VARIANTS, default=VARIANTS)
 
 
 if __name__ == "__main__":
-    compare(__doc__, score, ("method",), (*SHOWN, *FIELD), config="cpu", add_options=add_options)
+    run_benchmark(
+        __doc__,
+        score_clip,
+        ("method",),
+        (*TRACKER_COLUMNS, *FIELD_COLUMNS),
+        config="cpu",
+        add_options=add_options,
+    )

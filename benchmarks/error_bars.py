@@ -1,12 +1,10 @@
-"""How often the standard errors of `omni measure` hold what they say, against exact truth.
+"""Measure the calibration of the standard errors of `omni measure` on synthetic scenes.
 
     python benchmarks/error_bars.py --config cpu -o error_bars.json
 
-Points of generated scenes, measured without a filter: shares of their positions, speeds, distances
-and angles that lie within one and two standard errors of the truth. *After 1* and *after 6* tell
-how the errors of positions that are so many frames apart in a track are correlated, on which the
-errors of speeds depend. As in `omni evaluate`, positions count along x and along y, and not in the
-frame of their query, where they have no error.
+Reports the fractions of unfiltered positions, speeds, distances and angles that are within one and
+two standard errors of the ground truth. `lag 1` and `lag 6` are autocorrelations of the position
+errors, which determine the error of a speed. Positions are scored per axis, except at the query.
 """
 
 import argparse
@@ -14,15 +12,15 @@ from collections.abc import Iterator
 
 import numpy as np
 from painting import SCENES
-from runner import Row, compare, fitted
+from runner import Row, fit_clip, run_benchmark
 
 from omni.config import Config
 from omni.evaluation.datasets import Clip
 from omni.measurement.kinematics import NamedTracks, measure_kinematics
 from omni.measurement.plane import Plane
 
-SEVERAL = 3.0
-"""Standard errors as which every larger error counts in a correlation."""
+MAX_Z_SCORE = 3.0
+"""Limit at which standardized errors are clipped when computing correlations."""
 
 QUANTITIES = {
     "position": ("x", "y"),
@@ -30,48 +28,54 @@ QUANTITIES = {
     "distance": ("distance",),
     "angle": ("angle",),
 }
-"""And how their columns are named."""
+"""Column names of each quantity in the output of `omni measure`."""
 
 
-def score(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
-    """A row for each quantity."""
-    run, truth = fitted(clip, options.runs, config), clip.truth
-    given = run.tracks(truth.query_points)
-    seen = (truth.known & given.visible).any(1)
-    given, visible = given.subset(seen), (truth.known & given.visible)[seen]
-    names, times = [f"p{k}" for k in range(seen.sum())], given.timeline.times
+def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
+    """Yield one row of coverage fractions per quantity."""
+    run, truth = fit_clip(clip, options.runs, config), clip.truth
+    tracks = run.tracks(truth.query_points)
+    usable = (truth.known & tracks.visible).any(1)
+    tracks, visible = tracks.subset(usable), (truth.known & tracks.visible)[usable]
+    names, times = [f"p{k}" for k in range(usable.sum())], tracks.timeline.times
     groups = [names[k : k + 3] for k in range(0, len(names) - 2, 3)]
 
-    def measured(xy: np.ndarray) -> dict[str, np.ndarray]:
-        shape = given.aspect, given.correlation
-        points = NamedTracks(names, np.nan_to_num(xy), visible, given.sigma, times, "frame", *shape)
+    def measure(xy: np.ndarray) -> dict[str, np.ndarray]:
+        shape = tracks.aspect, tracks.correlation
+        points = NamedTracks(
+            names, np.nan_to_num(xy), visible, tracks.sigma, times, "frame", *shape
+        )
         pairs = [group[:2] for group in groups]
         return measure_kinematics(
             points, Plane.from_image_size(run.store.video_size), 0, pairs, groups
         )[0]
 
-    found, true = measured(given.tracks), measured(truth.tracks[seen])
+    estimated, true = measure(tracks.tracks), measure(truth.tracks[usable])
     for quantity, kinds in QUANTITIES.items():
-        spread = {se.replace("_se_", "_"): se for k in kinds for se in found if f"_{k}_se_" in se}
-        off = np.array([(found[name] - true[name]) / found[se] for name, se in spread.items()])
+        error_columns = {
+            se.replace("_se_", "_"): se for k in kinds for se in estimated if f"_{k}_se_" in se
+        }
+        z_scores = np.array(
+            [(estimated[name] - true[name]) / estimated[se] for name, se in error_columns.items()]
+        )
         if quantity == "position":
-            off[np.tile(times == given.query_points[:, :1], (2, 1))] = np.nan
-        row: Row = {"of": quantity}
+            z_scores[np.tile(times == tracks.query_points[:, :1], (2, 1))] = np.nan
+        row: Row = {"quantity": quantity}
         for count in (1, 2):
-            row[f"within {count}"] = float((np.abs(off[np.isfinite(off)]) < count).mean())
+            row[f"within {count}"] = float((np.abs(z_scores[np.isfinite(z_scores)]) < count).mean())
         if quantity == "position":
-            row |= {f"after {lag}": correlation(off, lag) for lag in (1, 6)}
+            row |= {f"lag {lag}": autocorrelation(z_scores, lag) for lag in (1, 6)}
         yield row
 
 
-def correlation(errors: np.ndarray, lag: int) -> float:
-    """Of errors (N, T), in standard errors, with those so many frames later."""
-    errors = errors.clip(-SEVERAL, SEVERAL)
+def autocorrelation(errors: np.ndarray, lag: int) -> float:
+    """Compute the autocorrelation of standardized errors (N, T) at a lag in frames."""
+    errors = errors.clip(-MAX_Z_SCORE, MAX_Z_SCORE)
     first, second = errors[:, :-lag], errors[:, lag:]
     both = np.isfinite(first + second)
     return float((first * second)[both].mean() / (second[both] ** 2).mean())
 
 
 if __name__ == "__main__":
-    shown = ("within 1", "within 2", "after 1", "after 6")
-    compare(__doc__, score, ("of",), shown, config="cpu", scenes=SCENES)
+    columns = ("within 1", "within 2", "lag 1", "lag 6")
+    run_benchmark(__doc__, score_clip, ("quantity",), columns, config="cpu", scenes=SCENES)

@@ -1,11 +1,10 @@
-"""Peak memory of exporting every pixel of a long clip with `omni export --dense`.
+"""Measure the peak memory of `omni export --dense` on a long clip. Requires Linux.
 
-    python benchmarks/memory.py --frames 200 --size 480 854 --grid 1 --config default --out F.json
+    python benchmarks/memory.py --frames 200 --size 480 854 -o memory.json
 
-The run is synthetic: flows are zero and the field is untrained, which costs the same memory as any
-other; `--set model.hidden=8` and the like make it faster. `--minutes` ends the export early, with
-the peak until then. Reported are the peak resident size of the command (with the memory-mapped part
-of the store, which the system can drop at any time), its anonymous memory alone, and the time.
+The run has zero flows and an untrained field, which need as much memory as real ones. `peak_gb` is
+the peak resident size, including memory-mapped files that the system can evict at any time.
+`anonymous_gb` excludes them.
 """
 
 import argparse
@@ -21,6 +20,7 @@ from pathlib import Path
 
 import numpy as np
 import torch
+from record import write_record
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
@@ -35,20 +35,20 @@ from omni.storage.store import Store, serialize_timeline
 
 
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:
-    """A preprocessed and fitted run in which nothing moves."""
+    """Create a preprocessed and fitted run of a static video."""
     small = processing_size(size, settings.data.resolution)
     pairs = schedule_pairs(frames, settings.flow.pairs, settings.flow.max_gap)
-    store, count = Store(folder), PairMaps.layout(pairs, small)[-1]
+    store, num_pixels = Store(folder), PairMaps.layout(pairs, small)[-1]
     sigma = {str(abs(j - i)): [0.25, 0.6] for i, j in pairs.tolist()}
-    checks = {"threshold": 1.5, "sigma": sigma, "gaps": []}
+    consistency_meta = {"threshold": 1.5, "sigma": sigma, "gaps": []}
     layout = {
         "frames": ((frames, *small, 3), np.uint8, {"cuts": [], "shots": [0]}),
         "flow": (
-            (count, 2),
+            (num_pixels, 2),
             np.int16,
             {"pairs": pairs.tolist(), "provider": "none", "size": small},
         ),
-        "evidence": ((count,), np.uint8, checks),
+        "evidence": ((num_pixels,), np.uint8, consistency_meta),
     }
     for name, (shape, dtype, meta) in layout.items():
         with store.stage(name, "k", {name: (shape, dtype)}, 1) as stage:
@@ -66,8 +66,8 @@ def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config)
     write_atomic(folder / "report.json", b"{}")
 
 
-def owned(pid: int) -> int:
-    """Anonymous resident memory of a process in bytes: not mapped from a file, not swapped."""
+def read_anonymous_memory(pid: int) -> int:
+    """Return the resident memory of a process that is not backed by a file, in bytes."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text(encoding="utf-8").splitlines()
     except OSError:
@@ -76,15 +76,15 @@ def owned(pid: int) -> int:
 
 
 def main() -> None:
-    """Make the run, export it, print and write its memory and time."""
+    """Create a run, export it in a subprocess, and report the memory and time."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--frames", type=int, default=200)
     parser.add_argument("--size", type=int, nargs=2, default=(480, 854), metavar=("H", "W"))
     parser.add_argument("--grid", type=int, default=1)
     parser.add_argument("--config", default="default")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
-    parser.add_argument("--minutes", type=float)
-    parser.add_argument("--out", type=Path)
+    parser.add_argument("--minutes", type=float, help="stop the export after this time")
+    parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options = parser.parse_args()
     torch.set_num_threads(1)
     settings = load_config(options.config, ["device=cpu", "threads=1", *options.set])
@@ -93,14 +93,14 @@ def main() -> None:
         make_run(run, options.frames, tuple(options.size), settings)
         command = [sys.executable, "-m", "omni.cli", "export", str(run), "-o", str(out)]
         environment = {**os.environ, "OMP_NUM_THREADS": "1"}
-        start, most, stop = time.monotonic(), [0], threading.Event()
+        start, peak_anonymous, stop = time.monotonic(), [0], threading.Event()
         process = subprocess.Popen(
             [*command, "--dense", "--grid", str(options.grid)], env=environment
         )
 
         def watch() -> None:
             while not stop.wait(0.2):
-                most[0] = max(most[0], owned(process.pid))
+                peak_anonymous[0] = max(peak_anonymous[0], read_anonymous_memory(process.pid))
 
         watcher = threading.Thread(target=watch)
         watcher.start()
@@ -119,15 +119,15 @@ def main() -> None:
             "config": options.config,
             "set": options.set,
             "peak_gb": round(peak / 1e9, 2),
-            "owned_gb": round(most[0] / 1e9, 2),
+            "anonymous_gb": round(peak_anonymous[0] / 1e9, 2),
             "file_gb": round(out.stat().st_size / 1e9, 2) if out.exists() else None,
             "store_gb": round(sum(f.stat().st_size for f in run.glob("store/*")) / 1e9, 2),
             "seconds": round(time.monotonic() - start),
-            "code": code,
+            "exit_code": code,
         }
     print(json.dumps(record))
     if options.out:
-        options.out.write_text(json.dumps(record, indent=1), encoding="utf-8")
+        write_record(options.out, results=[record])
 
 
 if __name__ == "__main__":

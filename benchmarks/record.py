@@ -1,35 +1,34 @@
-"""What every record of measurements holds beside them: the code and the machine."""
+"""Write benchmark results as JSON files and Markdown tables."""
 
 import json
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-__all__ = ["markdown", "write_record"]
+from omni.runtime.files import write_atomic
+from omni.runtime.provenance import code_revision, describe_machine
+
+__all__ = ["format_markdown", "write_record"]
 
 
-def write_record(path: Path, **content: object) -> None:
-    """Write measurements as JSON, atomically, with commit, command line and machine before them.
+def write_record(path: Path, results: Sequence[object], **metadata: object) -> None:
+    """Write results as JSON, one per line, with the commit, the command line and the machine.
 
     Args:
-        path: file to write; its folder is made where missing.
-        content: what was measured, by name; no infinite numbers.
+        path: File to write atomically. Its folder is created if necessary.
+        results: Rows of measurements. All numbers must be finite.
+        **metadata: Additional entries, such as the settings.
     """
-    from omni.runtime.files import write_atomic
-    from omni.runtime.provenance import code_revision, describe_machine
-
-    record = {
-        "commit": code_revision(),
-        "command": sys.argv[1:],
-        "machine": describe_machine(),
-        **content,
-    }
+    header = {"commit": code_revision(), "command": sys.argv[1:], "machine": describe_machine()}
+    entries = [f' "{key}": {json.dumps(value)}' for key, value in (header | metadata).items()]
+    rows = ",\n".join(f"  {json.dumps(row, allow_nan=False)}" for row in results)
+    text = ",\n".join([*entries, f' "results": [\n{rows}\n ]'])
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_atomic(path, json.dumps(record, indent=1, allow_nan=False).encode())
+    write_atomic(path, f"{{\n{text}\n}}\n".encode())
 
 
-def markdown(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """A Markdown table; None shows as `-`."""
+def format_markdown(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Format a Markdown table, showing None as `-`."""
     lines = [columns, ["---"] * len(columns)]
     lines += [["-" if cell is None else str(cell) for cell in row] for row in rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)

@@ -1,8 +1,7 @@
-"""What all benchmarks of answers beside the truth share: clips, kept run folders, table, record.
+"""Shared command line, run cache and reporting of the benchmarks that score clips.
 
-A benchmark scores a clip in some ways and yields a row for each, a dict with the names of the way
-and numbers, None where one is not defined. Run folders are kept and reused. Numbers are shares,
-shown in percent, but for those in FORMATS.
+A benchmark yields rows for each clip. A row is a dict of labels, such as the method, and metrics,
+which are None if undefined.
 """
 
 import argparse
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from record import markdown, write_record
+from record import format_markdown, write_record
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
@@ -30,25 +29,21 @@ from omni.runtime.files import make_folder
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
 
-__all__ = ["GeneratedClip", "Row", "compare", "fitted", "fork", "prepared", "table"]
+__all__ = ["GeneratedClip", "Row", "fit_clip", "preprocess_clip", "run_benchmark"]
 
 Row = dict[str, Any]
 
-FORMATS = {
+COLUMN_FORMATS = {
     "TC": (1, 2),
-    "seconds": (1, 1),
-    "median": (1, 3),
-    "tracks": (1, 3),
-    "hidden": (1, 2),
-    "cpu_ms": (1, 2),
+    "occluded error": (1, 2),
+    "field occluded error": (1, 2),
+    "field visible error": (1, 3),
+    "psnr": (1, 1),
+    "temporal psnr": (1, 1),
 }
-FORMATS |= {"field hidden": (1, 2), "field median": (1, 3)}
-FORMATS |= dict.fromkeys(("entries", "places"), (1, 0))
-FORMATS |= dict.fromkeys(("psnr", "steady", "speckles"), (1, 1))
-"""Factor and decimals of the columns that are no shares."""
-
-FRAMES, SIZE = 32, (192, 256)
-"""Of generated scenes."""
+"""Scale factor and number of decimals by column. Other columns are shown in percent."""
+SCENE_FRAMES = 32
+SCENE_SIZE = (192, 256)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,36 +53,38 @@ class GeneratedClip(Clip):
     scene: SyntheticClip
 
 
-def compare(
-    text: str,
-    score: Callable[[Clip, Config, argparse.Namespace], Iterable[Row]],
-    by: Sequence[str],
+def run_benchmark(
+    description: str,
+    score_clip: Callable[[Clip, Config, argparse.Namespace], Iterable[Row]],
+    group_by: Sequence[str],
     columns: Sequence[str],
     arguments: Sequence[str] | None = None,
     config: str = "",
     add_options: Callable[[argparse.ArgumentParser], object] = lambda parser: None,
     scenes: Sequence[str] = (),
 ) -> None:
-    """Score every clip, print the table of means and write the record.
+    """Parse the command line, score every clip, print a table and write the results.
 
     Args:
-        text: docstring of the benchmark, described by its first line.
-        score: gives the rows of a clip.
-        by: names of the ways in the rows.
-        columns: of the table; the record holds whatever is in the rows.
-        arguments: of the command line.
-        config: preset unless the user names another.
-        add_options: adds those of the benchmark.
-        scenes: generated unless the user names others; without any, clips have to be given.
+        description: Docstring of the benchmark, whose first line is shown in the help.
+        score_clip: Function that yields the rows of a clip.
+        group_by: Labels by which rows are grouped and averaged.
+        columns: Metrics to print. The result file contains all of them.
+        arguments: Command-line arguments, by default `sys.argv`.
+        config: Default preset.
+        add_options: Function that adds the benchmark's own options to the parser.
+        scenes: Default synthetic scenes. If empty, `--data` is required.
     """
-    parser = argparse.ArgumentParser(description=text.splitlines()[0])
+    parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument(
         "--data", type=Path, nargs="+", default=[], required=not scenes, help="clips"
     )
     if scenes:
-        parser.add_argument("--scenes", nargs="*", choices=SCENES, default=scenes, help="generated")
-        parser.add_argument("--seed", type=int, default=9001, help="of the scenes")
-    parser.add_argument("--runs", type=Path, default=Path("runs/quality"), help="kept run folders")
+        parser.add_argument(
+            "--scenes", nargs="*", choices=SCENES, default=scenes, help="scenes to render"
+        )
+        parser.add_argument("--seed", type=int, default=9001, help="random seed of the scenes")
+    parser.add_argument("--runs", type=Path, default=Path("runs/quality"), help="cache folder")
     parser.add_argument("--config", default=config, help="preset or YAML file")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
@@ -95,78 +92,77 @@ def compare(
     options = parser.parse_args(arguments)
     try:
         settings, rows = load_config(options.config, options.set), []
-        clips = [generated(scene, options) for scene in getattr(options, "scenes", ())]
+        clips = [_generate_clip(scene, options) for scene in getattr(options, "scenes", ())]
         clips += load_clips(options.data, options.runs)
         for clip in clips:
-            for row in score(clip, settings, options):
+            for row in score_clip(clip, settings, options):
                 rows.append({"clip": clip.name, **row})
                 print(rows[-1], file=sys.stderr, flush=True)
     except OmniError as error:
         sys.exit(f"{Path(sys.argv[0]).stem}: {error}")
-    print(table(rows, by, columns))
+    print(_format_table(rows, group_by, columns))
     if options.out:
         write_record(options.out, config=to_dict(settings), results=rows)
 
 
-def table(rows: Sequence[Row], by: Sequence[str], columns: Sequence[str]) -> str:
+def _format_table(rows: Sequence[Row], group_by: Sequence[str], columns: Sequence[str]) -> str:
     """Format a Markdown table with a line per clip and variant, followed by the means."""
     lines = []
     for clip in [*dict.fromkeys(row["clip"] for row in rows), "mean"]:
-        mine = [row for row in rows if clip in (row["clip"], "mean")]
-        for way in dict.fromkeys(tuple(row[name] for name in by) for row in mine):
-            chosen = [row for row in mine if tuple(row[name] for name in by) == way]
-            lines.append([clip, *way, *(_cell(name, chosen) for name in columns)])
-    return markdown(["clip", *by, *columns], lines)
+        clip_rows = [row for row in rows if clip in (row["clip"], "mean")]
+        for labels in dict.fromkeys(tuple(row[name] for name in group_by) for row in clip_rows):
+            group = [row for row in clip_rows if tuple(row[name] for name in group_by) == labels]
+            lines.append([clip, *labels, *(_format_cell(name, group) for name in columns)])
+    return format_markdown(["clip", *group_by, *columns], lines)
 
 
-def _cell(column: str, rows: Sequence[Row]) -> str | None:
+def _format_cell(column: str, rows: Sequence[Row]) -> str | None:
     """Format the mean of a column over the rows that define it; return None if none does."""
     values = [row[column] for row in rows if row.get(column) is not None]
-    scale, digits = FORMATS.get(column, (100, 1))
+    scale, digits = COLUMN_FORMATS.get(column, (100, 1))
     return f"{scale * np.mean(values):.{digits}f}" if values else None
 
 
-def generated(scene: str, options: argparse.Namespace) -> Clip:
-    """The clip of a scene of `omni.evaluation.synthetic`, made once."""
-    made = make_clip(scene, FRAMES, SIZE, options.seed)
+def _generate_clip(scene: str, options: argparse.Namespace) -> Clip:
+    """Render a synthetic scene, and cache its frames and ground truth."""
+    rendered = make_clip(scene, SCENE_FRAMES, SCENE_SIZE, options.seed)
     path = options.runs / f"{scene}-{options.seed}.npz"
     make_folder(options.runs)
     if not path.is_file():
-        made.save_clip(path)
+        rendered.save_clip(path)
     (clip,) = load_clips([path], options.runs)
-    return GeneratedClip(**asdict(clip) | {"name": scene}, scene=made)
+    return GeneratedClip(**asdict(clip) | {"name": scene}, scene=rendered)
 
 
-def prepared(clip: Clip, cache: Path, config: Config) -> Path:
-    """Preprocess a clip once for these settings; returns the run folder.
+def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
+    """Preprocess a clip unless it is cached for these settings, and return the run folder.
 
-    A finished one is not entered again: reports add up, and the time of a cache check is not the
-    time of preprocessing. So every group of settings has a folder of its own, too.
+    Finished runs are not reopened, because that would add to their recorded preprocessing time.
     """
     settings = to_dict(config)
-    used = [settings[name] for name in ("data", "flow", "descriptors", "device")]
-    folder = cache / f"{clip.name}-{digest(str(clip.frames.resolve()), *used)}"
+    relevant = [settings[name] for name in ("data", "flow", "descriptors", "device")]
+    folder = cache / f"{clip.name}-{digest(str(clip.frames.resolve()), *relevant)}"
     if not Store(folder).has("evidence"):
         preprocess_video(clip.frames, folder, config)
     return folder
 
 
-def fitted(clip: Clip, cache: Path, config: Config, name: str = "") -> Run:
-    """Fit a clip once with these settings. `name` marks another model."""
-    base = prepared(clip, cache, config)
+def fit_clip(clip: Clip, cache: Path, config: Config, name: str = "") -> Run:
+    """Fit a clip unless it is cached. `name` distinguishes models that have equal settings."""
+    base = preprocess_clip(clip, cache, config)
     key = digest(base.name, to_dict(config))
-    folder = fork(base, cache / "-".join(filter(None, (clip.name, name, key))))
+    folder = _clone_run(base, cache / "-".join(filter(None, (clip.name, name, key))))
     fit(folder, config)
     return load(folder, config.device)
 
 
-def fork(folder: Path, other: Path) -> Path:
-    """Make (once) a run folder `other` for a fit, sharing the prepared store's files."""
-    if not other.is_dir():
-        partial = other.with_suffix(".partial")
+def _clone_run(folder: Path, target: Path) -> Path:
+    """Copy a preprocessed run to `target` unless it exists, hard-linking the store's files."""
+    if not target.is_dir():
+        partial = target.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
         shutil.copytree(folder / "store", partial / "store", copy_function=os.link)
         for name in ("manifest.json", "report.json"):
             shutil.copy(folder / name, partial)
-        partial.rename(other)
-    return other
+        partial.rename(target)
+    return target

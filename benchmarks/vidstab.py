@@ -30,7 +30,7 @@ from pathlib import Path
 import av
 import cv2
 import numpy as np
-from record import markdown, write_record
+from record import format_markdown, write_record
 from scipy.ndimage import gaussian_filter1d
 
 from omni.pipeline.stages import preprocess_video
@@ -162,7 +162,7 @@ def main() -> None:
     cv2.setNumThreads(1)
     rows = [row for video in options.videos for row in compare_methods(video, options)]
     cells = [[f"{v:.2f}" if isinstance(v, float) else v for v in row.values()] for row in rows]
-    print(markdown(list(rows[0]), cells))
+    print(format_markdown(list(rows[0]), cells))
     if options.out:
         write_record(options.out, results=rows)
 

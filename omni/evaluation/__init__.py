@@ -1,1 +1,1 @@
-"""How good tracks are: ground truth, metrics, and baselines on the same flows."""
+"""Evaluation of tracks: datasets, ground truth, metrics, baselines and synthetic clips."""

@@ -48,11 +48,11 @@ class Clip:
     """A video with ground-truth tracks.
 
     Attributes:
-        name: unique among the clips loaded together, and safe as a file name.
-        frames: folder of frames, or video file.
+        name: Clip name, unique among the clips loaded together and safe as a file name.
+        frames: Folder of frames, or video file.
         truth_path: `.npz` with the ground truth.
-        source: file or folder of the dataset that contains the clip.
-        masks: folder of ground-truth object masks, if there are any.
+        source: File or folder of the dataset that contains the clip.
+        masks: Folder of ground-truth object masks, if there are any.
     """
 
     name: str
@@ -74,12 +74,12 @@ def load_clips(datasets: Sequence[Path], cache: Path, patterns: Sequence[str] = 
     name of its dataset.
 
     Args:
-        datasets: files or folders, in the layouts listed in the module docstring.
-        cache: folder for unpacked clips, which are replaced when their source changes.
-        patterns: names or shell-style patterns of the clips to load; empty selects all.
+        datasets: Files or folders, in the layouts listed in the module docstring.
+        cache: Folder for unpacked clips, which are replaced when their source changes.
+        patterns: Names or shell-style patterns of the clips to load; empty selects all.
 
     Raises:
-        OmniError: a dataset is missing, empty or damaged, or a pattern matches no clip.
+        OmniError: A dataset is missing, empty or damaged, or a pattern matches no clip.
     """
     read = lru_cache(maxsize=1)(read_tapvid)  # each pickle takes gigabytes of memory
     sources = dict.fromkeys(path for dataset in datasets for path in _find_sources(dataset))
@@ -106,7 +106,7 @@ def resize_clip(clip: Clip, size: tuple[int, int], cache: Path) -> Clip:
     The ground truth keeps its own size, and the result has no masks.
 
     Raises:
-        OmniError: the size is not positive, or the video cannot be read.
+        OmniError: The size is not positive, or the video cannot be read.
     """
     if min(size) < 1:
         raise OmniError(f"invalid size {size[0]} x {size[1]}: use a positive height and width")
@@ -210,23 +210,23 @@ def _unpack_npz(path: Path, video_file: Path, folder: Path) -> Clip:
 
 def _unpack_pickled(path: Path, key: str, folder: Path, read: _PickleReader) -> Clip:
     if not folder.is_dir():
-        clip, where = read(path)[key], f"{path}, clip {key:.40}"
+        clip, context = read(path)[key], f"{path}, clip {key:.40}"
         if clip.video is None or not 0 < len(clip.video) == clip.points.shape[1]:
-            raise OmniError(f"{where}: video must hold one image for each frame of points")
+            raise OmniError(f"{context}: video must hold one image for each frame of points")
         with atomic_path(folder) as temporary:
             if isinstance(clip.video, np.ndarray) and clip.video.ndim == 4:
-                _write_images(temporary / "frames", _check_video(clip.video, where))
+                _write_images(temporary / "frames", _check_video(clip.video, context))
                 size = clip.video.shape[1:3]
             else:
-                size = _write_jpegs(temporary / "frames", clip.video, where)
+                size = _write_jpegs(temporary / "frames", clip.video, context)
             _write_truth(temporary, convert_tapvid(path, clip, size))
     return _open_folder(folder, path)
 
 
-def _check_video(video: np.ndarray, where: str) -> np.ndarray:
+def _check_video(video: np.ndarray, context: str) -> np.ndarray:
     if video.shape[3:] != (3,) or video.dtype != np.uint8 or not video.size:
         raise OmniError(
-            f"{where}: video must be (T, H, W, 3) uint8, not {video.shape} {video.dtype}"
+            f"{context}: video must be (T, H, W, 3) uint8, not {video.shape} {video.dtype}"
         )
     return video
 
@@ -237,7 +237,7 @@ def _write_images(folder: Path, images: Iterable[np.ndarray]) -> None:
         (folder / f"{t:05d}.png").write_bytes(encode_image(image, ".png", compress_level=1))
 
 
-def _write_jpegs(folder: Path, frames: Iterable[bytes], where: str) -> tuple[int, int]:
+def _write_jpegs(folder: Path, frames: Iterable[bytes], context: str) -> tuple[int, int]:
     """Write encoded frames unchanged, and return their size (H, W)."""
     folder.mkdir(parents=True)
     for t, data in enumerate(frames):
@@ -245,7 +245,7 @@ def _write_jpegs(folder: Path, frames: Iterable[bytes], where: str) -> tuple[int
             width, height = Image.open(io.BytesIO(data), formats=["JPEG"]).size
         except (OSError, ValueError, Image.DecompressionBombError):
             raise OmniError(
-                f"{where}: frame {t} is not a valid JPEG image; recreate the file"
+                f"{context}: frame {t} is not a valid JPEG image; recreate the file"
             ) from None
         (folder / f"{t:05d}.jpg").write_bytes(data)
     return height, width

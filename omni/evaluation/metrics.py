@@ -1,12 +1,11 @@
-"""How good tracks are: the TAP-Vid, OmniMotion and BADJA metrics, and calibration.
+"""Tracking metrics of TAP-Vid, OmniMotion and BADJA, and calibration metrics.
 
-Letters: N queries, T frames. Every share is a fraction in [0, 1]; what is undefined (nothing to
-average) is None, never NaN. The arguments shared by the metrics:
+Accuracies are fractions in [0, 1]. A metric with no entries to average is None, never NaN. With N
+queries and T frames, the common arguments are:
 
-    predicted, true        (N, T, 2) x, y, both in the units that the metric's distance is in
-    predicted_visible      (N, T) bool
-    visible                (N, T) bool, the truth
-    scored                 (N, T) bool, entries that count: `scored_frames` and annotated
+- `predicted`, `true`: (N, T, 2) positions (x, y), in the same unit as the distance threshold.
+- `predicted_visible`, `visible`: (N, T) predicted and ground-truth visibility.
+- `scored`: (N, T) mask of the entries to evaluate.
 
 Sources: TAP-Vid (Doersch et al. 2022, section 3.2 and its reference code), OmniMotion (Wang et
 al. 2023) for temporal coherence, BADJA (Biggs et al. 2018) as evaluated by PIPs for delta_seg.
@@ -26,80 +25,91 @@ from omni.io.tracks.api import Tracks
 __all__ = [
     "THRESHOLDS_PX",
     "Mode",
-    "delta",
+    "compute_tapvid_metrics",
     "evaluate",
     "format_scores",
     "jaccard",
     "occlusion_accuracy",
+    "position_accuracy",
     "sample_queries",
     "scored_frames",
     "segment_delta",
     "sigma_calibration",
-    "tap_vid",
     "temporal_coherence",
     "visibility_calibration",
 ]
 
 Mode = Literal["first", "strided", "given"]
-"""first: one query per track at its first visible frame, later frames count. strided: a query at
-every fifth frame where a track is visible, all other frames count. given: the truth's own
-queries, all other frames count."""
+"""Query mode.
+
+- `first`: query each track in its first visible frame, and score the later frames.
+- `strided`: query each track in every fifth frame where it is visible, and score all other frames.
+- `given`: use the queries of the ground truth, and score all other frames.
+"""
 
 THRESHOLDS_PX = (1, 2, 4, 8, 16)
-"""TAP-Vid's thresholds, pixels at 256 x 256."""
+"""Distance thresholds of TAP-Vid, in pixels at 256 x 256."""
 
-_SCALE = (256, 256)
-_STRIDE = 5
-_BINS = 10
-_TOLERANCE = 0.02
+_EVALUATION_SIZE = (256, 256)
+_QUERY_STRIDE_FRAMES = 5
+_NUM_CALIBRATION_BINS = 10
+_QUERY_TOLERANCE_PX = 0.02
 
 
 def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
-    """Every metric that the truth allows, as a JSON-safe dict.
+    """Compute all metrics that the ground truth supports.
 
-    AJ, delta_avg, OA, TC, delta_D and jaccard_D for D in `THRESHOLDS_PX` are taken at 256 x 256 scale
-    whatever the resolution; delta_3px and delta_seg at the truth's own. Joint annotations (a
-    truth with `mask_area`) are no reliable source of visibility: AJ, jaccard, OA and visibility
-    calibration are None for them.
+    `AJ`, `delta_avg`, `OA`, `TC`, and `delta_D` and `jaccard_D` for each threshold D, are computed
+    at 256 x 256. `delta_3px` and `delta_seg` are computed at the ground-truth resolution.
 
-    delta_reappeared is delta_avg over visible entries that an occlusion (or an exit from the frame)
-    separates from the query. delta_occluded is delta_avg over occluded entries inside the frame
-    whose true position is known. Both are None for joint annotations.
+    `delta_reappeared` is `delta_avg` over visible entries that an occlusion or an exit from the
+    frame separates from the query. `delta_occluded` is `delta_avg` over occluded entries inside the
+    frame whose true position is known.
+
+    Joint annotations (ground truth with `mask_area`) have unreliable visibility, so the metrics
+    that evaluate occlusion are None for them.
 
     Args:
-        prediction: tracks of exactly the queries of `queries(truth, mode)`, in their order.
-        truth: as read from the file; turned into queries here.
-        mode: which queries and frames count, see `Mode`.
+        prediction: Tracks of the queries of `sample_queries(truth, mode)`, in the same order.
+        truth: Ground truth as returned by `load_truth`.
+        mode: Query mode: `first`, `strided` or `given`.
 
     Returns:
-        The metrics named above, `sigma` (see `sigma_calibration`), `visibility` (see
-        `visibility_calibration`), `mode`, `sample_queries` N and `scored` the number of entries.
+        A JSON-serializable dict of these metrics, the calibration of `sigma` and `visibility`, the
+            `mode`, and the numbers of `queries` and `scored` entries.
 
     Raises:
-        OmniError: unknown mode, other queries or frames, positions that are not finite.
+        OmniError: The mode is unknown, the queries or frame counts differ, or a predicted position
+            is not finite.
     """
     truth = sample_queries(truth, mode)
-    _check(prediction, truth, mode)
+    _check_prediction(prediction, truth, mode)
     scored = scored_frames(truth.query_points, truth.tracks.shape[1], mode) & truth.annotated
     native = rescale(prediction.tracks.astype(np.float64), prediction.size, truth.size)
     true = truth.tracks.astype(np.float64)
-    small, small_true = (rescale(xy, truth.size, _SCALE) for xy in (native, true))
+    scaled, scaled_true = (rescale(xy, truth.size, _EVALUATION_SIZE) for xy in (native, true))
     result: dict[str, Any] = {"mode": mode, "queries": len(true), "scored": int(scored.sum())}
-    result |= tap_vid(small, prediction.visible, small_true, truth.visible, scored)
-    result["TC"] = temporal_coherence(small, small_true, truth.known)
+    result |= compute_tapvid_metrics(scaled, prediction.visible, scaled_true, truth.visible, scored)
+    result["TC"] = temporal_coherence(scaled, scaled_true, truth.known)
     subsets = {
         "delta_reappeared": _find_reappeared(truth),
         "delta_occluded": ~truth.visible & inside(true, truth.size),
     }
     for name, subset in subsets.items():
-        result[name] = _average(
-            {str(d): delta(small, small_true, subset, scored, d) for d in THRESHOLDS_PX}
+        result[name] = _average_scores(
+            {
+                str(d): position_accuracy(scaled, scaled_true, subset, scored, d)
+                for d in THRESHOLDS_PX
+            }
         )
-    result["delta_3px"] = delta(native, true, truth.visible, scored, 3.0)
+    result["delta_3px"] = position_accuracy(native, true, truth.visible, scored, 3.0)
     result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
-    own = rescale(true, truth.size, prediction.size)
+    true_at_prediction_size = rescale(true, truth.size, prediction.size)
     result["sigma"] = sigma_calibration(
-        prediction.tracks, standard_deviations(prediction.covariance), own, scored & truth.visible
+        prediction.tracks,
+        standard_deviations(prediction.covariance),
+        true_at_prediction_size,
+        scored & truth.visible,
     )
     result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
     if truth.mask_area is not None:
@@ -109,10 +119,10 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
 
 
 def sample_queries(truth: Truth, mode: Mode) -> Truth:
-    """Turn the truth into one row per query of `mode`; its `query_points` are what to track.
+    """Sample the queries of a mode, and return ground truth with one track per query.
 
     Raises:
-        OmniError: unknown mode.
+        OmniError: The mode is unknown.
 
     Source: TAP-Vid's sample_queries_first and sample_queries_strided.
     """
@@ -124,8 +134,8 @@ def sample_queries(truth: Truth, mode: Mode) -> Truth:
         row = np.flatnonzero(truth.known.any(axis=1))
         frame = truth.known[row].argmax(axis=1)
     else:
-        index, row = np.nonzero(truth.known[:, ::_STRIDE].T)
-        frame = index * _STRIDE
+        index, row = np.nonzero(truth.known[:, ::_QUERY_STRIDE_FRAMES].T)
+        frame = index * _QUERY_STRIDE_FRAMES
     xy = truth.tracks[row, frame]
     return dataclasses.replace(
         truth,
@@ -137,49 +147,52 @@ def sample_queries(truth: Truth, mode: Mode) -> Truth:
 
 
 def format_scores(scores: dict[str, Any]) -> str:
-    """Lay out what `evaluate` returns as a table to read; shares in percent, TC in pixels."""
+    """Format the output of `evaluate` as a text table, in percent except for TC (pixels)."""
     names = ("AJ", "delta_avg", "OA", "TC", "delta_seg", "delta_3px")
-    values: list[float | str | None] = [_percent(scores[name]) for name in names]
-    values[3] = _text(scores["TC"], 2)
+    values: list[float | str | None] = [_to_percent(scores[name]) for name in names]
+    values[3] = _format_value(scores["TC"], 2)
     rows: list[list[float | str | None]] = [
         ["", *names],
         ["", *values],
         ["within px", *THRESHOLDS_PX],
     ]
-    for part in ("delta", "jaccard"):
-        rows.append([part, *(_percent(scores[f"{part}_{d}"]) for d in THRESHOLDS_PX)])
+    for metric in ("delta", "jaccard"):
+        rows.append([metric, *(_to_percent(scores[f"{metric}_{d}"]) for d in THRESHOLDS_PX)])
     lines = [f"mode {scores['mode']}: {scores['queries']} queries, {scores['scored']} entries"]
-    lines += ["".join(f"{_text(cell):>11}" for cell in row).rstrip() for row in rows]
-    sigma, seen = scores["sigma"], scores["visibility"] or {"brier": None, "ece": None}
-    shares = [_text(_percent(sigma[name])) for name in ("within_1", "within_2")]
-    lines.append(f"sigma: {shares[0]} % within 1 (68 expected), {shares[1]} % within 2 (95)")
-    lines.append(f"visibility: Brier {_text(seen['brier'], 3)}, ECE {_text(seen['ece'], 3)}")
+    lines += ["".join(f"{_format_value(cell):>11}" for cell in row).rstrip() for row in rows]
+    sigma, visibility = scores["sigma"], scores["visibility"] or {"brier": None, "ece": None}
+    brier, ece = (_format_value(visibility[name], 3) for name in ("brier", "ece"))
+    coverage = [_format_value(_to_percent(sigma[name])) for name in ("within_1", "within_2")]
+    lines.append(f"sigma: {coverage[0]} % within 1 (68 expected), {coverage[1]} % within 2 (95)")
+    lines.append(f"visibility: Brier {brier}, ECE {ece}")
     return "\n".join(lines)
 
 
 def scored_frames(query_points: np.ndarray, num_frames: int, mode: Mode) -> np.ndarray:
-    """`(N, T)` bool: frames after the query frame (`first`), or all but it. Frames are rounded."""
+    """Mark the frames (N, T) to score: those after the query in mode `first`, else all others."""
     frame = np.arange(num_frames)
     query = np.rint(query_points[:, :1])
     return frame > query if mode == "first" else frame != query
 
 
-def tap_vid(
+def compute_tapvid_metrics(
     predicted: np.ndarray,
     predicted_visible: np.ndarray,
     true: np.ndarray,
     visible: np.ndarray,
     scored: np.ndarray,
 ) -> dict[str, float | None]:
-    """AJ, delta_avg and OA with their parts, from positions at 256 x 256 scale."""
-    deltas = {f"delta_{d}": delta(predicted, true, visible, scored, d) for d in THRESHOLDS_PX}
+    """Compute AJ, delta_avg, OA and the per-threshold scores from positions at 256 x 256."""
+    deltas = {
+        f"delta_{d}": position_accuracy(predicted, true, visible, scored, d) for d in THRESHOLDS_PX
+    }
     jaccards = {
         f"jaccard_{d}": jaccard(predicted, predicted_visible, true, visible, scored, d)
         for d in THRESHOLDS_PX
     }
     return {
-        "AJ": _average(jaccards),
-        "delta_avg": _average(deltas),
+        "AJ": _average_scores(jaccards),
+        "delta_avg": _average_scores(deltas),
         "OA": occlusion_accuracy(predicted_visible, visible, scored),
         **deltas,
         **jaccards,
@@ -189,27 +202,27 @@ def tap_vid(
 def occlusion_accuracy(
     predicted_visible: np.ndarray, visible: np.ndarray, scored: np.ndarray
 ) -> float | None:
-    """Share of scored entries whose visibility is predicted correctly."""
-    return _share(predicted_visible == visible, scored)
+    """Compute the fraction of scored entries whose visibility is predicted correctly."""
+    return _masked_mean(predicted_visible == visible, scored)
 
 
-def delta(
+def position_accuracy(
     predicted: np.ndarray,
     true: np.ndarray,
     visible: np.ndarray,
     scored: np.ndarray,
     distance: float | np.ndarray,
 ) -> float | None:
-    """Share of visible entries placed strictly within `distance`, whatever their predicted flag.
+    """Compute the fraction of truly visible entries with an error below `distance`.
 
     `distance` may be an array that broadcasts to (N, T).
 
     >>> true = np.zeros((1, 2, 2))
-    >>> seen = np.ones((1, 2), bool)
-    >>> delta(true + [0.0, 3.0], true, seen, seen, 4.0)
+    >>> visible = np.ones((1, 2), bool)
+    >>> position_accuracy(true + [0.0, 3.0], true, visible, visible, 4.0)
     1.0
     """
-    return _share(_within(predicted, true, distance), scored & visible)
+    return _masked_mean(_is_within(predicted, true, distance), scored & visible)
 
 
 def jaccard(
@@ -220,29 +233,28 @@ def jaccard(
     scored: np.ndarray,
     distance: float | np.ndarray,
 ) -> float | None:
-    """Count true positives over (visible entries + false positives).
+    """Compute the Jaccard index: true positives / (visible entries + false positives).
 
     A true positive is visible, predicted so and within `distance`; any other entry predicted
     visible is a false positive, so that a visible but misplaced one is charged twice.
     """
-    correct = _within(predicted, true, distance) & visible
-    claimed = scored & predicted_visible
-    total = (scored & visible).sum() + (claimed & ~correct).sum()
-    return float((claimed & correct).sum() / total) if total else None
+    correct = _is_within(predicted, true, distance) & visible
+    positive = scored & predicted_visible
+    total = (scored & visible).sum() + (positive & ~correct).sum()
+    return float((positive & correct).sum() / total) if total else None
 
 
 def temporal_coherence(
     predicted: np.ndarray, true: np.ndarray, visible: np.ndarray
 ) -> float | None:
-    """Mean length of the difference of accelerations, in the units of the positions.
+    """Compute the mean norm of the acceleration error, in the unit of the positions.
 
-    Over frame triples in which the point is truly visible throughout; the predicted visibility and
-    the query frame play no part.
+    The mean is over all triples of consecutive frames in which a point is truly visible.
     """
     error = predicted - true
-    change = error[:, 2:] - 2 * error[:, 1:-1] + error[:, :-2]
+    acceleration_error = error[:, 2:] - 2 * error[:, 1:-1] + error[:, :-2]
     triple = visible[:, 2:] & visible[:, 1:-1] & visible[:, :-2]
-    return _mean(np.linalg.norm(change[triple], axis=-1))
+    return _mean_or_none(np.linalg.norm(acceleration_error[triple], axis=-1))
 
 
 def segment_delta(
@@ -252,61 +264,69 @@ def segment_delta(
     scored: np.ndarray,
     mask_area: np.ndarray | None,
 ) -> float | None:
-    """BADJA's delta_seg: share within 0.2 sqrt(area of the object), original pixels.
+    """Compute BADJA's delta_seg: the fraction of errors below `0.2 * sqrt(mask_area)`.
 
-    `mask_area` is (T,) pixels, or None (then undefined). Frames without a mask do not count.
+    `mask_area` (T,) is the object's area in pixels. Frames without a mask are ignored, and the
+    result is None if there are no masks.
     """
     if mask_area is None:
         return None
     usable = scored & (mask_area > 0)
-    return delta(predicted, true, visible, usable, 0.2 * np.sqrt(np.maximum(mask_area, 0)))
+    return position_accuracy(
+        predicted, true, visible, usable, 0.2 * np.sqrt(np.maximum(mask_area, 0))
+    )
 
 
 def sigma_calibration(
-    predicted: np.ndarray, sigma: np.ndarray, true: np.ndarray, chosen: np.ndarray
+    predicted: np.ndarray, sigma: np.ndarray, true: np.ndarray, scored: np.ndarray
 ) -> dict[str, float | None]:
-    """Whether errors are as large as `sigma` predicts. Positions and sigma in the same pixels.
+    """Compare position errors with their predicted standard deviations, per axis.
 
-    `sigma` is a standard deviation per axis, so each axis is one observation: a calibrated
-    Gaussian has `within_1` 0.68, `within_2` 0.95 and a mean standardised error of 0.80. `sigma`
-    is (N, T, 2), along x and y, where entries that are not finite do not count; `chosen` (N, T)
-    bool are the entries to score, such as the scored visible ones.
+    Args:
+        predicted: (N, T, 2) predicted positions.
+        sigma: (N, T, 2) standard deviations along x and y. Non-finite entries are ignored.
+        true: (N, T, 2) ground-truth positions.
+        scored: (N, T) mask of the entries to evaluate.
+
+    Returns:
+        The fractions of errors within one and two sigma, and the mean of `|error| / sigma`. A
+            calibrated Gaussian gives 0.68, 0.95 and 0.80.
     """
-    chosen = chosen & np.isfinite(sigma).all(-1)
-    error = np.abs(predicted[chosen] - true[chosen])
-    ratio = error / np.maximum(sigma[chosen], 1e-6)
+    scored = scored & np.isfinite(sigma).all(-1)
+    error = np.abs(predicted[scored] - true[scored])
+    ratio = error / np.maximum(sigma[scored], 1e-6)
     return {
-        "within_1": _mean(ratio < 1),
-        "within_2": _mean(ratio < 2),
-        "mean_standardised_error": _mean(ratio),
+        "within_1": _mean_or_none(ratio < 1),
+        "within_2": _mean_or_none(ratio < 2),
+        "mean_standardized_error": _mean_or_none(ratio),
     }
 
 
 def visibility_calibration(
     probability: np.ndarray, visible: np.ndarray, scored: np.ndarray
 ) -> dict[str, Any]:
-    """Brier score, expected calibration error and reliability bins of a visibility probability.
+    """Measure the calibration of predicted visibility probabilities (N, T).
 
     Returns:
-        `brier`, `ece`, and `bins`: for each tenth of probability that occurs its `count`, mean
-        `predicted` probability and `observed` share of visible entries.
+        The Brier score `brier`, the expected calibration error `ece`, and `bins`. Each non-empty
+            bin has a `count`, a mean `predicted` probability and an `observed` frequency.
     """
     predicted = np.asarray(probability, np.float64)[scored]
     observed = visible[scored].astype(np.float64)
-    index = np.clip((predicted * _BINS).astype(int), 0, _BINS - 1)
+    index = np.clip((predicted * _NUM_CALIBRATION_BINS).astype(int), 0, _NUM_CALIBRATION_BINS - 1)
     bins: list[dict[str, Any]] = []
     for number in np.unique(index):
-        inside = index == number
+        in_bin = index == number
         bins.append(
             {
-                "count": int(inside.sum()),
-                "predicted": _mean(predicted[inside]),
-                "observed": _mean(observed[inside]),
+                "count": int(in_bin.sum()),
+                "predicted": _mean_or_none(predicted[in_bin]),
+                "observed": _mean_or_none(observed[in_bin]),
             }
         )
     gaps = [entry["count"] * abs(entry["predicted"] - entry["observed"]) for entry in bins]
     return {
-        "brier": _mean((predicted - observed) ** 2),
+        "brier": _mean_or_none((predicted - observed) ** 2),
         "ece": sum(gaps) / len(observed) if len(observed) else None,
         "bins": bins,
     }
@@ -319,55 +339,57 @@ def _find_reappeared(truth: Truth) -> np.ndarray:
     return truth.visible & (occlusions != np.take_along_axis(occlusions, query_frames, axis=1))
 
 
-def _check(prediction: Tracks, truth: Truth, mode: str) -> None:
+def _check_prediction(prediction: Tracks, truth: Truth, mode: str) -> None:
+    """Raise an OmniError unless the prediction is finite and matches the frames and queries."""
     expected, frames = truth.query_points, truth.tracks.shape[1]
     if prediction.tracks.shape[1] != frames:
         raise OmniError(
-            f"the prediction has {prediction.tracks.shape[1]} frames, the truth {frames}: "
-            "track the same clip without start, stop or stride"
+            f"the prediction has {prediction.tracks.shape[1]} frames, the ground truth {frames}: "
+            "track the same clip without data.start, data.stop or data.stride"
         )
     points = prediction.query_points
     same = points.shape == expected.shape
     if same:
         xy = rescale(points[:, :0:-1], prediction.size, truth.size)
-        same = np.allclose(xy, expected[:, :0:-1], rtol=0, atol=_TOLERANCE)
+        same = np.allclose(xy, expected[:, :0:-1], rtol=0, atol=_QUERY_TOLERANCE_PX)
         same = same and np.array_equal(np.rint(points[:, 0]), np.rint(expected[:, 0]))
     if not same:
         source = f"omni.evaluation.metrics.sample_queries(truth, {mode!r})"
         raise OmniError(
             f"the prediction's {len(points)} query_points are not the {len(expected)} queries "
-            f"of mode {mode!r}: track those of {'the truth' if mode == 'given' else source}"
+            f"of mode {mode!r}: use the query_points of "
+            f"{'the ground truth' if mode == 'given' else source}"
         )
     if not np.isfinite(prediction.tracks).all():
         raise OmniError(
-            "the prediction holds positions that are not finite: give one at every frame and "
-            "mark hidden ones in visible"
+            "some predicted positions are not finite: provide a position in every frame, and "
+            "mark occluded points in the array `visible`"
         )
 
 
-def _within(predicted: np.ndarray, true: np.ndarray, distance: float | np.ndarray) -> np.ndarray:
+def _is_within(predicted: np.ndarray, true: np.ndarray, distance: float | np.ndarray) -> np.ndarray:
     # NaN (not annotated) compares as False, which `scored` leaves out.
     return np.square(predicted - true).sum(axis=-1) < np.square(distance)
 
 
-def _share(hit: np.ndarray, among: np.ndarray) -> float | None:
-    return _mean(hit[among])
+def _masked_mean(values: np.ndarray, mask: np.ndarray) -> float | None:
+    return _mean_or_none(values[mask])
 
 
-def _mean(values: np.ndarray) -> float | None:
+def _mean_or_none(values: np.ndarray) -> float | None:
     return float(np.mean(values)) if np.size(values) else None
 
 
-def _average(parts: dict[str, float | None]) -> float | None:
-    values = [value for value in parts.values() if value is not None]
-    return None if len(values) < len(parts) else float(np.mean(values))
+def _average_scores(scores: dict[str, float | None]) -> float | None:
+    values = [value for value in scores.values() if value is not None]
+    return None if len(values) < len(scores) else float(np.mean(values))
 
 
-def _percent(share: float | None) -> float | None:
-    return None if share is None else 100 * share
+def _to_percent(fraction: float | None) -> float | None:
+    return None if fraction is None else 100 * fraction
 
 
-def _text(value: float | str | None, digits: int = 1) -> str:
+def _format_value(value: float | str | None, digits: int = 1) -> str:
     if value is None:
         return "-"
     return f"{value:.{digits}f}" if isinstance(value, float) else str(value)

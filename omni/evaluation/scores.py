@@ -60,7 +60,9 @@ def format_results(record: dict[str, Any]) -> str:
         sections += [title, _format_table(means, ("mode", "method", "clips"), metrics)]
     if reused := sorted({stage for row in rows for stage in row["reused"]}):
         sections.append(f"Reused from another version of the code: {', '.join(reused)}")
-    sections += [f"{clip} failed and is excluded: {why}" for clip, why in record["failed"].items()]
+    sections += [
+        f"{clip} failed and is excluded: {reason}" for clip, reason in record["failed"].items()
+    ]
     return "\n\n".join(sections)
 
 

@@ -31,7 +31,7 @@ class PickledClip:
         points: (N, T, 2) x, y, normalized to [0, 1].
         occluded: (N, T), nonzero where a point is not visible.
         video: (T, H, W, 3) frames or T encoded images; None if the clip has neither.
-        simulated: whether it has the layout of RGB-Stacking. The other datasets were annotated
+        simulated: Whether it has the layout of RGB-Stacking. The other datasets were annotated
             manually, so the positions of their occluded points are placeholders.
     """
 
@@ -45,15 +45,18 @@ def read_tapvid(path: Path) -> dict[str, PickledClip]:
     """Read the clips of a TAP-Vid pickle by name; clips of a list are named by their index.
 
     Raises:
-        OmniError: the file is missing, damaged, unsafe, or has another layout.
+        OmniError: The file is missing, damaged, unsafe, or has another layout.
     """
     content = _load_pickle(path)
     if not isinstance(content, dict | list) or not content:
-        raise OmniError(f"{path} is no TAP-Vid pickle: it must hold a dict or list of clips")
+        raise OmniError(f"{path} is not a TAP-Vid pickle: it must hold a dict or list of clips")
     clips = {}
     for name, entry in content.items() if isinstance(content, dict) else enumerate(content):
         fields = entry if isinstance(entry, dict) else {}
-        points, occluded = _array(fields.get("points")), _array(fields.get("occluded"))
+        points, occluded = (
+            _extract_array(fields.get("points")),
+            _extract_array(fields.get("occluded")),
+        )
         if points is None or occluded is None:
             raise OmniError(f"{path}: clip {name!s:.40} lacks the arrays points and occluded")
         if points.ndim != 3 or points.shape[2] != 2:
@@ -91,7 +94,7 @@ class _Dtype:
 
 
 class _Array:
-    """A pickled array, whose state comes after it."""
+    """A pickled array, whose contents are set later by `__setstate__`."""
 
     value: np.ndarray | list[Any] | None = None
 
@@ -110,17 +113,17 @@ class _Array:
         return self
 
 
-def _array(value: Any) -> np.ndarray | None:
+def _extract_array(value: Any) -> np.ndarray | None:
     array = value.value if isinstance(value, _Array) else None
     return array if isinstance(array, np.ndarray) and array.dtype.kind != "S" else None
 
 
 _LOADERS: dict[int, Callable[[Any], None]] = {**pickle._Unpickler.dispatch}
-"""The opcodes of a pickle to the functions that execute them."""
+"""Maps pickle opcodes to their standard handlers."""
 
 
-# The C unpickler takes as much memory as a pickle declares (an 8-byte index may declare gigabytes),
-# the one in Python only as much as it holds.
+# The C unpickler allocates as much memory as a pickle declares, which can be gigabytes for a few
+# bytes of input. The Python unpickler allocates only what the file contains.
 class _Unpickler(pickle._Unpickler):
     """Builds arrays of numbers and builtin containers, and nothing else.
 
@@ -134,13 +137,15 @@ class _Unpickler(pickle._Unpickler):
 
     def __init__(self, data: bytes):
         super().__init__(io.BytesIO(data))
-        self.unread = len(data)
+        self.byte_budget = len(data)
 
-    def latin1(self, text: str, encoding: str) -> bytes:
-        """Bytes that an old protocol wrote as text; a text of the file serves only once."""
-        self.unread -= len(text)
-        if encoding != "latin1" or self.unread < 0:
-            raise pickle.UnpicklingError("only as many latin1 bytes as the file has are allowed")
+    def decode_bytes(self, text: str, encoding: str) -> bytes:
+        """Decode bytes that protocol 2 stores as text, up to the size of the file in total."""
+        self.byte_budget -= len(text)
+        if encoding != "latin1" or self.byte_budget < 0:
+            raise pickle.UnpicklingError(
+                "encoded bytes must be latin1 and not exceed the file size"
+            )
         return text.encode("latin1")
 
     dispatch: ClassVar[dict[int, Callable[[Any], None]]] = {**_LOADERS}
@@ -149,13 +154,13 @@ class _Unpickler(pickle._Unpickler):
         del dispatch[_code[0]]
 
     def load_bytearray8(self) -> None:
-        """Read bytes, without first taking as much memory as the pickle declares."""
+        """Read a byte array without preallocating its declared size."""
         self.append(bytearray(self.read(int.from_bytes(self.read(8), "little"))))
 
     dispatch[pickle.BYTEARRAY8[0]] = load_bytearray8
 
     def load_build(self) -> None:
-        """Set the state of what `find_class` made, and of nothing else."""
+        """Set the state of an array or dtype, and reject any other object."""
         if not isinstance(self.stack[-2], _Array | _Dtype):
             raise pickle.UnpicklingError("only arrays may have a state")
         _LOADERS[pickle.BUILD[0]](self)
@@ -163,25 +168,25 @@ class _Unpickler(pickle._Unpickler):
     dispatch[pickle.BUILD[0]] = load_build
 
     def load_setitem(self) -> None:
-        """One entry of a dict, under a name or number."""
+        """Set one dict item, whose key must be a string or an integer."""
         if not isinstance(self.stack[-2], str | int):
-            raise pickle.UnpicklingError("keys must be names or numbers")
+            raise pickle.UnpicklingError("keys must be strings or integers")
         _LOADERS[pickle.SETITEM[0]](self)
 
     dispatch[pickle.SETITEM[0]] = load_setitem
 
     def load_setitems(self) -> None:
-        """Entries of a dict, under names or numbers."""
+        """Set several dict items, whose keys must be strings or integers."""
         if not all(isinstance(key, str | int) for key in self.stack[::2]):
-            raise pickle.UnpicklingError("keys must be names or numbers")
+            raise pickle.UnpicklingError("keys must be strings or integers")
         _LOADERS[pickle.SETITEMS[0]](self)
 
     dispatch[pickle.SETITEMS[0]] = load_setitems
 
     def find_class(self, module: str, name: str) -> Any:
-        """The few names that pickled arrays refer to; all others are refused."""
+        """Return a safe substitute for a global that pickled arrays need, and reject all others."""
         module = module.replace("numpy._core", "numpy.core")
-        # A new function each time: a pickle can set attributes of what it is handed.
+        # Return a new function each time, because a pickle could modify a shared one.
         match module, name:
             case "numpy", "dtype":
                 return lambda *args: _Dtype(*args)
@@ -192,7 +197,7 @@ class _Unpickler(pickle._Unpickler):
             case "numpy.core.numeric", "_frombuffer":
                 return lambda *args: _Array().fill(*args)
             case "_codecs", "encode":
-                return lambda *args: self.latin1(*args)
+                return lambda *args: self.decode_bytes(*args)
         raise pickle.UnpicklingError(f"{module}.{name} is not allowed")
 
 
@@ -209,5 +214,5 @@ def _load_pickle(path: Path) -> Any:
     except Exception as error:  # a damaged or hostile pickle can raise anything
         reason = str(error)[:200] or "unexpected end of file"
         raise OmniError(
-            f"{path} is no TAP-Vid pickle of plain arrays ({reason}): download it again"
+            f"{path} is not a TAP-Vid pickle of plain arrays ({reason}): download it again"
         ) from None

@@ -1,6 +1,5 @@
-"""The field of one video and its fit: what is optimised, from what, by which losses.
+"""The OmniMotion field of a video and its test-time optimization.
 
-`model/` holds bijections, canonical volume and rendering; the modules beside it sample
-correspondences, compare them with the model and run the optimisation. May import `omni.maths`,
-`omni.config`, `omni.storage.store` and `omni.system`; does not depend on `omni.tracking`.
+`model` holds the bijections, the canonical volume and volume rendering. The other modules sample
+correspondences, compute the losses and run the training loop.
 """

@@ -1,4 +1,4 @@
-"""Save and load everything that a fit needs to continue exactly, and a field to be read."""
+"""Save checkpoints, and load them safely from untrusted files."""
 
 import io
 import pickletools
@@ -25,20 +25,22 @@ __all__ = [
 
 FORMAT_VERSION = 2
 
-_NAMES = {
+_ALLOWED_GLOBALS = {
     "collections OrderedDict",
     "torch._utils _rebuild_tensor_v2",
     *(f"torch {kind}Storage" for kind in ("Byte", "Int", "Long", "Float", "Double", "Bool")),
 }
-"""Everything that our checkpoints refer to. torch's safe unpickler accepts more, for instance
-`bytearray(n)`, which allocates as much memory as the file requests."""
+"""Pickle globals that a checkpoint may refer to.
+
+PyTorch's safe unpickler accepts more, such as `bytearray(n)`, which can allocate unlimited memory.
+"""
 
 
 def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
     """Write `state` (tensors and plain Python values only) atomically.
 
     Raises:
-        OmniError: the file cannot be written; the last checkpoint is still there.
+        OmniError: The file cannot be written; the previous checkpoint is preserved.
     """
     buffer = io.BytesIO()
     torch.save({"format_version": FORMAT_VERSION, **state}, buffer)
@@ -46,28 +48,28 @@ def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
 
 
 def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str, Any]:
-    """Read a checkpoint without executing anything in it; every byte is checked.
+    """Load a checkpoint and verify its checksums, without executing any code in it.
 
     Raises:
-        OmniError: missing, or written in another format.
-        DamagedError: not as it was written.
+        OmniError: The file is missing or has an unsupported format version.
+        DamagedError: The file is corrupt.
     """
     if not path.is_file():
         raise OmniError(f"{path} does not exist: run `omni optimize` or `omni fit` first")
     try:
-        _check(path)
+        _validate_archive(path)
         state = torch.load(path, map_location=device, weights_only=True)
         version = state.get("format_version") if isinstance(state, dict) else None
     except OmniError:
         raise
-    except Exception as error:  # a damaged file can fail anywhere in its readers
+    except Exception as error:  # parsing a corrupt file can raise any exception
         if is_out_of_memory(error):
             raise
         raise DamagedError(f"{path} is damaged: delete it and run `omni fit` again") from None
-    if type(version) is not int or version != FORMAT_VERSION:  # a tensor compares to a tensor
+    if type(version) is not int or version != FORMAT_VERSION:  # it could be a tensor
         raise OmniError(
             f"{path} was written by another version (format {version!r:.20}, this omni reads "
-            f"{FORMAT_VERSION}): use that version, or delete it and run `omni fit`"
+            f"{FORMAT_VERSION}): delete it and run `omni fit` again"
         )
     return state
 
@@ -75,36 +77,44 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
 def load_field(
     path: Path, num_frames: int, device: torch.device, state: dict[str, Any] | None = None
 ) -> tuple[Field, Config, int]:
-    """Load a checkpoint's field onto a device; return it with its settings and step.
+    """Load the field of a checkpoint in evaluation mode.
 
-    `state` is the result of `load_checkpoint(path)`, if the caller has already read it.
+    Args:
+        path: Checkpoint file.
+        num_frames: Expected number of frames.
+        device: Device to move the field to.
+        state: Result of `load_checkpoint(path)`, if it has already been read.
+
+    Returns:
+        The field, the settings it was trained with, and the training step.
 
     Raises:
-        OmniError: as `load_checkpoint`; or of a video with another number of frames, or its parts
-            do not fit each other.
+        OmniError: The file cannot be loaded, is inconsistent, or has a different number of frames.
     """
     if state is None:
-        state = load_checkpoint(path)  # on the CPU: the optimizer's part is of no use elsewhere
-    damaged = DamagedError(f"{path} does not fit itself: delete it and run `omni fit` again")
+        state = load_checkpoint(path)  # on the CPU, to keep the optimizer state off the GPU
+    damaged = DamagedError(f"{path} is inconsistent: delete it and run `omni fit` again")
     try:
         config = parse_config(state["config"], str(path))
         frames, step, weights = state["num_frames"], state["step"], state["field"]
-        # The bytes stored, not those declared: an expanded tensor may declare any size.
+        # Count storage bytes, because an expanded tensor can declare any shape.
         storages = [value.untyped_storage() for value in weights.values()]
-        held = sum({part.data_ptr(): part.nbytes() for part in storages}.values())
+        stored_bytes = sum({storage.data_ptr(): storage.nbytes() for storage in storages}.values())
         if not is_count(step):
             raise damaged
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError, RuntimeError):
         raise damaged from None
     if frames != num_frames:
         raise OmniError(
-            f"{path} belongs to a video of {frames!r:.20} frames, the run's has {num_frames}: "
-            "run `omni fit`"
+            f"{path} belongs to a video of {frames!r:.20} frames, but the run has {num_frames}: "
+            "run `omni fit` again"
         )
-    # Settings are text and may describe a field of any size: first build it without any memory.
+    # Untrusted settings can describe a huge field, so check its size before allocating it.
     with torch.device("meta"):
-        declared = sum(p.nbytes for p in Field(frames, config.model, config.render).parameters())
-    if declared > 2 * held:
+        declared_bytes = sum(
+            p.nbytes for p in Field(frames, config.model, config.render).parameters()
+        )
+    if declared_bytes > 2 * stored_bytes:
         raise damaged
     try:
         field = Field(frames, config.model, config.render, device)
@@ -117,38 +127,39 @@ def load_field(
 
 
 def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -> None:
-    """Load an untrusted Adam's state into one of the same parameters, which keeps its settings.
+    """Validate and load an untrusted Adam state, keeping the optimizer's hyperparameters.
 
-    torch checks no shapes, and its fused step writes wherever a parameter's own shape leads.
+    PyTorch does not check shapes, and its fused step writes out of bounds if a moment is smaller
+    than its parameter.
 
     Raises:
-        ValueError: the state of a parameter is not of its shape, or of one that does not exist.
+        ValueError: The state does not match the optimizer's parameters.
     """
-    own = optimizer.state_dict()
+    current = optimizer.state_dict()
     parameters = [p for group in optimizer.param_groups for p in group["params"]]
     for index, entry in saved["state"].items():
         if not is_count(index) or index >= len(parameters):
-            raise ValueError("state of a parameter that does not exist")
+            raise ValueError("optimizer state refers to an unknown parameter")
         moments = entry["exp_avg"], entry["exp_avg_sq"]
         for moment in moments:
-            same = moment.shape == parameters[index].shape and moment.is_contiguous()
-            if not same or moment.dtype != parameters[index].dtype:
-                raise ValueError("state that does not fit its parameter")
+            same_layout = moment.shape == parameters[index].shape and moment.is_contiguous()
+            if not same_layout or moment.dtype != parameters[index].dtype:
+                raise ValueError("optimizer state does not match its parameter")
         if len(entry) != 3 or entry["step"].numel() != 1:
-            raise ValueError("state that is not Adam's")
-    optimizer.load_state_dict({**own, "state": saved["state"]})
+            raise ValueError("optimizer state is not an Adam state")
+    optimizer.load_state_dict({**current, "state": saved["state"]})
 
 
 def is_count(value: Any) -> TypeGuard[int]:
-    """Whether an untrusted value can be a number of steps or the like."""
+    """Return whether an untrusted value is a non-negative integer of plausible size."""
     return type(value) is int and 0 <= value < 1 << 40
 
 
-def _check(path: Path) -> None:
-    """Check what torch does not: checksums, names, and what the archive unpacks to.
+def _validate_archive(path: Path) -> None:
+    """Verify the checksums, pickle globals and unpacked size, which `torch.load` does not check.
 
     Raises:
-        ValueError: damaged, compressed, or with references that no checkpoint of ours has.
+        ValueError: The archive is corrupt, is compressed, or refers to a forbidden global.
     """
     with open_archive(path) as archive:
         for member in archive.infolist():
@@ -156,9 +167,9 @@ def _check(path: Path) -> None:
                 raise ValueError(f"{member.filename} is compressed")
             if member.filename.endswith(".pkl"):
                 for opcode, name, _ in pickletools.genops(archive.read(member)):
-                    if opcode.name in ("GLOBAL", "INST") and name not in _NAMES:
+                    if opcode.name in ("GLOBAL", "INST") and name not in _ALLOWED_GLOBALS:
                         raise ValueError(f"{name} is not allowed")
                     if opcode.name == "STACK_GLOBAL":
-                        raise ValueError("names must be plain")
+                        raise ValueError("computed pickle globals are not allowed")
         if archive.testzip() is not None:
-            raise ValueError("a checksum differs")
+            raise ValueError("checksum mismatch")

@@ -13,7 +13,7 @@ from omni.runtime.threads import torch_threads
 __all__ = ["FitCost", "estimate_fit_cost"]
 
 PROBE_SAMPLES = {"cpu": 2048, "cuda": 16384}
-"""Most ray samples in the timed batch by device type. Larger batches are extrapolated."""
+"""Maximum ray samples in the timed batch by device type. Larger batches are extrapolated."""
 
 STEP_OVERHEAD = 1.3
 """Time of a step relative to its network passes: sampling, losses, Adam and summaries."""

@@ -1,8 +1,9 @@
-"""One pure function per loss term, and their weighted sum by name.
+"""Loss terms of the fit, as pure functions.
 
-Residuals of correspondences are in pixels of the processing resolution; the robust form divides
-them by the measured sigma, so that weights mean the same at every resolution. Letters: K pairs,
-N points per pair, S samples per ray.
+Flow residuals are in pixels at the processing resolution. The robust loss divides them by their
+standard deviation, so that its weight is independent of the resolution.
+
+Shapes: K frame pairs, N points per pair, P pixels per patch.
 """
 
 from collections.abc import Mapping
@@ -19,15 +20,15 @@ __all__ = [
     "pairwise_difference",
     "photometric",
     "pseudo_huber",
-    "total",
+    "weighted_sum",
 ]
 
 COLOR_SCALE = 0.05
-"""Colour differences count in these: about 13 grey levels, over noise and below most edges."""
+"""Scale of color residuals: about 13 gray levels, which is above noise and below most edges."""
 
 
 def pseudo_huber(x: Tensor) -> Tensor:
-    """`sqrt(1 + x^2) - 1`: quadratic near 0, linear far out, smooth (Charbonnier).
+    """Compute the pseudo-Huber (Charbonnier) penalty `sqrt(1 + x^2) - 1`.
 
     >>> round(pseudo_huber(torch.tensor(100.0)).item(), 1)
     99.0
@@ -36,20 +37,20 @@ def pseudo_huber(x: Tensor) -> Tensor:
 
 
 def flow_robust(residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
-    """Mean pseudo-Huber of `|residual| / sigma` over weighted points.
+    """Compute the weighted mean pseudo-Huber penalty of `|residual| / sigma`.
 
     Args:
-        residual: `(K, N, 2)` pixels, predicted minus measured target. Counted wherever the
-            prediction lies, so that one outside the frame still has a gradient.
-        sigma: `(K, N)` pixels.
-        weight: `(K, N)`.
+        residual: (K, N, 2) predicted minus measured target positions, in pixels. Predictions
+            outside the frame are included, so that they still receive a gradient.
+        sigma: (K, N) standard deviations of the measurements, in pixels.
+        weight: (K, N) weights of the correspondences.
 
     >>> residual, ones = torch.tensor([[[3.0, 4.0]]]), torch.ones(1, 1)
     >>> round(flow_robust(residual, 5 * ones, ones).item(), 3)
     0.414
     """
     distance = torch.sqrt(residual.square().sum(-1) + 1e-12)
-    return _mean(pseudo_huber(distance / sigma), weight)
+    return _weighted_mean(pseudo_huber(distance / sigma), weight)
 
 
 def flow_l1(residual: Tensor, weight: Tensor) -> Tensor:
@@ -64,7 +65,7 @@ def flow_l1(residual: Tensor, weight: Tensor) -> Tensor:
     >>> flow_l1(torch.tensor([[[3.0, -4.0]]]), torch.ones(1, 1)).item()
     3.5
     """
-    return _mean(residual.abs().mean(-1), weight)
+    return _weighted_mean(residual.abs().mean(-1), weight)
 
 
 def pairwise_difference(residual: Tensor, weight: Tensor) -> Tensor:
@@ -81,30 +82,32 @@ def pairwise_difference(residual: Tensor, weight: Tensor) -> Tensor:
     >>> pairwise_difference(torch.tensor([[[5.0], [5.0], [8.0]]]), torch.ones(1, 3)).item()
     1.5
     """
-    return _mean(residual.diff(dim=1).abs().mean(-1), torch.minimum(weight[:, 1:], weight[:, :-1]))
+    return _weighted_mean(
+        residual.diff(dim=1).abs().mean(-1), torch.minimum(weight[:, 1:], weight[:, :-1])
+    )
 
 
 def photometric(color: Tensor, observed: Tensor) -> Tensor:
-    """Mean squared difference of rendered and observed colours `(K, N, 3)` in [0, 1]."""
+    """Compute the mean squared error between rendered and observed colors (K, N, 3) in [0, 1]."""
     return (color - observed).square().mean()
 
 
-def constancy(there: Tensor, here: Tensor, weight: Tensor) -> Tensor:
-    """Photo consistency of the patches around points, which places them within a pixel.
+def constancy(target: Tensor, source: Tensor, weight: Tensor) -> Tensor:
+    """Compute the brightness constancy loss between patches, for subpixel accuracy.
 
-    Mean of `r^2 / (1 + r^2)` over weighted points, r the patches' difference in units of
-    COLOR_SCALE. For r of more than a few, as at occlusions, the gradient vanishes.
+    The penalty is `r^2 / (1 + r^2)`, where r is the patch difference in units of `COLOR_SCALE`. Its
+    gradient vanishes for large differences, such as those at occlusions.
 
     Args:
-        there: `(K, N, P, 3)` colours in [0, 1] around the predicted targets.
-        here: `(K, N, P, 3)` around the sources.
-        weight: `(K, N)`.
+        target: (K, N, P, 3) colors in [0, 1] around the predicted target positions.
+        source: (K, N, P, 3) colors around the source positions.
+        weight: (K, N) weights of the correspondences.
 
-    Source: brightness constancy, Horn and Schunck 1981; the robust function of Geman and McClure,
-    as Black and Anandan 1996 use it for flow.
+    Source: brightness constancy, Horn and Schunck 1981; Geman-McClure penalty, as in
+    Black and Anandan 1996.
     """
-    square = ((there - here) / COLOR_SCALE).square().sum(-1).mean(-1)
-    return _mean(square / (1 + square), weight)
+    squared_error = ((target - source) / COLOR_SCALE).square().sum(-1).mean(-1)
+    return _weighted_mean(squared_error / (1 + squared_error), weight)
 
 
 def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:
@@ -119,7 +122,7 @@ def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:
 
 
 def depth_range(depth: Tensor, near: float, far: float) -> Tensor:
-    """Mean squared overshoot of mapped depths outside [near, far].
+    """Compute the mean squared distance of mapped depths from the interval [near, far].
 
     >>> depth_range(torch.tensor([0.5, 2.5]), 0.0, 2.0).item()
     0.125
@@ -127,12 +130,12 @@ def depth_range(depth: Tensor, near: float, far: float) -> Tensor:
     return ((near - depth).clamp(min=0) + (depth - far).clamp(min=0)).square().mean()
 
 
-def total(terms: Mapping[str, Tensor], weights: Mapping[str, float | Tensor]) -> Tensor:
-    """Sum of `terms` under their weights by name."""
+def weighted_sum(terms: Mapping[str, Tensor], weights: Mapping[str, float | Tensor]) -> Tensor:
+    """Sum the loss terms, multiplying each by the weight of the same name."""
     weighted = sum(weights[name] * term for name, term in terms.items())
     assert isinstance(weighted, Tensor), "there is always a flow term"
     return weighted
 
 
-def _mean(values: Tensor, weight: Tensor) -> Tensor:
+def _weighted_mean(values: Tensor, weight: Tensor) -> Tensor:
     return (values * weight).sum() / weight.sum().clamp(min=1)

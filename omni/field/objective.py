@@ -37,7 +37,9 @@ class Objective:
     size: tuple[int, int]
     num_frames: int
 
-    def terms(self, field: Field, batch: Batch, jitter: Tensor) -> tuple[dict[str, Tensor], Tensor]:
+    def compute_terms(
+        self, field: Field, batch: Batch, jitter: Tensor
+    ) -> tuple[dict[str, Tensor], Tensor]:
         """Compute the unweighted loss terms and the residuals for hard mining.
 
         Args:
@@ -52,8 +54,8 @@ class Objective:
         config = self.config.loss
         source, target = batch.source.float(), batch.target.float()
         rays = field.cast(source, normalize(batch.xy, self.size), jitter)
-        reached, mapped = field.map_rays(rays, target)
-        predicted = denormalize(reached[..., :2], self.size)
+        composited, mapped = field.map_rays(rays, target)
+        predicted = denormalize(composited[..., :2], self.size)
         residual, color = predicted - batch.target_xy, rays.composite_color()
         terms = {
             "flow": (
@@ -71,8 +73,8 @@ class Objective:
                 color - batch.color, torch.ones_like(batch.weight)
             )
         if config.constancy.weight:
-            source_patches = self.sampler.patches(batch.source, batch.xy)
-            target_patches = self.sampler.patches(batch.target, predicted)
+            source_patches = self.sampler.sample_patches(batch.source, batch.xy)
+            target_patches = self.sampler.sample_patches(batch.target, predicted)
             terms["constancy"] = losses.constancy(target_patches, source_patches, batch.visible)
         if config.acceleration.weight and self.num_frames > 2:
             terms["acceleration"] = self._acceleration(field, rays, source)

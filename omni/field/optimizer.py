@@ -1,4 +1,4 @@
-"""The optimizer of a field: one group of parameters, with a learning rate of its own, per part."""
+"""Create the optimizer of a field."""
 
 import torch
 
@@ -9,20 +9,20 @@ __all__ = ["make_optimizer"]
 
 
 def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
-    """Adam over every parameter of `field`.
+    """Create an Adam optimizer with one parameter group per component of the field.
 
     Args:
-        field: on the device where it is fitted.
-        optim: learning rates `lr_NAME` and betas.
+        field: Field to optimize, already on its device.
+        optim: Learning rates and Adam coefficients.
 
     Returns:
-        Groups by `name`, whose unscheduled learning rate is `base`.
+        The optimizer. Each group has a `name` and an unscheduled learning rate `base`.
     """
     code = list(field.bijection.code.parameters())
-    known = {id(p) for p in code}
+    code_ids = {id(p) for p in code}
     motion = field.motion if field.planes is None else field.planes
     groups = {
-        "mapping": [p for p in field.bijection.parameters() if id(p) not in known],
+        "mapping": [p for p in field.bijection.parameters() if id(p) not in code_ids],
         "code": code,
         "canonical": list(field.volume.parameters()),
         "motion": list(motion.parameters()),

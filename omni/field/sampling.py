@@ -1,8 +1,10 @@
-"""Batches of correspondences: which frame pairs, which points, and with what evidence.
+"""Sample training batches of correspondences from stored flows and long tracks.
 
-The stored flows live where the model lives (memory-mapped on a CPU, resident on a GPU that has room
-for them); one batch is a few gathers, with no work per pixel in Python. Everything is drawn on that
-device too, and nothing there waits for it. Letters: K pairs, N points per pair.
+Flows are memory-mapped on a CPU, and copied to the GPU if they fit. Sampling is vectorized and runs
+on the model's device without synchronizing with the host.
+
+Shapes: K frame pairs, N points per pair, M tracks, T frames. Positions are in pixels at the
+processing resolution.
 """
 
 import logging
@@ -24,38 +26,39 @@ __all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
 
 log = logging.getLogger(__name__)
 
-TILE = 16
-"""Side in pixels of the tiles over which the running residual is kept."""
+TILE_SIZE_PX = 16
+"""Side length of the tiles in which residuals are averaged for hard mining."""
 
-BLOCK = 8
-"""Held-out correspondences are whole blocks of this side: single pixels have trained neighbours."""
+HELD_OUT_BLOCK_PX = 8
+"""Side length of held-out blocks. Single pixels would be too close to the training data."""
 
-WORST = 20.0
-"""Residuals are clamped to this many sigma."""
+MAX_RESIDUAL_SIGMAS = 20.0
+"""Upper limit of the residuals used for hard mining, in standard deviations."""
 
-CANDIDATES = 3
-"""Pixels drawn per kept point, so that most of those kept are reliable."""
+CANDIDATES_PER_POINT = 3
+"""Oversampling factor, so that enough points remain after unreliable ones are discarded."""
 
-GENERATOR_BYTES = 16, torch.Generator().get_state().numel()
-"""Sizes of a generator's state on a GPU and on a CPU: a fit that goes on where it did not begin
-draws other batches."""
+GENERATOR_STATE_BYTES = 16, torch.Generator().get_state().numel()
+"""Sizes of the random generator state on a GPU and on a CPU."""
 
-PATCH_RADIUS = 1
-"""Patches that are compared between frames have 3 x 3 samples, a pixel apart."""
+PATCH_RADIUS_PX = 1
+"""Radius of the patches in the brightness constancy loss."""
 
 
 @dataclass
 class Batch(ArrayRecord):
-    """K frame pairs with N measured correspondences each; raster pixels, processing resolution.
+    """K frame pairs with N measured correspondences each.
 
     Attributes:
-        source: (K,) frame index. target: (K,).
-        xy: (K, N, 2) source points (pixel centres). target_xy: (K, N, 2) measured targets.
-        sigma: (K, N) standard deviation of the measurement.
-        visible: (K, N) weight 0/1, reliable and visible in both frames.
-        hidden: (K, N) weight 0/1, reliable but occluded in the target.
-        color: (K, N, 3) in [0, 1], of the source.
-        weight: (K, N) weight in the flow loss.
+        source: (K,) source frame indices.
+        target: (K,) target frame indices.
+        xy: (K, N, 2) source positions.
+        target_xy: (K, N, 2) measured target positions.
+        sigma: (K, N) standard deviations of the measurements.
+        visible: (K, N) 1 if reliable and visible in both frames, else 0.
+        occluded: (K, N) 1 if reliable but occluded in the target frame, else 0.
+        color: (K, N, 3) source colors in [0, 1].
+        weight: (K, N) weights in the flow loss.
     """
 
     source: Tensor
@@ -64,17 +67,19 @@ class Batch(ArrayRecord):
     target_xy: Tensor
     sigma: Tensor
     visible: Tensor
-    hidden: Tensor
+    occluded: Tensor
     color: Tensor
     weight: Tensor
 
 
 @dataclass
 class LongTracks(ArrayRecord):
-    """Tracks as correspondences between any two frames; raster pixels, processing size.
+    """Tracks that provide correspondences between any two frames.
 
     Attributes:
-        xy: (M, T, 2). sigma: (M, T). seen: (M, T) float 0/1, visible and reliable.
+        xy: (M, T, 2) positions in pixels at the processing resolution.
+        sigma: (M, T) standard deviations in pixels.
+        visible: (M, T) 1.0 if visible and reliable, else 0.0.
     """
 
     xy: Tensor
@@ -82,20 +87,20 @@ class LongTracks(ArrayRecord):
     visible: Tensor
 
     def to(self, device: torch.device) -> "LongTracks":
-        """The same tracks on a device."""
+        """Return the tracks on the given device."""
         return LongTracks(*(value.to(device) for value in vars(self).values()))
 
 
 class CorrespondenceSampler:
-    """Draws training batches and holds a fixed share of correspondences back.
+    """Sampler of training batches that holds out a fixed fraction of the correspondences.
 
     Args:
-        store: finished preprocessing.
-        config: how to draw.
-        threshold: forward-backward error (pixels) up to which a correspondence is reliable.
-        device: where batches live.
-        generator: of every draw, on the device.
-        tracks: integrated chains or imported tracks, if any.
+        store: Preprocessed video.
+        config: Sampling settings.
+        threshold: Maximum forward-backward error of a reliable correspondence, in pixels.
+        device: Device of the batches.
+        generator: Random generator on that device.
+        tracks: Optional chained or imported tracks to sample from as well.
     """
 
     def __init__(
@@ -112,11 +117,11 @@ class CorrespondenceSampler:
         self.device = device
         self.height, self.width = store.size
         self.halvings = 0
-        # Frames first: the loss reads them too, where an update is captured.
+        # Frames have priority on the GPU, because the loss reads them inside the CUDA graph.
         arrays = [store.frames, store.consistency.values, store.flow.values]
         if store.chained is not None:
             arrays.append(store.chained.values)
-        self.frames, self.evidence, self.flow, *chained = _resident(arrays, device)
+        self.frames, self.evidence, self.flow, *chained = _move_to_device(arrays, device)
         self.chained = chained[0] if chained else None
         self.pairs = torch.from_numpy(store.pairs).to(device)
         self.spacing = torch.from_numpy(store.flow.spacing).to(device)
@@ -125,16 +130,18 @@ class CorrespondenceSampler:
         gaps, self.gap_index = self.gaps.unique(return_inverse=True)
         self.num_gaps, self.pairs_per_gap = len(gaps), torch.bincount(self.gap_index).double()
         self.longest_gap = max(gaps.tolist(), default=1)
-        lines = [store.meta("evidence")["sigma"][str(gap)][:2] for gap in self.gaps.tolist()]
-        self.sigma_lines = torch.tensor(lines, dtype=torch.float32, device=device).view(-1, 2)
-        self.reliable_share = _reliable_share(store, threshold).to(device)
-        tiles = (store.num_frames, -(-self.height // TILE), -(-self.width // TILE))
+        coefficients = [store.meta("evidence")["sigma"][str(gap)][:2] for gap in self.gaps.tolist()]
+        self.sigma_coefficients = torch.tensor(
+            coefficients, dtype=torch.float32, device=device
+        ).view(-1, 2)
+        self.reliable_fraction = _estimate_reliable_fraction(store, threshold).to(device)
+        tiles = (store.num_frames, -(-self.height // TILE_SIZE_PX), -(-self.width // TILE_SIZE_PX))
         self.residual = torch.ones(tiles, device=device)
-        self.last = torch.tensor([self.width - 1.0, self.height - 1.0], device=device)
+        self.max_xy = torch.tensor([self.width - 1.0, self.height - 1.0], device=device)
 
     @property
     def batch_pairs(self) -> int:
-        """Pairs per batch: the setting, halved whenever the memory was too small for it."""
+        """Number of frame pairs per batch, which is halved after each out-of-memory error."""
         return max(1, self.config.pairs >> self.halvings)
 
     def draw(self, progress: float = 1.0) -> Batch:
@@ -143,8 +150,8 @@ class CorrespondenceSampler:
         Args:
             progress: Completed fraction of the fit, which drives the frame-gap curriculum.
         """
-        pairs, share = self.batch_pairs, self.config.tracks
-        from_tracks = round(pairs * share) if self.tracks is not None and pairs > 1 else 0
+        pairs, fraction = self.batch_pairs, self.config.tracks
+        from_tracks = round(pairs * fraction) if self.tracks is not None and pairs > 1 else 0
         first_gap = self.config.gap_start or self.longest_gap
         max_gap = max_frame_gap(first_gap, self.longest_gap, progress)
         flows = self._draw_flows(pairs - from_tracks, max_gap)
@@ -153,142 +160,155 @@ class CorrespondenceSampler:
         return Batch.concatenate([flows, self._draw_tracks(from_tracks)])
 
     def _draw_flows(self, pairs: int, max_gap: float) -> Batch:
+        """Sample correspondences from flows of at most `max_gap` frames, reliable ones first."""
         config = self.config
         k = torch.multinomial(
             self._pair_weights(max_gap), pairs, replacement=True, generator=self.generator
         )
-        x, y = self._kept(k, *self._points(self.pairs[k, 0], CANDIDATES * config.points))
-        visible, hidden = self._weights(k, x, y, held_out=False)
-        best = (visible + hidden > 0).float().argsort(dim=1, descending=True, stable=True)
+        x, y = self._snap_to_grid(
+            k, *self._draw_pixels(self.pairs[k, 0], CANDIDATES_PER_POINT * config.points)
+        )
+        visible, occluded = self._classify_pixels(k, x, y, held_out=False)
+        best = (visible + occluded > 0).float().argsort(dim=1, descending=True, stable=True)
         keep = best[:, : config.points]
         x, y = x.gather(1, keep), y.gather(1, keep)
-        return self._batch(k, x, y, visible.gather(1, keep), hidden.gather(1, keep))
+        return self._make_batch(k, x, y, visible.gather(1, keep), occluded.gather(1, keep))
 
     def _draw_tracks(self, pairs: int) -> Batch:
-        """Random pairs of frames, and tracks visible in both."""
+        """Sample random frame pairs, and tracks that are visible in both frames."""
         tracks, points = self.tracks, self.config.points
         assert tracks is not None
         frames = tracks.visible.shape[1]
         ends = torch.randint(frames, (2, pairs), generator=self.generator, device=self.device)
-        # Never the same frame twice.
+        # Make the target frame differ from the source frame.
         ends[1] = (ends[0] + 1 + ends[1] % (frames - 1)) % frames
-        both = tracks.visible[:, ends[0]] * tracks.visible[:, ends[1]]
-        chance = both.T + 1e-9
-        index = torch.multinomial(chance, points, replacement=True, generator=self.generator)
+        covisible = tracks.visible[:, ends[0]] * tracks.visible[:, ends[1]]
+        probability = covisible.T + 1e-9
+        index = torch.multinomial(probability, points, replacement=True, generator=self.generator)
         source, target = ends
         xy, target_xy = (tracks.xy[index, end[:, None]] for end in ends)
         sigma = torch.hypot(*(tracks.sigma[index, end[:, None]] for end in ends))
         pixel = xy.long()
         x, y = pixel[..., 0].clamp(0, self.width - 1), pixel[..., 1].clamp(0, self.height - 1)
         color = self._gather(self.frames, source[:, None], y, x).float() / 255
-        visible = both.T.gather(1, index)
-        hidden = torch.zeros_like(visible)
-        return Batch(source, target, xy, target_xy, sigma, visible, hidden, color, visible)
+        visible = covisible.T.gather(1, index)
+        occluded = torch.zeros_like(visible)
+        return Batch(source, target, xy, target_xy, sigma, visible, occluded, color, visible)
 
     def held_out(self, count: int, seed: int = 0) -> Batch:
-        """About `count` held-out correspondences, visible and hidden; the same for a given seed."""
+        """Sample about `count` held-out correspondences, deterministically for a given seed."""
         generator = torch.Generator().manual_seed(seed)
-        weights = ((self.reliable_share > 0) / self.pairs_per_gap[self.gap_index]).cpu()
+        weights = ((self.reliable_fraction > 0) / self.pairs_per_gap[self.gap_index]).cpu()
         points = 64
         rows = max(1, count // points)
         if weights.sum() == 0:
             weights = torch.ones(len(self.pairs), dtype=torch.double)
         k = torch.multinomial(weights, rows, replacement=True, generator=generator)
-        share = self.config.held_out
-        over = 4 * int(points / max(share, 1e-3)) if share else points
-        x = torch.randint(self.width, (rows, over), generator=generator).to(self.device)
-        y = torch.randint(self.height, (rows, over), generator=generator).to(self.device)
+        fraction = self.config.held_out
+        candidates = 4 * int(points / max(fraction, 1e-3)) if fraction else points
+        x = torch.randint(self.width, (rows, candidates), generator=generator).to(self.device)
+        y = torch.randint(self.height, (rows, candidates), generator=generator).to(self.device)
         k = k.to(self.device)
-        x, y = self._kept(k, x, y)
-        visible, hidden = self._weights(k, x, y, held_out=True)
-        keep = (visible + hidden).argsort(dim=1, descending=True, stable=True)[:, :points]
-        x, y, visible, hidden = (values.gather(1, keep) for values in (x, y, visible, hidden))
-        return self._batch(k, x, y, visible, hidden)
+        x, y = self._snap_to_grid(k, x, y)
+        visible, occluded = self._classify_pixels(k, x, y, held_out=True)
+        keep = (visible + occluded).argsort(dim=1, descending=True, stable=True)[:, :points]
+        x, y, visible, occluded = (values.gather(1, keep) for values in (x, y, visible, occluded))
+        return self._make_batch(k, x, y, visible, occluded)
 
-    def patches(self, times: Tensor, xy: Tensor) -> Tensor:
-        """Image patches around points: bilinear colours `(K, N, 9, 3)` in [0, 1].
-
-        Differentiable in `xy` within the frame; beyond it the border is repeated.
+    def sample_patches(self, times: Tensor, xy: Tensor) -> Tensor:
+        """Sample 3 x 3 image patches bilinearly, replicating the frame border.
 
         Args:
-            times: `(K,)` frame indices.
-            xy: `(K, N, 2)` raster pixels, processing resolution.
+            times: (K,) frame indices.
+            xy: (K, N, 2) patch centers in pixels.
+
+        Returns:
+            Colors (K, N, 9, 3) in [0, 1], differentiable with respect to `xy`.
         """
-        ticks = torch.arange(-PATCH_RADIUS, PATCH_RADIUS + 1.0, device=xy.device)
+        ticks = torch.arange(-PATCH_RADIUS_PX, PATCH_RADIUS_PX + 1.0, device=xy.device)
         offsets = torch.cartesian_prod(ticks, ticks)
-        last = self.last.to(xy.dtype)
-        position = (xy[:, :, None] + offsets - 0.5).clamp(min=torch.zeros_like(last), max=last)
-        # Where a mapping has diverged the position is NaN; its index must be valid all the same.
+        max_xy = self.max_xy.to(xy.dtype)
+        position = (xy[:, :, None] + offsets - 0.5).clamp(min=torch.zeros_like(max_xy), max=max_xy)
+        # A diverged field predicts NaN positions, which must still give valid indices.
         corner = position.detach().nan_to_num().floor()
         fx, fy = (position - corner).unsqueeze(-1).unbind(-2)
         x, y = corner.long().unbind(-1)
         right, below = (x + 1).clamp(max=self.width - 1), (y + 1).clamp(max=self.height - 1)
         times = times[:, None, None]
 
-        def row(y: Tensor) -> Tensor:
+        def interpolate_row(y: Tensor) -> Tensor:
             start, end = (
                 self._gather(self.frames, times, y, column).float() for column in (x, right)
             )
             return torch.lerp(start, end, fx)
 
-        return torch.lerp(row(y), row(below), fy) / 255
+        return torch.lerp(interpolate_row(y), interpolate_row(below), fy) / 255
 
-    def report(self, batch: Batch, residual: Tensor) -> None:
-        """Note the residuals `(K, N)` (in sigma) of a drawn batch for hard mining."""
-        column, row = (batch.xy / TILE).long().unbind(-1)
+    def record_residuals(self, batch: Batch, residual: Tensor) -> None:
+        """Update the hard mining statistics with residuals (K, N), in standard deviations."""
+        column, row = (batch.xy / TILE_SIZE_PX).long().unbind(-1)
         row = row.clamp(0, self.residual.shape[1] - 1)
         column = column.clamp(0, self.residual.shape[2] - 1)
         frame = batch.source[:, None].expand_as(row)
         index = (frame * self.residual.shape[1] + row) * self.residual.shape[2] + column
         weight = batch.visible.flatten()
-        # Not a number where the update was left out: such a point could not be drawn again.
-        value = residual.detach().nan_to_num(nan=WORST).clamp(max=WORST).flatten()
+        # A skipped update can yield NaN, which would corrupt the sampling probabilities.
+        value = (
+            residual.detach()
+            .nan_to_num(nan=MAX_RESIDUAL_SIGMAS)
+            .clamp(max=MAX_RESIDUAL_SIGMAS)
+            .flatten()
+        )
         flat, index = self.residual.view(-1), index.flatten()
         count = torch.zeros_like(flat).index_add_(0, index, weight)
         mean = torch.zeros_like(flat).index_add_(0, index, weight * value) / count.clamp(min=1)
         flat.copy_(torch.where(count > 0, 0.9 * flat + 0.1 * mean, flat))
 
     def state_dict(self) -> dict[str, Tensor]:
-        """State of hard mining and of the generator, for a resumed run."""
+        """Return the hard mining statistics and the random generator state."""
         return {"residual": self.residual, "generator": self.generator.get_state()}
 
     def load_state_dict(self, state: dict[str, Tensor]) -> None:
-        """Continue as `state_dict` was taken.
+        """Restore the output of `state_dict`.
+
+        A generator state from another type of device is only used as a seed, so later batches
+        differ from those of an uninterrupted fit.
 
         Raises:
-            ValueError, RuntimeError: no such state.
+            ValueError: The state is invalid or belongs to another video.
+            RuntimeError: PyTorch rejects the generator state.
         """
         residual = state["residual"]
         if residual.shape != self.residual.shape or residual.dtype != self.residual.dtype:
-            raise ValueError("residuals of another video")
-        # Both comparisons are false for NaN. No point could be drawn from a frame of zeros alone.
-        inside = (residual >= 0) & (residual <= WORST)
-        if not (inside.all() and (residual.flatten(1).sum(1) > 0).all()):
-            raise ValueError("residuals out of range")
+            raise ValueError("hard mining residuals have the wrong shape or dtype")
+        # This also rejects NaN. Sampling needs a positive residual in every frame.
+        in_range = (residual >= 0) & (residual <= MAX_RESIDUAL_SIGMAS)
+        if not (in_range.all() and (residual.flatten(1).sum(1) > 0).all()):
+            raise ValueError("hard mining residuals are out of range")
         self.residual = residual.to(self.device).clone(memory_format=torch.contiguous_format)
         generator = state["generator"]
         if generator.shape != self.generator.get_state().shape:
-            if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_BYTES:
-                raise ValueError("no state of a generator")
+            if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_STATE_BYTES:
+                raise ValueError("invalid random generator state")
             self.generator.manual_seed(zlib.crc32(bytes(generator.tolist())))
         else:
             self.generator.set_state(generator)
 
     def _pair_weights(self, max_gap: float) -> Tensor:
         """Compute the sampling probability of every stored pair; zero beyond `max_gap` frames."""
-        weights = ((self.reliable_share > 0) & (self.gaps <= max_gap)).double()
+        weights = ((self.reliable_fraction > 0) & (self.gaps <= max_gap)).double()
         weights = torch.where(weights.sum() == 0, torch.ones_like(weights), weights)
         per_gap = weights.new_zeros(self.num_gaps).index_add_(0, self.gap_index, weights)
         weights = weights / per_gap[self.gap_index].clamp(min=1)
         if self.config.adjacent:
-            adjacent = _normalized((self.gaps == 1).double())
-            weights = torch.lerp(_normalized(weights), adjacent, self.config.adjacent)
+            adjacent = _normalize_weights((self.gaps == 1).double())
+            weights = torch.lerp(_normalize_weights(weights), adjacent, self.config.adjacent)
         mined = self.residual.mean((1, 2))[self.pairs[:, 0]].double()
-        mined, share = weights * mined / mined.mean(), self.config.mining
-        return _normalized(weights) * (1 - share) + _normalized(mined) * share
+        mined, fraction = weights * mined / mined.mean(), self.config.mining
+        return _normalize_weights(weights) * (1 - fraction) + _normalize_weights(mined) * fraction
 
-    def _points(self, frames: Tensor, count: int) -> tuple[Tensor, Tensor]:
-        """Integer pixel columns and rows `(K, count)`, a share of them where residuals are high."""
+    def _draw_pixels(self, frames: Tensor, count: int) -> tuple[Tensor, Tensor]:
+        """Sample pixel columns and rows (K, count), partly from tiles with high residuals."""
         shape = (len(frames), count)
         generator, device = self.generator, self.device
         x = torch.randint(self.width, shape, generator=generator, device=device)
@@ -298,53 +318,62 @@ class CorrespondenceSampler:
             tiles = self.residual[frames].flatten(1)
             tile = torch.multinomial(tiles, mined, replacement=True, generator=generator)
             columns = self.residual.shape[2]
-            x0, y0 = tile % columns * TILE, tile // columns * TILE
-            spot = torch.rand((2, len(frames), mined), generator=generator, device=device)
+            x0, y0 = tile % columns * TILE_SIZE_PX, tile // columns * TILE_SIZE_PX
+            offset = torch.rand((2, len(frames), mined), generator=generator, device=device)
             # Tiles at the right and lower border may be narrower.
-            x[:, :mined] = x0 + (spot[0] * (self.width - x0).clamp(max=TILE)).long()
-            y[:, :mined] = y0 + (spot[1] * (self.height - y0).clamp(max=TILE)).long()
+            x[:, :mined] = x0 + (offset[0] * (self.width - x0).clamp(max=TILE_SIZE_PX)).long()
+            y[:, :mined] = y0 + (offset[1] * (self.height - y0).clamp(max=TILE_SIZE_PX)).long()
             order = torch.randperm(count, generator=generator, device=device)
             x, y = x[:, order], y[:, order]
         return x, y
 
-    def _kept(self, k: Tensor, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
-        """The pixels `(K, N)` next to those given at which the flow of each pair is kept."""
+    def _snap_to_grid(self, k: Tensor, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+        """Round pixels (K, N) down to the grid on which the flow of each pair `k` is stored."""
         spacing = self.spacing[k, None]
         return x - x % spacing, y - y % spacing
 
-    def _values(self, maps: Tensor, k: Tensor, x: Tensor, y: Tensor) -> Tensor:
-        """Of the maps of pairs `(K,)`, at kept pixels `(K, N)`."""
+    def _read_maps(self, maps: Tensor, k: Tensor, x: Tensor, y: Tensor) -> Tensor:
+        """Read the packed maps of pairs `k` (K,) at grid pixels (K, N)."""
         spacing = self.spacing[k, None]
         row, column = y // spacing, x // spacing
         width = (self.width - 1) // spacing + 1
         return self._gather(maps, self.starts[k, None] + row * width + column)
 
-    def _weights(self, k: Tensor, x: Tensor, y: Tensor, held_out: bool) -> tuple[Tensor, Tensor]:
-        """Visible and hidden weights `(K, N)` of candidate pixels, from one side of the split."""
-        evidence = unpack_consistency(self._values(self.evidence, k, x, y))
-        side = _held_out(k[:, None], x, y, self.config.held_out) == held_out
-        visible = side & evidence.valid & (evidence.error <= self.threshold)
+    def _classify_pixels(
+        self, k: Tensor, x: Tensor, y: Tensor, held_out: bool
+    ) -> tuple[Tensor, Tensor]:
+        """Return 0/1 masks (K, N) of the reliable visible and the reliable occluded pixels.
+
+        Only pixels of the held-out split count if `held_out` is set, otherwise only training
+        pixels.
+        """
+        consistency = unpack_consistency(self._read_maps(self.evidence, k, x, y))
+        in_split = _is_held_out(k[:, None], x, y, self.config.held_out) == held_out
+        visible = in_split & consistency.valid & (consistency.error <= self.threshold)
         if self.chained is not None:
-            visible = side & (self._values(self.chained, k, x, y)[..., 0] != NO_FLOW)
-        hidden = side & evidence.valid & evidence.occluded
-        return visible.float(), (hidden & ~visible).float()
+            visible = in_split & (self._read_maps(self.chained, k, x, y)[..., 0] != NO_FLOW)
+        occluded = in_split & consistency.valid & consistency.occluded
+        return visible.float(), (occluded & ~visible).float()
 
     def _gather(self, array: Tensor, *index: Tensor) -> Tensor:
-        """Entries of a stored array, wherever it lives, on the model's device."""
+        """Index an array on its own device, and move the result to the model's device."""
         return array[tuple(part.to(array.device) for part in index)].to(self.device)
 
-    def _batch(self, k: Tensor, x: Tensor, y: Tensor, visible: Tensor, hidden: Tensor) -> Batch:
+    def _make_batch(
+        self, k: Tensor, x: Tensor, y: Tensor, visible: Tensor, occluded: Tensor
+    ) -> Batch:
+        """Assemble a batch from the stored flows of pairs `k` (K,) at grid pixels (K, N)."""
         source, target = self.pairs[k].unbind(-1)
-        code = self._values(self.flow, k, x, y)
-        error = unpack_consistency(self._values(self.evidence, k, x, y)).error
+        code = self._read_maps(self.flow, k, x, y)
+        error = unpack_consistency(self._read_maps(self.evidence, k, x, y)).error
         if self.chained is not None:
-            chained = self._values(self.chained, k, x, y)
+            chained = self._read_maps(self.chained, k, x, y)
             code = torch.where(chained == NO_FLOW, code, chained)
             # The error of the rejected direct flow says nothing about the chain that replaces it.
             error = error.clamp(max=self.threshold)
         flow = code.float() / FLOW_SCALE
         xy = torch.stack([x, y], dim=-1).float() + 0.5
-        floor, slope = self.sigma_lines[k].unsqueeze(1).unbind(-1)
+        floor, slope = self.sigma_coefficients[k].unsqueeze(1).unbind(-1)
         return Batch(
             source=source,
             target=target,
@@ -352,47 +381,54 @@ class CorrespondenceSampler:
             target_xy=xy + flow,
             sigma=floor + slope * error.float(),
             visible=visible,
-            hidden=hidden,
+            occluded=occluded,
             color=self._gather(self.frames, source[:, None], y, x).float() / 255,
-            weight=visible + hidden * (self.gaps[k, None] <= self.config.occluded_gap),
+            weight=visible + occluded * (self.gaps[k, None] <= self.config.occluded_gap),
         )
 
 
-def _resident(arrays: Sequence[np.ndarray], device: torch.device) -> list[Tensor]:
-    """Arrays of the store on a device, the first ones first, as far as half of the memory that is
-    free there holds them; the others stay memory-mapped on the disk. The other half is the fit's.
+def _move_to_device(arrays: Sequence[np.ndarray], device: torch.device) -> list[Tensor]:
+    """Copy arrays to the device in order, using at most half of its free memory.
+
+    Arrays that do not fit remain memory-mapped.
     """
     tensors = [torch.from_numpy(array) for array in arrays]
     if device.type == "cpu":
         return tensors
-    room = torch.cuda.mem_get_info(device)[0] // 2
+    budget = torch.cuda.mem_get_info(device)[0] // 2
     for index, tensor in enumerate(tensors):
-        if tensor.nbytes <= room:
-            tensors[index], room = tensor.to(device), room - tensor.nbytes
+        if tensor.nbytes <= budget:
+            tensors[index], budget = tensor.to(device), budget - tensor.nbytes
         else:
-            size = tensor.nbytes / 1e9
+            size_gb = tensor.nbytes / 1e9
             log.warning(
-                "%s has no room for %.1f GB of the store: they stay on the disk", device, size
+                "not enough memory on %s for %.1f GB of training data; reading it from disk",
+                device,
+                size_gb,
             )
     return tensors
 
 
-def _held_out(k: Tensor, x: Tensor, y: Tensor, share: float) -> Tensor:
-    """Fixed pseudo-random choice of blocks of pixels of each pair."""
-    mixed = (k * 73856093) ^ ((y // BLOCK) * 19349663) ^ ((x // BLOCK) * 83492791)
-    mixed = (mixed * 2654435761) & 0xFFFFFFFF
-    mixed = ((mixed ^ (mixed >> 15)) * 2246822519) & 0xFFFFFFFF
-    return mixed < share * 2**32
+def _is_held_out(k: Tensor, x: Tensor, y: Tensor, fraction: float) -> Tensor:
+    """Mark a fixed fraction of pixel blocks as held out, by hashing the pair and block indices."""
+    hashed = (
+        (k * 73856093)
+        ^ ((y // HELD_OUT_BLOCK_PX) * 19349663)
+        ^ ((x // HELD_OUT_BLOCK_PX) * 83492791)
+    )
+    hashed = (hashed * 2654435761) & 0xFFFFFFFF
+    hashed = ((hashed ^ (hashed >> 15)) * 2246822519) & 0xFFFFFFFF
+    return hashed < fraction * 2**32
 
 
-def _normalized(weights: Tensor) -> Tensor:
+def _normalize_weights(weights: Tensor) -> Tensor:
     return weights / weights.sum().clamp(min=1e-12)
 
 
-def _reliable_share(store: Store, threshold: float) -> Tensor:
-    """(K,) share of reliable pixels of each pair, from every 4th row and column of its map."""
-    shares = np.zeros(len(store.pairs))
+def _estimate_reliable_fraction(store: Store, threshold: float) -> Tensor:
+    """Estimate the fraction of reliable pixels of each stored pair on a subsampled grid."""
+    fractions = np.zeros(len(store.pairs))
     for k, code in enumerate(store.consistency):
-        evidence = unpack_consistency(code[::4, ::4])
-        shares[k] = (evidence.valid & (evidence.error <= threshold)).mean()
-    return torch.from_numpy(shares)
+        consistency = unpack_consistency(code[::4, ::4])
+        fractions[k] = (consistency.valid & (consistency.error <= threshold)).mean()
+    return torch.from_numpy(fractions)

@@ -1,4 +1,4 @@
-"""Schedules: step to value, as pure functions. Positions in the run are fractions in [0, 1]."""
+"""Schedules of the loss weights, the learning rate and the frame-gap curriculum."""
 
 import math
 
@@ -8,7 +8,9 @@ __all__ = ["learning_rate", "max_frame_gap", "ramp"]
 
 
 def ramp(term: Term, fraction: float) -> float:
-    """Weight of a loss term: 0 before `begin`, linear to `end`, then constant.
+    """Return the weight of a loss term at a fraction of the fit.
+
+    It is 0 before `term.begin`, grows linearly until `term.end`, and then stays constant.
 
     >>> ramp(Term(10, 0.4, 0.6), 0.5)
     5.0
@@ -21,14 +23,14 @@ def ramp(term: Term, fraction: float) -> float:
 
 
 def learning_rate(optim: OptimConfig, step: int) -> float:
-    """Factor on every learning rate at `step`: linear warm-up times a cosine from 1 to 0.02.
+    """Return the learning rate multiplier: a linear warm-up times a cosine decay from 1 to 0.02.
 
     >>> round(learning_rate(OptimConfig(steps=100, warmup=0), 50), 2)
     0.51
     """
     fraction = min(step / optim.steps, 1.0)
-    warm = min((step + 1) / optim.warmup, 1.0) if optim.warmup > 0 else 1.0
-    return warm * (0.02 + 0.98 * 0.5 * (1 + math.cos(math.pi * fraction)))
+    warmup = min((step + 1) / optim.warmup, 1.0) if optim.warmup > 0 else 1.0
+    return warmup * (0.02 + 0.98 * 0.5 * (1 + math.cos(math.pi * fraction)))
 
 
 def max_frame_gap(first: int, longest: int, fraction: float) -> float:

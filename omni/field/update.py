@@ -1,8 +1,7 @@
-"""One update of a field: the gradients of a batch's loss and a step of the optimizer.
+"""One optimization step, run eagerly or as a CUDA graph.
 
-An update costs some two thousand small operations, most of whose time on a GPU is that of
-launching them one by one from Python. There they are captured once, as a CUDA graph, and launched
-together from then on.
+A step consists of about 2,000 small operations, so kernel launches dominate its time on a GPU.
+Capturing them in a CUDA graph removes that overhead.
 """
 
 import logging
@@ -23,29 +22,30 @@ __all__ = ["CapturedUpdate", "Update", "term_weights"]
 
 log = logging.getLogger(__name__)
 
-WARM_UP = 3
-"""Updates before a capture, in which libraries allocate what they need."""
+WARMUP_STEPS = 3
+"""Updates before a capture, during which libraries allocate their buffers."""
 
-TOLERANCE = 1e-3
-"""Relative difference of the losses after two updates up to which both kinds agree: sums on a GPU
-have no fixed order."""
+LOSS_RTOL = 1e-3
+"""Allowed relative difference between eager and captured losses. GPU sums are nondeterministic."""
 
-MOVED = 0.1
-"""Relative difference of the parameters' motions in these updates, likewise: Adam moves a parameter
-whose gradient is nearly zero either way."""
+PARAMETER_RTOL = 0.1
+"""Allowed relative difference between eager and captured parameter changes.
+
+It is large because Adam amplifies rounding errors in gradients that are close to zero.
+"""
 
 Snapshot = dict[Tensor, tuple[Tensor, dict[str, Tensor]]]
-"""Values and moments by parameter."""
+"""Maps each parameter to copies of its value and its optimizer state."""
 
 
 class Update:
-    """Applies batches to a field, one operation after the other.
+    """An optimization step in eager mode.
 
     Args:
-        field: in training mode.
-        optimizer: Adam over its parameters.
-        objective: of the loss terms.
-        clip: largest norm of the gradient of the couplings; infinity without clipping.
+        field: Field in training mode.
+        optimizer: Fused Adam optimizer of the field.
+        objective: Computes the loss terms.
+        clip: Maximum gradient norm of the bijection, or infinity to disable clipping.
     """
 
     def __init__(
@@ -56,37 +56,37 @@ class Update:
     def __call__(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
-        """Update the parameters unless the loss or a gradient is not finite.
+        """Update the parameters, unless the loss or a gradient is not finite.
 
         Args:
             batch: K pairs of N correspondences.
-            jitter: `(K, N, S)` in [-0.5, 0.5], fractions of a step along the rays.
-            weights: of the loss terms, by name.
-            rate: factor on every learning rate.
+            jitter: (K, N, S) offsets of the ray samples within their bins, in [-0.5, 0.5].
+            weights: Weight of each loss term.
+            rate: Learning rate multiplier.
 
         Returns:
-            the loss terms and their total by name, `(K, N)` residuals in sigma, and whether the
-            parameters were updated, a bool on the device.
+            The loss terms and their total, the residuals (K, N) in standard deviations, and a
+                boolean tensor that is true if the parameters were updated.
         """
-        terms, residual, finite = self.gradients(batch, jitter, weights)
+        terms, residual, finite = self.compute_gradients(batch, jitter, weights)
         self.set_rate(rate)
         self.apply(finite)
         return terms, residual, finite
 
-    def gradients(
+    def compute_gradients(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float | Tensor]
     ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
-        """The first half of an update: everything that it returns."""
+        """Run the forward and backward pass, and return the same values as `__call__`."""
         self.optimizer.zero_grad(set_to_none=True)
-        terms, residual = self.objective.terms(self.field, batch, jitter)
-        loss = losses.total(terms, weights)
+        terms, residual = self.objective.compute_terms(self.field, batch, jitter)
+        loss = losses.weighted_sum(terms, weights)
         loss.backward()
-        finite = self._clipped() & torch.isfinite(loss.detach())
+        finite = self._clip_gradients() & torch.isfinite(loss.detach())
         values = {name: value.detach() for name, value in terms.items()}
         return values | {"total": loss.detach()}, residual, finite
 
     def set_rate(self, rate: float) -> None:
-        """Multiply every learning rate by a factor; in place where it is a tensor."""
+        """Set each learning rate to `rate` times its base value, in place if it is a tensor."""
         for group in self.optimizer.param_groups:
             if isinstance(group["lr"], Tensor):
                 group["lr"].fill_(group["base"] * rate)
@@ -94,29 +94,29 @@ class Update:
                 group["lr"] = group["base"] * rate
 
     def apply(self, finite: Tensor) -> None:
-        """The second half: a step of the optimizer, which does nothing where not `finite`."""
-        # How `torch.amp.GradScaler` tells a fused optimizer, without waiting for the device.
+        """Step the optimizer, unless the boolean tensor `finite` is false."""
+        # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
         vars(self.optimizer)["found_inf"] = (~finite).float()
         self.optimizer.step()
 
-    def _clipped(self) -> Tensor:
-        """Clip the gradient of the couplings; whether every gradient is finite."""
+    def _clip_gradients(self) -> Tensor:
+        """Clip the gradient of the bijection, and return whether all gradients are finite."""
         mapping = list(self.field.bijection.parameters())
-        known = {id(p) for p in mapping}
-        others = [p for p in self.field.parameters() if id(p) not in known]
+        mapping_ids = {id(p) for p in mapping}
+        others = [p for p in self.field.parameters() if id(p) not in mapping_ids]
         clip_grad_norm = torch.nn.utils.clip_grad_norm_
-        norm, rest = clip_grad_norm(mapping, self.clip), clip_grad_norm(others, float("inf"))
-        return torch.isfinite(norm) & torch.isfinite(rest)
+        norm, other_norm = clip_grad_norm(mapping, self.clip), clip_grad_norm(others, float("inf"))
+        return torch.isfinite(norm) & torch.isfinite(other_norm)
 
 
 class CapturedUpdate:
-    """An `Update` as one CUDA graph, which is captured at the first batch of each shape.
+    """An `Update` that runs as a CUDA graph, recaptured whenever the batch shape changes.
 
-    Where it cannot be captured, or where two updates by it differ from two by the operations one
-    after the other, those are used instead, which a line in the log says.
+    If the capture fails or the graph gives different results, it logs this and falls back to eager
+    mode.
 
     Args:
-        update: whose optimizer is capturable.
+        update: Eager update with a capturable optimizer.
     """
 
     def __init__(self, update: Update):
@@ -127,14 +127,14 @@ class CapturedUpdate:
     def __call__(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
-        """As an `Update`; what it returns is overwritten by the next call."""
+        """Update the parameters like `Update`. The next call overwrites the returned tensors."""
         arguments = batch, jitter, weights, rate
-        with torch.cuda.device(jitter.device):  # streams and graphs are of the present one
+        with torch.cuda.device(jitter.device):  # streams and graphs use the current device
             if self.capture_failed:
                 return self.update(*arguments)
             if self._graph is None or self._batch.visible.shape != batch.visible.shape:
-                self._graph = None  # whose memory the next one needs
-                if not self._agrees(batch, jitter, weights):
+                self._graph = None  # free its memory before capturing again
+                if not self._capture_and_verify(batch, jitter, weights):
                     self._graph, self.capture_failed = None, True
                     return self.update(*arguments)
             return self._replay(*arguments)
@@ -142,6 +142,7 @@ class CapturedUpdate:
     def _replay(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
+        """Copy the inputs into the graph's static tensors and replay it."""
         assert self._graph is not None
         for name, value in vars(batch).items():
             getattr(self._batch, name).copy_(value)
@@ -152,40 +153,45 @@ class CapturedUpdate:
         self._graph.replay()
         return self._results
 
-    def _agrees(self, batch: Batch, jitter: Tensor, weights: Mapping[str, float]) -> bool:
-        """Capture the graph; whether two updates by it have the effect of two without it.
+    def _capture_and_verify(
+        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float]
+    ) -> bool:
+        """Capture the graph, and return whether two replays match two eager updates.
 
-        The field and the optimizer are left as they were. Learning rates are the full ones: at the
-        start of a warm-up hardly anything moves, by a graph that does nothing or by a good one.
+        The field and optimizer are restored afterward. The check uses the full learning rate,
+        because steps during the warm-up are too small to reveal a broken graph.
         """
-        arguments, before = (batch, jitter, weights, 1.0), self._snapshot()
+        arguments, before = (batch, jitter, weights, 1.0), self._take_snapshot()
         try:
             self._capture(*arguments)
-            losses, motions = [], []
+            losses, deltas = [], []
             for update in (self.update, self._replay):
-                self._return_to(before)
+                self._restore_snapshot(before)
                 update(*arguments)
                 losses.append(float(update(*arguments)[0]["total"]))
-                motions.append(self._motion_since(before))
-        except RuntimeError as error:  # whatever an operation has against being captured
+                deltas.append(self._compute_deltas(before))
+        except RuntimeError as error:  # some operation does not support capture
             torch.cuda.synchronize()
-            if is_out_of_memory(error):  # it is tried again with smaller batches
+            if is_out_of_memory(error):  # the trainer retries with a smaller batch
                 raise
-            log.info("updates are not captured as a CUDA graph: %s", error)
+            log.info("CUDA graph capture failed (%s); using eager mode", error)
             return False
         finally:
-            self._return_to(before)
-        same = [bool((a - b).norm() <= MOVED * a.norm()) for a, b in zip(*motions, strict=True)]
-        if abs(losses[1] - losses[0]) <= TOLERANCE * abs(losses[0]) and all(same):
+            self._restore_snapshot(before)
+        same = [
+            bool((a - b).norm() <= PARAMETER_RTOL * a.norm()) for a, b in zip(*deltas, strict=True)
+        ]
+        if abs(losses[1] - losses[0]) <= LOSS_RTOL * abs(losses[0]) and all(same):
             return True
-        moved = "alike" if all(same) else "differently"
-        text = "updates by a CUDA graph differ: losses of %g and %g, parameters move %s"
-        log.warning(text, *losses, moved)
+        verdict = "match" if all(same) else "differ"
+        message = "CUDA graph is inaccurate (loss %g vs. %g, parameters %s); using eager mode"
+        log.warning(message, *losses, verdict)
         return False
 
     def _capture(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
     ) -> None:
+        """Allocate static inputs, warm up on a side stream, and capture one update."""
         optimizer, device = self.update.optimizer, jitter.device
         self._batch = Batch(*(value.clone() for value in vars(batch).values()))
         self._jitter = jitter.clone()
@@ -196,33 +202,33 @@ class CapturedUpdate:
         stream = torch.cuda.Stream()
         stream.wait_stream(torch.cuda.current_stream())
         with torch.cuda.stream(stream):
-            for _ in range(WARM_UP):
-                self.update.apply(self.update.gradients(*inputs)[2])
+            for _ in range(WARMUP_STEPS):
+                self.update.apply(self.update.compute_gradients(*inputs)[2])
         torch.cuda.current_stream().wait_stream(stream)
         optimizer.zero_grad(set_to_none=True)
         self._graph = torch.cuda.CUDAGraph()
         with torch.cuda.graph(self._graph):
-            self._results = self.update.gradients(*inputs)
+            self._results = self.update.compute_gradients(*inputs)
             self.update.apply(self._results[2])
 
-    def _snapshot(self) -> Snapshot:
-        """Copies of all parameters and of their moments, empty before the first update."""
+    def _take_snapshot(self) -> Snapshot:
+        """Copy all parameters and their optimizer state, which is empty before the first update."""
         state = self.update.optimizer.state
-        # Not `state[p]`, which makes an entry for what has no gradient.
+        # `state[p]` would create entries for parameters without gradients.
         return {
             p: (p.detach().clone(), {n: v.clone() for n, v in state.get(p, {}).items()})
             for p in self.update.field.parameters()
         }
 
     @torch.no_grad()
-    def _motion_since(self, snapshot: Snapshot) -> list[Tensor]:
-        """By how much the parameters of each group have changed, one vector per group."""
+    def _compute_deltas(self, snapshot: Snapshot) -> list[Tensor]:
+        """Return the change of each parameter group since the snapshot, as a flat vector."""
         groups = [group["params"] for group in self.update.optimizer.param_groups]
         return [torch.cat([(p - snapshot[p][0]).flatten() for p in group]) for group in groups]
 
     @torch.no_grad()
-    def _return_to(self, snapshot: Snapshot) -> None:
-        """Undo all updates since in place: a graph refers to the memory, not to the objects."""
+    def _restore_snapshot(self, snapshot: Snapshot) -> None:
+        """Restore a snapshot in place, because the graph refers to fixed memory addresses."""
         state = self.update.optimizer.state
         for parameter, (value, moments) in snapshot.items():
             parameter.copy_(value)
@@ -231,6 +237,6 @@ class CapturedUpdate:
 
 
 def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
-    """Weights of all loss terms by name at this fraction of the run."""
+    """Return the weight of each loss term at the given fraction of the fit."""
     terms = {name: term for name, term in vars(config).items() if isinstance(term, Term)}
     return {name: ramp(term, fraction) for name, term in terms.items()}

@@ -1,4 +1,4 @@
-"""Two checkouts in turns: each runs its own code, and the table tells what was measured."""
+"""Test the timing comparison of two checkouts."""
 
 import json
 import subprocess
@@ -9,40 +9,48 @@ import pytest
 
 from omni.evaluation.synthetic.clip import make_clip
 
-SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "turns.py"
-TINY = "data.resolution=0 model.hidden=8 output.render_frames=2 optim.steps=3".split()
-A_SECOND = "import time\nwhile time.process_time() < 1: pass\nraise SystemExit"
+pytestmark = pytest.mark.slow
+
+SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "compare_checkouts.py"
+TINY_SETTINGS = "data.resolution=0 model.hidden=8 output.render_frames=2 optim.steps=3".split()
+ONE_SECOND_LOOP = "import time\nwhile time.process_time() < 1: pass\nraise SystemExit"
 
 
-def turns(folder: Path, code: str, count: int, *more: str) -> subprocess.CompletedProcess:
-    """So many turns beside a checkout whose package is this code."""
+def run_comparison(
+    folder: Path, code: str, count: int, *arguments: str
+) -> subprocess.CompletedProcess:
+    """Run `count` repeats against a fake checkout whose package consists of `code`."""
     (folder / "before" / "omni").mkdir(parents=True, exist_ok=True)
     (folder / "before" / "omni" / "__init__.py").write_text(code)
     make_clip("demo", 5, (48, 64)).save_clip(folder / "tiny.npz", points=24)
-    command = [sys.executable, SCRIPT, "before", "--data", "tiny.npz", f"--turns={count}"]
-    command += ["-o", "turns.json", *(f"--set={each}" for each in TINY), *more]
+    command = [sys.executable, SCRIPT, "before", "--data", "tiny.npz", f"--repeats={count}"]
+    command += [
+        "-o",
+        "comparison.json",
+        *(f"--set={setting}" for setting in TINY_SETTINGS),
+        *arguments,
+    ]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.slow
-def test_checkouts_take_turns_and_a_second_call_goes_on(tmp_path):
+def test_checkouts_alternate_and_a_second_call_resumes(tmp_path):
     records = []
     for count in (1, 2):
-        done = turns(tmp_path, A_SECOND, count)
-        assert done.returncode == 0, done.stderr
-        records.append(json.loads((tmp_path / "turns.json").read_text())["results"])
+        process = run_comparison(tmp_path, ONE_SECOND_LOOP, count)
+        assert process.returncode == 0, process.stderr
+        records.append(json.loads((tmp_path / "comparison.json").read_text())["results"])
     earlier, rows = records
     assert rows[:2] == earlier
     assert [row["checkout"] for row in rows] == ["before", "now", "now", "before"]
     first, second, third, fourth = (row["cpu_seconds"] for row in rows)
     assert first == pytest.approx(1, abs=0.3) and fourth == pytest.approx(1, abs=0.3)
-    assert f"| {(second + third) / (first + fourth):.2f} |" in done.stdout.splitlines()[-1]
-    other = turns(tmp_path, A_SECOND, 3, "--config=draft")
+    assert f"| {(second + third) / (first + fourth):.2f} |" in process.stdout.splitlines()[-1]
+    other = run_comparison(tmp_path, ONE_SECOND_LOOP, 3, "--config=draft")
     assert other.returncode and "other checkouts or settings" in other.stderr
-    assert json.loads((tmp_path / "turns.json").read_text())["results"] == rows
+    assert json.loads((tmp_path / "comparison.json").read_text())["results"] == rows
 
 
 def test_a_run_that_fails_is_not_timed(tmp_path):
-    done = turns(tmp_path, "raise SystemExit('it broke')", 1)
-    assert done.returncode and "it broke" in done.stderr and "Traceback" not in done.stderr
-    assert not (tmp_path / "turns.json").exists()
+    process = run_comparison(tmp_path, "raise SystemExit('it broke')", 1)
+    assert process.returncode and "it broke" in process.stderr and "Traceback" not in process.stderr
+    assert not (tmp_path / "comparison.json").exists()

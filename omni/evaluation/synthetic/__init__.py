@@ -1,5 +1,5 @@
-"""Generated clips whose motion, visibility and flow are known exactly.
+"""Synthetic clips with exact ground truth for tracks, visibility and optical flow.
 
-`clip` renders the scenes of `scenes` and follows their points, `camera_effects` adds what a camera
-and a codec do to colours, `film` what moves or hides points: a rolling shutter, bars, fades.
+`clip` renders the scenes defined in `scenes`. `camera_effects` adds photometric degradations, and
+`degradation` adds effects that also change the ground truth, such as rolling shutter.
 """

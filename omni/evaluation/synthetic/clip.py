@@ -3,9 +3,9 @@
     clip = make_clip("demo", frames=32, size=(192, 256), seed=0)
     tracks, visible = clip.track(np.array([[0, 96.5, 128.5]]))
 
-A scene is a camera and analytic surfaces (`omni.evaluation.synthetic.surfaces`). Pixels are cast into it to
-find material points, and material points are projected back at any time; whether one is visible is
-decided by a ray through exactly that point. Nothing is rasterised but the picture.
+A scene consists of a camera and analytic surfaces. Ray casting finds the material point at a pixel,
+which can then be projected at any time. A second ray through the projected point determines its
+visibility, so the ground truth is not limited by the pixel grid.
 """
 
 import io
@@ -25,24 +25,26 @@ from omni.runtime.files import write_atomic
 
 __all__ = ["SCENES", "SyntheticClip", "make_clip", "render"]
 
-BEHIND = 1e-5
-"""relative depth by which a point may lie behind the surface its own ray meets, for rounding"""
-SAMPLES = np.array([[-3, -1], [1, -3], [3, 1], [-1, 3]]) / 8
-"""sub-pixel offsets of the samples averaged into one pixel (rotated grid)"""
-BLUR_ROUNDS = 2
-"""times the samples are taken through an open shutter"""
-LAMP = np.array([-0.45, -0.7, -0.55]) / np.linalg.norm([-0.45, -0.7, -0.55])
-"""direction to the lamp: upper left, behind the camera"""
-AMBIENT = 0.45
-"""brightness without the lamp"""
+DEPTH_RTOL = 1e-5
+"""Relative tolerance of the depth test, for rounding errors."""
+SAMPLE_OFFSETS_PX = np.array([[-3, -1], [1, -3], [3, 1], [-1, 3]]) / 8
+"""Offsets of the antialiasing samples of a pixel, on a rotated grid."""
+BLUR_SAMPLE_FACTOR = 2
+"""Factor by which motion blur increases the number of samples per pixel."""
+LIGHT_DIRECTION = np.array([-0.45, -0.7, -0.55]) / np.linalg.norm([-0.45, -0.7, -0.55])
+"""Unit vector toward the light, which is above, to the left of and behind the camera."""
+AMBIENT_BRIGHTNESS = 0.45
+"""Brightness of surfaces that receive no direct light."""
 
 
 @dataclass(frozen=True)
 class Hits:
-    """What N rays meet first.
+    """Nearest intersections of N rays with a scene.
 
-    depth: (N,) camera depth, inf where nothing; index: (N,) surface, -1 where nothing;
-    material: (N, 3) material coordinates on that surface.
+    Attributes:
+        depth: (N,) camera depth, or infinity if the ray hits nothing.
+        index: (N,) surface index, or -1 if the ray hits nothing.
+        material: (N, 3) material coordinates on that surface.
     """
 
     depth: np.ndarray
@@ -55,8 +57,9 @@ class SyntheticClip:
     """A rendered scene and its exact geometry at every time.
 
     Attributes:
-        name, seed: what was rendered.
-        scene: camera and surfaces.
+        name: Name of the scene.
+        seed: Random seed of the scene.
+        scene: Camera and surfaces.
         video: (T, H, W, 3) uint8 RGB.
     """
 
@@ -67,54 +70,54 @@ class SyntheticClip:
 
     @property
     def size(self) -> tuple[int, int]:
-        """(H, W)."""
+        """Frame size (H, W)."""
         return self.video.shape[1:3]
 
     def track(self, query_points: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Exact trajectories of whatever surface is seen at the queries.
+        """Compute the ground-truth tracks of the surface points at the queries.
 
         Args:
-            query_points: (N, 3) t, y, x; frames (may be fractional) and raster pixels.
+            query_points: (N, 3) t, y, x in frames and pixels. Times may be fractional.
 
         Returns:
-            (N, T, 2) float64 raster pixels, NaN behind the camera, and (N, T) bool visible: in
-            the frame and hidden by nothing.
+            Positions (N, T, 2) in pixels, which are NaN behind the camera, and a mask (N, T) of the
+                points that are inside the frame and not occluded.
         """
         query_points = np.asarray(query_points, np.float64)
         times = np.arange(len(self.video))
         tracks = np.full((len(query_points), len(times), 2), np.nan)
         visible = np.zeros(tracks.shape[:2], bool)
         for t in np.unique(query_points[:, 0]):
-            chosen = np.flatnonzero(query_points[:, 0] == t)
-            hits = _cast(self.scene, query_points[chosen, :0:-1], t)
+            rows = np.flatnonzero(query_points[:, 0] == t)
+            hits = _cast_rays(self.scene, query_points[rows, :0:-1], t)
             for time in times.tolist():
-                tracks[chosen, time], visible[chosen, time] = _follow(self.scene, hits, time)
+                tracks[rows, time], visible[rows, time] = _project_hits(self.scene, hits, time)
         return tracks, visible
 
     @cached_property
     def _hits(self) -> list[Hits]:
-        """What every pixel centre of every frame sees."""
-        return [_cast(self.scene, self._centers, t) for t in range(len(self.video))]
+        """Ray intersections at all pixel centers of each frame."""
+        return [_cast_rays(self.scene, self._centers, t) for t in range(len(self.video))]
 
     def warp(self, target: int, source: int) -> tuple[np.ndarray, np.ndarray]:
-        """Where what each pixel centre of a frame sees is in another one.
+        """Locate every pixel center of frame `target` in frame `source`.
 
         Returns:
-            (H, W, 2) float64 raster pixels, NaN behind the camera, and (H, W) bool visible there.
+            Positions (H, W, 2) in pixels, which are NaN behind the camera, and visibility (H, W).
         """
-        xy, visible = _follow(self.scene, self._hits[target], source)
+        xy, visible = _project_hits(self.scene, self._hits[target], source)
         return xy.reshape(*self.size, 2), visible.reshape(self.size)
 
     def without(self, label: int) -> "SyntheticClip":
-        """The same clip rendered without the object of a label of `segmentation`."""
-        objects = tuple(each for k, each in enumerate(self.scene.objects, 1) if k != label)
+        """Render the clip again without the object that has this segmentation label."""
+        objects = tuple(surface for k, surface in enumerate(self.scene.objects, 1) if k != label)
         return render(replace(self.scene, objects=objects), len(self.video), self.name, self.seed)
 
     @cached_property
     def _flow(self) -> tuple[np.ndarray, np.ndarray]:
-        moved = [self.warp(t, t + 1) for t in range(len(self.video) - 1)]
-        flow = np.stack([xy - pixel_centers(self.size) for xy, _ in moved]).astype(np.float32)
-        return flow, np.stack([seen for _, seen in moved])
+        warps = [self.warp(t, t + 1) for t in range(len(self.video) - 1)]
+        flow = np.stack([xy - pixel_centers(self.size) for xy, _ in warps]).astype(np.float32)
+        return flow, np.stack([visible for _, visible in warps])
 
     @property
     def _centers(self) -> np.ndarray:
@@ -122,23 +125,23 @@ class SyntheticClip:
 
     @cached_property
     def segmentation(self) -> np.ndarray:
-        """(T, H, W) uint8: 0 background, else 1 + index of the object at the pixel centre."""
+        """Object labels (T, H, W) at the pixel centers, starting at 1; the background is 0."""
         first = len(self.scene.background) - 1
         labels = [np.maximum(hits.index - first, 0).reshape(self.size) for hits in self._hits]
         return np.stack(labels).astype(np.uint8)
 
     @property
     def flow_fwd(self) -> np.ndarray:
-        """(T-1, H, W, 2) float32 pixels from each pixel centre at t to the same point at t+1."""
+        """Optical flow (T - 1, H, W, 2) from each frame to the next, in pixels."""
         return self._flow[0]
 
     @property
     def flow_valid(self) -> np.ndarray:
-        """(T-1, H, W) bool: the point is still visible at t+1."""
+        """Mask (T - 1, H, W) of the pixels that are still visible in the next frame."""
         return self._flow[1]
 
     def queries(self, count: int) -> np.ndarray:
-        """(count, 3) float32 pixel centres of random frames, half of them on objects."""
+        """Sample queries (count, 3) as (t, y, x) at pixel centers, at least half on objects."""
         rng = np.random.default_rng((self.seed, 1))
         on_object = np.argwhere(self.segmentation > 0)
         anywhere = np.argwhere(self.segmentation >= 0)
@@ -153,7 +156,7 @@ class SyntheticClip:
         (stride-4 grid of frame 0); segmentation, flow_fwd (float16), flow_valid, meta (JSON).
 
         Raises:
-            OmniError: the file cannot be written.
+            OmniError: The file cannot be written.
         """
         queries, dense = self.queries(points), grid_queries(self.size, 0, 4)
         tracks, visible = self.track(queries)
@@ -177,7 +180,9 @@ class SyntheticClip:
         try:
             write_atomic(Path(path), buffer.getvalue())
         except OSError as error:
-            raise OmniError(f"cannot write {path} ({error.strerror}): choose another") from None
+            raise OmniError(
+                f"cannot write {path} ({error.strerror}): choose another path"
+            ) from None
 
 
 def make_clip(
@@ -187,17 +192,17 @@ def make_clip(
     seed: int = 0,
     shutter: float | None = None,
 ) -> SyntheticClip:
-    """Render a scene of `SCENES`; the same arguments give the same bytes.
+    """Render a named scene deterministically.
 
     Args:
-        name: key of `SCENES`.
-        frames: number of frames, at least 2.
-        size: (H, W).
-        seed: of textures and motion.
-        shutter: fraction of a frame that the shutter is open, None for the scene's own.
+        name: Key of `SCENES`.
+        frames: Number of frames, at least 2.
+        size: Frame size (H, W).
+        seed: Random seed of the textures and the motion.
+        shutter: Exposure time in frames, or None for the scene's default.
 
     Raises:
-        OmniError: no scene of that name, or fewer than 2 frames.
+        OmniError: The scene is unknown, or `frames` is less than 2.
 
     >>> make_clip("demo", 2, (32, 48)).video.shape
     (2, 32, 48, 3)
@@ -213,96 +218,104 @@ def make_clip(
 
 
 def render(scene: Scene, frames: int, name: str = "scene", seed: int = 0) -> SyntheticClip:
-    """Render so many frames of a scene."""
-    return SyntheticClip(name, seed, scene, np.stack([_render(scene, t) for t in range(frames)]))
+    """Render the first `frames` frames of a scene."""
+    return SyntheticClip(
+        name, seed, scene, np.stack([_render_frame(scene, t) for t in range(frames)])
+    )
 
 
-def _cast(scene: Scene, xy: np.ndarray, t: float) -> Hits:
-    """What rays through raster pixels (N, 2) meet first at time t."""
+def _cast_rays(scene: Scene, xy: np.ndarray, t: float) -> Hits:
+    """Find the nearest intersections of the rays through pixels (N, 2) at time t."""
     origin, directions = scene.camera.rays(xy, t)
     depth, index = np.full(len(xy), np.inf), np.full(len(xy), -1)
     material = np.zeros((len(xy), 3))
-    for number, surface in enumerate(scene.surfaces):
-        near = _near(surface, origin, directions, t)
-        found, where = surface.hit(origin, directions[near], t)
-        closer = found < depth[near]
-        chosen = near[closer]
-        depth[chosen], index[chosen], material[chosen] = found[closer], number, where[closer]
+    for surface_index, surface in enumerate(scene.surfaces):
+        candidates = _cull_rays(surface, origin, directions, t)
+        hit_depth, hit_material = surface.intersect(origin, directions[candidates], t)
+        closer = hit_depth < depth[candidates]
+        rows = candidates[closer]
+        depth[rows], index[rows], material[rows] = (
+            hit_depth[closer],
+            surface_index,
+            hit_material[closer],
+        )
     return Hits(depth, index, material)
 
 
-def _near(surface: Surface, origin: np.ndarray, directions: np.ndarray, t: float) -> np.ndarray:
-    """Rays that come near enough to a surface to hit it."""
+def _cull_rays(
+    surface: Surface, origin: np.ndarray, directions: np.ndarray, t: float
+) -> np.ndarray:
+    """Return the indices of the rays that intersect the bounding sphere of a surface."""
     if not np.isfinite(surface.radius):
         return np.arange(len(directions))
-    offset = surface.place(t) - origin
-    squared = dot(directions, directions)
-    miss = (offset @ offset) * squared - (directions @ offset) ** 2
-    return np.flatnonzero(miss <= surface.radius**2 * squared)
+    offset = surface.position(t) - origin
+    squared_norm = dot(directions, directions)
+    scaled_distance = (offset @ offset) * squared_norm - (directions @ offset) ** 2
+    return np.flatnonzero(scaled_distance <= surface.radius**2 * squared_norm)
 
 
-def _follow(scene: Scene, hits: Hits, t: float) -> tuple[np.ndarray, np.ndarray]:
-    """Where the material points of N hits are at time t, (N, 2), and whether they are visible."""
+def _project_hits(scene: Scene, hits: Hits, t: float) -> tuple[np.ndarray, np.ndarray]:
+    """Project the material points of N hits at time t to positions (N, 2) and visibility (N,)."""
     xy, depth = np.full((len(hits.index), 2), np.nan), np.full(len(hits.index), np.nan)
-    for number, surface in enumerate(scene.surfaces):
-        chosen = np.flatnonzero(hits.index == number)
-        points = surface.locate(hits.material[chosen], t)
-        xy[chosen], depth[chosen] = scene.camera.project(points, t)
+    for surface_index, surface in enumerate(scene.surfaces):
+        rows = np.flatnonzero(hits.index == surface_index)
+        points = surface.to_world(hits.material[rows], t)
+        xy[rows], depth[rows] = scene.camera.project(points, t)
     visible = inside(xy, scene.camera.size)
-    seen = np.flatnonzero(visible)
-    first = _cast(scene, xy[seen], t).depth
-    visible[seen] = depth[seen] <= first * (1 + BEHIND)
+    in_frame = np.flatnonzero(visible)
+    nearest_depth = _cast_rays(scene, xy[in_frame], t).depth
+    visible[in_frame] = depth[in_frame] <= nearest_depth * (1 + DEPTH_RTOL)
     return xy, visible
 
 
-def _render(scene: Scene, t: float) -> np.ndarray:
-    """(H, W, 3) uint8 frame: several samples per pixel, at times over the open shutter."""
+def _render_frame(scene: Scene, t: float) -> np.ndarray:
+    """Render a uint8 frame (H, W, 3) with antialiasing and motion blur."""
     centers = pixel_centers(scene.camera.size).reshape(-1, 2).astype(np.float64)
-    offsets = np.tile(SAMPLES, (BLUR_ROUNDS if scene.shutter else 1, 1))
+    offsets = np.tile(SAMPLE_OFFSETS_PX, (BLUR_SAMPLE_FACTOR if scene.shutter else 1, 1))
     times = t + scene.shutter * ((np.arange(len(offsets)) + 0.5) / len(offsets) - 0.5)
     image = np.zeros((len(centers), 3))
     for offset, time in zip(offsets, times, strict=True):
-        image += _shade(scene, _cast(scene, centers + offset, time), time)
+        image += _shade_hits(scene, _cast_rays(scene, centers + offset, time), time)
     image *= 255 / len(offsets) * scene.gain(t)
     return image.clip(0, 255).round().astype(np.uint8).reshape(*scene.camera.size, 3)
 
 
-def _shade(scene: Scene, hits: Hits, t: float) -> np.ndarray:
-    """(N, 3) colours in [0, 1] of hits, black where there is nothing."""
+def _shade_hits(scene: Scene, hits: Hits, t: float) -> np.ndarray:
+    """Compute the colors (N, 3) of ray hits. Rays that hit nothing are black."""
     colors = np.zeros((len(hits.index), 3))
-    # Where a joint is takes a while to find, and every surface asks for all of them.
-    solids = [(one, one.place(t)) for one in scene.objects if not isinstance(one, Sheet)]
-    for number, surface in enumerate(scene.surfaces):
-        chosen = np.flatnonzero(hits.index == number)
-        if len(chosen) == 0:
+    # Evaluate the positions once, because joint chains are slow and all shadows need them.
+    solids = [(solid, solid.position(t)) for solid in scene.objects if not isinstance(solid, Sheet)]
+    for surface_index, surface in enumerate(scene.surfaces):
+        rows = np.flatnonzero(hits.index == surface_index)
+        if len(rows) == 0:
             continue
-        material = hits.material[chosen]
-        footprint = surface.repeats * hits.depth[chosen] / scene.camera.scale(t)
-        color = surface.texture.sample(surface.chart(material), footprint)
+        material = hits.material[rows]
+        footprint = surface.repeats * hits.depth[rows] / scene.camera.focal_length_px(t)
+        color = surface.texture.sample(surface.texture_coordinates(material), footprint)
         light: float | np.ndarray = 1.0
         if scene.shading:
-            light = 1 - scene.shading * (1 - _light(scene, solids, surface, material, t))
-        colors[chosen] = color * np.reshape(light, (-1, 1))
+            light = 1 - scene.shading * (1 - _compute_lighting(scene, solids, surface, material, t))
+        colors[rows] = color * np.reshape(light, (-1, 1))
     return colors
 
 
-def _light(
+def _compute_lighting(
     scene: Scene,
     solids: list[tuple[Surface, np.ndarray]],
     surface: Surface,
     material: np.ndarray,
     t: float,
 ) -> np.ndarray:
-    """(N,) brightness from a distant lamp, with soft round shadows of the solid objects."""
-    points, normals = surface.locate(material, t), surface.normal(material, t)
-    facing = dot(normals, scene.camera.place(t) - points)
-    diffuse = np.maximum(np.sign(facing) * (normals @ LAMP), 0)
+    """Compute the diffuse brightness (N,) of material points, with soft circular shadows."""
+    points, normals = surface.to_world(material, t), surface.normal(material, t)
+    facing = dot(normals, scene.camera.position(t) - points)
+    diffuse = np.maximum(np.sign(facing) * (normals @ LIGHT_DIRECTION), 0)
     shadow = np.ones(len(points))
-    for other, place in solids:
+    for other, position in solids:
         if other is surface:
             continue
-        offset = place - points
-        ahead = offset @ LAMP
-        miss = np.sqrt(np.maximum(dot(offset, offset) - ahead**2, 0)) / other.radius
-        shadow *= 1 - 0.55 * np.clip((1.15 - miss) / 0.6, 0, 1) * np.clip(ahead, 0, 1)
-    return AMBIENT + (1.15 - AMBIENT) * diffuse * shadow
+        offset = position - points
+        along_light = offset @ LIGHT_DIRECTION
+        distance = np.sqrt(np.maximum(dot(offset, offset) - along_light**2, 0)) / other.radius
+        shadow *= 1 - 0.55 * np.clip((1.15 - distance) / 0.6, 0, 1) * np.clip(along_light, 0, 1)
+    return AMBIENT_BRIGHTNESS + (1.15 - AMBIENT_BRIGHTNESS) * diffuse * shadow

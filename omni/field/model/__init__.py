@@ -1,4 +1,1 @@
-"""The quasi-3D field of OmniMotion's method section: tensors in, tensors out.
-
-No files and no choice of device. May import `omni.maths` and the sizes in `omni.config`.
-"""
+"""The quasi-3D representation of OmniMotion (Wang et al. 2023), as PyTorch modules."""

@@ -1,9 +1,11 @@
 """Bijections between each frame's local volume and the canonical volume.
 
-local -> stabilised (per-frame affine motion of x, y) -> canonical (Real-NVP couplings).
+A local point is first stabilized by affine transforms of x and y, and then mapped to canonical
+space by Real NVP coupling layers. Its coordinates are normalized x and y, and z = depth - 1, all
+roughly in [-1, 1].
 
-Points are `(K, N, 3)`: K groups that share one time, N points each, last axis x, y, z, all roughly
-in `[-1, 1]` (x, y normalised, z = depth - 1). Letters: C couplings, H hidden width, T frames.
+Shapes: K groups of points that share a time, N points per group, H hidden units, T frames, P depth
+planes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,28 +25,30 @@ from omni.geometry.splines import (
 
 __all__ = ["Coupling", "GlobalMotion", "PlaneMotion", "RealNVP", "SplineCode"]
 
-AXES = (2, 1, 0)
+COUPLING_AXES = (2, 1, 0)
 """Axis changed by successive couplings: z, y, x, z, y, x, ..."""
 
-SPACING = 3.0
+KNOT_SPACING_FRAMES = 3.0
 """Frames per control point of the frame code."""
 
 
 class SplineCode(nn.Module):
-    """Frame code as a cubic B-spline in time: C2, so the bijection is defined at any real time."""
+    """Latent frame code, parameterized as a cubic B-spline so that it is smooth in time."""
 
     def __init__(self, num_frames: int, dim: int):
         super().__init__()
-        count = num_control_points(num_frames, SPACING)
+        count = num_control_points(num_frames, KNOT_SPACING_FRAMES)
         self.points = nn.Parameter(torch.empty(count, dim))
-        # The size of a checkpoint's field is found on the device "meta", where this and many other
-        # operations change nothing and make torch load its compiler, for a second.
+        # `load_field` builds a field on the meta device, where initialization has no effect but
+        # makes PyTorch import its compiler, which takes a second.
         if not self.points.is_meta:
             nn.init.normal_(self.points, std=0.1)
 
     def forward(self, times: Tensor) -> Tensor:
-        """Codes `(K, dim)` at `(K,)` times in frames."""
-        return evaluate_spline(self.points, *bspline_weights(times, SPACING, len(self.points)))
+        """Evaluate the codes (K, dim) at times (K,), in frames."""
+        return evaluate_spline(
+            self.points, *bspline_weights(times, KNOT_SPACING_FRAMES, len(self.points))
+        )
 
 
 class Coupling(nn.Module):
@@ -52,7 +56,7 @@ class Coupling(nn.Module):
 
     forward (local to canonical): `v' = (v - t) exp(-s)`; inverse: `v = v' exp(s) + t`.
     `s` is bounded by `bound * tanh(raw / bound)`, which has a gradient everywhere, unlike the
-    original's hard clamp.
+    hard clamp in OmniMotion.
 
     Source: Dinh et al., Real NVP, eq. 7-8; OmniMotion supplement, one axis per layer.
     """
@@ -68,7 +72,7 @@ class Coupling(nn.Module):
     ):
         super().__init__()
         self.axis, self.bound = axis, bound
-        self.kept = [a for a in range(3) if a != axis]
+        self.input_axes = [a for a in range(3) if a != axis]
         self.entry = nn.Linear(2 * encoded_width(octaves) + code_dim, hidden)
         self.layers = nn.ModuleList(nn.Linear(hidden, hidden) for _ in range(layers - 1))
         self.output = nn.Linear(hidden, 2)
@@ -76,15 +80,20 @@ class Coupling(nn.Module):
         nn.init.zeros_(self.output.bias)
 
     def embed(self, code: Tensor) -> Tensor:
-        """The frame code's share `(K, 1, H)` of the entry layer: once per frame, not per point."""
+        """Precompute the frame code's contribution (K, 1, H) to the first layer."""
         split = self.entry.in_features - code.shape[-1]
         return (code @ self.entry.weight[:, split:].T + self.entry.bias)[:, None]
 
     def scale_shift(
         self, encoded: Mapping[int, Tensor], embedding: Tensor
     ) -> tuple[Tensor, Tensor]:
-        """`s` and `t`, each `(K, N)`, from the encodings of the axes kept and `embed`'s result."""
-        h = torch.cat([encoded[a] for a in self.kept], dim=-1)
+        """Predict the log scale and the shift, each (K, N).
+
+        Args:
+            encoded: Positional encodings of the conditioning coordinates, by axis.
+            embedding: Output of `embed`.
+        """
+        h = torch.cat([encoded[a] for a in self.input_axes], dim=-1)
         h = leaky_relu(h @ self.entry.weight[:, : h.shape[-1]].T + embedding)
         for layer in self.layers:
             h = leaky_relu(layer(h))
@@ -93,17 +102,17 @@ class Coupling(nn.Module):
 
 
 class RealNVP(nn.Module):
-    """Stack of couplings conditioned on a frame code; exactly invertible in closed form.
+    """Stack of coupling layers conditioned on a frame code, with a closed-form inverse.
 
-    Points may be more precise than the networks: double-precision points through single-precision
-    networks are recovered to 1e-9, since both directions condition on bitwise the same values.
+    Points may have a higher precision than the networks. A round trip of float64 points through
+    float32 networks is accurate to 1e-9, because both directions condition on identical values.
 
     Args:
-        code: module mapping `(K,)` times to `(K, code_dim)`.
-        code_dim: its width.
-        couplings: C.
-        octaves: of the positional encoding.
-        **coupling: further arguments of `Coupling`.
+        code: Module that maps times (K,) to codes (K, code_dim).
+        code_dim: Dimension of the frame code.
+        couplings: Number of coupling layers.
+        octaves: Number of frequencies in the positional encoding.
+        **coupling: Additional arguments of `Coupling`.
     """
 
     def __init__(
@@ -117,42 +126,45 @@ class RealNVP(nn.Module):
         super().__init__()
         self.code, self.octaves = code, octaves
         self.couplings = nn.ModuleList(
-            Coupling(AXES[i % 3], octaves, code_dim, **coupling) for i in range(couplings)
+            Coupling(COUPLING_AXES[i % 3], octaves, code_dim, **coupling) for i in range(couplings)
         )
 
     def embed(self, times: Tensor) -> list[Tensor]:
-        """Everything that depends on time alone: one `(K, 1, H)` tensor per coupling."""
+        """Compute the time embedding (K, 1, H) of each coupling layer at times (K,)."""
         code = self.code(times)
         return [layer.embed(code) for layer in cast("Iterable[Coupling]", self.couplings)]
 
     def forward(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Local to canonical.
+        """Map local points to canonical space.
 
         Args:
-            points: `(K, N, 3)`.
-            embedding: `embed` of the K times.
+            points: (K, N, 3) local points.
+            embedding: Output of `embed` for the K times.
 
         Returns:
-            `(K, N, 3)` canonical points and `(K, N)` log |det Jacobian|.
+            Canonical points (K, N, 3) and log absolute Jacobian determinants (K, N).
         """
-        return self._sweep(points, list(zip(self.couplings, embedding, strict=True)), False)
+        return self._apply_couplings(
+            points, list(zip(self.couplings, embedding, strict=True)), False
+        )
 
     def inverse(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Canonical to local: the exact inverse of `forward`, same arguments and returns."""
+        """Map canonical points to local space. Shapes are the same as in `forward`."""
         pairs = list(zip(self.couplings, embedding, strict=True))[::-1]
-        return self._sweep(points, pairs, True)
+        return self._apply_couplings(points, pairs, True)
 
-    def _sweep(self, points: Tensor, pairs: list, inverse: bool) -> tuple[Tensor, Tensor]:
+    def _apply_couplings(self, points: Tensor, pairs: list, inverse: bool) -> tuple[Tensor, Tensor]:
+        """Apply (coupling, embedding) pairs in order, and accumulate the log determinant."""
         values = list(points.unbind(-1))
-        # Each axis is encoded when a coupling first reads it: what none reads costs nothing.
+        # Encodings are computed on demand and cached until their axis changes.
         encoded: dict[int, Tensor] = {}
         log_det = torch.zeros_like(values[0])
         for layer, embedding in pairs:
-            for kept in layer.kept:
-                if kept not in encoded:
-                    # In the networks' precision, whatever the points'.
-                    value = values[kept].to(embedding.dtype)
-                    encoded[kept] = positional_encoding(value, self.octaves)
+            for input_axis in layer.input_axes:
+                if input_axis not in encoded:
+                    # Condition in the precision of the networks.
+                    value = values[input_axis].to(embedding.dtype)
+                    encoded[input_axis] = positional_encoding(value, self.octaves)
             scale, shift = (v.to(points.dtype) for v in layer.scale_shift(encoded, embedding))
             axis = layer.axis
             if inverse:
@@ -166,10 +178,10 @@ class RealNVP(nn.Module):
 
 
 class GlobalMotion(nn.Module):
-    """Per-frame affine map of x, y from the frame to a common stabilised plane; z is untouched.
+    """Per-frame affine transform of x and y into a common stabilized plane.
 
-    It models the camera's motion, so that the couplings fit only the remaining motion. Between
-    frames the six numbers are interpolated by a cubic through the frames' values.
+    It absorbs camera motion, so that the coupling layers only have to fit the residual motion. The
+    matrices are interpolated between frames with a Catmull-Rom spline.
     """
 
     def __init__(self, num_frames: int):
@@ -178,19 +190,19 @@ class GlobalMotion(nn.Module):
         self.matrices = nn.Parameter(torch.empty(num_frames, 2, 3).copy_(identity))
 
     def at(self, times: Tensor) -> Tensor:
-        """Matrices `(K, 2, 3)` at `(K,)` times, frames."""
+        """Interpolate the matrices (K, 2, 3) at times (K,), in frames."""
         return evaluate_spline(self.matrices, *catmull_rom_weights(times, len(self.matrices)))
 
     @staticmethod
     def stabilize(points: Tensor, matrix: Tensor) -> Tensor:
-        """Local `(K, N, 3)` to stabilised."""
+        """Transform local points (K, N, 3) to the stabilized plane with matrices (K, 2, 3)."""
         matrix = matrix.to(points.dtype)
         xy = points[..., :2] @ matrix[..., :2].mT + matrix[..., None, :, 2]
         return torch.cat([xy, points[..., 2:]], dim=-1)
 
     @staticmethod
     def restore(points: Tensor, matrix: Tensor) -> Tensor:
-        """Stabilised `(K, N, 3)` to local: the exact inverse of `stabilize`."""
+        """Transform stabilized points (K, N, 3) back to local space, inverting `stabilize`."""
         matrix = matrix.to(points.dtype)
         a, b, c, d = matrix[..., :2].flatten(-2).unbind(-1)
         adjugate = torch.stack([d, -b, -c, a], dim=-1).unflatten(-1, (2, 2))
@@ -200,11 +212,11 @@ class GlobalMotion(nn.Module):
 
 
 class PlaneMotion(nn.Module):
-    """Affine map of x, y per frame and depth: every plane of evenly spaced depths has its own.
+    """Affine transform of x and y for each frame and each of P evenly spaced depth planes.
 
-    Between planes the parameters are interpolated, so that the map is a coupling: of x and y
-    together, given z and the time. `xy' = R(angle) [[e^a, k], [0, e^b]] xy + t` reaches every
-    orientation-preserving affine map and is invertible for all values of its parameters.
+    Parameters are interpolated between planes, so this is a coupling layer that transforms x and y
+    conditioned on depth and time. The form `xy' = R(angle) [[e^a, k], [0, e^b]] xy + t` covers all
+    orientation-preserving affine transforms and is always invertible.
 
     Source: layered motion, Wang and Adelson 1994; the coupling of Dinh et al., Real NVP.
     """
@@ -213,47 +225,51 @@ class PlaneMotion(nn.Module):
         super().__init__()
         self.values = nn.Parameter(torch.zeros(num_frames, planes, 6))
 
-    def start_from(self, maps: Tensor) -> None:
-        """Take over affine maps `(P, T, 2, 3)` of the planes, the nearest one first."""
+    def set_transforms(self, maps: Tensor) -> None:
+        """Initialize the parameters from affine matrices (P, T, 2, 3), nearest plane first."""
         (a, b, shift_x), (c, d, shift_y) = (row.unbind(-1) for row in maps.double().unbind(-2))
-        angle, stretch = torch.atan2(c, a), torch.hypot(a, c)
-        # Without jumps by whole turns, between which times could not be interpolated.
-        turn = 2 * torch.pi * torch.round(angle.diff(dim=1) / (2 * torch.pi)).cumsum(1)
-        angle = torch.cat([angle[:, :1], angle[:, 1:] - turn], dim=1)
-        across = ((a * d - b * c) / stretch).clamp(min=1e-3)
-        shear = (a * b + c * d) / stretch
-        values = [angle, stretch.log(), across.log(), shear, shift_x, shift_y]
+        angle, scale_x = torch.atan2(c, a), torch.hypot(a, c)
+        # Unwrap the angles, so that they can be interpolated in time.
+        wraps = 2 * torch.pi * torch.round(angle.diff(dim=1) / (2 * torch.pi)).cumsum(1)
+        angle = torch.cat([angle[:, :1], angle[:, 1:] - wraps], dim=1)
+        scale_y = ((a * d - b * c) / scale_x).clamp(min=1e-3)
+        shear = (a * b + c * d) / scale_x
+        values = [angle, scale_x.log(), scale_y.log(), shear, shift_x, shift_y]
         with torch.no_grad():
             self.values.copy_(torch.stack(values, dim=-1).transpose(0, 1))
 
     def at(self, times: Tensor) -> Tensor:
-        """Parameters `(K, P, 6)` of the planes at `(K,)` times, frames."""
+        """Interpolate the plane parameters (K, P, 6) at times (K,), in frames."""
         return evaluate_spline(self.values, *catmull_rom_weights(times, len(self.values)))
 
     @staticmethod
     def stabilize(points: Tensor, values: Tensor) -> Tensor:
-        """Stabilised `(K, N, 3)` to a plane in which every layer is at rest."""
-        (a, b, c, d), shift = _plane_maps(points, values)
+        """Remove the motion of the planes from points (K, N, 3), given parameters (K, P, 6)."""
+        (a, b, c, d), shift = _interpolate_planes(points, values)
         x, y = points[..., :2].unbind(-1)
         xy = torch.stack([a * x + b * y, c * x + d * y], dim=-1) + shift
         return torch.cat([xy, points[..., 2:]], dim=-1)
 
     @staticmethod
     def restore(points: Tensor, values: Tensor) -> Tensor:
-        """The exact inverse of `stabilize`."""
-        (a, b, c, d), shift = _plane_maps(points, values)
+        """Reapply the motion of the planes to points (K, N, 3), inverting `stabilize`."""
+        (a, b, c, d), shift = _interpolate_planes(points, values)
         x, y = (points[..., :2] - shift).unbind(-1)
         xy = torch.stack([d * x - b * y, a * y - c * x], dim=-1) / (a * d - b * c)[..., None]
         return torch.cat([xy, points[..., 2:]], dim=-1)
 
 
-def _plane_maps(points: Tensor, values: Tensor) -> tuple[tuple[Tensor, ...], Tensor]:
-    """Matrices, four of `(K, N)`, and shifts `(K, N, 2)` at the depths of points `(K, N, 3)`."""
+def _interpolate_planes(points: Tensor, values: Tensor) -> tuple[tuple[Tensor, ...], Tensor]:
+    """Interpolate the plane transforms at the depths of points (K, N, 3).
+
+    Returns:
+        The four matrix entries, each (K, N), and the translations (K, N, 2).
+    """
     planes = values.shape[1]
-    # In the parameters' precision, whatever the points': both directions read the same depth.
-    place = ((points[..., 2].to(values.dtype) + 1) * (planes / 2) - 0.5).clamp(0, planes - 1)
-    share = (1 - (place[..., None] - torch.arange(planes, device=place.device)).abs()).clamp(min=0)
-    angle, a, b, k, *shift = (share @ values).to(points.dtype).unbind(-1)
+    # Round to the parameters' precision, so that both directions condition on the same depth.
+    index = ((points[..., 2].to(values.dtype) + 1) * (planes / 2) - 0.5).clamp(0, planes - 1)
+    weight = (1 - (index[..., None] - torch.arange(planes, device=index.device)).abs()).clamp(min=0)
+    angle, a, b, k, *shift = (weight @ values).to(points.dtype).unbind(-1)
     cos, sin, a, b = angle.cos(), angle.sin(), a.exp(), b.exp()
     matrix = cos * a, cos * k - sin * b, sin * a, sin * k + cos * b
     return matrix, torch.stack(shift, dim=-1)

@@ -1,4 +1,4 @@
-"""The canonical volume: density and colour of every canonical point."""
+"""The canonical volume: density and color of every canonical point."""
 
 import torch
 from torch import Tensor, nn
@@ -20,7 +20,7 @@ def contract(x: Tensor) -> Tensor:
     gradient at the origin stays finite.
 
     Args:
-        x: `(..., 3)`.
+        x: (..., 3) points.
 
     Source: Barron et al., mip-NeRF 360, eq. 10.
 
@@ -32,10 +32,13 @@ def contract(x: Tensor) -> Tensor:
 
 
 class CanonicalVolume(nn.Module):
-    """Density and colour of the contracted canonical point: multi-resolution grid, small network.
+    """Hash grid and small MLP that predict the density and color of canonical points.
 
-    `device` is where it will live: on a GPU tiny-cuda-nn may compute the grid.
-    Density is `softplus(raw + DENSITY_BIAS)`, colour `sigmoid(raw)`.
+    Args:
+        hidden: Width of the hidden layer.
+        levels: Number of grid levels.
+        log2_size: Base-2 logarithm of the maximum number of entries per level.
+        device: Target device. On a GPU, tiny-cuda-nn computes the grid if it is available.
     """
 
     def __init__(
@@ -53,7 +56,7 @@ class CanonicalVolume(nn.Module):
         return next(self.network.parameters()).dtype
 
     def forward(self, points: Tensor) -> tuple[Tensor, Tensor]:
-        """Density `(...)`, non-negative, and colour `(..., 3)` in [0, 1] of points `(..., 3)`."""
+        """Predict the density (...) and the color (..., 3) in [0, 1] of points (..., 3)."""
         x = contract(points)
         raw = self.network(self.encoding((x.reshape(-1, 3) + 2) / 4).view(*x.shape[:-1], -1))
         return softplus(raw[..., 0] + DENSITY_BIAS), torch.sigmoid(raw[..., 1:])

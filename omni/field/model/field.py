@@ -1,7 +1,7 @@
-"""The quasi-3D field: bijections, canonical volume and rendering composed. No I/O, no losses.
+"""The quasi-3D field, which combines the bijections, the canonical volume and rendering.
 
-Everything here is in normalised coordinates: x, y in [-1, 1] per axis, depth in [0, 2] along
-orthographic rays. Letters: K groups sharing one time, N points per group, S samples per ray.
+Everything here is in normalized coordinates: x, y in [-1, 1] per axis, depth in [0, 2] along
+orthographic rays. Shapes: K groups sharing one time, N points per group, S samples per ray.
 """
 
 from dataclasses import dataclass
@@ -20,14 +20,14 @@ __all__ = ["Field", "LayerMap", "Rays"]
 
 @dataclass
 class Rays:
-    """Samples along the rays of some pixels, in canonical space.
+    """Samples along pixel rays, mapped to canonical space.
 
     Attributes:
-        canonical: (K, N, S, 3).
-        depth: (K, N, S) local depth of each sample.
+        canonical: (K, N, S, 3) canonical positions.
+        depth: (K, N, S) depths in the local volume.
         weight: (K, N, S) rendering weights.
-        color: (K, N, S, 3) in [0, 1].
-        step: length of one sample along the ray.
+        color: (K, N, S, 3) colors in [0, 1].
+        step: Distance between samples along a ray.
     """
 
     canonical: Tensor
@@ -37,11 +37,11 @@ class Rays:
     step: float
 
     def composite_color(self) -> Tensor:
-        """(K, N, 3)."""
+        """Render the color (K, N, 3) of each ray."""
         return rendering.composite(self.weight, self.color)
 
     def composite_depth(self) -> Tensor:
-        """(K, N)."""
+        """Render the expected depth (K, N) of each ray."""
         return rendering.composite(self.weight, self.depth[..., None])[..., 0]
 
     def transmittance_at(self, depth: Tensor) -> Tensor:
@@ -60,7 +60,7 @@ class LayerMap(nn.Module):
         self.depth = nn.Parameter(torch.ones(num_frames, cells, cells), requires_grad=False)
 
     def at(self, times: Tensor, xy: Tensor) -> Tensor:
-        """Depth `(K, N)` in the cell and the frame nearest to normalised `xy` `(K, N, 2)`."""
+        """Look up the depth (K, N) nearest to times (K,) and normalized positions (K, N, 2)."""
         num_frames, cells, _ = self.depth.shape
         frame = times.round().long().clamp(0, num_frames - 1)[:, None]
         position = (xy.detach().nan_to_num() + 1) * (cells / 2)
@@ -70,13 +70,13 @@ class LayerMap(nn.Module):
 
 
 class Field(nn.Module):
-    """Bijections between every time and one canonical volume, with its density and colour.
+    """A canonical volume of density and color, with a bijection to the local volume at any time.
 
     Args:
-        num_frames: T.
-        model: sizes of the networks.
-        render: how rays are sampled.
-        device: where the field will live, which decides what computes its grid.
+        num_frames: Number of frames in the video.
+        model: Network sizes.
+        render: Ray sampling settings.
+        device: Target device, which selects the grid implementation. The field is not moved to it.
     """
 
     def __init__(
@@ -100,49 +100,51 @@ class Field(nn.Module):
         self.motion = GlobalMotion(num_frames)
         self.planes = PlaneMotion(num_frames, model.planes) if model.planes else None
         if self.planes is not None:
-            self.motion.requires_grad_(False)  # whatever it misses, the planes can do
+            self.motion.requires_grad_(False)  # the planes absorb any remaining motion
         self.surface = LayerMap(num_frames, model.surface) if render.samples == 1 else None
         self.volume = CanonicalVolume(
             model.canonical_hidden, model.grid_levels, model.grid_log2_size, device
         )
 
     def stabilize(self, times: Tensor, points: Tensor) -> Tensor:
-        """Local points `(K, N, 3)` (depth - 1 on the last axis) with the global motion removed."""
+        """Remove the global motion at times (K,) from local points (K, N, 3)."""
         return GlobalMotion.stabilize(points, self.motion.at(times))
 
     def to_canonical(self, times: Tensor, points: Tensor) -> Tensor:
-        """Map `(K, N, 3)` local points (x, y, depth) at `(K,)` times into canonical space.
+        """Map (K, N, 3) local points (x, y, depth) at (K,) times into canonical space.
 
         In `eval` mode points are in double precision, here and in `from_canonical`.
         """
-        local = self.stabilize(times, _centered(self._promoted(points)))
+        local = self.stabilize(times, _center_depth(self._promote_precision(points)))
         if self.planes is not None:
             local = PlaneMotion.stabilize(local, self.planes.at(times))
         return self.bijection(local, self.bijection.embed(times))[0]
 
     def from_canonical(self, times: Tensor, points: Tensor, stabilized: bool = False) -> Tensor:
-        """Map `(K, N, 3)` canonical points to local (x, y, depth) at `(K,)` times.
+        """Map (K, N, 3) canonical points to local (x, y, depth) at (K,) times.
 
-        The exact inverse of `to_canonical`. With `stabilized`, x and y stay in the stabilised
+        The exact inverse of `to_canonical`. With `stabilized`, x and y stay in the stabilized
         plane, where a static scene does not move.
         """
-        local = self.bijection.inverse(self._promoted(points), self.bijection.embed(times))[0]
+        local = self.bijection.inverse(
+            self._promote_precision(points), self.bijection.embed(times)
+        )[0]
         if self.planes is not None:
             local = PlaneMotion.restore(local, self.planes.at(times))
         if not stabilized:
             local = GlobalMotion.restore(local, self.motion.at(times))
-        return _uncentered(local)
+        return _uncenter_depth(local)
 
     def cast(self, times: Tensor, xy: Tensor, jitter: Tensor | None = None) -> Rays:
         """Sample pixel rays over the whole depth range, or at the layer map if there is one.
 
         Args:
-            times: `(K,)` frames, any real value.
-            xy: `(K, N, 2)` normalised.
-            jitter: `(K, N, S)` in [-0.5, 0.5] while training, else None.
+            times: (K,) times in frames, which may be fractional.
+            xy: (K, N, 2) normalized pixel positions.
+            jitter: (K, N, S) sample offsets in [-0.5, 0.5] for training, or None for bin centers.
 
         Returns:
-            Rays with `(K, N, S)` samples.
+            Rays with (K, N, S) samples.
         """
         samples, xy = self.render.samples, xy.to(self.volume.network_dtype)
         if self.surface is not None:
@@ -161,30 +163,30 @@ class Field(nn.Module):
         return Rays(canonical, depth, weight, color, step)
 
     def map_rays(self, rays: Rays, times: Tensor) -> tuple[Tensor, Tensor]:
-        """Positions at other times of the surface visible along rays.
+        """Map ray samples to other times and composite their positions.
 
         Args:
-            rays: K groups.
-            times: `(K,)` target times.
+            rays: Output of `cast`.
+            times: (K,) target times in frames.
 
         Returns:
-            `(K, N, 3)` composited x, y, depth and `(K, N, S, 3)` all mapped samples.
+            Composited x, y and depth (K, N, 3), and the positions of all samples (K, N, S, 3).
         """
         flat = rays.canonical.flatten(1, 2)
         mapped = self.from_canonical(times, flat).view(rays.canonical.shape)
         return rendering.composite(rays.weight, mapped), mapped
 
-    def _promoted(self, points: Tensor) -> Tensor:
+    def _promote_precision(self, points: Tensor) -> Tensor:
         return points if self.training else points.double()
 
     def surface_depth(self, times: Tensor, xy: Tensor) -> Tensor:
-        """Depth `(K, N)` of the surface visible at normalised `xy` `(K, N, 2)`."""
+        """Render the depth (K, N) of the visible surface at normalized positions (K, N, 2)."""
         return self.cast(times, xy).composite_depth()
 
 
-def _centered(points: Tensor) -> Tensor:
+def _center_depth(points: Tensor) -> Tensor:
     return torch.cat([points[..., :2], points[..., 2:] - 1], dim=-1)
 
 
-def _uncentered(points: Tensor) -> Tensor:
+def _uncenter_depth(points: Tensor) -> Tensor:
     return torch.cat([points[..., :2], points[..., 2:] + 1], dim=-1)

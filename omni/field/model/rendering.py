@@ -1,7 +1,7 @@
 """Volume rendering as pure functions: density -> alpha -> transmittance -> weights -> composite.
 
-One estimator for training and inference. Letters: S samples per ray, front to back on the last
-axis of every argument unless stated otherwise.
+Training and inference use the same functions. The last axis holds the S samples of a ray, from
+front to back, unless stated otherwise.
 """
 
 import torch
@@ -18,9 +18,12 @@ __all__ = [
     "weights",
 ]
 
-NEAR, FAR = 0.0, 2.0
+NEAR = 0.0
+"""Depth of the near plane of a local volume."""
+FAR = 2.0
+"""Depth of the far plane of a local volume."""
 UNIT_STEP = (FAR - NEAR) / 31
-"""Step length at which `alpha` equals the original's `1 - exp(-density)`: 32 samples in [0, 2]."""
+"""Step length at which `alpha` equals OmniMotion's `1 - exp(-density)`: 32 samples in [0, 2]."""
 
 
 def stratified_depths(jitter: Tensor) -> Tensor:
@@ -43,9 +46,9 @@ def stratified_depths(jitter: Tensor) -> Tensor:
 
 
 def alpha(density: Tensor, step: float) -> Tensor:
-    """Opacity of a segment of length `step`: `1 - exp(-density step / UNIT_STEP)`.
+    """Compute the opacity `1 - exp(-density * step / UNIT_STEP)` of a ray segment.
 
-    With the step length inside, opacity does not change with the number of samples.
+    Scaling by the segment length `step` makes a ray's opacity independent of the sample count.
 
     >>> round(alpha(torch.tensor(1.0), UNIT_STEP).item(), 3)
     0.632
@@ -84,7 +87,7 @@ def transmittance_at(weight: Tensor, depth: Tensor, step: float, limit: Tensor) 
 
 
 def weights(opacity: Tensor) -> Tensor:
-    """Share `w_k = T_k alpha_k` of each sample; non-negative, summing to at most 1.
+    """Compute the rendering weights `w_k = T_k alpha_k`, which sum to at most 1.
 
     >>> weights(torch.tensor([0.5, 0.5, 1.0])).tolist()
     [0.5, 0.25, 0.25]
@@ -93,17 +96,17 @@ def weights(opacity: Tensor) -> Tensor:
 
 
 def composite(weight: Tensor, values: Tensor) -> Tensor:
-    """Weighted mean `sum_k w_k v_k / sum_k w_k` over samples.
+    """Compute the weighted mean `sum_k w_k v_k / sum_k w_k` over the samples of each ray.
 
-    Normalised, unlike in the original, where the composited position of a ray that is not fully
-    opaque is biased towards the frame centre. An empty ray gives the plain mean.
+    Unlike in OmniMotion, the weights are normalized. Otherwise the position of a partly transparent
+    ray would be biased toward the frame center. An empty ray gives the unweighted mean.
 
     Args:
-        weight: `(..., S)`.
-        values: `(..., S, D)`.
+        weight: (..., S) rendering weights.
+        values: (..., S, D) values at the samples.
 
     Returns:
-        `(..., D)`.
+        Composited values (..., D).
 
     >>> round(composite(torch.tensor([1.0, 3.0]), torch.tensor([[0.0], [8.0]])).item(), 3)
     6.0

@@ -1,4 +1,4 @@
-"""Exact flows give exact tracks; each method survives what it is meant to survive."""
+"""Test the baseline trackers on analytic flows."""
 
 import numpy as np
 import pytest
@@ -24,7 +24,7 @@ def log_pairs(frames=FRAMES, cuts=(), gaps=(1, 2, 4, 8)):
 
 
 def make_store(folder, flow_of, pairs=None, frames=FRAMES, video_size=SIZE):
-    """A store whose flow of a pair is `flow_of(source, target)` at `pixel_centers(SIZE)`."""
+    """Create a store in which the flow of each pair is `flow_of(source, target)`."""
     pairs = log_pairs(frames) if pairs is None else pairs
     store = Store(folder)
     with store.stage("frames", "k", {"frames": ((frames, *SIZE, 3), np.uint8)}, 1) as stage:
@@ -50,13 +50,13 @@ def translation(velocity):
 
 
 def rotation(angle):
-    """Turn about the frame's centre by `angle` per frame; returns flow_of and the exact map."""
+    """Return the flow function and the point map of a rotation by `angle` radians per frame."""
 
     def move(xy, source, target):
-        centre = np.array([SIZE[1] / 2, SIZE[0] / 2])
+        center = np.array([SIZE[1] / 2, SIZE[0] / 2])
         a = angle * (target - source)
-        turn = np.array([[np.cos(a), -np.sin(a)], [np.sin(a), np.cos(a)]])
-        return (xy - centre) @ turn.T + centre
+        matrix = np.array([[np.cos(a), -np.sin(a)], [np.sin(a), np.cos(a)]])
+        return (xy - center) @ matrix.T + center
 
     grid = pixel_centers(SIZE).astype(np.float64)
     return (lambda s, t: move(grid, s, t) - grid), move
@@ -82,7 +82,7 @@ def test_a_flow_of_one_row_or_column_can_be_sampled(size):
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_constant_motion_is_followed_forward_and_backward_from_any_frame(tmp_path, method):
+def test_constant_motion_is_tracked_in_both_directions(tmp_path, method):
     store = make_store(tmp_path, translation([1.5, -0.5]))
     points = np.array([[7, 20.25, 30.75], [0, 30, 10.5], [11, 10, 40], [3.4, 20, 20]], np.float32)
     tracks = predict_baseline(store, points, method)
@@ -94,7 +94,7 @@ def test_constant_motion_is_followed_forward_and_backward_from_any_frame(tmp_pat
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_rotation_is_followed_within_the_resolution_of_the_stored_flow(tmp_path, method):
+def test_rotation_is_tracked_within_the_flow_quantization(tmp_path, method):
     flow_of, move = rotation(0.05)
     store = make_store(tmp_path, flow_of)
     rng = np.random.default_rng(0)
@@ -121,7 +121,7 @@ def test_positions_and_sigma_come_in_pixels_of_the_original_video(tmp_path, meth
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_point_that_leaves_the_frame_is_hidden_outside(tmp_path, method):
+def test_a_point_outside_the_frame_is_not_visible(tmp_path, method):
     store = make_store(tmp_path, translation([4, 0]))
     tracks = predict_baseline(store, np.array([[0, 20, 41.5]], np.float32), method)
     assert tracks.visible[0].tolist() == [True] * 5 + [False] * 7  # 57.5 inside, 61.5 outside
@@ -149,7 +149,7 @@ def test_the_threshold_decides_which_link_is_occluded(tmp_path):
     assert predict_baseline(store, points, "chain", threshold=0.9).visible.sum() == 1
 
 
-def test_direct_uses_the_stored_flow_of_the_pair_and_else_the_fewest(tmp_path):
+def test_direct_uses_as_few_stored_flows_as_possible(tmp_path):
     # Each link adds 1 px in y, so that y counts the links.
     store = make_store(tmp_path, lambda s, t: np.float32([t - s, 1 if t > s else -1]))
     tracks = predict_baseline(store, np.array([[0, 10, 10]], np.float32), "direct")
@@ -179,7 +179,7 @@ def test_missing_direct_flows_are_computed_once_per_pair_and_sweep(tmp_path):
 
 
 def test_mft_takes_the_direct_flow_where_every_stored_link_is_occluded(tmp_path):
-    def blocked(source, target):  # nothing stored passes from before frame 6 to after it
+    def blocked(source, target):  # all stored flows across frame 6 are inconsistent
         crosses = min(source, target) < 6 <= max(source, target)
         return np.float32([9 if crosses else target - source, 0])
 
@@ -224,7 +224,7 @@ def test_a_track_does_not_depend_on_the_other_queries(tmp_path, method):
             np.testing.assert_array_equal(getattr(together, name)[n], getattr(alone, name)[0])
 
 
-def test_bad_queries_and_methods_are_one_clear_error(tmp_path):
+def test_invalid_queries_and_methods_are_rejected(tmp_path):
     store = make_store(tmp_path, translation([1, 0]))
     for bad in ([12, 5, 5], [-1, 5, 5], [0, 41, 5]):
         with pytest.raises(OmniError, match=r"query 1 .* outside .* frames 0 to 11 of 60x40"):

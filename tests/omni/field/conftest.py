@@ -1,4 +1,4 @@
-"""Fixtures of the tests of the fit."""
+"""Fixtures for the training tests."""
 
 from dataclasses import replace
 
@@ -6,7 +6,7 @@ import pytest
 
 
 @pytest.fixture(scope="package", autouse=True)
-def summaries_of_every_step():
+def log_every_step():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 1)
         yield
@@ -14,7 +14,7 @@ def summaries_of_every_step():
 
 @pytest.fixture(scope="session")
 def tiny_config(small_config):
-    """Enough to test the loop, however badly it fits."""
+    """Smallest configuration that exercises the training loop."""
     return replace(
         small_config,
         model=replace(

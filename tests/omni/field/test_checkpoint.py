@@ -15,47 +15,47 @@ from omni.field.model.field import Field
 STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "history": [{"mean": 0.5}]}
 
 
-def test_a_checkpoint_comes_back_as_it_was_saved(tmp_path):
+def test_checkpoint_round_trip(tmp_path):
     path = tmp_path / "checkpoint.pt"
     save_checkpoint(path, STATE)
-    back = load_checkpoint(path)
-    assert torch.equal(back["field"]["w"], STATE["field"]["w"])
-    assert (back["step"], back["history"]) == (7, [{"mean": 0.5}])
+    loaded = load_checkpoint(path)
+    assert torch.equal(loaded["field"]["w"], STATE["field"]["w"])
+    assert (loaded["step"], loaded["history"]) == (7, [{"mean": 0.5}])
     assert [p.name for p in tmp_path.iterdir()] == ["checkpoint.pt"], "no temporary file is left"
 
 
-class Evil:
+class MaliciousPayload:
     def __init__(self, marker):
         self.marker = marker
 
     def __reduce__(self):
-        return os.system, (f"touch {self.marker}",)
+        return os.mkdir, (str(self.marker),)
 
 
-def test_a_malicious_pickle_is_refused_and_not_executed(tmp_path):
+def test_a_malicious_pickle_is_rejected_and_not_executed(tmp_path):
     path, marker = tmp_path / "checkpoint.pt", tmp_path / "executed"
-    torch.save({"format_version": FORMAT_VERSION, "field": Evil(marker)}, path)
+    torch.save({"format_version": FORMAT_VERSION, "field": MaliciousPayload(marker)}, path)
     with pytest.raises(OmniError, match="checkpoint.pt"):
         load_checkpoint(path)
     assert not marker.exists()
     torch.load(path, weights_only=False)
-    assert marker.exists(), "the file must be dangerous, else this test proves nothing"
+    assert marker.exists(), "an unsafe load must execute the payload"
 
 
-def saved_bytes():
+def make_checkpoint_bytes():
     buffer = io.BytesIO()
     torch.save({"format_version": FORMAT_VERSION, **STATE}, buffer)
     return buffer.getvalue()
 
 
-def a_zip_without_a_pickle():
+def make_zip_bytes():
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         archive.writestr("archive/other", b"x")
     return buffer.getvalue()
 
 
-def an_array_file():
+def make_npz_bytes():
     buffer = io.BytesIO()
     np.savez(buffer, a=np.zeros(3))
     return buffer.getvalue()
@@ -68,15 +68,15 @@ def an_array_file():
         b"\x80",
         b"not a checkpoint",
         bytes(range(256)) * 40,
-        saved_bytes()[:10],
-        saved_bytes()[: len(saved_bytes()) // 2],
-        saved_bytes()[:-1],
-        a_zip_without_a_pickle(),
-        an_array_file(),
+        make_checkpoint_bytes()[:10],
+        make_checkpoint_bytes()[: len(make_checkpoint_bytes()) // 2],
+        make_checkpoint_bytes()[:-1],
+        make_zip_bytes(),
+        make_npz_bytes(),
     ],
     ids=["empty", "byte", "text", "noise", "start", "half", "cut", "zip", "npz"],
 )
-def test_a_damaged_file_is_one_clear_error(tmp_path, content):
+def test_a_damaged_file_raises_an_error_that_names_it(tmp_path, content):
     path = tmp_path / "checkpoint.pt"
     path.write_bytes(content)
     with pytest.raises(OmniError, match="checkpoint.pt"):
@@ -94,19 +94,19 @@ def test_a_damaged_file_is_one_clear_error(tmp_path, content):
         3.0,
     ],
 )
-def test_another_format_is_refused(tmp_path, state):
+def test_another_format_is_rejected(tmp_path, state):
     path = tmp_path / "checkpoint.pt"
     torch.save(state, path)
     with pytest.raises(OmniError, match="another version"):
         load_checkpoint(path)
 
 
-def test_the_error_of_a_missing_file_names_the_command_that_makes_one(tmp_path):
+def test_a_missing_file_error_suggests_a_command(tmp_path):
     with pytest.raises(OmniError, match="does not exist: run"):
         load_checkpoint(tmp_path / "checkpoint.pt")
 
 
-def test_a_field_that_only_declares_its_size_is_not_built(tmp_path):
+def test_a_field_larger_than_its_stored_weights_is_rejected(tmp_path):
     """A zero expanded to the shape of a network takes no space in the file."""
     config = Config(model=ModelConfig(couplings=1, hidden=64, grid_levels=1, grid_log2_size=16))
     weights = Field(4, config.model, config.render).state_dict()
@@ -114,13 +114,13 @@ def test_a_field_that_only_declares_its_size_is_not_built(tmp_path):
     path, cpu = tmp_path / "checkpoint.pt", torch.device("cpu")
     save_checkpoint(path, state)
     assert load_field(path, 4, cpu)[2] == 1
-    one = torch.zeros(1)
-    for of in (lambda value: torch.zeros(1), lambda value: one):
-        empty = {name: of(value).expand(value.shape) for name, value in weights.items()}
+    shared_zero = torch.zeros(1)
+    for make_storage in (lambda value: torch.zeros(1), lambda value: shared_zero):
+        empty = {name: make_storage(value).expand(value.shape) for name, value in weights.items()}
         save_checkpoint(path, state | {"field": empty})
-        with pytest.raises(DamagedError, match="does not fit itself"):
+        with pytest.raises(DamagedError, match="is inconsistent"):
             load_field(path, 4, cpu)
-    for changes in ({"field": one}, {"step": 1.5}, {"step": -1}, {"config": 3}):
+    for changes in ({"field": shared_zero}, {"step": 1.5}, {"step": -1}, {"config": 3}):
         save_checkpoint(path, state | changes)
         with pytest.raises(OmniError, match="checkpoint.pt"):
             load_field(path, 4, cpu)

@@ -16,7 +16,7 @@ def test_pseudo_huber_is_quadratic_near_zero_and_linear_far_out():
     assert x.grad.tolist() == pytest.approx([1e-3, 1], rel=1e-6)
 
 
-def test_robust_flow_counts_in_sigmas_and_only_weighted_points():
+def test_robust_flow_is_normalized_by_sigma_and_ignores_unweighted_points():
     residual = torch.tensor([[[3.0, 4.0], [0.0, 0.0], [900.0, 0.0]]])
     sigma = torch.tensor([[2.5, 1.0, 1.0]])
     weight = torch.tensor([[1.0, 1.0, 0.0]])
@@ -27,8 +27,8 @@ def test_robust_flow_counts_in_sigmas_and_only_weighted_points():
 
 def test_losses_without_any_weighted_point_are_zero_with_a_finite_gradient():
     residual = torch.zeros(2, 3, 2, requires_grad=True)
-    nothing, sigma = torch.zeros(2, 3), torch.ones(2, 3)
-    loss = losses.flow_robust(residual, sigma, nothing)
+    zero_weight, sigma = torch.zeros(2, 3), torch.ones(2, 3)
+    loss = losses.flow_robust(residual, sigma, zero_weight)
     loss.backward()
     assert loss.item() == 0 and torch.isfinite(residual.grad).all()
 
@@ -39,24 +39,24 @@ def test_a_prediction_far_outside_the_frame_still_has_a_gradient():
     with torch.no_grad():
         field.motion.matrices[0, 0, 2] = 6.0
     xy = torch.rand(1, 20, 2) - 0.5
-    reached, _ = field.map_rays(field.cast(torch.zeros(1), xy), torch.ones(1))
-    assert reached[..., 0].min() > 1
-    residual, ones = denormalize(reached[..., :2] - xy, (24, 32)), torch.ones(1, 20)
+    composited, _ = field.map_rays(field.cast(torch.zeros(1), xy), torch.ones(1))
+    assert composited[..., 0].min() > 1
+    residual, ones = denormalize(composited[..., :2] - xy, (24, 32)), torch.ones(1, 20)
     losses.flow_robust(residual, ones, ones).backward()
     assert field.motion.matrices.grad[0, 0, 2] > 0.1
 
 
-def test_constancy_pulls_small_differences_and_lets_large_ones_go():
-    here = torch.full((1, 4, 9, 3), 0.5)
-    off = torch.tensor([0.0, 0.02, 0.4, 0.02]).view(1, 4, 1, 1).requires_grad_()
+def test_constancy_gradient_vanishes_for_outliers():
+    source = torch.full((1, 4, 9, 3), 0.5)
+    offset = torch.tensor([0.0, 0.02, 0.4, 0.02]).view(1, 4, 1, 1).requires_grad_()
     weight = torch.tensor([[1.0, 1.0, 1.0, 0.0]])
-    loss = losses.constancy(here + off, here, weight)
+    loss = losses.constancy(source + offset, source, weight)
     loss.backward()
     small, large = 3 * 0.4**2, 3 * 8**2
     expected = (small / (1 + small) + large / (1 + large)) / 3
     assert loss.item() == pytest.approx(expected, rel=1e-5)
-    same, pulled, let_go, unweighted = off.grad.flatten().tolist()
-    assert same == 0 and unweighted == 0 and pulled > 50 * let_go > 0
+    same, inlier, outlier, unweighted = offset.grad.flatten().tolist()
+    assert same == 0 and unweighted == 0 and inlier > 50 * outlier > 0
 
 
 def test_acceleration_vanishes_for_constant_velocity():
@@ -72,8 +72,8 @@ def test_depth_range_counts_only_the_overshoot():
     assert losses.depth_range(depth, 0, 2).item() == pytest.approx(expected)
 
 
-def test_total_weighs_every_term_by_its_ramp():
+def test_total_loss_applies_the_scheduled_weights():
     config = LossConfig(flow=Term(2.0), photometric=Term(10.0, 0.0, 0.5), acceleration=Term(0.0))
     terms = {name: torch.tensor(1.0) for name in ("flow", "photometric", "acceleration")}
     for fraction, total in ((0.25, 7.0), (1.0, 12.0)):
-        assert losses.total(terms, term_weights(config, fraction)).item() == total
+        assert losses.weighted_sum(terms, term_weights(config, fraction)).item() == total

@@ -1,6 +1,5 @@
 """Guards that fail if any part of the OmniMotion method is disabled in its presets."""
 
-import os
 import shutil
 import signal
 from copy import deepcopy
@@ -8,12 +7,12 @@ from copy import deepcopy
 import numpy as np
 import pytest
 import torch
-from fits import at_step, differences, trainer
 from PIL import Image
 from random_weights import make_dinov2
 from safetensors.torch import save_file
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from torchvision.models.optical_flow import raft_small
+from training_helpers import at_step, diff_states, make_cpu_trainer
 
 import omni
 from omni.cli import main
@@ -52,7 +51,7 @@ def config(request):
 
 @pytest.fixture(scope="module")
 def trained(config, small_store, tmp_path_factory):
-    fit = trainer(small_store, config, tmp_path_factory.mktemp("fit") / "checkpoint.pt")
+    fit = make_cpu_trainer(small_store, config, tmp_path_factory.mktemp("fit") / "checkpoint.pt")
     fit.run()
     return fit
 
@@ -61,7 +60,7 @@ def compute_weighted_terms(fit):
     batch = fit.sampler.draw()
     # Push the outermost samples onto the limits of the depth range.
     jitter = torch.linspace(-0.5, 0.5, fit.config.render.samples).expand(*batch.weight.shape, -1)
-    terms, _ = fit.objective.terms(fit.field, batch, jitter)
+    terms, _ = fit.objective.compute_terms(fit.field, batch, jitter)
     weights = term_weights(fit.config.loss, 1.0)
     return {name: weights[name] * term for name, term in terms.items()}
 
@@ -106,25 +105,25 @@ def test_perturbing_the_volume_changes_the_tracks(trained):
 
 def test_resuming_is_exact(trained, tmp_path):
     arguments = trained.store, trained.config, tmp_path / "checkpoint.pt"
-    first = trainer(*arguments)
-    first.on_scalars = at_step(3, lambda: os.kill(os.getpid(), signal.SIGINT))
+    first = make_cpu_trainer(*arguments)
+    first.on_scalars = at_step(3, lambda: signal.raise_signal(signal.SIGINT))
     with pytest.raises(KeyboardInterrupt):
         first.run()
-    trainer(*arguments).run()
-    assert differences(load_checkpoint(first.path), load_checkpoint(trained.path)) == []
+    make_cpu_trainer(*arguments).run()
+    assert diff_states(load_checkpoint(first.path), load_checkpoint(trained.path)) == []
 
 
 def test_the_curriculum_grows_the_frame_gap(small_store, tmp_path):
     config = load_config("omnimotion-cpu", ["sampling.gap_start=1", "sampling.pairs=200"])
-    sampler = trainer(small_store, config, tmp_path / "checkpoint.pt").sampler
+    sampler = make_cpu_trainer(small_store, config, tmp_path / "checkpoint.pt").sampler
     batches = [sampler.draw(progress) for progress in (0, 0.25, 0.5)]
     assert [(b.target - b.source).abs().max() for b in batches] == [1, 2, 4]
 
 
 def test_occluded_points_supervise_only_short_gaps(small_store, tmp_path):
     config = load_config("omnimotion-cpu", ["flow.cycle_threshold=1.5", "sampling.pairs=400"])
-    batch = trainer(small_store, config, tmp_path / "checkpoint.pt").sampler.draw()
-    short, occluded = (batch.target - batch.source).abs()[:, None] <= 2, batch.hidden > 0
+    batch = make_cpu_trainer(small_store, config, tmp_path / "checkpoint.pt").sampler.draw()
+    short, occluded = (batch.target - batch.source).abs()[:, None] <= 2, batch.occluded > 0
     assert batch.weight[occluded & short].unique().tolist() == [1]
     assert batch.weight[occluded & ~short].unique().tolist() == [0]
 

@@ -1,21 +1,20 @@
 """Resuming from crafted checkpoints."""
 
-import os
 import signal
 import subprocess
 import sys
 
 import pytest
 import torch
-from fits import at_step, trainer
+from training_helpers import at_step, make_cpu_trainer
 
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.runtime.signals import Interrupted
 
 
-def mutated(state, *path, to):
-    """`state` with the entry at `path` replaced, or transformed by a function."""
+def mutate_state(state, *path, to):
+    """Replace the entry of `state` at `path` with `to`, or with `to(entry)` if it is callable."""
     entry = state
     for key in path[:-1]:
         entry = entry[key]
@@ -25,17 +24,17 @@ def mutated(state, *path, to):
 
 MOMENT = "optimizer", "state", 0, "exp_avg"
 MUTATIONS = {
-    "moments of another shape": (*MOMENT, lambda x: x.flatten()[:1].clone()),
-    "moments that only declare their size": (*MOMENT, lambda x: x.new_zeros(1).expand(x.shape)),
-    "moments of another type": (*MOMENT, lambda x: x.double()),
-    "moments that are no tensor": (*MOMENT, 1.0),
-    "steps of another shape": ("optimizer", "state", 0, "step", torch.ones(3)),
-    "state of no parameter": ("optimizer", "state", lambda x: x | {999: x[0]}),
+    "moments with the wrong shape": (*MOMENT, lambda x: x.flatten()[:1].clone()),
+    "expanded moments": (*MOMENT, lambda x: x.new_zeros(1).expand(x.shape)),
+    "moments with the wrong dtype": (*MOMENT, lambda x: x.double()),
+    "moments that are not a tensor": (*MOMENT, 1.0),
+    "steps with the wrong shape": ("optimizer", "state", 0, "step", torch.ones(3)),
+    "state of an unknown parameter": ("optimizer", "state", lambda x: x | {999: x[0]}),
     "state by name": ("optimizer", "state", lambda x: x | {"0": x[0]}),
-    "a parameter of another shape": ("field", "motion.matrices", torch.ones(2)),
-    "a tensor in the sampler's place": ("sampler", torch.ones(1)),
-    "residuals of another shape": ("sampler", "residual", torch.ones(1)),
-    "residuals of another type": ("sampler", "residual", lambda x: x.double()),
+    "a parameter with the wrong shape": ("field", "motion.matrices", torch.ones(2)),
+    "a tensor as the sampler state": ("sampler", torch.ones(1)),
+    "residuals with the wrong shape": ("sampler", "residual", torch.ones(1)),
+    "residuals with the wrong dtype": ("sampler", "residual", lambda x: x.double()),
     "residuals that are not finite": ("sampler", "residual", lambda x: x * float("nan")),
     "negative residuals": ("sampler", "residual", lambda x: -x),
     "residuals of zero": ("sampler", "residual", lambda x: 0 * x),
@@ -45,42 +44,46 @@ MUTATIONS = {
     "a negative step": ("step", -1),
     "a fractional step": ("step", 1.5),
     "a huge step": ("step", 1 << 40),
-    "a true step": ("step", True),
+    "a boolean step": ("step", True),
     "rollbacks as text": ("rollbacks", "0"),
     "huge halvings": ("halvings", 1 << 60),
-    "no rate": ("rate", 0.0),
+    "a zero rate": ("rate", 0.0),
     "a rate that is not a number": ("rate", float("nan")),
     "a rate as a tensor": ("rate", torch.ones(1)),
     "history without a mean": ("history", [{"step": 1}]),
     "history of text": ("history", 0, "mean", "0.5"),
-    "history that is none": ("history", {}),
-    "a good state that is none": ("good", 3),
+    "history of the wrong type": ("history", {}),
+    "a good state of the wrong type": ("good", 3),
     "a good state with other moments": ("good", *MOMENT, torch.zeros(1)),
 }
 
 
 @pytest.fixture(scope="module")
-def halfway(small_store, tiny_config, tmp_path_factory):
+def partial_checkpoint(small_store, tiny_config, tmp_path_factory):
     """A checkpoint after 4 of 6 steps, with a good state after 2."""
     path = tmp_path_factory.mktemp("halfway") / "checkpoint.pt"
-    run = trainer(small_store, tiny_config, path, steps=6, evaluate_every=2)
-    run.on_scalars = at_step(3, lambda: os.kill(os.getpid(), signal.SIGTERM))
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=6, evaluate_every=2)
+    trainer.on_scalars = at_step(3, lambda: signal.raise_signal(signal.SIGTERM))
     with pytest.raises(Interrupted):
-        run.run()
+        trainer.run()
     return path
 
 
-@pytest.mark.parametrize("what", MUTATIONS)
-def test_a_crafted_checkpoint_is_refused(small_store, tiny_config, tmp_path, halfway, what):
-    *path, to = MUTATIONS[what]
-    state = mutated(load_checkpoint(halfway), *path, to=to)
+@pytest.mark.parametrize("mutation", MUTATIONS)
+def test_a_crafted_checkpoint_is_rejected(
+    small_store, tiny_config, tmp_path, partial_checkpoint, mutation
+):
+    *path, to = MUTATIONS[mutation]
+    state = mutate_state(load_checkpoint(partial_checkpoint), *path, to=to)
     save_checkpoint(tmp_path / "c.pt", state)
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2)
-    with pytest.raises(DamagedError, match=r"c\.pt does not fit itself"):
-        run.run()
+    trainer = make_cpu_trainer(
+        small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2
+    )
+    with pytest.raises(DamagedError, match=r"c\.pt is inconsistent"):
+        trainer.run()
 
 
-CRAFTED = """
+OUT_OF_BOUNDS_SCRIPT = """
 import sys, torch
 from omni.field.checkpoint import restore_optimizer
 big = torch.nn.Parameter(torch.ones(1 << 22))
@@ -94,11 +97,11 @@ adam.step()
 
 
 @pytest.mark.slow
-def test_moments_of_another_shape_never_reach_the_optimizer():
-    """In a process of its own: unchecked, 16 MB beyond the end of one number are written."""
-    codes = {}
-    for how in ("checked", "unchecked"):
-        command = [sys.executable, "-c", CRAFTED, how]
-        codes[how] = subprocess.run(command, capture_output=True, text=True, timeout=100)
-    assert "ValueError: state that does not fit its parameter" in codes["checked"].stderr
-    assert codes["unchecked"].returncode < 0, "else this test proves nothing"
+def test_moments_with_the_wrong_shape_never_reach_the_optimizer():
+    """Use a subprocess, because without the check Adam writes 16 MB out of bounds."""
+    processes = {}
+    for mode in ("checked", "unchecked"):
+        command = [sys.executable, "-c", OUT_OF_BOUNDS_SCRIPT, mode]
+        processes[mode] = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert "ValueError: optimizer state does not match its parameter" in processes["checked"].stderr
+    assert processes["unchecked"].returncode < 0, "the unchecked state must crash"

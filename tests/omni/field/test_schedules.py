@@ -6,7 +6,7 @@ from omni.field.schedules import learning_rate, ramp
 
 
 def test_a_ramp_is_linear_between_its_ends():
-    values = [ramp(Term(10, 0.4, 0.6), share) for share in (0, 0.4, 0.45, 0.5, 0.6, 1)]
+    values = [ramp(Term(10, 0.4, 0.6), fraction) for fraction in (0, 0.4, 0.45, 0.5, 0.6, 1)]
     assert values == pytest.approx([0, 0, 2.5, 5, 10, 10])
 
 

@@ -1,5 +1,4 @@
 import logging
-import os
 import signal
 import sys
 import weakref
@@ -8,11 +7,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from fits import at_step, differences, trainer
+from training_helpers import at_step, diff_states, make_cpu_trainer
 
 from omni.config import Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.held_out import LARGEST_IN_FRONT
+from omni.field.held_out import MAX_IN_FRONT_FRACTION
 from omni.field.trainer import MAX_ROLLBACKS, read_fit_progress
 from omni.geometry.coords import grid_queries, inside, pixel_centers
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -23,10 +22,10 @@ from omni.tracking.predictor import TrackPredictor
 
 @pytest.fixture(scope="module")
 def uninterrupted(small_store, tiny_config, tmp_path_factory):
-    """The state after 20 steps without a break."""
+    """Checkpoint after 20 uninterrupted steps."""
     path = tmp_path_factory.mktemp("uninterrupted") / "checkpoint.pt"
-    run = trainer(small_store, tiny_config, path, steps=20, evaluate_every=8)
-    run.run()
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=20, evaluate_every=8)
+    trainer.run()
     return load_checkpoint(path)
 
 
@@ -34,16 +33,18 @@ def uninterrupted(small_store, tiny_config, tmp_path_factory):
 def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, small_config, tmp_path):
     """Without layers, global motion explains the background, and the square must be learned."""
     config = load_config(small_config, ["render.samples=4", "model.planes=0"])
-    run = trainer(small_store, config, tmp_path / "c.pt", steps=450, evaluate_every=150)
-    before, values = run.evaluate(), []
-    run.on_scalars = lambda step, scalars: values.append(scalars)
-    run.run()
-    for term, most in (("flow", 0.2), ("photometric", 0.5)):  # the total gains a term on the way
+    trainer = make_cpu_trainer(
+        small_store, config, tmp_path / "c.pt", steps=450, evaluate_every=150
+    )
+    before, values = trainer.evaluate(), []
+    trainer.on_scalars = lambda step, scalars: values.append(scalars)
+    trainer.run()
+    for term, max_ratio in (("flow", 0.2), ("photometric", 0.5)):  # the total has changing weights
         losses = [value[f"loss/{term}"] for value in values if "loss/total" in value]
-        assert np.mean(losses[-30:]) < most * np.mean(losses[:20]), term
+        assert np.mean(losses[-30:]) < max_ratio * np.mean(losses[:20]), term
     assert before["mean"] > 0.5
-    assert run.history[-1]["mean"] < 0.2 * before["mean"]
-    assert [entry["step"] for entry in run.history] == [150, 300, 450]
+    assert trainer.history[-1]["mean"] < 0.2 * before["mean"]
+    assert [entry["step"] for entry in trainer.history] == [150, 300, 450]
 
 
 def test_every_weighted_loss_term_is_reported(fitted):
@@ -54,54 +55,52 @@ def test_every_weighted_loss_term_is_reported(fitted):
     assert {"lr/mapping", "lr/motion"} <= values.keys()
 
 
-def test_a_fit_without_a_break_repeats_bit_for_bit(
-    small_store, tiny_config, tmp_path, uninterrupted
-):
+def test_a_fit_is_deterministic(small_store, tiny_config, tmp_path, uninterrupted):
     path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=20, evaluate_every=8).run()
-    assert differences(load_checkpoint(path), uninterrupted) == []
+    make_cpu_trainer(small_store, tiny_config, path, steps=20, evaluate_every=8).run()
+    assert diff_states(load_checkpoint(path), uninterrupted) == []
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("step", [5, 8])
-def test_a_stopped_and_resumed_fit_equals_an_uninterrupted_one_bit_for_bit(
+def test_resuming_after_a_signal_is_bit_exact(
     small_store, tiny_config, tmp_path, uninterrupted, number, step
 ):
     path = tmp_path / "checkpoint.pt"
     settings = dict(steps=20, evaluate_every=8)
-    first = trainer(small_store, tiny_config, path, **settings)
-    first.on_scalars = at_step(step, lambda: os.kill(os.getpid(), number))
+    first = make_cpu_trainer(small_store, tiny_config, path, **settings)
+    first.on_scalars = at_step(step, lambda: signal.raise_signal(number))
     handler = signal.getsignal(number)
     with pytest.raises(KeyboardInterrupt):
         first.run()
-    assert signal.getsignal(number) is handler, "the previous handler is back"
+    assert signal.getsignal(number) is handler, "the previous handler is restored"
     assert step <= load_checkpoint(path)["step"] <= step + 1
-    second = trainer(small_store, tiny_config, path, **settings)
+    second = make_cpu_trainer(small_store, tiny_config, path, **settings)
     second.run()
-    assert differences(load_checkpoint(path), uninterrupted) == []
+    assert diff_states(load_checkpoint(path), uninterrupted) == []
 
 
 def test_a_resumed_fit_takes_its_layers_from_the_checkpoint(
     small_store, tiny_config, tmp_path, monkeypatch
 ):
-    """Finding them again would take minutes in a long video."""
+    """Recomputing them would take minutes in a long video."""
     config = load_config(tiny_config, ["model.planes=3", "render.samples=1"])
-    whole, parts = tmp_path / "whole.pt", tmp_path / "parts.pt"
-    trainer(small_store, config, whole, steps=20).run()
-    first = trainer(small_store, config, parts, steps=20)
-    first.on_scalars = at_step(10, lambda: os.kill(os.getpid(), signal.SIGTERM))
+    reference, resumed = tmp_path / "whole.pt", tmp_path / "parts.pt"
+    make_cpu_trainer(small_store, config, reference, steps=20).run()
+    first = make_cpu_trainer(small_store, config, resumed, steps=20)
+    first.on_scalars = at_step(10, lambda: signal.raise_signal(signal.SIGTERM))
     with pytest.raises(Interrupted):
         first.run()
-    monkeypatch.setattr("omni.field.trainer.find_layers", lambda *_: pytest.fail("found again"))
-    trainer(small_store, config, parts, steps=20).run()
-    assert differences(load_checkpoint(parts), load_checkpoint(whole)) == []
+    monkeypatch.setattr("omni.field.trainer.find_layers", lambda *_: pytest.fail("recomputed"))
+    make_cpu_trainer(small_store, config, resumed, steps=20).run()
+    assert diff_states(load_checkpoint(resumed), load_checkpoint(reference)) == []
 
 
-def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
+def test_an_inverted_depth_order_restarts_the_fit_with_the_opposite_order(
     scene, write_store, small_config, tmp_path, monkeypatch, caplog
 ):
-    """Moving surfaces are initialised near; here they are not, and every rate is zero."""
-    # The square is so small that most of it would lie near a border between the pixels kept.
+    """Initialize the moving square behind the background, and freeze the mapping."""
+    # Store flow at full resolution, because subsampling would blur most of the small square.
     monkeypatch.setattr("omni.storage.codec.COARSE_SPACING_PX", 1)
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
     pairs = [tuple(pair) for pair in schedule_pairs(scene.num_frames, "log", 4).tolist()]
@@ -115,92 +114,96 @@ def test_a_fit_with_the_wrong_depth_order_starts_anew_from_the_opposite_one(
 
     monkeypatch.setattr("omni.field.trainer.find_layers", square_behind_background)
     small_config = load_config(small_config, ["model.planes=2", "render.samples=1"])
-    still = dict(lr_mapping=0.0, lr_motion=0.0, lr_code=0.0)
-    settings = dict(steps=20, evaluate_every=4, **still)
+    zero_rates = dict(lr_mapping=0.0, lr_motion=0.0, lr_code=0.0)
+    settings = dict(steps=20, evaluate_every=4, **zero_rates)
     path, other = tmp_path / "checkpoint.pt", tmp_path / "other.pt"
-    run = trainer(store, small_config, path, **settings)
-    assert run.evaluate()["in_front"] > LARGEST_IN_FRONT
-    run.run()
-    assert run.restarts == 1 and "starting the fit anew" in caplog.text
-    assert run.history[-1]["in_front"] < LARGEST_IN_FRONT / 2
-    assert [entry["step"] for entry in run.history] == [4, 8, 12, 16, 20]
+    trainer = make_cpu_trainer(store, small_config, path, **settings)
+    assert trainer.evaluate()["in_front"] > MAX_IN_FRONT_FRACTION
+    trainer.run()
+    assert trainer.restarts == 1 and "restarting the fit" in caplog.text
+    assert trainer.history[-1]["in_front"] < MAX_IN_FRONT_FRACTION / 2
+    assert [entry["step"] for entry in trainer.history] == [4, 8, 12, 16, 20]
 
-    broken = trainer(store, small_config, other, **settings)
-    broken.on_scalars = lambda step, values: broken.restarts and os.kill(os.getpid(), signal.SIGINT)
+    interrupted = make_cpu_trainer(store, small_config, other, **settings)
+    interrupted.on_scalars = lambda step, values: (
+        interrupted.restarts and signal.raise_signal(signal.SIGINT)
+    )
     with pytest.raises(KeyboardInterrupt):
-        broken.run()
-    trainer(store, small_config, other, **settings).run()
-    assert differences(load_checkpoint(other), load_checkpoint(path)) == []
+        interrupted.run()
+    make_cpu_trainer(store, small_config, other, **settings).run()
+    assert diff_states(load_checkpoint(other), load_checkpoint(path)) == []
 
 
 @pytest.mark.parametrize("seconds", [0, 1e6], ids=["periodic save", "last save"])
 def test_a_signal_during_a_save_stops_after_it(
     small_store, tiny_config, tmp_path, monkeypatch, seconds
 ):
-    """Also the last one: what comes next (views, an export) may take long."""
+    """This includes the final save, because rendering and export can take a long time."""
     path = tmp_path / "checkpoint.pt"
-    run = trainer(small_store, tiny_config, path, steps=3, checkpoint_seconds=seconds)
-    run.on_images = lambda trainer: pytest.fail("the fit continued")
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=3, checkpoint_seconds=seconds)
+    trainer.on_images = lambda _: pytest.fail("the fit continued")
 
     def interrupted_save(path, state):
         if state["step"] == 3:
-            os.kill(os.getpid(), signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
         save_checkpoint(path, state)
 
     monkeypatch.setattr("omni.field.trainer.save_checkpoint", interrupted_save)
     with pytest.raises(Interrupted):
-        run.run()
+        trainer.run()
     state = load_checkpoint(path)
     assert state["step"] == 3 and state["finished"]
 
 
-def test_nothing_of_a_batch_is_held_while_it_is_halved(small_store, tiny_config, tmp_path):
-    """The memory that ran out must be free before the next, smaller batch."""
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=3)
-    alive, draw, halve, seen = [], run.sampler.draw, run._halve, []
+def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, tmp_path):
+    """The failed batch must be freed before the smaller one is allocated."""
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=3)
+    alive, draw, halve, live_locals = [], trainer.sampler.draw, trainer._halve_batch, []
 
-    def watched_draw(progress):
+    def spy_draw(progress):
         batch = draw(progress)
         alive.append(weakref.ref(batch.xy))
         return batch
 
-    def watched_halve():
+    def spy_halve():
         frame = sys._getframe(1)
-        seen.append([name for name, value in frame.f_locals.items() if value is not None])
+        live_locals.append([name for name, value in frame.f_locals.items() if value is not None])
         assert alive.pop()() is None
         halve()
 
     def fail(gradient):
         raise torch.OutOfMemoryError("CUDA out of memory")
 
-    run.sampler.draw, run._halve = watched_draw, watched_halve
-    handle = run.field.motion.matrices.register_hook(fail)
-    assert run.train_step() is None and seen == [["self", "fraction"]]
+    trainer.sampler.draw, trainer._halve_batch = spy_draw, spy_halve
+    handle = trainer.field.motion.matrices.register_hook(fail)
+    assert trainer.train_step() is None and live_locals == [["self", "fraction"]]
     handle.remove()
-    assert run.train_step() is not None and run.sampler.batch_pairs == 2
+    assert trainer.train_step() is not None and trainer.sampler.batch_pairs == 2
 
 
-def test_a_finished_fit_is_not_done_again(small_store, tiny_config, tmp_path):
+def test_a_finished_fit_is_not_repeated(small_store, tiny_config, tmp_path):
     path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=3).run()
+    make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     written = path.stat().st_mtime_ns
-    again = trainer(small_store, tiny_config, path, steps=3)
+    again = make_cpu_trainer(small_store, tiny_config, path, steps=3)
     again.run()
     assert again.step == 3 and path.stat().st_mtime_ns == written
 
 
-def test_other_settings_start_the_fit_anew(small_store, tiny_config, tmp_path, caplog):
+def test_changed_settings_restart_the_fit(small_store, tiny_config, tmp_path, caplog):
     path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=3).run()
-    other = trainer(small_store, tiny_config, path, steps=2)
+    make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
+    other = make_cpu_trainer(small_store, tiny_config, path, steps=2)
     with caplog.at_level(logging.WARNING, "omni"):
         other.run()
-    assert other.step == 2 and "starting it anew" in caplog.text
+    assert other.step == 2 and "restarting the fit" in caplog.text
 
 
-def test_a_fit_is_known_again_by_what_decides_its_result(small_store, tiny_config, tmp_path):
+def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
+    small_store, tiny_config, tmp_path
+):
     path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=3).run()
+    make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     same = replace(config, threads=3, optim=replace(config.optim, checkpoint_seconds=7.0))
     assert read_fit_progress(path, small_store, same) == (3, True)
@@ -219,7 +222,7 @@ def test_a_fit_is_known_again_by_what_decides_its_result(small_store, tiny_confi
 )
 def test_a_crafted_checkpoint_gives_no_progress(small_store, tiny_config, tmp_path, changes):
     path = tmp_path / "checkpoint.pt"
-    trainer(small_store, tiny_config, path, steps=3).run()
+    make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     save_checkpoint(path, load_checkpoint(path) | changes)
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     assert read_fit_progress(path, small_store, config) == (0, False)
@@ -229,14 +232,14 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config,
     path = tmp_path / "checkpoint.pt"
     path.write_bytes(b"cut short")
     with caplog.at_level(logging.WARNING, "omni"):
-        trainer(small_store, tiny_config, path, steps=2).run()
+        make_cpu_trainer(small_store, tiny_config, path, steps=2).run()
     assert load_checkpoint(path)["step"] == 2 and "damaged" in caplog.text
 
 
-def poison(run, name):
+def inject_nan(trainer, name):
     def action():
         with torch.no_grad():
-            run.field.get_parameter(name).view(-1)[0] = float("nan")
+            trainer.field.get_parameter(name).view(-1)[0] = float("nan")
 
     return action
 
@@ -247,11 +250,11 @@ def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     small_store, tiny_config, tmp_path, caplog, name, step
 ):
     path = tmp_path / "checkpoint.pt"
-    run = trainer(small_store, tiny_config, path, steps=24, evaluate_every=8)
-    run.on_scalars = at_step(step, poison(run, name))
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=24, evaluate_every=8)
+    trainer.on_scalars = at_step(step, inject_nan(trainer, name))
     with caplog.at_level(logging.WARNING, "omni"):
-        run.run()
-    assert caplog.text.count("not finite") == 1
+        trainer.run()
+    assert caplog.text.count("diverged") == 1
     state = load_checkpoint(path)
     assert (state["step"], state["rollbacks"], state["rate"]) == (24, 1, 0.5)
     assert all(torch.isfinite(value).all() for value in state["field"].values())
@@ -259,80 +262,80 @@ def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     assert state["history"][-1]["mean"] < state["history"][0]["mean"] + 0.1
 
 
-def test_a_resumed_fit_rolls_back_to_where_an_uninterrupted_one_does(
+def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
     small_store, tiny_config, tmp_path
 ):
-    """Not to the checkpoint it continued from, which may not be finite itself."""
+    """The rollback target is not the resumed checkpoint, which may itself contain NaN."""
     settings = dict(steps=20, evaluate_every=8)
-    whole = trainer(small_store, tiny_config, tmp_path / "whole.pt", **settings)
-    whole.on_scalars = at_step(13, poison(whole, "motion.matrices"))
-    whole.run()
-    first = trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings)
+    reference = make_cpu_trainer(small_store, tiny_config, tmp_path / "whole.pt", **settings)
+    reference.on_scalars = at_step(13, inject_nan(reference, "motion.matrices"))
+    reference.run()
+    first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings)
 
-    def spoil_and_stop():
-        poison(first, "motion.matrices")()
-        os.kill(os.getpid(), signal.SIGTERM)
+    def corrupt_and_stop():
+        inject_nan(first, "motion.matrices")()
+        signal.raise_signal(signal.SIGTERM)
 
-    first.on_scalars = at_step(13, spoil_and_stop)
+    first.on_scalars = at_step(13, corrupt_and_stop)
     with pytest.raises(KeyboardInterrupt):
         first.run()
-    trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings).run()
-    expected, parts = (load_checkpoint(tmp_path / f"{n}.pt") for n in ("whole", "parts"))
-    assert parts["rollbacks"] == 1 and differences(parts, expected) == []
+    make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings).run()
+    expected, resumed = (load_checkpoint(tmp_path / f"{n}.pt") for n in ("whole", "parts"))
+    assert resumed["rollbacks"] == 1 and diff_states(resumed, expected) == []
 
 
 def test_a_gradient_that_is_not_finite_never_reaches_the_parameters(
     small_store, tiny_config, tmp_path, caplog
 ):
-    """Also where the loss and the gradients of the couplings are finite."""
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=3)
+    """This must hold even if the loss and the gradients of the couplings are finite."""
+    trainer = make_cpu_trainer(
+        small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=3
+    )
     calls = []
 
-    def spoil(gradient):
+    def corrupt_gradient(gradient):
         calls.append(1)
         return gradient * float("nan") if len(calls) == 3 else gradient
 
-    run.field.volume.network[2].bias.register_hook(spoil)
+    trainer.field.volume.network[2].bias.register_hook(corrupt_gradient)
     with caplog.at_level(logging.WARNING, "omni"):
-        run.run()
-    assert "not finite at step 2:" in caplog.text and run.rollbacks == 1 and run.step == 6
+        trainer.run()
+    assert "diverged at step 2:" in caplog.text and trainer.rollbacks == 1 and trainer.step == 6
 
 
 @pytest.mark.parametrize("name", ["motion.matrices", "volume.network.2.bias"])
-def test_a_parameter_that_is_not_finite_at_the_end_is_not_the_result(
+def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
     small_store, tiny_config, tmp_path, name
 ):
-    """Not even one that the held-out error does not depend on."""
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=8)
-    run.on_scalars = at_step(8, poison(run, name))
-    run.run()
-    assert run.step == 8 and run.rollbacks == 1
-    assert all(torch.isfinite(p).all() for p in run.field.parameters())
-    assert [entry["step"] for entry in run.history] == [8]
+    """This includes parameters that do not affect the held-out error."""
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=8)
+    trainer.on_scalars = at_step(8, inject_nan(trainer, name))
+    trainer.run()
+    assert trainer.step == 8 and trainer.rollbacks == 1
+    assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
+    assert [entry["step"] for entry in trainer.history] == [8]
 
 
-def test_a_fit_that_never_becomes_finite_ends(small_store, tiny_config, tmp_path):
-    run = trainer(small_store, tiny_config, tmp_path / "c.pt", steps=30)
-    run.on_scalars = lambda step, values: poison(run, "motion.matrices")()
-    run.run()
-    assert run.finished and run.rollbacks == MAX_ROLLBACKS + 1
-    assert all(torch.isfinite(p).all() for p in run.field.parameters())
+def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=30)
+    trainer.on_scalars = lambda step, values: inject_nan(trainer, "motion.matrices")()
+    trainer.run()
+    assert trainer.finished and trainer.rollbacks == MAX_ROLLBACKS + 1
+    assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
 
 
 def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, tmp_path):
-    still = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_motion=0.0)
-    run = trainer(
-        small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **still
+    zero_rates = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_motion=0.0)
+    trainer = make_cpu_trainer(
+        small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **zero_rates
     )
-    run.run()
-    assert run.step == 15, "the first evaluation and two that are no better"
+    trainer.run()
+    assert trainer.step == 15, "the first evaluation and two that are no better"
 
 
 @pytest.mark.slow
-def test_pictures_place_points_more_exactly_than_drifting_flow(
-    write_store, small_config, scene, tmp_path
-):
-    """Every flow is off by .1 pixel per frame, consistently, so that no cycle shows it."""
+def test_constancy_loss_corrects_drifting_flow(write_store, small_config, scene, tmp_path):
+    """All flows drift by 0.1 px per frame, which the cycle consistency check cannot detect."""
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
     pairs = [tuple(map(int, pair)) for pair in schedule_pairs(scene.num_frames, "log", 4)]
     drift = np.array([0.1, -0.1], np.float32)
@@ -341,22 +344,24 @@ def test_pictures_place_points_more_exactly_than_drifting_flow(
     queries = grid_queries(store.video_size, 0, 6)
     xy, times = queries[:, :0:-1] / 2, np.arange(scene.num_frames)
     truth = np.stack([scene.track(xy, 0, t) for t in times], 1)
-    seen = inside(truth, scene.size).all(1)  # the square hides background: the median forgives it
+    in_frame = inside(truth, scene.size).all(1)  # the median ignores the occluded points
     medians = []
     for weight in (0, 4):
         loss = replace(small_config.loss, constancy=Term(weight, 0.2, 0.3))
-        run = trainer(store, replace(small_config, loss=loss), tmp_path / f"{weight}.pt")
-        run.run()
-        estimate = FieldPredictor(store, run.field.eval(), 512).predict(queries, times).xy
-        medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[seen][:, -1]))
+        trainer = make_cpu_trainer(
+            store, replace(small_config, loss=loss), tmp_path / f"{weight}.pt"
+        )
+        trainer.run()
+        estimate = FieldPredictor(store, trainer.field.eval(), 512).predict(queries, times).xy
+        medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[in_frame][:, -1]))
     assert medians[0] > 0.4 and medians[1] < 0.6 * medians[0], medians
 
 
-def test_a_video_of_two_frames_can_be_fitted_and_read(write_store, tiny_config, scene, tmp_path):
+def test_a_two_frame_video_can_be_fitted_and_tracked(write_store, tiny_config, scene, tmp_path):
     pairs = [(0, 1), (1, 0)]
     frames = np.stack([scene.frame(t) for t in range(2)])
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
-    run = trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
-    run.run()
-    tracks = TrackPredictor(store, run.field, 64).tracks([[0, 10, 10], [1, 20, 30]])
-    assert run.rollbacks == 0 and np.isfinite(tracks.tracks).all()
+    trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
+    trainer.run()
+    tracks = TrackPredictor(store, trainer.field, 64).tracks([[0, 10, 10], [1, 20, 30]])
+    assert trainer.rollbacks == 0 and np.isfinite(tracks.tracks).all()

@@ -16,55 +16,59 @@ from omni.evaluation.truth import load_truth
 from omni.geometry.coords import grid_queries
 from omni.io.video.source import open_video
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 SIZE = (72, 96)
 FRAMES = 8
 
 
-SOME = "demo", "cloth", "blocks", "walk"
-EVERY = [name if name in SOME else pytest.param(name, marks=pytest.mark.slow) for name in SCENES]
+FAST_SCENES = "demo", "cloth", "blocks", "walk"
+ALL_SCENES = [
+    name if name in FAST_SCENES else pytest.param(name, marks=pytest.mark.slow) for name in SCENES
+]
 
 
 @cache
-def clip_of(name):
+def cached_clip(name):
     return make_clip(name, FRAMES, SIZE, seed=3)
 
 
 def colors_at(image, xy):
-    """Bilinear colours of (H, W, 3) at raster points (N, 2)."""
-    where = xy.T[::-1] - 0.5
-    channels = [map_coordinates(image[..., c].astype(float), where, order=1) for c in range(3)]
+    """Sample an image (H, W, 3) bilinearly at pixel positions (N, 2)."""
+    coordinates = xy.T[::-1] - 0.5
+    channels = [
+        map_coordinates(image[..., c].astype(float), coordinates, order=1) for c in range(3)
+    ]
     return np.stack(channels, axis=-1)
 
 
-@pytest.mark.parametrize("name", EVERY)
+@pytest.mark.parametrize("name", ALL_SCENES)
 def test_track_at_the_query_time_is_the_query_point_and_visible(name):
     rng = np.random.default_rng(0)
     queries = np.concatenate([rng.integers(0, FRAMES, (150, 1)), rng.random((150, 2)) * SIZE], 1)
-    tracks, visible = clip_of(name).track(queries)
-    at = queries[:, 0].astype(int)
-    np.testing.assert_allclose(tracks[np.arange(150), at], queries[:, :0:-1], atol=1e-6)
-    assert visible[np.arange(150), at].all()
+    tracks, visible = cached_clip(name).track(queries)
+    query_frames = queries[:, 0].astype(int)
+    np.testing.assert_allclose(tracks[np.arange(150), query_frames], queries[:, :0:-1], atol=1e-6)
+    assert visible[np.arange(150), query_frames].all()
     assert tracks.shape == (150, FRAMES, 2) and visible.shape == (150, FRAMES)
 
 
-@pytest.mark.parametrize("name", EVERY)
-def test_following_a_track_back_from_any_visible_frame_gives_the_same_track(name):
-    clip = clip_of(name)
+@pytest.mark.parametrize("name", ALL_SCENES)
+def test_requerying_a_visible_point_gives_the_same_track(name):
+    clip = cached_clip(name)
     tracks, visible = clip.track(grid_queries(SIZE, 0, 16))
     for t in (3, FRAMES - 1):
-        seen = visible[:, t]
-        again = np.column_stack([np.full(seen.sum(), t), tracks[seen, t, ::-1]])
-        back, back_visible = clip.track(again)
-        # A point on the very silhouette may land on either side of it.
-        same = np.abs(back - tracks[seen]).max(axis=(1, 2)) < 1e-3
+        is_visible = visible[:, t]
+        new_queries = np.column_stack([np.full(is_visible.sum(), t), tracks[is_visible, t, ::-1]])
+        back, back_visible = clip.track(new_queries)
+        # A point exactly on a silhouette may land on either side of it.
+        same = np.abs(back - tracks[is_visible]).max(axis=(1, 2)) < 1e-3
         assert same.mean() > 0.98
-        assert (back_visible == visible[seen])[same].mean() > 0.99
+        assert (back_visible == visible[is_visible])[same].mean() > 0.99
 
 
-@pytest.mark.parametrize("name", EVERY)
+@pytest.mark.parametrize("name", ALL_SCENES)
 def test_flow_is_the_displacement_of_tracks_and_valid_where_they_stay_visible(name):
-    clip = clip_of(name)
+    clip = cached_clip(name)
     assert clip.flow_fwd.shape == (FRAMES - 1, *SIZE, 2)
     for t in (0, 4):
         queries = grid_queries(SIZE, t, 7)
@@ -77,24 +81,26 @@ def test_flow_is_the_displacement_of_tracks_and_valid_where_they_stay_visible(na
 
 
 @pytest.mark.parametrize("name", ["demo", "cloth", "bars", "blocks"])
-def test_visible_tracks_keep_their_colour(name):
-    """Shading and shadows change colours slowly, interpolation blurs: hence the median."""
-    clip = clip_of(name)
+def test_visible_tracks_keep_their_color(name):
+    """Shading and shadows change colors slowly, interpolation blurs: hence the median."""
+    clip = cached_clip(name)
     queries = grid_queries(SIZE, 2, 3)
     tracks, visible = clip.track(queries)
     first = colors_at(clip.video[2], queries[:, :0:-1])
     later = colors_at(clip.video[6], tracks[:, 6])
-    seen = visible[:, 6]
-    still = colors_at(clip.video[6], queries[:, :0:-1])
-    error = np.abs(later - first)[seen].mean(-1)
+    is_visible = visible[:, 6]
+    unmoved = colors_at(clip.video[6], queries[:, :0:-1])
+    error = np.abs(later - first)[is_visible].mean(-1)
     assert np.median(error) < 6
-    assert error.mean() < 0.65 * np.abs(still - first)[seen].mean(), "no better than no motion"
+    assert error.mean() < 0.65 * np.abs(unmoved - first)[is_visible].mean(), (
+        "no better than no motion"
+    )
 
 
 @pytest.mark.parametrize("name", ["bars", "demo", "cloth", "blocks"])
-def test_hidden_exactly_where_something_else_covers_the_point(name):
-    """Background tracks are hidden where the segmentation is an object, and nowhere else."""
-    clip = clip_of(name)
+def test_occlusion_matches_the_segmentation(name):
+    """Background points must be occluded exactly where the segmentation shows an object."""
+    clip = cached_clip(name)
     tracks, visible = clip.track(grid_queries(SIZE, 0, 3))
     row, column = np.floor(grid_queries(SIZE, 0, 3)[:, 1:]).astype(int).T
     background = clip.segmentation[0, row, column] == 0
@@ -103,32 +109,36 @@ def test_hidden_exactly_where_something_else_covers_the_point(name):
         xy = tracks[background, t]
         in_frame = ((xy > 1) & (xy < np.array(SIZE[::-1]) - 1)).all(-1)
         x, y = np.floor(xy[in_frame]).astype(int).T
-        # Compare only where all nine pixels about the point agree: labels are of pixel centres.
+        # Labels describe pixel centers, so compare only where a 3 x 3 neighborhood agrees.
         around = np.stack(
             [clip.segmentation[t, y + dy, x + dx] > 0 for dy in (-1, 0, 1) for dx in (-1, 0, 1)]
         )
-        seen = visible[background, t][in_frame]
-        assert not seen[around.all(0)].any()
-        assert seen[~around.any(0)].all()
-        covered, uncovered = covered + around.all(0).sum(), uncovered + seen.sum()
+        is_visible = visible[background, t][in_frame]
+        assert not is_visible[around.all(0)].any()
+        assert is_visible[~around.any(0)].all()
+        covered, uncovered = covered + around.all(0).sum(), uncovered + is_visible.sum()
     assert covered > (0 if name == "bars" else 10) and uncovered > 100
     outside = (tracks < 0).any(-1) | (tracks > SIZE[::-1]).any(-1)
     assert not visible[outside].any()
 
 
 def test_same_seed_gives_the_same_bytes_and_another_seed_another_clip():
-    first, again, other = (make_clip("bars", 2, (32, 48), seed) for seed in (5, 5, 6))
-    assert first.video.tobytes() == again.video.tobytes()
+    first, repeated, other = (make_clip("bars", 2, (32, 48), seed) for seed in (5, 5, 6))
+    assert first.video.tobytes() == repeated.video.tobytes()
     assert (first.video != other.video).mean() > 0.5
 
 
-def test_an_open_shutter_blurs_the_picture_and_leaves_the_motion_alone():
-    still, own, blurred = (make_clip("blocks", 2, SIZE, 3, shutter) for shutter in (0.0, None, 0.9))
-    np.testing.assert_array_equal(still.video, own.video)
-    assert own.scene.shutter == 0 and blurred.scene.shutter == 0.9
-    edges = [np.abs(np.diff(clip.video.astype(float), axis=2)).mean() for clip in (own, blurred)]
+def test_motion_blur_changes_the_frames_but_not_the_flow():
+    sharp, default, blurred = (
+        make_clip("blocks", 2, SIZE, 3, shutter) for shutter in (0.0, None, 0.9)
+    )
+    np.testing.assert_array_equal(sharp.video, default.video)
+    assert default.scene.shutter == 0 and blurred.scene.shutter == 0.9
+    edges = [
+        np.abs(np.diff(clip.video.astype(float), axis=2)).mean() for clip in (default, blurred)
+    ]
     assert edges[1] < edges[0]
-    np.testing.assert_array_equal(own.flow_fwd, blurred.flow_fwd)
+    np.testing.assert_array_equal(default.flow_fwd, blurred.flow_fwd)
 
 
 def test_camera_projects_its_own_rays_back_and_marks_points_behind():
@@ -149,7 +159,7 @@ def test_ripple_inverts_to_rounding_and_refuses_to_fold():
         Ripple((((0.5, 0.5), (3.0, 3.0), 0.0, 0.0),))
 
 
-def test_normals_are_perpendicular_to_the_surface_and_radius_holds_it():
+def test_ellipsoid_normals_and_bounding_radius():
     texture = noise(np.random.default_rng(0), [(0, 0, 0), (1, 1, 1)])
     pulse = (((0.1, -0.1, 0.05), 10, 0.5),)
     ball = Ellipsoid(
@@ -160,21 +170,21 @@ def test_normals_are_perpendicular_to_the_surface_and_radius_holds_it():
     )
     rays = np.random.default_rng(1).normal(size=(4000, 3)) * (0.2, 0.2, 0) + (0, 0, 1)
     for t in range(12):
-        depth, material = ball.hit(np.zeros(3), rays, t)
-        met = np.isfinite(depth)
-        material, points = material[met], rays[met] * depth[met, None]
-        np.testing.assert_allclose(ball.locate(material, t), points, atol=1e-9)
-        assert np.linalg.norm(points - ball.place(t), axis=1).max() <= ball.radius
+        depth, material = ball.intersect(np.zeros(3), rays, t)
+        is_hit = np.isfinite(depth)
+        material, points = material[is_hit], rays[is_hit] * depth[is_hit, None]
+        np.testing.assert_allclose(ball.to_world(material, t), points, atol=1e-9)
+        assert np.linalg.norm(points - ball.position(t), axis=1).max() <= ball.radius
         normal = ball.normal(material, t)
         for step in np.eye(3) * 1e-6:
             near = material + step - (material @ step)[:, None] * material
-            along = ball.locate(near / np.linalg.norm(near, axis=1, keepdims=True), t) - points
+            along = ball.to_world(near / np.linalg.norm(near, axis=1, keepdims=True), t) - points
             assert np.abs((along * normal).sum(-1)).max() < 1e-10
 
 
 @pytest.mark.slow
 def test_every_bounded_sheet_lies_within_its_radius():
-    """A larger cut-out would be clipped where rays are skipped, and tracks would disagree."""
+    """Ray culling would clip a sheet that extends beyond its bounding sphere."""
     for name, scene in SCENES.items():
         for surface in scene(SIZE, np.random.default_rng(0)).objects:
             if isinstance(surface, Sheet) and np.isfinite(surface.extent):
@@ -186,7 +196,7 @@ def test_every_bounded_sheet_lies_within_its_radius():
 
 
 def test_saved_clip_has_the_evaluation_format_and_loads_as_truth(tmp_path):
-    clip = clip_of("demo")
+    clip = cached_clip("demo")
     clip.save_clip(tmp_path / "demo.npz", points=40)
     with np.load(tmp_path / "demo.npz", allow_pickle=False) as data:
         shapes = {key: (data[key].shape, data[key].dtype.name) for key in data.files}
@@ -205,14 +215,14 @@ def test_saved_clip_has_the_evaluation_format_and_loads_as_truth(tmp_path):
     assert tuple(truth.size) == SIZE and len(truth.tracks) == 40
 
 
-def test_unknown_scene_and_single_frame_are_refused():
+def test_unknown_scene_and_single_frame_are_rejected():
     with pytest.raises(OmniError, match="no synthetic scene 'dmeo'.*demo"):
         make_clip("dmeo")
     with pytest.raises(OmniError, match="at least 2 frames"):
         make_clip("demo", frames=1)
 
 
-def test_make_demo_writes_a_video_and_truth_that_fit_together(tmp_path, monkeypatch):
+def test_make_demo_writes_a_matching_video_and_ground_truth(tmp_path, monkeypatch):
     script = str(ROOT / "scripts" / "make_demo.py")
     options = ["--frames", "5", "--size", "48x64"]
     monkeypatch.setattr(sys, "argv", [script, str(tmp_path / "out"), *options])
@@ -227,7 +237,7 @@ def test_make_demo_writes_a_video_and_truth_that_fit_together(tmp_path, monkeypa
     assert error.mean() < 6, "the encode loses too much"
 
 
-def test_what_hangs_on_a_joint_goes_and_turns_with_what_it_hangs_on():
+def test_a_joint_translates_and_rotates_with_its_parent():
     hip = Motion((1, 2, 3), (0.1, 0, 0))
     knee = Joint(hip, Motion(waves=(((0, 0, 0.5), 20, 0),)), (0, 1, 0))
     foot = Joint(knee, Motion(), (0, 2, 0))

@@ -7,8 +7,8 @@ FRAMES = 9
 TIMES = torch.tensor([0.0, 3.4, 8.0])
 
 
-def stack(state, dtype, **changes):
-    """A Real-NVP stack: at its identity start, or with every weight drawn at random."""
+def make_network(state, dtype, **changes):
+    """Create a Real NVP with identity initialization or with random weights."""
     torch.manual_seed(3)
     settings = dict(couplings=6, octaves=4, hidden=24, layers=2, bound=0.5)
     network = RealNVP(SplineCode(FRAMES, 8), 8, **(settings | changes))
@@ -19,7 +19,7 @@ def stack(state, dtype, **changes):
     return network.to(dtype)
 
 
-def points(shape, dtype):
+def random_points(shape, dtype):
     return (
         torch.rand(*shape, 3, dtype=dtype, generator=torch.Generator().manual_seed(1)) * 2.4 - 1.2
     )
@@ -30,22 +30,22 @@ def points(shape, dtype):
 @pytest.mark.parametrize("shape", [(1, 1), (3, 50), (3, 0)])
 @torch.no_grad()
 def test_inverse_undoes_forward_and_forward_undoes_inverse(shape, dtype, tolerance, state):
-    network, x = stack(state, dtype), points(shape, dtype)
+    network, x = make_network(state, dtype), random_points(shape, dtype)
     embedding = network.embed(TIMES[: shape[0]].to(dtype))
     y, log_det = network(x, embedding)
     back, inverse_log_det = network.inverse(y, embedding)
     assert torch.allclose(back, x, atol=tolerance, rtol=0)
     assert torch.allclose(inverse_log_det, -log_det, atol=tolerance)
-    there = network(network.inverse(x, embedding)[0], embedding)[0]
-    assert torch.allclose(there, x, atol=tolerance, rtol=0)
+    round_trip = network(network.inverse(x, embedding)[0], embedding)[0]
+    assert torch.allclose(round_trip, x, atol=tolerance, rtol=0)
     if state == "random" and x.shape[1] > 1:
         assert (y - x).abs().amax((0, 1)).min() > 0.05, "every axis must be moved"
 
 
 def test_log_det_equals_the_autograd_jacobian():
-    network = stack("random", torch.float64)
+    network = make_network("random", torch.float64)
     embedding = network.embed(TIMES[1:2].double())
-    for x in points((1, 5), torch.float64).unbind(1):
+    for x in random_points((1, 5), torch.float64).unbind(1):
         jacobian = torch.autograd.functional.jacobian(
             lambda p: network(p.view(1, 1, 3), embedding)[0].view(3), x[0]
         )
@@ -55,31 +55,34 @@ def test_log_det_equals_the_autograd_jacobian():
 
 
 @torch.no_grad()
-def test_identity_start_is_exactly_the_identity():
-    network, x = stack("identity", torch.float32), points((3, 50), torch.float32)
+def test_initial_mapping_is_the_identity():
+    network, x = make_network("identity", torch.float32), random_points((3, 50), torch.float32)
     y, log_det = network(x, network.embed(TIMES))
     assert torch.equal(y, x) and not log_det.any()
 
 
-def test_identity_start_has_gradients_in_every_coupling():
-    network, x = stack("identity", torch.float32), points((3, 50), torch.float32)
+def test_initial_mapping_has_gradients_in_every_coupling():
+    network, x = make_network("identity", torch.float32), random_points((3, 50), torch.float32)
     (network(x, network.embed(TIMES))[0] * x).sum().backward()
     assert all(layer.output.weight.grad.abs().max() > 0 for layer in network.couplings)
 
 
 def test_log_scale_is_bounded_and_keeps_a_gradient_beyond_the_bound():
-    network = stack("identity", torch.float64, couplings=1)
+    network = make_network("identity", torch.float64, couplings=1)
     bias = network.couplings[0].output.bias
     with torch.no_grad():
         bias[0] = 2.0
-    log_det = network(points((1, 4), torch.float64), network.embed(TIMES[:1].double()))[1]
+    log_det = network(random_points((1, 4), torch.float64), network.embed(TIMES[:1].double()))[1]
     log_det.sum().backward()
     assert log_det.abs().max() < 0.5 and bias.grad[0].abs() > 1e-4
 
 
 @torch.no_grad()
 def test_different_times_map_differently():
-    network, x = stack("random", torch.float32), points((1, 20), torch.float32).expand(3, -1, -1)
+    network, x = (
+        make_network("random", torch.float32),
+        random_points((1, 20), torch.float32).expand(3, -1, -1),
+    )
     y = network(x, network.embed(TIMES))[0]
     assert (y[0] - y[1]).abs().max() > 1e-3 and (y[1] - y[2]).abs().max() > 1e-3
 
@@ -100,8 +103,8 @@ def random_motion():
 
 
 @torch.no_grad()
-def test_global_motion_is_undone_exactly_and_leaves_depth_alone():
-    motion, x = random_motion(), points((3, 50), torch.float64)
+def test_global_motion_is_invertible_and_preserves_depth():
+    motion, x = random_motion(), random_points((3, 50), torch.float64)
     matrix = motion.at(TIMES.double())
     moved = GlobalMotion.stabilize(x, matrix)
     assert (moved - x)[..., :2].abs().max() > 0.1 and torch.equal(moved[..., 2], x[..., 2])
@@ -109,7 +112,7 @@ def test_global_motion_is_undone_exactly_and_leaves_depth_alone():
 
 
 @torch.no_grad()
-def test_global_motion_at_integer_times_is_the_table():
+def test_global_motion_interpolates_its_per_frame_matrices():
     motion = random_motion()
     assert torch.allclose(motion.at(torch.arange(FRAMES).double()), motion.matrices, atol=1e-14)
 
@@ -131,8 +134,8 @@ def random_planes():
 
 @torch.no_grad()
 @pytest.mark.parametrize("dtype, tolerance", [(torch.float64, 1e-12), (torch.float32, 1e-4)])
-def test_plane_motion_is_undone_exactly_and_leaves_depth_alone(dtype, tolerance):
-    planes, x = random_planes(), points((3, 50), dtype)  # single precision, whatever the points
+def test_plane_motion_is_invertible_and_preserves_depth(dtype, tolerance):
+    planes, x = random_planes(), random_points((3, 50), dtype)  # float32 parameters in both cases
     values = planes.at(TIMES)
     moved = PlaneMotion.stabilize(x, values)
     assert (moved - x)[..., :2].abs().max() > 0.5 and torch.equal(moved[..., 2], x[..., 2])
@@ -140,17 +143,17 @@ def test_plane_motion_is_undone_exactly_and_leaves_depth_alone(dtype, tolerance)
 
 
 @torch.no_grad()
-def test_every_plane_takes_over_its_own_maps_whatever_they_turn():
+def test_planes_reproduce_their_transforms_over_several_revolutions():
     angle = torch.linspace(0, 5 * torch.pi, FRAMES)
-    turn = torch.stack([angle.cos(), -angle.sin(), angle.sin(), angle.cos()], -1).view(-1, 2, 2)
+    rotation = torch.stack([angle.cos(), -angle.sin(), angle.sin(), angle.cos()], -1).view(-1, 2, 2)
     maps = torch.zeros(3, FRAMES, 2, 3)
-    maps[..., :2] = torch.stack([torch.eye(2).expand_as(turn), turn, 2 * turn])
+    maps[..., :2] = torch.stack([torch.eye(2).expand_as(rotation), rotation, 2 * rotation])
     maps[1:, ..., 0, 1] += 0.3
     maps[..., 2] = torch.randn(3, FRAMES, 2, generator=torch.Generator().manual_seed(0))
     planes = PlaneMotion(FRAMES, 3)
-    planes.start_from(maps)
+    planes.set_transforms(maps)
     assert planes.values[..., 0].diff(dim=0).abs().max() < torch.pi
-    times, x = torch.arange(FRAMES).float(), points((FRAMES, 10), torch.float32)
+    times, x = torch.arange(FRAMES).float(), random_points((FRAMES, 10), torch.float32)
     for p in range(3):
         x[..., 2] = (2 * p + 1) / 3 - 1
         expected = x[..., :2] @ maps[p, :, :, :2].mT + maps[p, :, None, :, 2]
@@ -159,7 +162,7 @@ def test_every_plane_takes_over_its_own_maps_whatever_they_turn():
 
 
 def test_plane_motion_has_gradients_in_every_parameter_and_in_depth():
-    planes, x = PlaneMotion(FRAMES, 4), points((FRAMES, 200), torch.float32).requires_grad_()
+    planes, x = PlaneMotion(FRAMES, 4), random_points((FRAMES, 200), torch.float32).requires_grad_()
     values = planes.at(torch.arange(FRAMES).float())
     moved = PlaneMotion.stabilize(x, values + torch.randn_like(values))
     moved[..., :2].square().sum().backward()

@@ -32,7 +32,7 @@ def test_contraction_has_unit_gradient_at_the_origin():
     assert torch.equal(jacobian, torch.eye(3))
 
 
-def test_density_is_non_negative_and_colour_in_the_unit_interval():
+def test_density_is_non_negative_and_color_in_the_unit_interval():
     torch.manual_seed(0)
     volume = CanonicalVolume(16, levels=3, log2_size=10)
     for parameter in volume.parameters():

@@ -7,7 +7,7 @@ from omni.config import ModelConfig, RenderConfig
 from omni.field.model.field import Field, LayerMap
 
 FRAMES = 5
-SMALL = ModelConfig(
+SMALL_MODEL = ModelConfig(
     couplings=4,
     hidden=16,
     code_dim=8,
@@ -18,8 +18,8 @@ SMALL = ModelConfig(
 )
 
 
-def random_field(model=SMALL, dtype=torch.float64, samples=4, **render):
-    """A field none of whose parts is at its start."""
+def random_field(model=SMALL_MODEL, dtype=torch.float64, samples=4, **render):
+    """Create a field whose mappings all differ from the identity."""
     torch.manual_seed(0)
     field = Field(FRAMES, model, RenderConfig(samples, **render))
     for layer in field.bijection.couplings:
@@ -39,28 +39,28 @@ def local_points(groups, count):
 
 @torch.no_grad()
 @pytest.mark.parametrize("planes", [0, 3])
-def test_source_to_target_to_source_closes_at_any_real_time(planes):
-    field = random_field(replace(SMALL, planes=planes))
+def test_mapping_is_cycle_consistent_at_fractional_times(planes):
+    field = random_field(replace(SMALL_MODEL, planes=planes))
     x = local_points(3, 40)
     source = torch.tensor([0.0, 1.5, 4.0], dtype=torch.float64)
     target = torch.tensor([3.0, 2.25, 0.0], dtype=torch.float64)
-    there = field.from_canonical(target, field.to_canonical(source, x))
-    back = field.from_canonical(source, field.to_canonical(target, there))
-    assert (there - x).abs().max() > 0.05
+    mapped = field.from_canonical(target, field.to_canonical(source, x))
+    back = field.from_canonical(source, field.to_canonical(target, mapped))
+    assert (mapped - x).abs().max() > 0.05
     assert torch.allclose(back, x, atol=1e-10, rtol=0)
 
 
 @torch.no_grad()
-def test_a_new_field_leaves_every_point_where_it_is():
-    field, x = Field(FRAMES, SMALL, RenderConfig()), local_points(2, 30).float()
-    there = field.from_canonical(
+def test_a_new_field_is_the_identity():
+    field, x = Field(FRAMES, SMALL_MODEL, RenderConfig()), local_points(2, 30).float()
+    mapped = field.from_canonical(
         torch.tensor([4.0, 1.0]), field.to_canonical(torch.tensor([0.0, 3.0]), x)
     )
-    assert torch.allclose(there, x, atol=1e-6)
+    assert torch.allclose(mapped, x, atol=1e-6)
 
 
 @torch.no_grad()
-def test_stabilised_points_differ_from_local_ones_by_the_global_motion_alone():
+def test_stabilized_points_differ_from_local_ones_by_the_global_motion_alone():
     field, x = random_field(), local_points(2, 30)
     times = torch.tensor([0.0, 3.0], dtype=torch.float64)
     canonical = field.to_canonical(times, x)
@@ -71,12 +71,12 @@ def test_stabilised_points_differ_from_local_ones_by_the_global_motion_alone():
 
 
 @torch.no_grad()
-def test_a_ray_followed_to_its_own_time_stays_on_its_pixel():
+def test_a_ray_mapped_to_its_own_time_stays_on_its_pixel():
     field = random_field()
     times, xy = torch.tensor([0.0, 2.5], dtype=torch.float64), local_points(2, 30)[..., :2]
     rays = field.cast(times, xy)
-    reached, mapped = field.map_rays(rays, times)
-    assert torch.allclose(reached[..., :2], xy, atol=1e-10)
+    composited, mapped = field.map_rays(rays, times)
+    assert torch.allclose(composited[..., :2], xy, atol=1e-10)
     assert torch.allclose(mapped[..., 2], rays.depth, atol=1e-10)
 
 
@@ -92,8 +92,8 @@ def test_rays_cover_the_depth_range_and_are_opaque():
 def test_flow_gradient_reaches_mapping_code_motion_and_volume():
     field = random_field()
     times, xy = torch.tensor([0.0, 2.0]).double(), local_points(2, 30)[..., :2]
-    reached, _ = field.map_rays(field.cast(times, xy), times.flip(0))
-    reached[..., :2].square().sum().backward()
+    composited, _ = field.map_rays(field.cast(times, xy), times.flip(0))
+    composited[..., :2].square().sum().backward()
     for name in ("bijection.code.points", "motion.matrices", "volume.encoding.params"):
         assert field.get_parameter(name).grad.abs().max() > 0, name
     for layer in field.bijection.couplings:

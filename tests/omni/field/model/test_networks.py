@@ -3,7 +3,13 @@ import math
 import pytest
 import torch
 
-from omni.field.model.networks import BASE, GROWTH, GridEncoding, encoded_width, positional_encoding
+from omni.field.model.networks import (
+    BASE_RESOLUTION,
+    PER_LEVEL_SCALE,
+    GridEncoding,
+    encoded_width,
+    positional_encoding,
+)
 
 
 def test_positional_encoding_keeps_the_coordinate_then_sines_then_cosines():
@@ -16,12 +22,12 @@ def test_positional_encoding_keeps_the_coordinate_then_sines_then_cosines():
         assert row == pytest.approx(expected, abs=1e-12)
 
 
-def slow_grid(grid, levels, log2_size, point):
-    """One point's features, from the definition, in plain Python."""
+def reference_grid_features(grid, levels, log2_size, point):
+    """Compute the features of one point in plain Python, and count the hashed levels."""
     table = grid.params.view(-1, 2).tolist()
     features, offset, hashed_levels = [], 0, 0
     for level in range(levels):
-        scale = BASE * GROWTH**level - 1
+        scale = BASE_RESOLUTION * PER_LEVEL_SCALE**level - 1
         side = math.ceil(scale) + 1
         rows = min((side**3 + 7) // 8 * 8, 2**log2_size)
         hashed = side**3 > rows
@@ -57,9 +63,9 @@ def test_grid_encoding_equals_a_slow_reference_dense_and_hashed():
     result = grid(points)
     assert result.shape == (40, grid.width)
     for point, row in zip(points.tolist(), result, strict=True):
-        expected, hashed_levels = slow_grid(grid, **sizes, point=point)
+        expected, hashed_levels = reference_grid_features(grid, **sizes, point=point)
         assert torch.allclose(row, torch.tensor(expected, dtype=torch.float64), atol=1e-5)
-    assert hashed_levels == 2, "both kinds of level must take part"
+    assert hashed_levels == 2, "the test must cover dense and hashed levels"
 
 
 def test_grid_encoding_has_gradients_to_points_and_features():

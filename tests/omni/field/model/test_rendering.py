@@ -24,7 +24,7 @@ def test_weights_are_non_negative_and_sum_to_at_most_one(density, step):
     assert torch.allclose(weight.sum(), 1 - torch.prod(1 - opacity), atol=1e-9)
 
 
-def test_transmittance_is_the_product_of_what_lies_in_front():
+def test_transmittance_is_the_exclusive_product_of_transparencies():
     result = transmittance(torch.tensor([0.5, 0.25, 0.0, 1.0, 0.3]))
     assert result.tolist() == pytest.approx([1, 0.5, 0.375, 0.375, 0], abs=1e-7)
 
@@ -50,7 +50,7 @@ def test_composite_does_not_change_when_all_weights_are_scaled():
         assert torch.allclose(composite(factor * weight, values), exact, atol=1e-3)
 
 
-def test_composite_of_a_constant_is_that_constant_whatever_the_opacity():
+def test_composite_preserves_a_constant_at_any_opacity():
     weight = torch.tensor([[1e-9, 1e-8], [0.0, 0.0], [0.3, 0.1]])
     assert torch.allclose(composite(weight, torch.full((3, 2, 1), 4.0)), torch.full((3, 1), 4.0))
 
@@ -63,7 +63,7 @@ def test_opacity_of_a_homogeneous_medium_does_not_depend_on_the_number_of_sample
     assert torch.allclose(weights(opacity).sum(), expected, atol=1e-12)
 
 
-def test_alpha_is_the_original_s_at_32_uniform_samples():
+def test_alpha_matches_omnimotion_at_32_samples():
     assert alpha(torch.tensor(0.7), UNIT_STEP).item() == pytest.approx(1 - 2.718281828**-0.7)
     assert torch.linspace(NEAR, FAR, 32).diff()[0].item() == pytest.approx(UNIT_STEP)
 
@@ -73,9 +73,9 @@ def test_distortion_equals_a_double_loop():
     depth = torch.rand(3, 7, dtype=torch.float64).sort(-1).values
     for row in range(3):
         w, z = weight[row].tolist(), depth[row].tolist()
-        slow = sum(w[k] * w[m] * abs(z[k] - z[m]) for k in range(7) for m in range(7))
-        slow += 0.2 / 3 * sum(v * v for v in w)
-        assert distortion(weight, depth, 0.2)[row].item() == pytest.approx(slow, abs=1e-12)
+        expected = sum(w[k] * w[m] * abs(z[k] - z[m]) for k in range(7) for m in range(7))
+        expected += 0.2 / 3 * sum(v * v for v in w)
+        assert distortion(weight, depth, 0.2)[row].item() == pytest.approx(expected, abs=1e-12)
 
 
 def test_stratified_samples_cover_the_depth_range_with_one_sample_per_bin():

@@ -1,4 +1,4 @@
-"""Fits that are changed, interrupted and compared."""
+"""Helpers that create, interrupt and compare fits."""
 
 from dataclasses import replace
 
@@ -9,13 +9,13 @@ from omni.pipeline.stages import make_trainer
 CPU = torch.device("cpu")
 
 
-def trainer(store, config, path, **optim):
-    """A trainer whose settings in `optim` are changed."""
+def make_cpu_trainer(store, config, path, **optim):
+    """Create a CPU trainer, overriding the given `optim` settings."""
     return make_trainer(store, replace(config, optim=replace(config.optim, **optim)), path, CPU)
 
 
 def at_step(step, action):
-    """A scalar callback that acts once, when `step` is first reached."""
+    """Return an `on_scalars` callback that runs `action` when `step` is first reached."""
     pending = [action]
 
     def callback(now, values):
@@ -25,14 +25,14 @@ def at_step(step, action):
     return callback
 
 
-def differences(a, b):
-    """Names of the entries in which two nested states differ, bit for bit."""
+def diff_states(a, b):
+    """Return the paths of the entries that differ between two nested states."""
     if isinstance(a, torch.Tensor):
         return [] if torch.equal(a, b) else [""]
     if isinstance(a, dict):
         assert a.keys() == b.keys()
-        return [f"{key}.{name}" for key in a for name in differences(a[key], b[key])]
+        return [f"{key}.{name}" for key in a for name in diff_states(a[key], b[key])]
     if isinstance(a, list | tuple):
         assert len(a) == len(b)
-        return [f"{i}.{name}" for i in range(len(a)) for name in differences(a[i], b[i])]
+        return [f"{i}.{name}" for i in range(len(a)) for name in diff_states(a[i], b[i])]
     return [] if a == b else [""]
