@@ -1,1 +1,1 @@
-"""Presets: YAML files laid over the defaults of `omni.config`."""
+"""Presets: YAML files that override the defaults of `omni.config`."""

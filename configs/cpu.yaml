@@ -1,2 +1,2 @@
-# Without a GPU: smaller frames.
+# Default without a GPU: a lower processing resolution.
 data: {resolution: 256}

@@ -1,2 +1,2 @@
-# With a GPU: the defaults of omni/config/schema.py as they are. More steps or larger batches gain
-# nothing (docs/experiments/field.md).
+# Default with a GPU: the unchanged defaults of omni/config/schema.py.
+# More steps or larger batches do not improve accuracy.

@@ -1,4 +1,4 @@
-"""The one error type a user ever sees."""
+"""User-facing exceptions and helpers for their messages."""
 
 import reprlib
 from typing import Any
@@ -7,18 +7,18 @@ __all__ = ["BusyError", "DamagedError", "OmniError", "reject_options", "short_re
 
 
 class OmniError(ValueError):
-    """Bad input or environment: one sentence saying what, where, and what to do.
+    """Invalid input or environment. The message states the problem and the remedy.
 
     The command line prints the message and exits with code 2, without a traceback.
     """
 
 
 class BusyError(OmniError):
-    """Another process works in a run folder."""
+    """The run folder is locked by another process or thread."""
 
 
 class DamagedError(OmniError):
-    """A file of a run folder is not as it was written; the stage that made it can make it again."""
+    """A file in a run folder is corrupt; repeating the stage that wrote it repairs it."""
 
 
 def reject_options(reason: str, /, **options: object) -> None:
@@ -43,7 +43,9 @@ def reject_options(reason: str, /, **options: object) -> None:
 
 
 def short_repr(value: Any) -> str:
-    """Text of bounded length: YAML's aliases write a list of a billion entries in ten lines.
+    """Return a `repr` of bounded length, for quoting an untrusted value in a message.
+
+    A full `repr` is unsafe: ten lines of YAML aliases can describe a list of a billion items.
 
     >>> len(shorten(list(range(1000)))) < 40
     True

@@ -1,7 +1,4 @@
-"""Every setting of a run, its default, its range, and how files and `--set` change it.
-
-May import `omni.errors` and `omni.system`.
-"""
+"""Run settings: the schema, presets, YAML files and `--set` overrides."""
 
 from omni.config.description import describe
 from omni.config.loading import load_config, parse_config, preset_for, presets, to_yaml

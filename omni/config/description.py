@@ -1,9 +1,8 @@
-"""Every setting with its value and meaning, as `omni config` prints them."""
+"""The table of settings that `omni config` prints."""
 
-import ast
-import inspect
 from collections.abc import Iterator
-from dataclasses import fields, is_dataclass
+from dataclasses import is_dataclass
+from typing import Any
 
 from omni.config.merging import to_dict
 from omni.config.schema import Config, Term
@@ -12,42 +11,25 @@ __all__ = ["describe"]
 
 
 def describe(config: Config) -> Iterator[tuple[str, str, str]]:
-    """Name, value and meaning of every setting, in the order of the schema.
+    """Yield the key, formatted value and description of every setting, in schema order.
 
-    Where a value is not the default, the meaning ends with that.
+    If a value differs from its default, the description ends with the default.
 
-    >>> from omni.config import Config
     >>> next(describe(Config()))
-    ('seed', '0', 'seed of every random draw')
+    ('seed', '0', 'Seed for all random number generators.')
     """
-    yield from _rows(config, Config(), "")
+    yield from _describe_section(config, Config(), "")
 
 
-def _rows(section: object, defaults: object, prefix: str) -> Iterator[tuple[str, str, str]]:
-    meanings = _meanings(type(section))
-    for field in fields(section):  # type: ignore[arg-type]
-        value, default = getattr(section, field.name), getattr(defaults, field.name)
+def _describe_section(section: Any, defaults: Any, prefix: str) -> Iterator[tuple[str, str, str]]:
+    for name, field in section.__pydantic_fields__.items():
+        value, default = getattr(section, name), getattr(defaults, name)
         if is_dataclass(value) and not isinstance(value, Term):
-            yield from _rows(value, default, f"{prefix}{field.name}.")
+            yield from _describe_section(value, default, f"{prefix}{name}.")
             continue
-        changed = f" (default {_text(default)})" if value != default else ""
-        yield prefix + field.name, _text(value), meanings[field.name] + changed
+        suffix = f" (default {_format_value(default)})" if value != default else ""
+        yield prefix + name, _format_value(value), " ".join(field.description.split()) + suffix
 
 
-def _text(value: object) -> str:
-    if isinstance(value, Term):
-        return str(to_dict(value))
-    return repr(value) if isinstance(value, str) else str(value)
-
-
-def _meanings(section: type) -> dict[str, str]:
-    """The text below each field of a section, which Python itself does not keep."""
-    (body,) = ast.parse(inspect.getsource(section)).body
-    assert isinstance(body, ast.ClassDef)
-    found, name = {}, ""
-    for node in body.body:
-        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
-            name = node.target.id
-        elif name and isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
-            found[name] = " ".join(str(node.value.value).split())
-    return found
+def _format_value(value: object) -> str:
+    return repr(to_dict(value) if isinstance(value, Term) else value)

@@ -1,19 +1,16 @@
-"""How YAML files and `--set` overlay the defaults.
+"""Load settings from presets, YAML files and `--set` overrides.
 
-A preset (`configs/NAME.yaml`) or a user's file holds only what
-differs. Unknown keys and wrong types are errors that name the nearest valid key.
+A preset (`configs/NAME.yaml`) or user file lists only the settings that differ from the defaults.
 """
 
-import typing
-from dataclasses import asdict, is_dataclass
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from omni import configs
-from omni.config.limits import check_applicable, check_limits
-from omni.config.merging import apply_settings, parse_yaml, to_dict
+from omni.config.merging import SETTING_TYPES, merge_settings, to_dict
 from omni.config.schema import Config
 from omni.errors import OmniError, short_repr
 from omni.runtime.arguments import validate_arguments
@@ -21,13 +18,13 @@ from omni.runtime.device import choose_device
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 
-_LONGEST_YAML = 1 << 16  # characters; a million take a quarter of a minute to read
+_MAX_YAML_CHARACTERS = 1 << 16  # PyYAML needs about 15 seconds for a million characters
 
 PRESET_FOLDER = Path(configs.__file__).parent
 
 
 def presets() -> list[str]:
-    """Names of the presets in `configs/`.
+    """Return the sorted names of the built-in presets.
 
     >>> presets()
     ['cpu', 'default', 'draft', 'omnimotion', 'omnimotion-cpu']
@@ -36,81 +33,77 @@ def presets() -> list[str]:
 
 
 @validate_arguments
-def load_config(base: Config | Path | str = "", overrides: typing.Sequence[str] = ()) -> Config:
+def load_config(base: Config | Path | str = "", overrides: Sequence[str] = ()) -> Config:
     """Resolve a preset or YAML file plus `key=value` overrides into a `Config`.
 
     Args:
-        base: a Config, a preset's name, a path to a YAML file, or empty for the defaults.
-        overrides: `section.key=value` texts; the value is read as YAML, but that of a setting which
-            is text is taken as it stands, unless it is quoted.
+        base: A `Config`, a preset name, or the path of a YAML file. Empty uses the defaults.
+        overrides: Strings of the form `section.key=value`. Values are parsed as YAML, except
+            unquoted values of string settings, which are taken literally.
 
     Raises:
-        OmniError: file missing or unreadable, unknown key, wrong type, or an override that has
+        OmniError: The file is unreadable, a key is unknown, a value is invalid, or an override has
             no effect with the other settings.
 
     >>> load_config("cpu", ["optim.steps=500"]).optim.steps
     500
     """
-    config = Config()
-    if isinstance(base, Config):  # dataclasses do not validate their fields
-        config = apply_settings(config, asdict(base), where="config")
+    layers = []
+    if isinstance(base, Config):
+        layers.append(("config", to_dict(base)))
     elif base:
-        config = apply_settings(config, _read_yaml(str(base)), where=str(base))
-    for text in overrides:
-        key, equals, value = text.partition("=")
-        if not equals:
-            raise OmniError(f"--set {short_repr(text)} is not of the form section.key=value")
-        parts, value = key.strip().split("."), value.strip()
-        # To YAML 2:10 is the number 130, and a path ends before " #".
-        is_plain_text = _type_of(parts) is str and not value.startswith(("'", '"'))
-        tree: Any = value if is_plain_text else parse_yaml(value, f"--set {short_repr(text)}")
-        for part in reversed(parts):
-            tree = {part: tree}
-        config = apply_settings(config, tree, where="--set")
-    check_limits(config)
-    check_applicable(config, [text.partition("=")[0].strip() for text in overrides])
+        layers.append((str(base), _read_yaml(str(base))))
+    layers += [("--set", _parse_override(text)) for text in overrides]
+    config = merge_settings(layers)
+    _check_dependencies(config)
+    _reject_unused(config, [text.partition("=")[0].strip() for text in overrides])
     return config
 
 
-def preset_for(overrides: typing.Sequence[str]) -> str:
-    """The preset for the device that `key=value` overrides choose: `default` on a GPU, else `cpu`.
+def preset_for(overrides: Sequence[str]) -> str:
+    """Return the preset for the device that `overrides` select: `default` on CUDA, else `cpu`.
 
     Raises:
-        OmniError: there is no such device.
+        OmniError: The device is unavailable.
 
     >>> preset_for(["device=cpu"])
     'cpu'
     """
-    chosen = [text for text in overrides if text.partition("=")[0].strip() == "device"]
-    device = choose_device(load_config(overrides=chosen).device)
+    device_overrides = [text for text in overrides if text.partition("=")[0].strip() == "device"]
+    device = choose_device(load_config(overrides=device_overrides).device)
     return "default" if device.type == "cuda" else "cpu"
 
 
-def parse_config(tree: Any, where: str) -> Config:
+def parse_config(tree: Any, source: str) -> Config:
     """Parse settings from an untrusted nested mapping.
 
     Args:
-        tree: what a YAML file or a checkpoint holds.
-        where: what to call it in messages.
+        tree: Settings read from a YAML file or checkpoint.
+        source: Name of that file, for error messages.
 
     Raises:
-        OmniError: unknown key, wrong type, or value out of range.
+        OmniError: A key is unknown, or a value has the wrong type or is out of range.
     """
-    config = apply_settings(Config(), tree, where)
-    check_limits(config)
+    config = merge_settings([(source, tree)])
+    _check_dependencies(config)
     return config
 
 
-def _type_of(parts: list[str]) -> Any:
-    """The type of the setting that a section and a key name; None where there is none."""
-    hint: Any = Config
-    for part in parts:
-        hint = typing.get_type_hints(hint).get(part) if is_dataclass(hint) else None
-    return hint
+def _parse_override(text: str) -> dict:
+    """Convert `section.key=value` to a nested dict."""
+    key, equals, value = (part.strip() for part in text.partition("="))
+    if not equals:
+        raise OmniError(f"--set {short_repr(text)} is not of the form section.key=value")
+    # YAML would read 2:10 as the number 130 and truncate a path at " #".
+    is_literal = SETTING_TYPES.get(key) is str and not value.startswith(("'", '"'))
+    tree: Any = value if is_literal else _parse_yaml(value, f"--set {short_repr(text)}")
+    for name in reversed(key.split(".")):
+        tree = {name: tree}
+    return tree
 
 
 def to_yaml(config: Config) -> str:
-    """The resolved config as YAML text that `load_config` reads back to an equal object.
+    """Serialize all settings as YAML that `load_config` can read back.
 
     >>> to_yaml(Config()).splitlines()[0]
     'seed: 0'
@@ -119,18 +112,68 @@ def to_yaml(config: Config) -> str:
 
 
 def _read_yaml(name: str) -> dict:
+    """Read the preset or YAML file called `name`."""
     path = Path(name)
     if name in presets():
         path = PRESET_FOLDER / f"{name}.yaml"
     if not path.is_file():
-        known = ", ".join(presets())
-        raise OmniError(f"config {name!r} is neither a file nor a preset (presets: {known})")
+        preset_names = ", ".join(presets())
+        raise OmniError(f"config {name!r} is neither a file nor a preset (presets: {preset_names})")
     try:
         with open(path, encoding="utf-8") as file:
-            text = file.read(_LONGEST_YAML + 1)
+            text = file.read(_MAX_YAML_CHARACTERS + 1)
     except (OSError, UnicodeDecodeError) as error:
         raise OmniError(f"config {path} cannot be read: {error}") from None
-    if len(text) > _LONGEST_YAML:
-        raise OmniError(f"config {path} is no config: it has more than {_LONGEST_YAML} characters")
-    tree = parse_yaml(text, f"config {path}")
+    if len(text) > _MAX_YAML_CHARACTERS:
+        raise OmniError(
+            f"config {path} has more than {_MAX_YAML_CHARACTERS} characters: "
+            "pass a YAML file of settings"
+        )
+    tree = _parse_yaml(text, f"config {path}")
     return {} if tree is None else tree
+
+
+def _parse_yaml(text: str, source: str) -> Any:
+    """Parse untrusted YAML; raise an `OmniError` that names `source` if it is invalid."""
+    try:
+        return yaml.safe_load(text)
+    except (yaml.YAMLError, ValueError, TypeError, RecursionError, AttributeError) as error:
+        # PyYAML leaks built-in errors for overlong numbers, invalid dates and unhashable keys.
+        reason = " ".join(str(error).split())[:300]
+        raise OmniError(f"{source} cannot be read as YAML: {reason}") from None
+
+
+def _check_dependencies(config: Config) -> None:
+    """Raise `OmniError` if two settings contradict each other."""
+    if config.flow.chain and config.flow.pairs != "exhaustive":
+        raise OmniError(
+            f"flow.chain requires flow.pairs=exhaustive, not {config.flow.pairs}: change "
+            "flow.pairs or set flow.chain=false"
+        )
+    if config.flow.appearance_threshold and config.descriptors.provider in ("auto", "none"):
+        raise OmniError(
+            "flow.appearance_threshold requires DINOv2 features, but descriptors.provider is "
+            f"{config.descriptors.provider}: set descriptors.provider=dinov2 or "
+            "flow.appearance_threshold=0"
+        )
+
+
+def _reject_unused(config: Config, keys: Collection[str]) -> None:
+    """Raise `OmniError` if the rest of a `Config` makes one of the explicitly set `keys` unused."""
+    flow, resolution = config.flow, config.data.resolution
+    no_raft = flow.provider in ("dis", "search", "gmflow", "mixed-gmflow")
+    for key, unused, cause in (
+        ("flow.raft", no_raft, f"flow.provider={flow.provider}"),
+        ("flow.raft", flow.weights, "flow.weights"),
+        ("flow.updates", no_raft, f"flow.provider={flow.provider}"),
+        ("flow.max_gap", flow.pairs == "exhaustive", "flow.pairs=exhaustive"),
+        ("flow.resolution", 0 < flow.resolution < resolution, f"data.resolution={resolution}"),
+        ("model.surface", config.render.samples > 1, f"render.samples={config.render.samples}"),
+        (
+            "optim.patience",
+            config.optim.patience and not config.sampling.held_out,
+            "sampling.held_out=0",
+        ),
+    ):
+        if unused and key in keys:
+            raise OmniError(f"--set {key} has no effect with {cause}: change one of the two")

@@ -1,9 +1,11 @@
-"""The one typed schema of every setting: its default and its meaning live here alone."""
+"""The type, default, range and description of every setting."""
 
-from dataclasses import dataclass, field
-from typing import Literal
+from dataclasses import field
+from typing import Annotated, Literal
 
-from omni.config.merging import Shorthand
+from pydantic import BeforeValidator, Field, StrictBool
+
+from omni.config.validation import Float, Int, settings_section
 
 __all__ = [
     "ColorSpace",
@@ -25,244 +27,269 @@ __all__ = [
 ColorSpace = Literal["auto", "display", "linear"]
 TrackSource = Literal["fused", "field"]
 
-
-@dataclass(frozen=True)
-class Term(Shorthand):
-    """Weight of one loss term: 0 before `begin`, then a linear ramp, constant from `end` on."""
-
-    weight: float = 0.0
-    """final weight"""
-    begin: float = 0.0
-    """start of the ramp, fraction of the run"""
-    end: float = 0.0
-    """end of the ramp, fraction of the run"""
+_NULL_AS_NONE = BeforeValidator(lambda value: "none" if value is None else value)
+"""Accepts YAML's `null` for the choice "none"."""
 
 
-@dataclass(frozen=True)
+@settings_section()
+class Term:
+    """Weight schedule of a loss term: 0 before `begin`, a linear ramp, constant after `end`.
+
+    In YAML files and `--set`, a bare number specifies a constant weight.
+    """
+
+    weight: Float = 0.0
+    """Final weight."""
+    begin: Float = 0.0
+    """Start of the ramp, as a fraction of the optimization steps."""
+    end: Float = 0.0
+    """End of the ramp, as a fraction of the optimization steps."""
+
+
+@settings_section("data.")
 class DataConfig:
-    """Which frames are read, and at which size they are processed."""
+    """Frame selection and processing resolution."""
 
-    resolution: int = 384
-    """short side of the processing resolution in pixels; 0 keeps the original, small or large"""
-    start: int = 0
-    """first frame read"""
-    stop: int = 0
-    """frame to stop before; 0 reads to the end"""
-    stride: int = 1
-    """read every stride-th frame"""
+    resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 384
+    """Short side of the processed frames in pixels; 0 keeps the original size."""
+    start: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
+    """Index of the first frame to read, counted from 0."""
+    stop: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
+    """Index of the frame to stop before; 0 reads to the end."""
+    stride: Annotated[Int, Field(ge=1, le=1 << 20)] = 1
+    """Step between the frames that are read; 2 reads every second frame."""
     frames: str = ""
-    """read only frames of these numbers, as in file names: 1001-1096, 1001-1096x2; empty: all"""
+    """Frame numbers to read, as in the file names: 1001-1096, or 1001-1096x2 for every second
+    frame. Empty reads all frames."""
     region: str = ""
-    """process only this part of the frames: x,y,width,height in pixels; empty: all"""
+    """Crop to process, as x,y,width,height in pixels. Empty processes the full frame."""
     colorspace: ColorSpace = "auto"
-    """of more than 8 bits; linear: proportional to light; auto: EXR and HDR are"""
-    fps: float = 0.0
-    """frames per second of the footage, also of slow motion; 0: as it says itself"""
+    """Encoding of input with more than 8 bits: display (gamma-encoded) or linear (scene-linear).
+    auto treats EXR and HDR images as linear."""
+    fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
+    """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
+    in the video."""
 
 
-@dataclass(frozen=True)
+@settings_section("flow.")
 class FlowConfig:
-    """Pairwise correspondences."""
+    """Optical flow between frame pairs, and its consistency checks."""
 
     provider: str = "auto"
-    """dis, raft, gmflow, mixed (DIS and RAFT, or the network in `weights`), mixed-gmflow, search (a
-    fast, rough DIS), or a plugin's name; auto: mixed on CUDA or if `weights` is set, else dis"""
+    """Optical flow method: dis, raft, gmflow, mixed (DIS with RAFT or the network in `weights`),
+    mixed-gmflow, search (a fast, coarse DIS), or a plugin name. auto selects mixed on CUDA or if
+    `weights` is set, otherwise dis."""
     weights: str = ""
-    """RAFT (the authors' or torchvision's) or GMFlow checkpoint, .pth or .safetensors; network and
-    size are detected from the file; empty: download the published weights"""
+    """Path of a RAFT (original or torchvision) or GMFlow checkpoint, .pth or .safetensors. The
+    architecture is detected from the file. Empty downloads the published weights."""
     raft: Literal["large", "small"] = "large"
-    """which of torchvision's RAFT models to use when `weights` is empty"""
-    updates: int = 12
-    """RAFT's recurrent updates per frame pair; its run time is proportional to this"""
-    resolution: int = 0
-    """short side of the frames that flow is found on, at least data.resolution; 0: the same"""
+    """Size of the torchvision RAFT model to use if `weights` is empty."""
+    updates: Annotated[Int, Field(ge=1, le=1000)] = 12
+    """Number of RAFT iterations per frame pair. Run time is proportional to it."""
+    resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 0
+    """Short side in pixels at which flow is computed, at least data.resolution; 0 uses
+    data.resolution."""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"
-    """sparse: gaps 1, 4, 16, ... max_gap in both directions; log: 1, 2, 4, ..., in twice the time
-    and space; exhaustive: all ordered pairs"""
-    max_gap: int = 32
-    """longest gap in frames, unless exhaustive"""
-    workers: int = 0
-    """threads computing dis flow; 0: one per core"""
-    cycle_threshold: float = 1.5
-    """forward-backward error (pixels) up to which a correspondence is reliable"""
-    appearance_threshold: float = 0.0
-    """minimum cosine similarity of DINOv2 features for flow over 3 or more frames; 0: no filter"""
-    chain: bool = False
-    """supervise the fit with chained adjacent flow where direct flow is unreliable; requires
-    exhaustive pairs"""
+    """Frame pairs to compute flow for, in both directions. sparse: gaps 1, 4, 16, ... up to
+    max_gap. log: gaps 1, 2, 4, ..., at twice the time and disk space. exhaustive: all pairs."""
+    max_gap: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
+    """Longest gap between paired frames. Ignored if flow.pairs is exhaustive."""
+    workers: Annotated[Int, Field(ge=0, le=1024)] = 0
+    """Number of threads for DIS flow; 0 uses one per core."""
+    cycle_threshold: Annotated[Float, Field(ge=1e-3, le=1e3)] = 1.5
+    """Largest forward-backward error of a reliable correspondence, in processing pixels."""
+    appearance_threshold: Annotated[Float, Field(ge=0, le=0.99)] = 0.0
+    """Minimum cosine similarity of DINOv2 features for flow over 3 or more frames; 0 disables the
+    filter."""
+    chain: StrictBool = False
+    """Supervise the fit with chained adjacent flow where direct flow is unreliable. Requires
+    flow.pairs=exhaustive."""
 
 
-@dataclass(frozen=True)
+@settings_section("descriptors.")
 class DescriptorConfig:
-    """What parts of objects look like, by which lost points are found again."""
+    """Appearance features for re-detecting lost points."""
 
-    provider: Literal["auto", "dinov2", "dinov2-base", "none"] = "auto"
-    """auto: dinov2, or none if its weights cannot be downloaded; dinov2-base re-detects more
-    points and takes three times as long"""
+    provider: Annotated[Literal["auto", "dinov2", "dinov2-base", "none"], _NULL_AS_NONE] = "auto"
+    """Feature extractor. auto selects dinov2, or none if its weights cannot be downloaded.
+    dinov2-base re-detects more points but takes three times as long."""
     weights: str = ""
-    """local DINOv2 checkpoint without registers (.pth or .safetensors); empty: download"""
+    """Path of a DINOv2 checkpoint without registers, .pth or .safetensors. Empty downloads the
+    published weights."""
 
 
-@dataclass(frozen=True)
+@settings_section("model.")
 class ModelConfig:
-    """Bijections and canonical volume (sizes as in docs/method.md)."""
+    """Architecture of the bijections and the canonical volume."""
 
-    couplings: int = 3
-    """Real-NVP affine couplings, each changing one axis"""
-    hidden: int = 64
-    """width of the coupling networks"""
-    layers: int = 2
-    """hidden layers of a coupling network that see the frame code"""
-    octaves: int = 4
-    """octaves of the positional encoding of the two kept coordinates"""
-    scale_bound: float = 0.5
-    """bound of a coupling's log-scale"""
-    code_dim: int = 32
-    """width of the frame code"""
-    planes: int = 24
-    """evenly spaced depths with an affine motion per frame of their own; 0: none"""
-    canonical_hidden: int = 32
-    """width of the canonical network"""
-    grid_levels: int = 5
-    """levels of the canonical grid"""
-    grid_log2_size: int = 15
-    """log2 of the most entries of one level; larger levels are hashed"""
-    surface: int = 192
-    """cells per axis of the per-frame layer map, which is used if render.samples is 1"""
+    couplings: Annotated[Int, Field(ge=1, le=64)] = 3
+    """Number of Real-NVP affine coupling layers; each transforms one axis."""
+    hidden: Annotated[Int, Field(ge=1, le=4096)] = 64
+    """Hidden width of the coupling networks."""
+    layers: Annotated[Int, Field(ge=1, le=64)] = 2
+    """Number of hidden layers per coupling network that are conditioned on the frame code."""
+    octaves: Annotated[Int, Field(ge=0, le=16)] = 4
+    """Octaves in the positional encoding of the two coordinates that a coupling leaves
+    unchanged."""
+    scale_bound: Annotated[Float, Field(ge=1e-3, le=16)] = 0.5
+    """Bound on the absolute log-scale of a coupling."""
+    code_dim: Annotated[Int, Field(ge=1, le=4096)] = 32
+    """Dimension of the per-frame latent code."""
+    planes: Annotated[Int, Field(ge=0, le=1024)] = 24
+    """Number of evenly spaced depth planes, each with its own per-frame affine motion; 0 disables
+    them."""
+    canonical_hidden: Annotated[Int, Field(ge=1, le=4096)] = 32
+    """Hidden width of the canonical volume's network."""
+    grid_levels: Annotated[Int, Field(ge=1, le=32)] = 5
+    """Number of resolution levels in the canonical feature grid."""
+    grid_log2_size: Annotated[Int, Field(ge=3, le=28)] = 15
+    """Base-2 logarithm of the maximum entries per grid level. Larger levels are hashed."""
+    surface: Annotated[Int, Field(ge=2, le=1 << 12)] = 192
+    """Cells per axis of the per-frame layer map. Used only if render.samples is 1."""
 
 
-@dataclass(frozen=True)
+@settings_section("render.")
 class RenderConfig:
-    """Samples along a ray. Depth runs from 0 (near) to 2 (far)."""
+    """Volume rendering along rays. Depth ranges from 0 (near) to 2 (far)."""
 
-    samples: int = 1
-    """stratified samples per ray over the whole depth range; 1: sample the visible motion layer"""
-    occlusion_margin: float = 0.1
-    """depth in front of a point within which density does not occlude it"""
+    samples: Annotated[Int, Field(ge=1, le=1024)] = 1
+    """Stratified samples per ray over the depth range; 1 samples only the visible motion layer."""
+    occlusion_margin: Annotated[Float, Field(ge=1e-6, le=2)] = 0.1
+    """Depth interval in front of a point in which density does not occlude it."""
 
 
-@dataclass(frozen=True)
+@settings_section("sampling.")
 class SamplingConfig:
-    """How a batch of correspondences is drawn."""
+    """Sampling of correspondences for the training batches."""
 
-    pairs: int = 32
-    """frame pairs per step"""
-    points: int = 32
-    """points per pair"""
-    tracks: float = 0.25
-    """share of pairs drawn from integrated chains and imported tracks, at any gap"""
-    mining: float = 0.3
-    """share of points drawn where the running residual is large"""
-    adjacent: float = 0.0
-    """fraction of the flow pairs reserved for adjacent frames; the others cover all gaps evenly"""
-    gap_start: int = 0
-    """frame-gap curriculum: longest gap at the first step, which grows to the longest stored gap
-    halfway through the fit; 0: no curriculum"""
-    occluded_gap: int = 0
-    """longest frame gap at which reliable flow of occluded points enters the flow loss"""
-    held_out: float = 0.05
-    """share of reliable correspondences never trained on"""
+    pairs: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
+    """Frame pairs per optimization step."""
+    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
+    """Points per frame pair."""
+    tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.25
+    """Fraction of the pairs that are drawn from flow chains and imported tracks, at any frame
+    gap."""
+    mining: Annotated[Float, Field(ge=0, le=1)] = 0.3
+    """Fraction of the points that are drawn where the residual is large (hard example mining)."""
+    adjacent: Annotated[Float, Field(ge=0, le=1)] = 0.0
+    """Fraction of the flow pairs reserved for adjacent frames. The others cover all gaps evenly."""
+    gap_start: Annotated[Int, Field(ge=0, le=1 << 20)] = 0
+    """Longest frame gap at the first step. It grows to the longest stored gap halfway through the
+    fit; 0 disables this curriculum."""
+    occluded_gap: Annotated[Int, Field(ge=0, le=1 << 20)] = 0
+    """Longest frame gap at which reliable flow of occluded points enters the flow loss."""
+    held_out: Annotated[Float, Field(ge=0, le=0.9)] = 0.05
+    """Fraction of the reliable correspondences that are held out for validation."""
 
 
-@dataclass(frozen=True)
+@settings_section("loss.")
 class LossConfig:
-    """Weights of the terms of `omni.field.objective` by name, each ramped (see docs/method.md)."""
+    """Weight schedules of the loss terms."""
 
     flow: Term = Term(1.0)
-    """rendered against measured correspondence"""
+    """Error between predicted and measured correspondences."""
     flow_penalty: Literal["robust", "l1"] = "robust"
-    """robust: pseudo-Huber penalty of the residual divided by its sigma; l1: absolute pixels"""
+    """Penalty of the flow loss. robust: pseudo-Huber of the residual divided by its sigma. l1:
+    absolute error in pixels."""
     flow_difference: Term = Term()
-    """rendered against measured flow differences between random pairs of points"""
+    """Error of the flow differences between random pairs of points."""
     photometric: Term = Term(5.0)
-    """rendered against observed colour"""
+    """Error between rendered and observed colors."""
     photometric_difference: Term = Term()
-    """rendered against observed color differences between random pairs of points"""
+    """Error of the color differences between random pairs of points."""
     constancy: Term = Term(4.0, 0.2, 0.3)
-    """the picture around a visible point against that around where it is taken"""
+    """Difference between the image patches around a visible point and its predicted match."""
     acceleration: Term = Term()
-    """second difference of 3D trajectories"""
+    """Second temporal difference of the 3D trajectories."""
     distortion: Term = Term()
-    """compactness of weights along the ray (mip-NeRF 360)"""
+    """Spread of the compositing weights along a ray (mip-NeRF 360)."""
     depth_range: Term = Term(1.0)
-    """mapped samples outside the depth range"""
+    """Penalty on samples that are mapped outside the depth range."""
 
 
-@dataclass(frozen=True)
+@settings_section("optim.")
 class OptimConfig:
-    """The optimisation loop."""
+    """Optimizer, early stopping and checkpoints."""
 
-    steps: int = 600
-    """longest run"""
-    lr_mapping: float = 3e-3
-    """learning rate of the couplings"""
-    lr_code: float = 3e-3
-    """learning rate of the frame code"""
-    lr_canonical: float = 1e-2
-    """learning rate of the canonical volume"""
-    lr_motion: float = 2e-4
-    """learning rate of the planes' motion, or of the global one where there are no planes"""
-    warmup: int = 50
-    """steps of linear warm-up"""
-    clip: float = 1.0
-    """largest gradient norm of the couplings; 0: none"""
-    betas: tuple[float, float] = (0.9, 0.99)
-    """Adam"""
-    evaluate_every: int = 120
-    """steps between held-out evaluations"""
-    patience: int = 8
-    """held-out evaluations without improvement after which the fit stops; 0: never stop early"""
-    checkpoint_seconds: float = 60.0
-    """seconds between checkpoints"""
+    steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 600
+    """Maximum number of optimization steps."""
+    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 3e-3
+    """Learning rate of the coupling networks."""
+    lr_code: Annotated[Float, Field(ge=0, le=10)] = 3e-3
+    """Learning rate of the frame codes."""
+    lr_canonical: Annotated[Float, Field(ge=0, le=10)] = 1e-2
+    """Learning rate of the canonical volume."""
+    lr_motion: Annotated[Float, Field(ge=0, le=10)] = 2e-4
+    """Learning rate of the plane motion, or of the global motion if model.planes is 0."""
+    warmup: Annotated[Int, Field(ge=0, le=1 << 40)] = 50
+    """Number of steps of linear learning rate warm-up."""
+    clip: Annotated[Float, Field(ge=0, le=1e9)] = 1.0
+    """Maximum gradient norm of the coupling networks; 0 disables clipping."""
+    betas: tuple[Float, Float] = (0.9, 0.99)
+    """Decay rates of Adam's first and second moment estimates."""
+    evaluate_every: Annotated[Int, Field(ge=1, le=1 << 40)] = 120
+    """Steps between evaluations on the held-out correspondences."""
+    patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 8
+    """Number of evaluations without improvement after which the fit stops; 0 disables early
+    stopping."""
+    checkpoint_seconds: Annotated[Float, Field(ge=0, le=1e9)] = 60.0
+    """Seconds between checkpoints."""
 
 
-@dataclass(frozen=True)
+@settings_section("tracking.")
 class TrackingConfig:
     """Track prediction. Changing these settings repeats neither preprocessing nor the fit."""
 
-    confidence_threshold: float = 0.3
+    confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
     """Confidence above which a point is flagged visible. Ignored if output.source is field."""
-    visibility_threshold: float = 0.8
+    visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
     """Visibility probability above which a point is flagged visible even at low confidence; 1
     disables this rule. Ignored if output.source is field."""
-    smoothing: float = 0.2
+    smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
     sharp turns. Ignored if output.source is field."""
-    redetection: bool = True
+    redetection: StrictBool = True
     """Re-detect lost points by their DINOv2 features, if the run has them."""
-    reconstruction: bool = True
+    reconstruction: StrictBool = True
     """Reconstruct the static scene to track background points through occlusions. If false, the
     background is modeled by global affine motion, which is faster but ignores parallax."""
 
 
-@dataclass(frozen=True)
+@settings_section("output.")
 class OutputConfig:
-    """What `optimize` leaves behind."""
+    """Tracks and videos that `omni optimize` writes."""
 
     source: TrackSource = "fused"
-    """fused: select among flow chains and the field; field: use the fitted field alone"""
-    grid: int = 16
-    """stride in original pixels of the exported grid of queries; more where shots share them"""
-    frame: int = 0
-    """t of the exported grid in its shot: its frame among those that are read, from 0"""
-    chunk: int = 8192
-    """points evaluated at once"""
-    render_side: int = 128
-    """short side of the rendered colour and depth videos"""
-    render_frames: int = 60
-    """most frames rendered for them, evenly spaced"""
+    """Source of the tracks. fused selects among flow chains and the field; field uses only the
+    fitted field."""
+    grid: Annotated[Int, Field(ge=1, le=1 << 16)] = 16
+    """Spacing of the default query grid in original pixels. It is widened for videos with several
+    shots."""
+    frame: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
+    """Frame of the default query grid, as an index from 0 into the frames that are read."""
+    chunk: Annotated[Int, Field(ge=16, le=1 << 24)] = 8192
+    """Number of points evaluated per batch. Lower it to save memory."""
+    render_side: Annotated[Int, Field(ge=16, le=1 << 14)] = 128
+    """Short side of the rendered color and depth videos in pixels."""
+    render_frames: Annotated[Int, Field(ge=1, le=1 << 20)] = 60
+    """Maximum number of evenly spaced frames in the rendered color and depth videos."""
 
 
-@dataclass(frozen=True)
+@settings_section()
 class Config:
-    """Every setting of a run."""
+    """All settings of a run.
 
-    seed: int = 0
-    """seed of every random draw"""
+    Instances are immutable; derive new ones with `load_config` or `dataclasses.replace`. A value of
+    the wrong type or out of range raises `OmniError`.
+    """
+
+    seed: Int = 0
+    """Seed for all random number generators."""
     device: str = "auto"
-    """auto, cpu, cuda or cuda:N"""
-    threads: int = 0
-    """CPU threads of fit and read-out; 0: one for the fit, torch's choice for the read-out"""
+    """Compute device: auto, cpu, cuda or cuda:N."""
+    threads: Annotated[Int, Field(ge=0, le=1024)] = 0
+    """CPU threads for fitting and track prediction; 0 uses one for fitting and PyTorch's default
+    for prediction."""
     data: DataConfig = field(default_factory=DataConfig)
     flow: FlowConfig = field(default_factory=FlowConfig)
     descriptors: DescriptorConfig = field(default_factory=DescriptorConfig)

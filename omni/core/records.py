@@ -1,4 +1,4 @@
-"""Records of arrays that have a row for each of the same items."""
+"""Base class for records of parallel arrays."""
 
 from collections.abc import Sequence
 from typing import Any, Self
@@ -10,26 +10,28 @@ __all__ = ["ArrayRecord"]
 
 
 class ArrayRecord:
-    """Base of dataclasses whose fields, arrays or tensors `(N, ...)`, share their first axis.
+    """Mixin for dataclasses whose fields are arrays or tensors (N, ...) with one row per item.
 
     >>> from dataclasses import dataclass
     >>> @dataclass
     ... class Queries(Rows):
     ...     frames: np.ndarray
-    >>> Queries.joined([Queries(np.arange(2)), Queries(np.arange(3))]).subset(slice(1, 4))
+    >>> Queries.concatenate([Queries(np.arange(2)), Queries(np.arange(3))]).subset(slice(1, 4))
     Queries(frames=array([1, 0, 1]))
     """
 
     def subset(self, index: slice | np.ndarray) -> Self:
-        """Some of the items; also of fields that are `ArrayRecord` themselves. None stays None."""
+        """Select rows of every field, recursing into nested records and preserving None."""
 
-        def some(values: Any) -> Any:
+        def select(values: Any) -> Any:
             return values.subset(index) if isinstance(values, ArrayRecord) else values[index]
 
-        return type(self)(*(None if each is None else some(each) for each in vars(self).values()))
+        return type(self)(
+            *(None if field is None else select(field) for field in vars(self).values())
+        )
 
     @classmethod
     def concatenate(cls, parts: Sequence[Self]) -> Self:
-        """The items of all parts, one part after the other; their fields are arrays or tensors."""
+        """Concatenate records along the first axis. All fields must be arrays or tensors."""
         fields = zip(*(vars(part).values() for part in parts), strict=True)
         return cls(*(torch.cat(v) if torch.is_tensor(v[0]) else np.concatenate(v) for v in fields))

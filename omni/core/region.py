@@ -11,18 +11,20 @@ __all__ = ["Region"]
 
 @dataclass(frozen=True)
 class Region:
-    """The part of a video's frames that is processed, and at which size.
+    """The crop of the video that is processed, and the size to which it is resized.
+
+    Converts between original pixels, which all public results use, and processing pixels.
 
     Attributes:
-        video: (H, W) of the frames, of whose raster pixels public results are.
-        corner: (x, y) of the part in them, whole pixels.
-        extent: (H', W') of the part.
-        size: (h, w) at which it is processed.
+        video: (H, W) of the original frames.
+        corner: (x, y) of the crop's top-left corner in original pixels.
+        extent: (H', W') of the crop in original pixels.
+        size: (h, w) of the crop after resizing.
 
-    >>> part = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
-    >>> part.processed(np.array([900.0, 500.0])).tolist()
+    >>> region = Region((1080, 1920), (800, 400), (200, 300), (100, 150))
+    >>> region.to_processing(np.array([900.0, 500.0])).tolist()
     [50.0, 50.0]
-    >>> part.queries_at(7, np.array([[50.0, 50.0]])).tolist()
+    >>> region.make_queries(7, np.array([[50.0, 50.0]])).tolist()
     [[7.0, 500.0, 900.0]]
     """
 
@@ -33,43 +35,43 @@ class Region:
 
     @property
     def scale(self) -> float:
-        """Processing pixels for one pixel of the video."""
+        """Processing pixels per original pixel."""
         return self.size[0] / self.extent[0]
 
     def to_processing(self, xy: Array) -> Array:
-        """Positions `(..., 2)` in the video as those at the processing resolution."""
+        """Convert positions (..., 2) from original pixels to processing pixels."""
         return rescale(xy - constant_like(xy, self.corner), self.extent, self.size)
 
     def to_original(self, xy: Array) -> Array:
-        """Inverse of `processed`."""
+        """Convert positions (..., 2) from processing pixels to original pixels."""
         return rescale(xy, self.size, self.extent) + constant_like(xy, self.corner)
 
     def query_positions(self, queries: np.ndarray) -> np.ndarray:
-        """Positions `(N, 2)` float32 at the processing resolution of queries `(N, 3)` t, y, x."""
+        """Convert queries (N, 3) as (t, y, x) to float32 (x, y) in processing pixels, (N, 2)."""
         return self.to_processing(queries[:, :0:-1]).astype(np.float32)
 
     def make_queries(self, frame: float, xy: np.ndarray) -> np.ndarray:
-        """Inverse of `position_of`, in one frame."""
+        """Convert positions (N, 2) in processing pixels to (t, y, x) queries (N, 3) in `frame`."""
         return np.insert(self.to_original(xy)[:, ::-1], 0, frame, axis=1).astype(np.float32)
 
     def contains(self, xy: np.ndarray) -> np.ndarray:
-        """`(...)` bool: positions `(..., 2)` in the video that lie in the part, edges included."""
+        """Test whether positions (..., 2) in original pixels are in the region or on its edge."""
         return inside(xy - constant_like(xy, self.corner), self.extent)
 
     def grid_queries(self, frame: float, stride: int) -> np.ndarray:
-        """Those of `grid_queries` on the part alone, in pixels of the video."""
+        """Return queries (N, 3) on a grid over the region, `stride` original pixels apart."""
         shift = np.array((0, *self.corner[::-1]), np.float32)
         return grid_queries(self.extent, frame, stride) + shift
 
-    def crop(self, picture: np.ndarray) -> np.ndarray:
-        """The part `(H', W', ...)` of a picture `(H, W, ...)`."""
+    def crop(self, image: np.ndarray) -> np.ndarray:
+        """Return a view (H', W', ...) of the region in a full frame (H, W, ...)."""
         (x, y), (height, width) = self.corner, self.extent
-        return picture[y : y + height, x : x + width]
+        return image[y : y + height, x : x + width]
 
-    def paste(self, part: np.ndarray, around: float = 0) -> np.ndarray:
-        """A picture `(H, W, ...)` that is `part` `(H', W', ...)` where that lies."""
+    def paste(self, crop: np.ndarray, fill_value: float = 0) -> np.ndarray:
+        """Place a crop (H', W', ...) in a full frame (H, W, ...) filled with `fill_value`."""
         if self.extent == self.video:
-            return part
-        whole = np.full((*self.video, *part.shape[2:]), around, part.dtype)
-        self.crop(whole)[:] = part
-        return whole
+            return crop
+        image = np.full((*self.video, *crop.shape[2:]), fill_value, crop.dtype)
+        self.crop(image)[:] = crop
+        return image

@@ -1,7 +1,6 @@
-"""`TrackData`: dense or sparse trajectories as users get them, and their `.npz` file.
+"""Point trajectories, their `.npz` representation, and validation of queries.
 
-Letters: N points, T frames. Positions are raster pixels `(x, y)` of the original video, queries
-`(t, y, x)`.
+Shapes: N points, T times. Positions are (x, y) in original pixels; queries are (t, y, x).
 """
 
 import html
@@ -16,7 +15,7 @@ import numpy as np
 from omni.core.region import Region
 from omni.core.subsampling import evenly_spaced_indices
 from omni.core.timeline import Timeline
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance
 from omni.runtime.arguments import validate_arguments
@@ -42,33 +41,35 @@ ARRAY_DTYPES = {
     "sigma": "<f4",
 }
 ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
-"""What `TrackData` hold for every point at every time, and its type in files."""
+"""Names and file dtypes of the arrays that have an entry per point and time."""
 
 ENTRY_BYTES = 28
-"""Memory that one point in one frame takes when a file is read, whatever types it is stored in."""
+"""Memory needed per point and frame to load a tracks file, regardless of its dtypes."""
 
 
-_SHOWN = 500
-"""Most tracks that a notebook draws."""
+_MAX_NOTEBOOK_TRACKS = 500
+"""Maximum number of tracks drawn in the notebook preview."""
 
 
 @dataclass(frozen=True, repr=False)
 class TrackData:
-    """Positions of points at every time, their visibility and their uncertainty.
+    """Point trajectories with visibility and uncertainty.
+
+    The file format writers take this class. Its public subclass `omni.Tracks` adds `save`.
 
     Attributes:
-        tracks: (N, T, 2) float32 x, y.
-        visible: (N, T) bool, decided from the two for the best Average Jaccard.
+        tracks: (N, T, 2) float32 positions (x, y) in original pixels.
+        visible: (N, T) bool flags, obtained by thresholding `visibility` and `confidence`.
         visibility: (N, T) float32 probability that the point is visible.
-        confidence: (N, T) float32 probability that it is visible and its position within 6 px of the
-            truth, at a short side of 256.
-        sigma: (N, T) float32 standard deviation of the position, pixels: the root mean square of
-            those along x and y.
-        query_points: (N, 3) float32 t, y, x.
+        confidence: (N, T) float32 probability that the point is visible and its error is below 6
+            px, measured at a short side of 256 px.
+        sigma: (N, T) float32 position uncertainty in pixels: the root mean square of the standard
+            deviations along x and y.
+        query_points: (N, 3) float32 queries (t, y, x).
         size: (H, W) of the original video.
-        timeline: the T times, and how the footage counts them.
-        aspect: (N, T) float32 standard deviation along x over that along y; 1 unless given.
-        correlation: (N, T) float32 of the errors along x and y; 0 unless given.
+        timeline: The T times with their source frame numbers and timestamps.
+        aspect: (N, T) float32 ratio of the standard deviations along x and y; 1 by default.
+        correlation: (N, T) float32 correlation of the errors along x and y; 0 by default.
         output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
             from a run use it to protect the run's inputs and internal files.
     """
@@ -91,21 +92,21 @@ class TrackData:
 
     @property
     def covariance(self) -> np.ndarray:
-        """(N, T, 2, 2) of the errors in x and y, squared pixels."""
+        """Covariance matrices (N, T, 2, 2) of the position errors, in square pixels."""
         return covariance(self.sigma, self.aspect, self.correlation)
 
     @property
     def fps(self) -> float:
-        """Frames per second of the video; NaN where it is unknown."""
+        """Frames per second of the video; NaN if unknown."""
         return self.timeline.fps
 
     @property
     def arrays(self) -> dict[str, np.ndarray]:
-        """The ARRAYS `(N, T, ...)` by name."""
+        """All arrays of shape (N, T, ...), by name."""
         return {name: getattr(self, name) for name in ARRAY_DTYPES}
 
     def to_arrays(self) -> dict[str, Any]:
-        """All arrays of the `.npz` by name (docs/data_format.md)."""
+        """Return the arrays of the `.npz` format by name."""
         return {
             **{
                 name: np.asarray(values, ARRAY_DTYPES[name]) for name, values in self.arrays.items()
@@ -117,7 +118,7 @@ class TrackData:
         }
 
     def to_labeled_arrays(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
-        """Arrays by name, each after the names of its dimensions, as xarray and Zarr take them."""
+        """Return `(dimension names, array)` pairs by name, for xarray and Zarr."""
         return {
             **{name: (("track", "time", "xy")[: v.ndim], v) for name, v in self.arrays.items()},
             "query_points": (("track", "tyx"), self.query_points),
@@ -127,31 +128,31 @@ class TrackData:
         }
 
     def to_bytes(self) -> bytes:
-        """The uncompressed `.npz`. Same tracks give the same bytes."""
+        """Serialize the tracks deterministically as an uncompressed `.npz`."""
         buffer = io.BytesIO()
         np.savez(buffer, **self.to_arrays())
         return buffer.getvalue()
 
     def __repr__(self) -> str:
-        """One line, as a notebook or the interpreter shows it."""
+        """Summarize the tracks in one line."""
         count, times = self.visible.shape
         height, width = self.size
-        share = 100 * self.visible.mean() if self.visible.size else 0
+        percent_visible = 100 * self.visible.mean() if self.visible.size else 0
         sigma = np.nanmedian(self.sigma) if np.isfinite(self.sigma).any() else np.nan
         return (
             f"<{count} tracks at {times} times of a video of {width} x {height} pixels, "
-            f"{share:.0f} % visible, median sigma {sigma:.2f} px>"
+            f"{percent_visible:.0f} % visible, median sigma {sigma:.2f} px>"
         )
 
     def _repr_html_(self) -> str:
-        """How tracks show themselves in a notebook: their paths, broken where they are hidden."""
+        """Draw the visible parts of the trajectories as an SVG preview for notebooks."""
         height, width = self.size
         lines = []
-        for index in evenly_spaced_indices(len(self.tracks), _SHOWN):
-            path, shown = self.tracks[index], self.visible[index]
+        for index in evenly_spaced_indices(len(self.tracks), _MAX_NOTEBOOK_TRACKS):
+            path, visible = self.tracks[index], self.visible[index]
             steps = [
-                f"{'ML'[int(t > 0 and shown[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
-                for t in np.flatnonzero(shown)
+                f"{'ML'[int(t > 0 and visible[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
+                for t in np.flatnonzero(visible)
             ]
             hue = 360 * self.query_points[index, 1] / height
             lines.append(f'<path d="{"".join(steps)}" stroke="hsl({hue:.0f} 80% 45%)"/>')
@@ -162,13 +163,21 @@ class TrackData:
         )
 
     def select_times(self, index: np.ndarray) -> Self:
-        """The same tracks at some of their times, given by index."""
+        """Select times by index or boolean mask.
+
+        Raises:
+            OmniError: The index is out of range.
+        """
         index = _check_index(index, self.tracks.shape[1], "times")
-        values: dict[str, Any] = {name: each[:, index] for name, each in self.arrays.items()}
+        values: dict[str, Any] = {name: array[:, index] for name, array in self.arrays.items()}
         return replace(self, timeline=self.timeline.subset(index), **values)
 
     def subset(self, index: slice | np.ndarray) -> Self:
-        """The tracks of some points."""
+        """Select points by index, slice or boolean mask.
+
+        Raises:
+            OmniError: The index is out of range.
+        """
         index = _check_index(index, len(self.tracks), "tracks")
         arrays = (*ARRAY_DTYPES, "query_points")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
@@ -200,36 +209,47 @@ class TrackData:
     @classmethod
     @validate_arguments
     def load(cls, path: Path | str) -> Self:
-        """Read a `tracks.npz`.
+        """Load tracks from an `.npz` file.
 
         Raises:
-            OmniError: no such file, no `.npz`, a newer format, arrays missing or of other shapes.
+            OmniError: The file is unreadable, has another format version, or has missing or
+                malformed arrays.
         """
         return cls.from_arrays(path, read_arrays(path, (), text=("names",)))
 
     @classmethod
     def from_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> Self:
-        """Tracks from the arrays of a file; a name, where it is wrong, tells of which.
+        """Create tracks from the untrusted arrays of an `.npz` file.
+
+        Args:
+            path: File name for error messages.
+            data: Arrays by name. `tracks`, `visible`, `query_points` and `size` are required.
 
         Raises:
-            OmniError: a newer format, arrays missing or of other shapes.
+            OmniError: The format version differs, or arrays are missing or malformed.
         """
         require_arrays(path, data, ("tracks", "visible", "query_points", "size"))
         version = data.get("format_version", np.int64(FORMAT_VERSION))
-        if version.shape == () and version > FORMAT_VERSION:
+        if version.shape == () and version != FORMAT_VERSION:
             raise OmniError(
-                f"{path} was written in format {version}, this omni reads {FORMAT_VERSION}: use "
-                "the omni that wrote it"
+                f"{path} was written in format {version}, but this version of omni reads only "
+                f"format {FORMAT_VERSION}: export the tracks again"
             )
         tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
-        require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
-        arrays = {"sigma": np.full(visible.shape, np.nan, np.float32), "visibility": visible}
+        require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", "use fewer tracks at once")
+        arrays: dict[str, Any] = {
+            "sigma": np.full(visible.shape, np.nan, np.float32),
+            "visibility": visible,
+        }
         arrays |= {"confidence": data.get("visibility", visible)}
         arrays |= {name: data[name] for name in ARRAY_DTYPES if name in data}
-        shapes = {(*each.shape, 2) for name, each in arrays.items() if name != "tracks"}
+        shapes = {(*array.shape, 2) for name, array in arrays.items() if name != "tracks"}
         if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
-            rest = ", ".join(list(ARRAY_DTYPES)[1:])
-            raise OmniError(f"{path}: tracks must be (N, T, 2), {rest} (N, T), query_points (N, 3)")
+            other_names = ", ".join(list(ARRAY_DTYPES)[1:])
+            raise OmniError(
+                f"{path}: tracks must be (N, T, 2), {other_names} (N, T), query_points (N, 3); "
+                f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
+            )
         return cls(
             **{name: values.astype(ARRAY_DTYPES[name]) for name, values in arrays.items()},
             query_points=points.astype(np.float32),
@@ -239,7 +259,7 @@ class TrackData:
 
 
 def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
-    """The arrays of an `.npz` that say which moments its tracks cover."""
+    """Convert a timeline to its arrays in the `.npz` format."""
     return {
         "times": timeline.times,
         "frame_numbers": timeline.numbers,
@@ -252,54 +272,58 @@ def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
 
 
 def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
-    """The timeline of `count` times in untrusted arrays, as far as they tell.
+    """Read a timeline of `count` times from untrusted arrays, with defaults for missing ones.
 
     Raises:
-        OmniError: arrays of other shapes, or a rate that is none.
+        OmniError: An array has the wrong shape, or the frame rate is invalid.
     """
     fps = np.ravel(data.get("fps", np.nan))
     if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
-        raise OmniError(f"{path}: fps must be a positive number")
-    missing = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
-    counts = ("times", "frame_numbers", "positions", "seconds", "names")
-    found = [data.get(name, missing[name]) for name in counts]
-    if any(array.shape != (count,) for array in found):
-        raise OmniError(f"{path}: {', '.join(counts)} must have one entry for each time")
-    times, numbers, positions, seconds = (array.astype(np.float64) for array in found[:4])
-    first = np.ravel(data.get("first_number", numbers))  # earlier versions did not write it
-    names, start = found[4].astype(str), float(first[0]) if len(first) else 0.0
+        raise OmniError(f"{path}: fps must be a positive number, not {short_repr(fps.tolist())}")
+    defaults = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
+    keys = ("times", "frame_numbers", "positions", "seconds", "names")
+    columns = [data.get(name, defaults[name]) for name in keys]
+    if any(array.shape != (count,) for array in columns):
+        raise OmniError(f"{path}: {', '.join(keys)} must have one entry for each time ({count})")
+    times, numbers, positions, seconds = (array.astype(np.float64) for array in columns[:4])
+    first = np.ravel(data.get("first_number", numbers))  # optional, like all timeline arrays
+    names, start = columns[4].astype(str), float(first[0]) if len(first) else 0.0
     return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start)
 
 
 def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> np.ndarray:
-    """Queries `(N, 3)` t, y, x as float32, after their shape and range are checked.
+    """Validate queries and return them as an (N, 3) float32 array.
 
     Args:
-        query_points: real numbers.
-        num_frames: of the video.
-        region: its part that is processed.
+        query_points: (N, 3) queries (t, y, x) in frames and original pixels.
+        num_frames: Number of frames in the video.
+        region: Processed region of the video.
 
     Raises:
-        OmniError: not of that shape, not finite, or outside of the video or of the region.
+        OmniError: The shape is wrong, or a query is not finite or outside the video or region.
     """
     points = np.asarray(query_points, dtype=np.float32)
     if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
-        raise OmniError(f"queries must be finite numbers (N, 3) t y x, got {points.shape}")
+        raise OmniError(
+            f"queries must be finite numbers (N, 3) in the order t, y, x; got shape {points.shape}"
+        )
     out_of_time = (points[:, 0] < 0) | (points[:, 0] > num_frames - 1)
     out_of_frame = ~inside(points[:, :0:-1], region.video)
     out_of_region = ~region.contains(points[:, :0:-1])
     (x, y), (height, width) = region.corner, region.extent
-    frames = f"the video has frames 0 to {num_frames - 1} of {region.video[1]}x{region.video[0]}"
-    part = f"only {x},{y},{width},{height} (x, y, width, height) is processed"
-    for invalid, what, why in (
-        (out_of_time, "time", frames),
-        (out_of_frame, "frame", frames),
-        (out_of_region, "region", part),
+    video_bounds = (
+        f"the video has frames 0 to {num_frames - 1} of {region.video[1]}x{region.video[0]}"
+    )
+    region_bounds = f"only {x},{y},{width},{height} (x, y, width, height) is processed"
+    for invalid, domain, bounds in (
+        (out_of_time, "time range", video_bounds),
+        (out_of_frame, "frame", video_bounds),
+        (out_of_region, "region", region_bounds),
     ):
         if invalid.any():
-            which = int(np.flatnonzero(invalid)[0])
-            query = f"query {which} {points[which].tolist()} (t, y, x)"
-            raise OmniError(f"{query} lies outside the {what}: {why}")
+            index = int(np.flatnonzero(invalid)[0])
+            query = f"query {index} {points[index].tolist()} (t, y, x)"
+            raise OmniError(f"{query} lies outside the {domain}: {bounds}")
     return points
 
 
@@ -320,23 +344,26 @@ def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
     return times
 
 
-def _check_index(index: Any, count: int, what: str) -> Any:
+def _check_index(index: Any, count: int, item_name: str) -> Any:
     """Validate an index into `count` items; a single integer keeps its axis."""
     if isinstance(index, slice):
         return index
     try:
         return np.arange(count)[index].reshape(-1)
     except (IndexError, ValueError) as error:
-        raise OmniError(f"invalid index into {count} {what}: {error}") from None
+        raise OmniError(f"invalid index into {count} {item_name}: {error}") from None
 
 
 def parse_frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:
-    """(H, W) of an untrusted array.
+    """Convert an untrusted array from the file `path` to a frame size (H, W).
 
     Raises:
-        OmniError: not two numbers that can be the size of a frame.
+        OmniError: The array is not two numbers between 1 and 65535.
     """
     sides = np.ravel(values)
     if len(sides) != 2 or not (np.isfinite(sides) & (sides >= 1) & (sides < 1 << 16)).all():
-        raise OmniError(f"{path}: size must be the height and width of the frames in pixels")
+        raise OmniError(
+            f"{path}: size must be the height and width of the frames in pixels, "
+            f"not {short_repr(sides.tolist())}"
+        )
     return int(sides[0]), int(sides[1])

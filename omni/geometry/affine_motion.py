@@ -1,6 +1,6 @@
-"""The video's global motion applied and undone: frames to one stabilised plane and back.
+"""Global affine motion between the frames and a common stabilized plane.
 
-Raster pixels of the processing resolution. Letters: N points, T frames, M times.
+Positions are in processing pixels. Shapes: N points, T frames, M times.
 """
 
 from functools import cached_property
@@ -16,10 +16,10 @@ __all__ = ["GlobalAffineMotion"]
 
 
 class GlobalAffineMotion:
-    """Per-frame affine maps from each frame to one stabilised plane.
+    """Affine transforms from each frame to a plane on which the background is stationary.
 
     Args:
-        maps: (T, 2, 3) in normalised coordinates, see `omni.preprocess.global_motion.estimate_global_motion`.
+        maps: (T, 2, 3) transforms in normalized coordinates; see `omni.preprocess.global_motion`.
         size: (h, w) processing size.
     """
 
@@ -28,59 +28,71 @@ class GlobalAffineMotion:
 
     @cached_property
     def weights(self) -> np.ndarray:
-        """(T,) 1 for frames in which the camera moves, less in its pauses; see `frame_weights`."""
-        corners, maps = np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]]), _square(self.maps)
-        # From each frame to the next: in the plane, frames shrink while the camera goes forward.
+        """Frame weights (T,): 1 while the camera moves, less in pauses; see `frame_weights`."""
+        corners, maps = (
+            np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]]),
+            _to_homogeneous(self.maps),
+        )
+        # Use frame-to-frame motion, because frames shrink on the plane as the camera advances.
         steps = np.linalg.solve(maps, np.concatenate([maps[:1], maps[:-1]])) @ corners - corners
         return frame_weights(denormalize(steps[:, :2].mT.cumsum(0), self.size), self.size)
 
     def subset(self, frames: slice) -> "GlobalAffineMotion":
-        """The motion in consecutive frames, on the plane of the one in their middle."""
-        maps = _square(self.maps[frames])
+        """Return the motion of a range of frames, relative to its middle frame."""
+        maps = _to_homogeneous(self.maps[frames])
         return GlobalAffineMotion(np.linalg.solve(maps[len(maps) // 2], maps)[:, :2], self.size)
 
     def stabilize(self, xy: np.ndarray, start: int = 0) -> np.ndarray:
-        """Positions `(N, M, 2)` in consecutive frames from `start`, on the stabilised plane."""
-        return self._mapped(xy, self.maps[start : start + xy.shape[1]])
+        """Map positions (N, M, 2) in the M frames from `start` onto the stabilized plane."""
+        return self._apply_maps(xy, self.maps[start : start + xy.shape[1]])
 
     def restore(self, xy: np.ndarray, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, M, 2)` on the stabilised plane, in the frames of `(M,)` real times."""
-        moments = torch.as_tensor(np.asarray(times, np.float64))
-        weights = catmull_rom_weights(moments, len(self.maps))
+        """Map stabilized positions (N, M, 2) into the frames at fractional `times` (M,)."""
+        time_tensor = torch.as_tensor(np.asarray(times, np.float64))
+        weights = catmull_rom_weights(time_tensor, len(self.maps))
         maps = evaluate_spline(torch.from_numpy(self.maps), *weights).numpy()
-        return self._mapped(xy, np.linalg.inv(_square(maps))[:, :2]).astype(np.float32)
+        return self._apply_maps(xy, np.linalg.inv(_to_homogeneous(maps))[:, :2]).astype(np.float32)
 
     def maps_to(self, frame: int, corner: tuple[int, int], extent: tuple[int, int]) -> np.ndarray:
-        """Maps `(T, 2, 3)` of pixels of every frame to where `frame` shows the same background.
+        """Return transforms (T, 2, 3) in original pixels that align each frame with `frame`.
 
         Args:
-            frame: counted from 0.
-            region: that the motion was found in; the pixels are those of its video.
+            frame: Index of the reference frame.
+            corner: (x, y) of the processed region's top-left corner in original pixels.
+            extent: Height and width of the processed region in original pixels.
         """
         (height, width), (x, y) = extent, corner
-        unit = np.array(
+        to_normalized = np.array(
             [[2 / width, 0, -1 - 2 * x / width], [0, 2 / height, -1 - 2 * y / height], [0, 0, 1]]
         )
-        maps = _square(self.maps)
-        return (np.linalg.inv(unit) @ np.linalg.inv(maps[frame]) @ maps @ unit)[:, :2]
+        maps = _to_homogeneous(self.maps)
+        return (np.linalg.inv(to_normalized) @ np.linalg.inv(maps[frame]) @ maps @ to_normalized)[
+            :, :2
+        ]
 
     def propagate_offsets(self, offset: np.ndarray, frames: np.ndarray) -> np.ndarray:
-        """Offsets `(N, C, 2)` between points of `frames` (N,) in every frame, `(N, T, C, 2)`
-        pixels.
+        """Transform offset vectors into all frames, holding them fixed on the stabilized plane.
 
-        They are constant in the stabilised plane.
+        Args:
+            offset: (N, C, 2) offsets in pixels, C per point.
+            frames: (N,) frame in which each point's offsets are given.
+
+        Returns:
+            (N, T, C, 2) offsets in pixels.
         """
-        pixels, linear = np.array([self.size[1], self.size[0]]) / 2, self.maps[:, :, :2]
-        plane = np.einsum("nij,ncj->nci", linear[frames] / pixels, offset).astype(np.float32)
-        back = (pixels[:, None] * np.linalg.inv(linear)).astype(np.float32)
-        return np.einsum("tij,ncj->ntci", back, plane)
+        half_size, linear = np.array([self.size[1], self.size[0]]) / 2, self.maps[:, :, :2]
+        stabilized = np.einsum("nij,ncj->nci", linear[frames] / half_size, offset).astype(
+            np.float32
+        )
+        to_frames = (half_size[:, None] * np.linalg.inv(linear)).astype(np.float32)
+        return np.einsum("tij,ncj->ntci", to_frames, stabilized)
 
-    def _mapped(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
+    def _apply_maps(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
         x, y = np.moveaxis(normalize(np.asarray(xy, np.float64), self.size), -1, 0)
         moved = [a * x + b * y + c for a, b, c in maps.transpose(1, 2, 0)]
         return denormalize(np.stack(moved, -1), self.size)
 
 
-def _square(maps: np.ndarray) -> np.ndarray:
-    """Affine maps (T, 2, 3) as matrices (T, 3, 3) that can be multiplied and inverted."""
+def _to_homogeneous(maps: np.ndarray) -> np.ndarray:
+    """Extend affine transforms (T, 2, 3) to homogeneous matrices (T, 3, 3)."""
     return np.concatenate([maps, np.tile([[[0.0, 0.0, 1.0]]], (len(maps), 1, 1))], axis=1)

@@ -1,16 +1,13 @@
-"""THE coordinate conventions, and the only place that converts between them.
+"""Coordinate conventions and the conversions between them.
 
-- *raster pixels*: `(x, y)`, the centre of the top-left pixel is `(0.5, 0.5)`, the frame spans
-  `[0, W] x [0, H]`. Public results are raster pixels of the original video; everything between
-  preprocessing and read-out is raster pixels of the processing resolution. Because the frame
-  corners are the origin, changing resolution is a pure scale; where only a part of the frames is
-  processed, it is shifted as well (`Region`).
-- *normalised*: raster pixels mapped to `[-1, 1]` per axis, `-1` at the left/top frame edge and
-  `+1` at the right/bottom edge. This is `grid_sample(align_corners=False)`.
-- *array index*: `image[row, column]` is the value at raster point `(column + 0.5, row + 0.5)`.
+- Pixel coordinates are (x, y). The center of the top-left pixel is (0.5, 0.5), and the frame spans
+  `[0, W] x [0, H]`, so resizing is a pure scaling. Public results use pixels of the original video
+  and internal code uses processing pixels; `omni.core.region.Region` converts between them.
+- Normalized coordinates range from -1 at the left or top edge to +1 at the right or bottom edge,
+  as in `grid_sample(align_corners=False)`.
+- `image[row, column]` is the value at the position `(column + 0.5, row + 0.5)`.
 
-Sizes are always `(height, width)`. Queries are `(t, y, x)` as in TAP-Vid; time is in frames.
-Functions of an `Array` accept numpy and torch arrays and return the same kind.
+Sizes are (height, width). Queries are (t, y, x) as in TAP-Vid, with t in frames.
 """
 
 from functools import lru_cache
@@ -23,69 +20,66 @@ import torch.nn.functional as F
 from torch import Tensor
 
 __all__ = [
-    "Array",
     "REFERENCE_SIDE_PX",
+    "Array",
     "as_complex",
+    "constant_like",
     "denormalize",
     "grid_queries",
     "inside",
     "length",
-    "transform_points",
     "normalize",
     "pixel_centers",
     "processing_size",
     "rescale",
     "resize_frame",
-    "sample_image",
     "rotate_and_scale",
+    "sample_image",
+    "transform_points",
 ]
 
 Array = TypeVar("Array", np.ndarray, Tensor)
-"""numpy or torch: results are of the kind of the argument."""
+"""A NumPy array or PyTorch tensor; functions return the type that they receive."""
 
 REFERENCE_SIDE_PX = 256
-"""Short side in pixels at which lengths are measured that do not depend on a video's size."""
+"""Short side of the frame at which resolution-independent distances are specified."""
 
-SMALL = 0.75
-"""Share of it below which frames are enlarged: between the two there is less to gain."""
+_UPSCALE_BELOW_FRACTION = 0.75
+"""Frames are upscaled only below this fraction of the target size; above it, little is gained."""
 
 
 def processing_size(size: tuple[int, int], short_side: int) -> tuple[int, int]:
-    """Size at which a video of `size` (H, W) is processed: short side at most `short_side` pixels.
+    """Compute the size (h, w) at which a video is processed.
 
-    Frames that are much smaller than REFERENCE_SIDE are enlarged to it or to `short_side`, at most
-    twice: flow errs by some share of a pixel, whatever its size. 0 keeps the original size. Both
-    sides are at least 1.
+    Large frames are downscaled to `short_side`. Small frames are upscaled by at most 2, up to the
+    smaller of `short_side` and `REFERENCE_SIDE_PX`, because flow error is a roughly constant
+    fraction of a pixel.
+
+    Args:
+        size: (H, W) of the video.
+        short_side: Maximum short side in pixels; 0 keeps the original size.
 
     >>> processing_size((480, 854), 256), processing_size((120, 160), 384)
     ((256, 455), (240, 320))
     """
-    smaller, least = min(size), min(REFERENCE_SIDE_PX, short_side)
-    if smaller > short_side > 0:
-        ratio = short_side / smaller
-    elif smaller < SMALL * least:
-        ratio = min(2, least / smaller)
+    original_side, upscaled_side = min(size), min(REFERENCE_SIDE_PX, short_side)
+    if original_side > short_side > 0:
+        ratio = short_side / original_side
+    elif original_side < _UPSCALE_BELOW_FRACTION * upscaled_side:
+        ratio = min(2, upscaled_side / original_side)
     else:
         return size
     return max(1, round(size[0] * ratio)), max(1, round(size[1] * ratio))
 
 
 def resize_frame(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """A picture `(H, W, ...)` at another `size` (h, w): averaged where smaller, bicubic else."""
-    how = cv2.INTER_AREA if size[0] < image.shape[0] else cv2.INTER_CUBIC
-    return cv2.resize(image, size[::-1], interpolation=how)
+    """Resize an image to `size` (h, w): area averaging to shrink, bicubic to enlarge."""
+    interpolation = cv2.INTER_AREA if size[0] < image.shape[0] else cv2.INTER_CUBIC
+    return cv2.resize(image, size[::-1], interpolation=interpolation)
 
 
 def rescale(xy: Array, source: tuple[int, int], target: tuple[int, int]) -> Array:
-    """Map raster pixels of a `source`-sized frame to a `target`-sized one.
-
-    Args:
-        xy: `(..., 2)` raster pixels.
-        source: (H, W) the points refer to.
-        target: (H, W) to express them in.
-
-    Returns:
-        `(..., 2)` raster pixels of the target size.
+    """Convert pixel positions (..., 2) from frame size `source` to `target`, both (H, W).
 
     >>> rescale(np.array([427.0, 240.0]), (480, 854), (240, 427)).tolist()
     [213.5, 120.0]
@@ -94,7 +88,7 @@ def rescale(xy: Array, source: tuple[int, int], target: tuple[int, int]) -> Arra
 
 
 def normalize(xy: Array, size: tuple[int, int]) -> Array:
-    """Raster pixels `(..., 2)` of a frame of `size` (H, W) to `[-1, 1]` per axis.
+    """Convert pixel positions (..., 2) in a frame of `size` (H, W) to [-1, 1] per axis.
 
     >>> normalize(np.array([0.0, 50.0]), (50, 100)).tolist()
     [-1.0, 1.0]
@@ -103,7 +97,7 @@ def normalize(xy: Array, size: tuple[int, int]) -> Array:
 
 
 def denormalize(xy: Array, size: tuple[int, int]) -> Array:
-    """Inverse of `normalize`: `[-1, 1]` per axis to raster pixels.
+    """Convert normalized positions (..., 2) to pixels in a frame of `size` (H, W).
 
     >>> denormalize(np.array([-1.0, 1.0]), (50, 100)).tolist()
     [0.0, 50.0]
@@ -112,7 +106,7 @@ def denormalize(xy: Array, size: tuple[int, int]) -> Array:
 
 
 def inside(xy: Array, size: tuple[int, int]) -> Array:
-    """`(...)` bool: raster points `(..., 2)` lying in the frame, edges included.
+    """Test whether pixel positions (..., 2) are in a frame of `size` (H, W), edges included.
 
     >>> inside(np.array([[100.0, 50.0], [100.5, 0.0]]), (50, 100)).tolist()
     [True, False]
@@ -122,7 +116,7 @@ def inside(xy: Array, size: tuple[int, int]) -> Array:
 
 
 def length(vectors: np.ndarray) -> np.ndarray:
-    """Lengths `(...)` of `(..., 2)`: `np.linalg.norm` to the bit, in a seventh of its time.
+    """Return the norms (...) of vectors (..., 2), about 7 times as fast as `np.linalg.norm`.
 
     >>> length(np.array([[3.0, 4.0]])).tolist()
     [5.0]
@@ -132,7 +126,7 @@ def length(vectors: np.ndarray) -> np.ndarray:
 
 
 def as_complex(xy: np.ndarray) -> np.ndarray:
-    """`x + iy`, complex64, of vectors `(..., 2)`.
+    """Convert vectors (..., 2) to complex64 numbers `x + iy` of shape (...).
 
     >>> as_complex(np.array([[1, 2]])).tolist()
     [(1+2j)]
@@ -140,31 +134,30 @@ def as_complex(xy: np.ndarray) -> np.ndarray:
     return np.ascontiguousarray(xy, np.float32).view(np.complex64)[..., 0]
 
 
-def rotate_and_scale(offset: np.ndarray, turn: np.ndarray) -> np.ndarray:
-    """Offsets `(..., C, 2)` turned and scaled by similarities `(...)`, the factors of `x + iy`.
+def rotate_and_scale(offset: np.ndarray, similarity: np.ndarray) -> np.ndarray:
+    """Multiply offsets (..., C, 2) by complex factors (...) that encode rotation and scale.
 
-    >>> turned(np.array([[1, 2]]), np.array(1j)).tolist()
+    >>> rotate_and_scale(np.array([[1, 2]]), np.array(1j)).tolist()
     [[-2.0, 1.0]]
     """
-    product = as_complex(offset) * turn[..., None]
+    product = as_complex(offset) * similarity[..., None]
     return np.stack([product.real, product.imag], -1)
 
 
 def transform_points(matrices: np.ndarray, xy: np.ndarray) -> np.ndarray:
-    """Positions (..., 2) by matrices (3, 3), or (..., T, 2) by matrices (T, 3, 3).
+    """Apply a homography (3, 3) to points (..., 2), or homographies (T, 3, 3) to (..., T, 2).
 
-    >>> mapped(np.diag([2.0, 2.0, 1.0]), np.array([3.0, 4.0])).tolist()
+    >>> transform_points(np.diag([2.0, 2.0, 1.0]), np.array([3.0, 4.0])).tolist()
     [6.0, 8.0]
     """
-    moved = (matrices[..., :2] @ xy[..., None])[..., 0] + matrices[..., 2]
-    return moved[..., :2] / moved[..., 2:]
+    homogeneous = (matrices[..., :2] @ xy[..., None])[..., 0] + matrices[..., 2]
+    return homogeneous[..., :2] / homogeneous[..., 2:]
 
 
 def pixel_centers(size: tuple[int, int], stride: int = 1) -> np.ndarray:
-    """Raster coordinates `(h', w', 2)` float32 of every `stride`-th pixel centre of a frame.
+    """Return the float32 centers (h', w', 2) of the `stride` x `stride` cells of a frame.
 
-    The first point lies at the centre of the first stride-by-stride cell, so that a strided grid
-    is centred in the frame like the full one. A frame smaller than one cell gets its centre.
+    Along an axis shorter than `stride`, the only sample is at the center of the frame.
 
     >>> pixel_centers((2, 3))[1, 2].tolist()
     [2.5, 1.5]
@@ -175,7 +168,7 @@ def pixel_centers(size: tuple[int, int], stride: int = 1) -> np.ndarray:
 
 
 def grid_queries(size: tuple[int, int], frame: float, stride: int) -> np.ndarray:
-    """Queries `(N, 3)` float32 `(t, y, x)` on the strided grid of one frame, row by row.
+    """Return float32 (t, y, x) queries (N, 3) at the `pixel_centers` of a frame, row by row.
 
     >>> grid_queries((4, 6), 7, 3).tolist()
     [[7.0, 1.5, 1.5], [7.0, 1.5, 4.5]]
@@ -185,14 +178,14 @@ def grid_queries(size: tuple[int, int], frame: float, stride: int) -> np.ndarray
 
 
 def sample_image(image: Tensor, xy: Tensor) -> Tensor:
-    """Bilinear samples of one image at raster points, clamped to the border pixels.
+    """Sample an image bilinearly, replicating its border.
 
     Args:
-        image: `(H, W, C)` float.
-        xy: `(N, 2)` raster pixels of that image.
+        image: (H, W, C) floating-point image.
+        xy: (N, 2) pixel positions.
 
     Returns:
-        `(N, C)`.
+        (N, C) sampled values.
     """
     grid = normalize(xy, (image.shape[0], image.shape[1]))[None, None]
     sampled = F.grid_sample(
@@ -202,13 +195,14 @@ def sample_image(image: Tensor, xy: Tensor) -> Tensor:
 
 
 def constant_like(array: Array, values: tuple[float, float]) -> Array:
+    """Convert two numbers to the array type, dtype and device of `array`."""
     if isinstance(array, Tensor):
-        return _constant(values, array.dtype, array.device)
+        return _cached_tensor(values, array.dtype, array.device)
     return np.asarray(values, dtype=np.asarray(array).dtype)
 
 
 @lru_cache(maxsize=64)
-def _constant(values: tuple[float, float], dtype: torch.dtype, device: torch.device) -> Tensor:
-    """Kept, since to copy it to a device would be to wait for the device."""
-    with torch.inference_mode(False):  # such a tensor could not be used in training any more
+def _cached_tensor(values: tuple[float, float], dtype: torch.dtype, device: torch.device) -> Tensor:
+    """Return a cached constant, because each copy to a GPU would synchronize with it."""
+    with torch.inference_mode(False):  # inference tensors cannot be used in training
         return torch.tensor(values, dtype=dtype, device=device)

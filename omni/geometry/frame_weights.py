@@ -1,59 +1,71 @@
-"""Weights of frames by which a pause counts little, however long it is.
+"""Frame weights that discount pauses in motion.
 
-Cameras stand still before they pan, and animals rest for minutes before they go. Means over all
-frames of such a video, and frames picked from it at equal intervals, describe the pause alone.
-
-Letters: T frames.
+A camera or animal may stay still for most of a video. Without weights, such a pause would dominate
+temporal averages and uniformly sampled frames. Shapes: T frames.
 """
 
 import numpy as np
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, length
 
-__all__ = ["frame_weights", "weighted_time_offsets", "sample_weighted_frames"]
+__all__ = ["frame_weights", "sample_weighted_frames", "weighted_time_offsets"]
 
-NOISE, MOVING = 0.05, 0.3
-"""Pixels a frame, at a short side of 256, up to which points rest, and from which they move."""
-
-SPAN = 2
-"""Frames before and after over which speed is measured: jitter does not add up, as motion does."""
+STATIC_SPEED_PX = 0.05
+"""Speed per frame below which points count as static, at a 256 px short side."""
+MOVING_SPEED_PX = 0.3
+"""Speed per frame above which a frame has full weight, at a 256 px short side."""
+SPEED_RADIUS_FRAMES = 2
+"""Half-width of the window over which speed is measured, which averages out jitter."""
 
 
 def frame_weights(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """Weights `(..., T)` float32: 1 where a group of points moves; its pauses count as one frame.
+    """Weight frames by whether a group of points is moving.
 
     Args:
-        xy: (..., T, K, 2) positions of the K points of each group, pixels.
+        xy: (..., T, K, 2) pixel positions of the K points in each group.
         size: (h, w) of the frames.
+
+    Returns:
+        (..., T) float32 weights. Moving frames have weight 1, and all static frames together have a
+            total weight of 1.
 
     >>> path = np.repeat(np.r_[np.zeros(10), 1:4][:, None, None], 2, -1)
     >>> frame_weights(path, (256, 256))[[0, -1]].tolist()
     [0.125, 1.0]
     """
     times = np.arange(xy.shape[-3])
-    before, after = (xy.take(times + step, -3, mode="clip") for step in (-SPAN, SPAN))
-    speed = length(after - before).mean(-1) * (REFERENCE_SIDE_PX / min(size) / (2 * SPAN))
-    rests = ((MOVING - speed) / (MOVING - NOISE)).clip(0, 1)
-    return (1 - rests + rests / np.maximum(rests.sum(-1, keepdims=True), 1)).astype(np.float32)
+    before, after = (
+        xy.take(times + step, -3, mode="clip")
+        for step in (-SPEED_RADIUS_FRAMES, SPEED_RADIUS_FRAMES)
+    )
+    speed = length(after - before).mean(-1) * (
+        REFERENCE_SIDE_PX / min(size) / (2 * SPEED_RADIUS_FRAMES)
+    )
+    stillness = ((MOVING_SPEED_PX - speed) / (MOVING_SPEED_PX - STATIC_SPEED_PX)).clip(0, 1)
+    return (1 - stillness + stillness / np.maximum(stillness.sum(-1, keepdims=True), 1)).astype(
+        np.float32
+    )
 
 
 def weighted_time_offsets(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
-    """Time `(N, T)` from `frames` (N,) to every frame, as the sum of the weights `(N, T)` between.
+    """Return the signed time (N, T) from `frames` (N,) to every frame.
 
-    >>> frames_since(np.array([[1, 1, 0.25, 0.25, 1]]), np.array([1])).tolist()
+    Each frame lasts as long as its entry in `weights` (N, T), so pauses take almost no time.
+
+    >>> weighted_time_offsets(np.array([[1, 1, 0.25, 0.25, 1]]), np.array([1])).tolist()
     [[-1.0, 0.0, 0.25, 0.5, 1.5]]
     """
-    passed = weights.cumsum(1)
-    return passed - passed[np.arange(len(frames)), frames, None]
+    elapsed = weights.cumsum(1)
+    return elapsed - elapsed[np.arange(len(frames)), frames, None]
 
 
 def sample_weighted_frames(weights: np.ndarray, count: int) -> np.ndarray:
-    """At most `count` frames, from the first to the last, at equal intervals of weights `(T,)`.
+    """Select at most `count` frame indices, evenly spaced in the cumulative `weights` (T,).
 
-    >>> spread_frames(np.array([0.1, 0.1, 0.1, 0.1, 1, 1]), 3).tolist()
+    >>> sample_weighted_frames(np.array([0.1, 0.1, 0.1, 0.1, 1, 1]), 3).tolist()
     [0, 4, 5]
     """
     frames = np.flatnonzero(weights)
-    passed = np.cumsum(weights[frames], dtype=np.float64)
-    index = np.interp(np.linspace(passed[0], passed[-1], count), passed, np.arange(len(frames)))
+    elapsed = np.cumsum(weights[frames], dtype=np.float64)
+    index = np.interp(np.linspace(elapsed[0], elapsed[-1], count), elapsed, np.arange(len(frames)))
     return np.unique(frames[index.round().astype(int)])

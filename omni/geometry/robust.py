@@ -1,4 +1,4 @@
-"""Weights that fall with a distance."""
+"""Weighting kernels for distances and residuals."""
 
 import numpy as np
 import torch
@@ -6,18 +6,20 @@ from torch import Tensor
 
 __all__ = ["gaussian", "geman_mcclure"]
 
-_LOWEST = -60.0
-"""Least exponent: e^-60 adds nothing to a sum in single precision. Subnormal numbers, below e^-87,
-take a CPU 40 to 80 times as long as others, here and in all products."""
+_MIN_EXPONENT = -60.0
+"""e^-60 is negligible in float32 sums but avoids subnormal numbers (below e^-87), which slow CPU
+arithmetic by a factor of 40 to 80."""
 
 
-def gaussian(squared: Tensor, width: float) -> Tensor:
-    """`exp(-d^2 / (2 width^2))` of squared distances, and a negligible weight instead of zero."""
-    return torch.exp((squared * (-0.5 / width**2)).clamp(min=_LOWEST))
+def gaussian(squared_distance: Tensor, width: float) -> Tensor:
+    """Compute `exp(-d^2 / (2 width^2))`, clamped to a tiny positive minimum."""
+    return torch.exp((squared_distance * (-0.5 / width**2)).clamp(min=_MIN_EXPONENT))
 
 
 def geman_mcclure(residual: np.ndarray, scale: float) -> np.ndarray:
-    """Weights of residuals in reweighted least squares: 1 at 0, and a quarter at `scale`.
+    """Compute Geman-McClure weights for iteratively reweighted least squares.
+
+    The weight is 1 for a zero residual and 0.25 for a residual of `scale`.
 
     Source: Geman and McClure, "Bayesian Image Analysis", 1985.
 

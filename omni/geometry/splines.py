@@ -1,6 +1,6 @@
-"""Splines over time, by which per-frame quantities are defined at any real time.
+"""Splines that interpolate per-frame quantities at fractional times.
 
-Letters: T frames, C control points, B times.
+Shapes: T frames, C control points, B times.
 """
 
 import numpy as np
@@ -10,14 +10,14 @@ from torch import Tensor
 __all__ = [
     "bspline_weights",
     "catmull_rom_weights",
+    "evaluate_spline",
     "num_control_points",
     "piecewise_linear",
-    "evaluate_spline",
 ]
 
 
 def num_control_points(num_frames: int, spacing: float) -> int:
-    """Control points C of a uniform cubic B-spline covering frames `0 .. T-1`.
+    """Count the control points of a uniform cubic B-spline with knots `spacing` frames apart.
 
     >>> num_control_points(10, 3.0)
     6
@@ -26,20 +26,19 @@ def num_control_points(num_frames: int, spacing: float) -> int:
 
 
 def bspline_weights(times: Tensor, spacing: float, count: int) -> tuple[Tensor, Tensor]:
-    """Indices and weights of the four control points that determine each time.
+    """Compute the four control point indices and weights of a cubic B-spline at each time.
 
-    The curve `sum_k w_k c_{i_k}` is C2 in time; weights are positive and sum to 1. Times outside
-    the covered range are clamped to it.
+    The curve is C2 continuous. Weights are non-negative and sum to 1.
+
+    Source: de Boor, "A Practical Guide to Splines", uniform cubic case.
 
     Args:
-        times: `(B,)` frames, any real value.
-        spacing: frames per control point.
-        count: C.
+        times: (B,) times in frames, which are clamped to the range of the spline.
+        spacing: Frames between control points.
+        count: Number of control points, C.
 
     Returns:
-        `(B, 4)` int64 indices, `(B, 4)` weights.
-
-    Source: de Boor, A Practical Guide to Splines, uniform cubic case.
+        (B, 4) int64 indices and (B, 4) weights for `evaluate_spline`.
     """
     u = (times / spacing).clamp(0, count - 3)
     first = u.floor().clamp(max=count - 4)
@@ -52,11 +51,11 @@ def bspline_weights(times: Tensor, spacing: float, count: int) -> tuple[Tensor, 
 
 
 def catmull_rom_weights(times: Tensor, num_frames: int) -> tuple[Tensor, Tensor]:
-    """Indices `(B, 4)` and weights `(B, 4)` of the interpolating cubic through per-frame values.
+    """Compute the frame indices (B, 4) and weights (B, 4) of a Catmull-Rom spline at `times`.
 
-    At an integer time the result is exactly that frame's value, between frames it is C1. Times
-    outside `[0, T-1]` are clamped; the sequence is extrapolated linearly beyond its ends, so that
-    constant velocity stays constant up to them.
+    The curve is C1 continuous and passes through every frame's value. Times are clamped to [0, T -
+    1]. The missing neighbors of the first and last frame are extrapolated linearly, so a constant
+    velocity is reproduced up to the ends.
     """
     u = times.clamp(0, num_frames - 1)
     first = u.floor().clamp(max=max(num_frames - 2, 0))
@@ -81,20 +80,27 @@ def catmull_rom_weights(times: Tensor, num_frames: int) -> tuple[Tensor, Tensor]
 
 
 def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
-    """Weighted rows `(B, ...)` of a `(C, ...)` table for `(B, 4)` indices and weights.
+    """Blend control points `table` (C, ...) into values (B, ...) by indices and weights (B, 4).
 
     >>> table = torch.tensor([0.0, 10.0, 20.0])[:, None]
-    >>> table_at(table, *catmull_rom_weights(torch.tensor([1.5]), 3)).item()
+    >>> evaluate_spline(table, *catmull_rom_weights(torch.tensor([1.5]), 3)).item()
     15.0
     """
     return torch.einsum("bk,bk...->b...", weights, table[index])
 
 
-def piecewise_linear(times: np.ndarray, known: np.ndarray, values: np.ndarray) -> np.ndarray:
-    """Values `(..., D)` at times `(...)`, linear between those `(C, D)` of ascending known times
-    `(C,)`, and held before the first and after the last.
+def piecewise_linear(times: np.ndarray, knots: np.ndarray, values: np.ndarray) -> np.ndarray:
+    """Interpolate vectors linearly, holding the first and last value outside the knots.
+
+    Args:
+        times: Evaluation times of any shape (...).
+        knots: (C,) ascending times.
+        values: (C, D) values at the knots.
+
+    Returns:
+        (..., D) interpolated values.
 
     >>> piecewise_linear(np.array([1, 9]), np.array([0, 4]), np.array([[0, 8], [4, 0]])).tolist()
     [[1.0, 6.0], [4.0, 0.0]]
     """
-    return np.stack([np.interp(times, known, column) for column in values.T], -1)
+    return np.stack([np.interp(times, knots, column) for column in values.T], -1)

@@ -1,4 +1,4 @@
-"""Validation of Python arguments by their annotations, as the parser does for the command line."""
+"""Validation and conversion of public API arguments according to their type annotations."""
 
 import functools
 import inspect
@@ -49,7 +49,7 @@ def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
                 bound.arguments[name] = _convert(value, hint)
             except (TypeError, ValueError):
                 raise OmniError(
-                    f"{name} must be {_describe(hint)}, not {short_repr(value)}"
+                    f"{name} must be {_describe_type(hint)}, not {short_repr(value)}"
                 ) from None
         return function(*bound.args, **bound.kwargs)
 
@@ -58,25 +58,25 @@ def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
 
 def _convert(value: Any, hint: Any) -> Any:
     """Convert `value` to the type `hint`; raise TypeError or ValueError if that is impossible."""
-    origin, inner = get_origin(hint), get_args(hint)
+    origin, type_args = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):
-        exact = [kind for kind in inner if kind in type(value).__mro__]
+        preferred = [kind for kind in type_args if kind in type(value).__mro__]
         if isinstance(value, list | tuple):  # avoids stacking a list of frames
-            exact += [kind for kind in inner if get_origin(kind) is Sequence]
-        for kind in exact or inner:
+            preferred += [kind for kind in type_args if get_origin(kind) is Sequence]
+        for kind in preferred or type_args:
             with suppress(TypeError, ValueError):
                 return _convert(value, kind)
     elif origin is Literal:
-        if isinstance(value, str) and value in inner:
+        if isinstance(value, str) and value in type_args:
             return value
     elif origin is Mapping:
         if isinstance(value, Mapping):
-            return {_convert(k, inner[0]): _convert(v, inner[1]) for k, v in value.items()}
+            return {_convert(k, type_args[0]): _convert(v, type_args[1]) for k, v in value.items()}
     elif origin in (Sequence, Iterable):
         if not isinstance(value, str | Mapping):
-            return [_convert(item, inner[0]) for item in value]
-    elif origin is tuple and ... not in inner:
-        return tuple(_convert(item, kind) for item, kind in zip(value, inner, strict=True))
+            return [_convert(item, type_args[0]) for item in value]
+    elif origin is tuple and ... not in type_args:
+        return tuple(_convert(item, kind) for item, kind in zip(value, type_args, strict=True))
     elif hint in (bool, int, float):
         number = value.item() if getattr(value, "ndim", None) == 0 else value
         if isinstance(number, Real) and math.isfinite(number) and hint(number) == number:
@@ -96,15 +96,16 @@ def _convert(value: Any, hint: Any) -> Any:
     raise TypeError
 
 
-def _describe(hint: Any) -> str:
-    origin, inner = get_origin(hint), get_args(hint)
+def _describe_type(hint: Any) -> str:
+    """Describe a type annotation in words, for error messages."""
+    origin, type_args = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):
-        return " or ".join(map(_describe, inner))
+        return " or ".join(map(_describe_type, type_args))
     if origin is Literal:
-        return " or ".join(map(repr, inner))
+        return " or ".join(map(repr, type_args))
     if origin is Mapping:
-        return f"a dict that maps {_describe(inner[0])} to {_describe(inner[1])}"
+        return f"a dict that maps {_describe_type(type_args[0])} to {_describe_type(type_args[1])}"
     if origin is not None:
-        count = f"{len(inner)} " if origin is tuple else ""
-        return f"a list of {count}items (each {_describe(inner[0])})"
+        count = f"{len(type_args)} " if origin is tuple else ""
+        return f"a list of {count}items (each {_describe_type(type_args[0])})"
     return _DESCRIPTIONS.get(hint, f"a {hint.__name__}")

@@ -1,4 +1,4 @@
-"""The device that torch computes on."""
+"""Selection of the PyTorch device."""
 
 import shutil
 import subprocess
@@ -16,11 +16,11 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     """Return the torch device called `name`; a CUDA device includes its index.
 
     Args:
-        name: auto (CUDA where there is one, else the CPU), cpu, cuda or cuda:N.
+        name: One of auto (CUDA if available, otherwise the CPU), cpu, cuda or cuda:N.
         cpu_option: The option that error messages suggest for selecting the CPU.
 
     Raises:
-        OmniError: there is no such device, or `omni` does not use it.
+        OmniError: The device is unavailable or unsupported.
     """
     import torch
 
@@ -32,8 +32,8 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
         device = None
     if device is not None and device.type == "mps":
         raise OmniError(
-            "Apple's GPU (mps) is not used, since it lacks the double precision in which positions "
-            f"are read from the field: use {cpu_option}"
+            "device mps (Apple GPU) is not supported, because track prediction needs double "
+            f"precision: use {cpu_option}"
         )
     if device is None or device.type not in ("cpu", "cuda"):
         raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N")
@@ -44,18 +44,18 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     index = torch.cuda.current_device() if device.index is None else device.index
     if index >= torch.cuda.device_count():
         last = torch.cuda.device_count() - 1
-        raise OmniError(f"there is no {name}, the last one here is cuda:{last}: choose another")
+        raise OmniError(f"device {name} does not exist: choose one of cuda:0 to cuda:{last}")
     return torch.device("cuda", index)
 
 
 def has_unusable_gpu() -> bool:
-    """Whether an NVIDIA GPU is here that this build of torch cannot use, as usual on Windows."""
+    """Return whether an NVIDIA GPU is present that the installed PyTorch build cannot use."""
     import torch
 
     if torch.cuda.is_available() or shutil.which("nvidia-smi") is None:
         return False
     try:
-        found = subprocess.run(["nvidia-smi", "-L"], capture_output=True, timeout=60)
+        result = subprocess.run(["nvidia-smi", "-L"], capture_output=True, timeout=60)
     except (OSError, subprocess.TimeoutExpired):
         return False
-    return found.returncode == 0 and b"GPU" in found.stdout
+    return result.returncode == 0 and b"GPU" in result.stdout

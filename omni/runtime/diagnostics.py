@@ -1,4 +1,4 @@
-"""What of this machine `omni` can use, and how to repair the rest."""
+"""Checks of the installation and hardware for `omni doctor`."""
 
 import importlib.metadata
 import importlib.util
@@ -19,23 +19,24 @@ from omni.runtime.memory import available_memory
 __all__ = ["Finding", "examine_machine", "run_check"]
 
 _PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
-_OPENCV = (
+_OPENCV_PACKAGES = (
     "opencv-python",
     "opencv-python-headless",
     "opencv-contrib-python",
     "opencv-contrib-python-headless",
 )
-_LITTLE_DISK, _LITTLE_MEMORY = 5e9, 3e9
+_LOW_DISK_BYTES = 5e9
+_LOW_MEMORY_BYTES = 3e9
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One thing looked at.
+    """Result of one diagnostic check.
 
     Attributes:
-        status: `ok`; `note`, works but could be better; `problem`, something will fail.
-        what: what was found.
-        advice: what to do about it; empty where nothing has to be done.
+        status: `ok`, `note` (works but could be improved) or `problem` (will cause a failure).
+        message: Description of the result.
+        advice: Suggested remedy; empty if no action is needed.
     """
 
     status: Literal["ok", "note", "problem"]
@@ -48,59 +49,62 @@ class Finding:
         )
 
 
-def run_check(what: str, attempt: Callable[[], object], advice: str = "") -> Finding:
-    """Whether an attempt succeeds.
+def run_check(message: str, check: Callable[[], object], advice: str = "") -> Finding:
+    """Run a check and convert its outcome to a `Finding`.
 
     Args:
-        what: is the case when it does.
-        attempt: raises OSError, ImportError or OmniError when it does not.
-        advice: what to do then; where empty, the part of an OmniError after its colon.
+        message: Text to report if the check passes.
+        check: Function that raises OSError, ImportError or OmniError on failure.
+        advice: Remedy to report on failure. Defaults to the error text after its first colon.
     """
     try:
-        attempt()
+        check()
     except (OmniError, OSError, ImportError) as error:
         reason, _, remedy = str(error).partition(": ")
         if advice:
-            return Finding("problem", f"{what}: no ({error})", advice)
+            return Finding("problem", f"{message}: check failed ({error})", advice)
         return Finding("problem", reason, remedy)
-    return Finding("ok", what)
+    return Finding("ok", message)
 
 
 def examine_machine(folder: Path) -> Generator[Finding, None, bool]:
-    """Findings on versions, GPU, tiny-cuda-nn, memory, OpenCV, and the disk of a folder.
+    """Yield findings on package versions, OpenCV, GPUs, memory and the disk that holds `folder`.
 
-    Returns:
-        Whether torch can be used.
+    The generator's return value is whether PyTorch can be imported.
     """
-    yield _versions()
-    yield _opencv()
-    usable = _torch()
-    if usable is None:
-        yield from _gpu()
+    yield _check_versions()
+    yield _check_opencv()
+    torch_problem = _check_torch()
+    if torch_problem is None:
+        yield from _check_gpus()
     else:
-        yield usable
-    yield _memory()
-    yield _disk(folder)
-    return usable is None
+        yield torch_problem
+    yield _check_memory()
+    yield _check_disk(folder)
+    return torch_problem is None
 
 
-def _versions() -> Finding:
-    found = [f"{name} {_version(name) or 'missing'}" for name in _PACKAGES.split()]
-    what = f"Python {platform.python_version()} on {platform.platform()}; {', '.join(found)}"
-    if any(name.endswith("missing") for name in found):
-        return Finding("problem", what, "install omni-motion again, which brings what is missing")
-    return Finding("ok", what)
+def _check_versions() -> Finding:
+    versions = [f"{name} {_installed_version(name) or 'missing'}" for name in _PACKAGES.split()]
+    message = f"Python {platform.python_version()} on {platform.platform()}; {', '.join(versions)}"
+    if any(name.endswith("missing") for name in versions):
+        return Finding("problem", message, "reinstall omni-motion to restore the missing packages")
+    return Finding("ok", message)
 
 
-def _version(name: str) -> str | None:
+def _installed_version(name: str) -> str | None:
     try:
         return importlib.metadata.version(name)
     except importlib.metadata.PackageNotFoundError:
         return None
 
 
-def _opencv() -> Finding:
-    installed = [f"{name} {_version(name)}" for name in _OPENCV if _version(name)]
+def _check_opencv() -> Finding:
+    installed = [
+        f"{name} {_installed_version(name)}"
+        for name in _OPENCV_PACKAGES
+        if _installed_version(name)
+    ]
     if len(installed) > 1:
         names = " ".join(item.split()[0] for item in installed)
         return Finding(
@@ -120,63 +124,65 @@ def _opencv() -> Finding:
     return Finding("ok", f"OpenCV {cv2.__version__} with DIS and variational refinement")
 
 
-def _torch() -> Finding | None:
-    """What keeps torch from being imported; None where nothing does."""
+def _check_torch() -> Finding | None:
+    """Return a problem if PyTorch cannot be imported, otherwise None."""
     try:
-        import torch  # noqa: F401 - a broken one fails in many ways
+        import torch  # noqa: F401 - a broken installation can fail in many ways
     except Exception as error:
-        what = f"torch does not import ({' '.join(str(error).split())[:200]})"
-        return Finding("problem", what, "pip install --force-reinstall torch torchvision")
+        message = f"torch does not import ({' '.join(str(error).split())[:200]})"
+        return Finding("problem", message, "pip install --force-reinstall torch torchvision")
     return None
 
 
-def _gpu() -> Iterator[Finding]:
+def _check_gpus() -> Iterator[Finding]:
     import torch
 
     if not torch.cuda.is_available():
         if has_unusable_gpu():
-            what = f"an NVIDIA GPU is here, but torch {torch.__version__} cannot use it"
-            yield Finding("problem", what, "install the torch build for this driver: pytorch.org")
+            message = f"an NVIDIA GPU is present, but torch {torch.__version__} cannot use it"
+            yield Finding(
+                "problem", message, "install the torch build for this driver: pytorch.org"
+            )
         else:
             yield Finding("note", "no CUDA device", "the cpu preset is used")
         return
     for index in range(torch.cuda.device_count()):
-        facts = torch.cuda.get_device_properties(index)
+        properties = torch.cuda.get_device_properties(index)
         free, total = (size / 2**30 for size in torch.cuda.mem_get_info(index))
-        what = f"cuda:{index} {facts.name}, {free:.1f} of {total:.1f} GiB free"
-        advice = (
-            "other programs take its memory: nvidia-smi shows which" if free < total / 2 else ""
-        )
-        yield Finding("note" if advice else "ok", what, advice)
+        message = f"cuda:{index} {properties.name}, {free:.1f} of {total:.1f} GiB free"
+        advice = "other programs use its memory: see nvidia-smi" if free < total / 2 else ""
+        yield Finding("note" if advice else "ok", message, advice)
     if importlib.util.find_spec("tinycudann") is None:
         yield Finding("note", "tiny-cuda-nn is not installed", "optional; see environment.yml")
-    elif not _runs(sys.executable, "-c", "import tinycudann"):
+    elif not _command_succeeds(sys.executable, "-c", "import tinycudann"):
         yield Finding("problem", "tiny-cuda-nn does not import", "build it for this GPU and torch")
     else:
         yield Finding("ok", "tiny-cuda-nn")
 
 
-def _runs(*command: str) -> bool:
+def _command_succeeds(*command: str) -> bool:
     try:
         return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
     except (OSError, subprocess.TimeoutExpired):
         return False
 
 
-def _memory() -> Finding:
+def _check_memory() -> Finding:
     free, cores = available_memory(), os.cpu_count()
-    what = f"{free / 1e9:.1f} GB of memory available, {cores} cores"
-    if free < _LITTLE_MEMORY:
-        return Finding("note", what, "use --config cpu and a lower data.resolution")
-    return Finding("ok", what)
+    message = f"{free / 1e9:.1f} GB of memory available, {cores} cores"
+    if free < _LOW_MEMORY_BYTES:
+        return Finding("note", message, "use --config cpu and a lower data.resolution")
+    return Finding("ok", message)
 
 
-def _disk(folder: Path) -> Finding:
+def _check_disk(folder: Path) -> Finding:
     existing = next(p for p in (folder, *folder.absolute().parents) if p.exists())
     free = shutil.disk_usage(existing).free
-    what = f"{free / 1e9:.1f} GB free at {existing.absolute()}"
+    message = f"{free / 1e9:.1f} GB free at {existing.absolute()}"
     if not os.access(existing, os.W_OK):
-        return Finding("problem", f"{existing} is read-only", "choose a run folder elsewhere: -o")
-    if free < _LITTLE_DISK:
-        return Finding("note", what, "a 100-frame video needs about 1 GB: free some, or use -o")
-    return Finding("ok", what)
+        return Finding("problem", f"{existing} is read-only", "choose another run folder with -o")
+    if free < _LOW_DISK_BYTES:
+        return Finding(
+            "note", message, "a 100-frame video needs about 1 GB: free disk space or use -o"
+        )
+    return Finding("ok", message)

@@ -1,4 +1,4 @@
-"""Files that a crash leaves whole, and reading files that are not trusted."""
+"""Crash-safe writing of files and safe reading of untrusted files."""
 
 import errno
 import io
@@ -22,43 +22,45 @@ from omni.errors import OmniError
 from omni.runtime.memory import require_memory
 
 __all__ = [
-    "open_archive",
+    "atomic_path",
     "file_crc32",
     "is_intact",
+    "load_cached_arrays",
     "make_folder",
+    "make_write_error",
+    "open_archive",
     "read_arrays",
     "read_json",
     "reject_folder",
     "remove",
     "replace",
-    "atomic_path",
     "require_arrays",
+    "save_cached_arrays",
     "sync_folder",
-    "make_write_error",
     "write_atomic",
 ]
 
-_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-_LONGEST_JSON = 256 << 20
-_BLOCK = 1 << 22
+_DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_MAX_JSON_BYTES = 256 << 20
+_BLOCK_BYTES = 1 << 22
 _RETRY_SECONDS = 2.0
-"""Seconds for which a file may be open in another program before Windows' refusal counts."""
+"""Time to keep retrying on Windows while another program has a file open."""
 
 
 def replace(source: Path, target: Path) -> None:
-    """Rename a file or folder; a file of the new name is replaced.
+    """Rename a file or folder, replacing any file at `target`.
 
     Raises:
-        OSError: it cannot be done; on Windows also where another program has one of the two open.
+        OSError: Renaming failed, for example because a Windows program has either path open.
     """
     _retry_on_windows(lambda: os.replace(source, target))
 
 
 def remove(path: Path) -> None:
-    """Remove a file, or a folder with all it holds, where there is one.
+    """Remove a file or folder tree if it exists.
 
     Raises:
-        OSError: as `replace`.
+        OSError: Removal failed, for example because a Windows program has the file open.
     """
     if path.is_dir() and not path.is_symlink():
         _retry_on_windows(lambda: shutil.rmtree(path))
@@ -67,7 +69,7 @@ def remove(path: Path) -> None:
 
 
 def _retry_on_windows(action: Callable[[], None]) -> None:
-    """Try again while Windows refuses: readers, and scanners for viruses, are done in no time."""
+    """Call `action`, retrying while a reader or virus scanner briefly has the file open."""
     deadline = time.monotonic() + _RETRY_SECONDS
     while True:
         try:
@@ -80,23 +82,23 @@ def _retry_on_windows(action: Callable[[], None]) -> None:
 
 @contextmanager
 def atomic_path(path: Path, folder: Path | None = None) -> Iterator[Path]:
-    """Yield a path to write to; what is written there replaces a file when the block succeeds.
+    """Yield a temporary path that atomically replaces `path` when the block succeeds.
 
-    Readers see the old content or the new one, also after a crash. Both paths have one extension,
-    by which libraries choose the format. It may become a folder instead; one that is there is
-    then removed first. What a killed process leaves in a run folder is removed by the next one
-    that locks it.
+    Readers see either the old or the new content, even after a crash. The temporary path has the
+    same extension, so libraries can infer the format. If the block creates a folder instead of a
+    file, the old `path` is removed first, which is not atomic. `lock_run` deletes temporary files
+    that a killed process left in a run folder.
 
     Args:
-        path: of the result.
-        folder: in which it is written, on the same disk; None: beside it.
+        path: Final path of the output.
+        folder: Folder for the temporary file, on the same file system. Defaults to `path.parent`.
 
     Raises:
-        OSError: the folder is read-only, missing or full; see `make_write_error`.
+        OSError: The folder is read-only, missing or full; see `make_write_error`.
     """
     temporary = (folder or path.parent) / f".{path.name}.{os.getpid()}.tmp{path.suffix}"
     try:
-        remove(temporary)  # whatever it is: nothing is written through a link
+        remove(temporary)  # never write through an existing link
         yield temporary
         if temporary.is_dir():
             remove(path)
@@ -111,10 +113,10 @@ def atomic_path(path: Path, folder: Path | None = None) -> Iterator[Path]:
 
 
 def write_atomic(path: Path, data: bytes | memoryview) -> None:
-    """Write a file so that readers see the old content or the new one, also after a crash.
+    """Write a file so that readers see either the old or the new content, even after a crash.
 
     Raises:
-        OmniError: the folder is read-only, missing or full; the old content is still there.
+        OmniError: The folder is read-only, missing or full. The old content is preserved.
     """
     try:
         with atomic_path(path) as temporary, open(temporary, "xb") as file:
@@ -124,10 +126,10 @@ def write_atomic(path: Path, data: bytes | memoryview) -> None:
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder where missing, and see that files can be written into it.
+    """Create a folder if necessary and verify that it is writable.
 
     Raises:
-        OmniError: they cannot.
+        OmniError: The folder cannot be created or written to.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -140,17 +142,13 @@ def make_folder(folder: Path) -> None:
 
 
 def reject_folder(path: Path) -> None:
-    """Check that a path can be that of a result, before the result is computed.
-
-    Raises:
-        OmniError: `path` is a folder.
-    """
+    """Raise `OmniError` if the path of an output file is an existing folder."""
     if path.is_dir():
         raise OmniError(f"{path} is a folder: name a file in it with -o")
 
 
 def sync_folder(folder: Path) -> None:
-    """Make renames in a folder survive a power loss, where the file system can."""
+    """Flush a folder's entries so that renames survive a power loss, where supported."""
     with suppress(OSError):
         descriptor = os.open(folder, os.O_RDONLY)
         try:
@@ -160,9 +158,9 @@ def sync_folder(folder: Path) -> None:
 
 
 def make_write_error(path: Path, error: OSError) -> OmniError:
-    """The one clear sentence for a file that the system does not let us write."""
-    if error.errno in _FULL:
-        advice = "free some disk space and run the same command again, it continues"
+    """Convert a failure to write `path` into an `OmniError` that suggests a remedy."""
+    if error.errno in _DISK_FULL_ERRNOS:
+        advice = "free some disk space and run the same command again to resume"
     elif isinstance(error, PermissionError) and hasattr(error, "winerror"):
         advice = "close the program that has it open, or choose another folder with -o"
     else:
@@ -171,9 +169,9 @@ def make_write_error(path: Path, error: OSError) -> OmniError:
 
 
 def read_json(path: Path) -> Any:
-    """What a JSON file holds; None where it is missing, damaged, or no regular file (a pipe)."""
+    """Parse a JSON file; return None if it is missing, invalid, too large or not a regular file."""
     try:
-        if not path.is_file() or path.stat().st_size > _LONGEST_JSON:
+        if not path.is_file() or path.stat().st_size > _MAX_JSON_BYTES:
             return None
         return json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError, RecursionError, MemoryError):
@@ -181,7 +179,7 @@ def read_json(path: Path) -> Any:
 
 
 def save_cached_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> None:
-    """Write for `load_cached_arrays` what took long to compute; where that fails, nothing is kept."""
+    """Cache arrays in an `.npz` file under `key`, ignoring write errors."""
     file = io.BytesIO()
     np.savez(file, **{**arrays, key: np.array(True)})  # type: ignore[arg-type]
     with suppress(OmniError):
@@ -189,53 +187,62 @@ def save_cached_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> N
 
 
 def load_cached_arrays(path: Path, key: str) -> dict[str, np.ndarray]:
-    """What `save_cached_arrays` wrote last, untrusted; empty where that had another key."""
+    """Load the output of `save_cached_arrays`; the caller must validate the arrays.
+
+    Returns an empty dict if the file is missing, corrupt or was saved under another key.
+    """
     with suppress(OmniError):
         return read_arrays(path, (key,))
     return {}
 
 
 def file_crc32(path: Path) -> int:
-    """CRC-32 of a file's content."""
-    value = 0
+    """Compute the CRC-32 of a file's content."""
+    checksum = 0
     with open(path, "rb") as file:
-        while block := file.read(_BLOCK):
-            value = zlib.crc32(block, value)
-    return value
+        while block := file.read(_BLOCK_BYTES):
+            checksum = zlib.crc32(block, checksum)
+    return checksum
 
 
 _verified: dict[tuple, bool] = {}
-"""Files checked by this process, by what changes when a file is written to."""
+"""Cached results of `is_intact`, by path, inode, size, modification time and checksum."""
 
 
 def is_intact(path: Path, size: int, crc32: int) -> bool:
-    """Whether a file has this size and checksum, read once for as long as it does not change."""
+    """Return whether a file has the given size in bytes and checksum.
+
+    The result is cached until the file changes.
+    """
     try:
         status = path.stat()
         if status.st_size != size or not stat.S_ISREG(status.st_mode):
             return False
-        seen = path, status.st_ino, size, status.st_mtime_ns, crc32
-        if seen not in _verified:
-            _verified[seen] = file_crc32(path) == crc32
+        cache_key = path, status.st_ino, size, status.st_mtime_ns, crc32
+        if cache_key not in _verified:
+            _verified[cache_key] = file_crc32(path) == crc32
     except (OSError, ValueError):
         return False
-    return _verified[seen]
+    return _verified[cache_key]
 
 
 def open_archive(path: Path) -> zipfile.ZipFile:
-    """Open a zip file whose unpacked members, all together, fit in half of the memory.
+    """Open a zip file after checking that its contents fit in half of the available memory.
 
-    A member never unpacks to more than the size in the directory of the archive, so that the
-    directory alone bounds what reading can take, whatever the members' own headers declare.
+    A member never unpacks to more than its size in the central directory, so the check holds even
+    if the member's own header is forged.
 
     Raises:
-        OmniError: they do not fit.
-        zipfile.BadZipFile, OSError, ValueError: no zip file.
+        OmniError: The contents are too large.
+        zipfile.BadZipFile: The file is not a zip archive.
+        OSError: The file cannot be read.
     """
     archive = zipfile.ZipFile(path)
     try:
-        total = sum(member.file_size for member in archive.infolist())
-        require_memory(2 * total, f"{path}, unpacked,", "use a smaller file, or more memory")
+        unpacked_bytes = sum(member.file_size for member in archive.infolist())
+        require_memory(
+            2 * unpacked_bytes, f"unpacking {path}", "use a smaller file or free some memory"
+        )
     except BaseException:
         archive.close()
         raise
@@ -245,13 +252,17 @@ def open_archive(path: Path) -> zipfile.ZipFile:
 def read_arrays(
     path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = ()
 ) -> dict[str, np.ndarray]:
-    """Every array of real numbers or booleans in an untrusted `.npz`, and of `text` those named.
+    """Read the numeric and boolean arrays of an untrusted `.npz` file.
 
-    The size declared by an array's header must be exactly that of its file in the archive, and all
-    arrays together must fit in memory, before anything is unpacked.
+    Declared sizes are checked against the archive and the available memory before unpacking.
+
+    Args:
+        path: File to read.
+        required: Names of the arrays that must be present.
+        text: Names of the string arrays to include. Other string arrays are skipped.
 
     Raises:
-        OmniError: no such file, no readable `.npz`, or a `required` array is missing.
+        OmniError: The file is missing, invalid or too large, or lacks a required array.
     """
     path = Path(path)
     if not path.is_file():
@@ -274,27 +285,24 @@ def read_arrays(
 
 
 def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Sequence[str]) -> None:
-    """Check that all arrays of these names are there.
-
-    Raises:
-        OmniError: some are missing; it names the file.
-    """
+    """Raise an `OmniError` that names `path` if any of `names` is missing from `arrays`."""
     if missing := [name for name in names if name not in arrays]:
-        held = f"{', '.join(arrays)!r:.200}"
-        raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {held})")
+        present = f"{', '.join(arrays)!r:.200}"
+        raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {present})")
 
 
 def _read_array(archive: zipfile.ZipFile, member: zipfile.ZipInfo) -> np.ndarray:
+    """Read one `.npy` member after validating its dtype and declared size."""
     with archive.open(member) as file:
         version = np.lib.format.read_magic(file)
-        header = np.lib.format.read_array_header_1_0
+        read_header = np.lib.format.read_array_header_1_0
         if version != (1, 0):
-            header = np.lib.format.read_array_header_2_0
-        shape, _, dtype = header(file)
-        held = member.file_size - file.tell()
+            read_header = np.lib.format.read_array_header_2_0
+        shape, _, dtype = read_header(file)
+        data_bytes = member.file_size - file.tell()
     if dtype.kind not in "SU" and (dtype.kind not in "biuf" or dtype.itemsize > 8):
         raise ValueError(f"{member.filename} holds {dtype}, not numbers")
-    if min(shape, default=0) < 0 or math.prod(shape) * dtype.itemsize != held:
-        raise ValueError(f"{member.filename} promises {shape} {dtype} in {held} bytes")
+    if min(shape, default=0) < 0 or math.prod(shape) * dtype.itemsize != data_bytes:
+        raise ValueError(f"{member.filename} declares {shape} {dtype} but has {data_bytes} bytes")
     with archive.open(member) as file:
         return np.lib.format.read_array(file, allow_pickle=False)

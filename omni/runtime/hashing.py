@@ -9,7 +9,7 @@ __all__ = ["digest", "digest_files"]
 
 
 def digest(*parts: Any) -> str:
-    """Short stable hash of JSON-safe values: the key under which a stage's output is cached.
+    """Hash JSON-serializable values to 16 hexadecimal digits that are stable across processes.
 
     >>> digest("flow", 3) == digest("flow", 3)
     True
@@ -19,6 +19,6 @@ def digest(*parts: Any) -> str:
 
 
 def digest_files(*paths: Path) -> list[str]:
-    """The SHA-256 of each file, as a part for `digest`; a missing one counts as empty."""
+    """Return the SHA-256 of each file, treating a missing file as empty."""
     contents = (path.read_bytes() if path.is_file() else b"" for path in paths)
     return [hashlib.sha256(data).hexdigest() for data in contents]

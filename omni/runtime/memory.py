@@ -1,4 +1,4 @@
-"""How much memory is available, checked before it is taken, and errors for lack of memory."""
+"""Memory availability checks and detection of out-of-memory errors."""
 
 import mmap
 import re
@@ -10,29 +10,28 @@ import psutil
 
 from omni.errors import OmniError
 
-__all__ = ["available_memory", "release_pages", "is_out_of_memory", "require_memory"]
+__all__ = ["available_memory", "is_out_of_memory", "release_pages", "require_memory"]
 
-_MESSAGES = re.compile(
+_OUT_OF_MEMORY_PATTERN = re.compile(
     "DefaultCPUAllocator|CUDA error: out of memory|ALLOC_FAILED|Insufficient memory"
     "|can't start new thread|could not (create|execute) a primitive$"
 )
-"""Parts of the errors of torch on a CPU, CUDA, cuBLAS or cuDNN, OpenCV, Python and oneDNN when
-memory runs out."""
+"""Matches the out-of-memory messages of PyTorch, CUDA, cuBLAS, cuDNN, OpenCV, Python and oneDNN."""
 
 
 def available_memory() -> int:
-    """Bytes that can still be taken: what the machine has free, or less in a container.
+    """Return the available memory in bytes, respecting container (cgroup) limits.
 
-    What the system only caches of files counts as free, since it gives that back.
+    The page cache counts as available, because the system can reclaim it.
     """
-    return min([psutil.virtual_memory().available, *_free_of_groups()])
+    return min([psutil.virtual_memory().available, *_iter_cgroup_headroom()])
 
 
 def release_pages(arrays: Iterable[np.ndarray]) -> None:
-    """Give back the memory that arrays mapped from files take; it is read again when needed.
+    """Release the resident pages of memory-mapped arrays; they are reloaded on access.
 
-    Otherwise all that was ever touched counts as this process's memory. Changes that were private
-    to this process are discarded.
+    Otherwise every page ever touched counts toward this process's memory. Copy-on-write changes are
+    discarded.
     """
     for array in arrays:
         mapped = getattr(array, "_mmap", None)
@@ -40,52 +39,62 @@ def release_pages(arrays: Iterable[np.ndarray]) -> None:
             mapped.madvise(mmap.MADV_DONTNEED)
 
 
-def _free_of_groups() -> Iterator[int]:
-    """What the limits of this process's control groups, and of those around them, leave."""
-    for line in _text("/proc/self/cgroup").splitlines():
+def _iter_cgroup_headroom() -> Iterator[int]:
+    """Yield the bytes left under the memory limit of this process's cgroup and each ancestor."""
+    for line in _read_text("/proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:  # version 2
-            top, limit, used, prefix = "/sys/fs/cgroup", "memory.max", "memory.current", ""
+            root, limit_file, usage_file, prefix = (
+                "/sys/fs/cgroup",
+                "memory.max",
+                "memory.current",
+                "",
+            )
         elif "memory" in controllers.split(","):
-            top, prefix = "/sys/fs/cgroup/memory", "total_"
-            limit, used = "memory.limit_in_bytes", "memory.usage_in_bytes"
+            root, prefix = "/sys/fs/cgroup/memory", "total_"
+            limit_file, usage_file = "memory.limit_in_bytes", "memory.usage_in_bytes"
         else:
             continue
-        innermost = Path(top + path)
+        innermost = Path(root + path)
         for folder in (innermost, *innermost.parents):
-            most, taken = _text(folder / limit), _text(folder / used)
-            if most.isdecimal() and taken.isdecimal():
-                rows = map(str.split, _text(folder / "memory.stat").splitlines())
-                cached = (f"{prefix}inactive_file", f"{prefix}active_file")
-                freed = sum(int(row[1]) for row in rows if row[0] in cached)
-                yield max(0, int(most) - max(0, int(taken) - freed))
+            limit, usage = _read_text(folder / limit_file), _read_text(folder / usage_file)
+            if limit.isdecimal() and usage.isdecimal():
+                rows = map(str.split, _read_text(folder / "memory.stat").splitlines())
+                cache_keys = (f"{prefix}inactive_file", f"{prefix}active_file")
+                reclaimable = sum(int(row[1]) for row in rows if row[0] in cache_keys)
+                yield max(0, int(limit) - max(0, int(usage) - reclaimable))
 
 
-def require_memory(needed: int, what: str, advice: str) -> None:
-    """Check that `needed` bytes can be taken.
+def require_memory(num_bytes: int, purpose: str, advice: str) -> None:
+    """Check that enough memory is available before allocating it.
+
+    Args:
+        num_bytes: Size of the planned allocation.
+        purpose: Subject of the error message, such as "unpacking tracks.npz".
+        advice: Remedy to suggest in the error message.
 
     Raises:
-        OmniError: they cannot; names `what` needs them and gives the `advice`.
+        OmniError: Less memory is available.
     """
     available = available_memory()
-    if needed > available:
+    if num_bytes > available:
         raise OmniError(
-            f"{what} needs {needed / 1e9:.1f} GB of memory, but only {available / 1e9:.1f} GB are "
+            f"{purpose} needs {num_bytes / 1e9:.1f} GB of memory, but only {available / 1e9:.1f} GB are "
             f"available: {advice}"
         )
 
 
 def is_out_of_memory(error: BaseException) -> bool:
-    """Whether numpy, OpenCV, or torch on a GPU or a CPU failed for lack of memory."""
-    library = isinstance(error, RuntimeError) or type(error).__module__ == "cv2"
+    """Return whether an exception from NumPy, OpenCV or PyTorch reports a failed allocation."""
+    from_library = isinstance(error, RuntimeError) or type(error).__module__ == "cv2"
     return (
         isinstance(error, MemoryError)
         or type(error).__name__ == "OutOfMemoryError"
-        or (library and _MESSAGES.search(str(error)) is not None)
+        or (from_library and _OUT_OF_MEMORY_PATTERN.search(str(error)) is not None)
     )
 
 
-def _text(path: Path | str) -> str:
+def _read_text(path: Path | str) -> str:
     try:
         return Path(path).read_text(encoding="utf-8").strip()
     except OSError:

@@ -1,4 +1,4 @@
-"""Stop signals: Ctrl-C, what schedulers send before they preempt a job, and a closed terminal."""
+"""Handling of stop signals: Ctrl-C, job preemption by a scheduler, and terminal hangup."""
 
 import _thread
 import logging
@@ -8,21 +8,20 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-__all__ = ["Interrupted", "interruptible", "handle_stop_signals"]
+__all__ = ["Interrupted", "handle_stop_signals", "interruptible"]
 
 log = logging.getLogger(__name__)
 
-_NAMES = ("SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGHUP", "SIGBREAK")
-"""Slurm preempts with SIGTERM, or with what `--signal` requests, commonly SIGUSR1; others announce
-the end of the time with SIGUSR2 (Grid Engine) or SIGXCPU. SIGBREAK is Ctrl-Break on Windows, which
-lacks most of the others."""
+_STOP_SIGNAL_NAMES = ("SIGINT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGHUP", "SIGBREAK")
+"""Slurm preempts with SIGTERM or the signal given by `--signal`, commonly SIGUSR1. Other schedulers
+announce the time limit with SIGUSR2 (Grid Engine) or SIGXCPU. SIGBREAK is Ctrl-Break on Windows."""
 
 REDELIVERY_DELAY_SECONDS = 1.0
-"""Seconds after which a signal is repeated whose exception was caught by code that then went on."""
+"""Delay before a signal is delivered again if other code swallowed its exception."""
 
 
 class Interrupted(KeyboardInterrupt):
-    """A stop signal of this `number` arrived."""
+    """Raised on a stop signal; `number` is the signal number."""
 
     def __init__(self, number: int):
         super().__init__(number)
@@ -31,48 +30,49 @@ class Interrupted(KeyboardInterrupt):
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """For code that may stop anywhere.
+    """Convert stop signals to exceptions within the block.
 
-    Python discards an exception that is raised in a finaliser, and some libraries discard any while
-    they are imported. A scheduler sends its signal only once, so such a one is repeated.
+    Python swallows exceptions in finalizers, and some libraries do so during import. A scheduler
+    sends its signal only once, so the signal is delivered again if the exception is garbage
+    collected while the block is still running.
 
     Raises:
-        Interrupted: on a stop signal.
+        Interrupted: A stop signal arrived.
     """
-    left = threading.Event()
+    exited = threading.Event()
 
-    def repeat(number: signal.Signals) -> None:
-        if not left.wait(REDELIVERY_DELAY_SECONDS):
+    def redeliver(number: signal.Signals) -> None:
+        if not exited.wait(REDELIVERY_DELAY_SECONDS):
             _thread.interrupt_main(number)
 
-    def discarded(number: int) -> None:
-        if not left.is_set():
-            threading.Thread(target=repeat, args=(number,), daemon=True).start()
+    def on_swallowed(number: int) -> None:
+        if not exited.is_set():
+            threading.Thread(target=redeliver, args=(number,), daemon=True).start()
 
-    def watched(error: Interrupted) -> Interrupted:
-        weakref.finalize(error, discarded, error.number)
+    def attach_finalizer(error: Interrupted) -> Interrupted:
+        weakref.finalize(error, on_swallowed, error.number)
         return error
 
     def interrupt(number: int, frame: object) -> None:
-        # As a local variable it would be kept alive by its own traceback.
-        raise watched(Interrupted(number))
+        # No local variable: the traceback would keep the exception alive and delay its finalizer.
+        raise attach_finalizer(Interrupted(number))
 
     with handle_stop_signals(interrupt):
         try:
             yield
         finally:
-            left.set()
+            exited.set()
 
 
 @contextmanager
 def handle_stop_signals(handler: Callable[[int, object], None]) -> Iterator[None]:
-    """Call `handler(number, frame)` on a stop signal; the previous handlers come back after.
+    """Install `handler(number, frame)` for all stop signals within the block.
 
-    Under `nohup` SIGHUP stays ignored. Outside the main thread nothing changes.
+    SIGHUP stays ignored under `nohup`. Outside the main thread this function has no effect.
     """
     previous = {}
     try:
-        for name in _NAMES:
+        for name in _STOP_SIGNAL_NAMES:
             number = getattr(signal, name, None)
             nohup = name == "SIGHUP" and number and signal.getsignal(number) is signal.SIG_IGN
             if number is not None and not nohup:
@@ -82,5 +82,5 @@ def handle_stop_signals(handler: Callable[[int, object], None]) -> Iterator[None
     try:
         yield
     finally:
-        for number, before in previous.items():
-            signal.signal(number, before)
+        for number, previous_handler in previous.items():
+            signal.signal(number, previous_handler)

@@ -1,7 +1,7 @@
-"""Independent slices of a computation on threads that use one core each.
+"""Thread-level parallelism for independent chunks of work.
 
-numpy and OpenCV do most of a read-out on one core and release the interpreter lock meanwhile, so
-that slices run in parallel; libraries with threads of their own are limited to one.
+NumPy and OpenCV release the GIL, so chunks run in parallel. The internal thread pools of PyTorch
+and OpenCV are limited to one thread meanwhile, to avoid oversubscription.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -13,52 +13,56 @@ from typing import Any
 from omni.runtime.memory import available_memory
 
 __all__ = [
+    "chunk_slices",
     "map_in_order",
     "run_in_slices",
     "single_threaded_opencv",
-    "chunk_slices",
     "torch_threads",
 ]
 
 MIN_ITEMS_PER_THREAD = 256
-"""Items below which another thread saves nothing, or costs: threads that work on few points at once
-wait for one another at the interpreter's lock (docs/experiments/cost.md)."""
+"""With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
 
 
 def chunk_slices(count: int, size: int) -> list[slice]:
-    """Slices that cover `count` items, `size` at most in each."""
+    """Split `count` items into consecutive slices of at most `size` items."""
     return [slice(start, start + size) for start in range(0, count, size)]
 
 
-def run_in_slices(work: Callable[[slice], Any], count: int, most: int, memory: int) -> list[Any]:
-    """What `work` returns for slices that cover `count` items, in their order.
+def run_in_slices(
+    work: Callable[[slice], Any], count: int, max_slice_size: int, bytes_per_slice: int
+) -> list[Any]:
+    """Apply `work` in parallel to nearly equal slices of `count` items.
 
-    As many threads as torch may use work on slices of nearly equal length.
+    Uses at most `torch.get_num_threads()` threads.
 
     Args:
-        work: its result for an item does not depend on the rest of the slice.
-        count: number of items; 0 gives one empty slice.
-        most: most items in a slice.
-        memory: bytes that one slice takes; fewer threads run where so much is not available.
+        work: Function of a slice. Its result for an item must not depend on the other items.
+        count: Number of items; 0 gives one empty slice.
+        max_slice_size: Maximum number of items per slice.
+        bytes_per_slice: Memory needed to process one slice, which limits the number of threads.
+
+    Returns:
+        The results of `work`, in slice order.
     """
     import torch
 
-    allowed = torch.get_num_threads()
-    fitting = max(1, available_memory() // memory)
-    threads = min(allowed, fitting, max(1, count // MIN_ITEMS_PER_THREAD))
-    rounds = -(-count // (threads * max(1, most))) or 1
+    max_threads = torch.get_num_threads()
+    slices_in_memory = max(1, available_memory() // bytes_per_slice)
+    threads = min(max_threads, slices_in_memory, max(1, count // MIN_ITEMS_PER_THREAD))
+    rounds = -(-count // (threads * max(1, max_slice_size))) or 1
     bounds = [count * k // (threads * rounds) for k in range(threads * rounds + 1)]
-    parts = map(slice, bounds[:-1], bounds[1:])
+    slices = map(slice, bounds[:-1], bounds[1:])
     torch.set_num_threads(1)
     pool = ThreadPoolExecutor(threads)
-    # One thread is this one: another's stack is memory that may not be there.
-    each = pool.map if threads > 1 else map
+    # Run serial work in the calling thread, because there may be no memory for another stack.
+    map_slices = pool.map if threads > 1 else map
     try:
         with single_threaded_opencv():
-            return list(each(work, parts))
+            return list(map_slices(work, slices))
     finally:
         pool.shutdown(cancel_futures=True)
-        torch.set_num_threads(allowed)
+        torch.set_num_threads(max_threads)
 
 
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
@@ -69,29 +73,29 @@ def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[A
     """
     import torch
 
-    allowed, remaining = torch.get_num_threads(), iter(items)
-    while batch := list(islice(remaining, allowed)):
-        with torch_threads(1), single_threaded_opencv(), ThreadPoolExecutor(allowed) as pool:
+    threads, remaining = torch.get_num_threads(), iter(items)
+    while batch := list(islice(remaining, threads)):
+        with torch_threads(1), single_threaded_opencv(), ThreadPoolExecutor(threads) as pool:
             results = list(pool.map(work, batch))
         yield from results
 
 
 @contextmanager
 def torch_threads(count: int) -> Iterator[None]:
-    """Torch on so many CPU threads."""
+    """Set PyTorch's CPU thread count within the block."""
     import torch
 
-    before = torch.get_num_threads()
+    previous = torch.get_num_threads()
     torch.set_num_threads(count)
     try:
         yield
     finally:
-        torch.set_num_threads(before)
+        torch.set_num_threads(previous)
 
 
 @contextmanager
 def single_threaded_opencv() -> Iterator[None]:
-    """OpenCV on one thread: DIS splits its work by threads, which changes its result."""
+    """Limit OpenCV to one thread within the block, which also makes DIS flow reproducible."""
     import cv2
 
     threads = cv2.getNumThreads()

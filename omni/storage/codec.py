@@ -1,4 +1,4 @@
-"""How flow, its evidence and descriptors are packed on disk."""
+"""Compact on-disk encodings of flow, consistency maps and descriptors."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -10,41 +10,43 @@ import numpy as np
 from omni.geometry.coords import Array
 
 __all__ = [
+    "COARSE_SPACING_PX",
     "CONSISTENCY_BY_CODE",
     "FLOW_SCALE",
-    "Consistency",
     "NO_FLOW",
+    "Consistency",
     "PairMaps",
-    "COARSE_SPACING_PX",
     "decode_descriptors",
     "decode_flow",
     "encode_descriptors",
     "encode_flow",
-    "upsample_map",
     "pack_consistency",
     "unpack_consistency",
+    "upsample_map",
 ]
 
 FLOW_SCALE = 32
-"""int16 flow is pixels x 32: steps of 1/32 pixel up to 1023 pixels."""
+"""Fixed-point scale of int16 flow: steps of 1/32 pixel, up to 1023 pixels."""
 
 NO_FLOW = -32768
 """Code of a missing flow vector. `encode_flow` never produces it."""
 
 COARSE_SPACING_PX = 2
-"""Pixels between the rows, and between the columns, at which far flow is kept."""
+"""Grid spacing of the maps stored for non-adjacent frame pairs."""
 
-_LEVELS = 12.0
-_ERROR_BITS, _OCCLUDED_BIT, _VALID_BIT = 0x3F, 0x40, 0x80
+_ERROR_CODES_PER_OCTAVE = 12.0
+_ERROR_BITS = 0x3F
+_OCCLUDED_BIT = 0x40
+_VALID_BIT = 0x80
 
 
 def encode_flow(flow: np.ndarray) -> np.ndarray:
-    """Flow in pixels (float) to int16 fixed point; longer than 1023 pixels saturates."""
+    """Quantize flow in pixels to int16 fixed point, saturating just below 1024 pixels."""
     return np.clip(np.rint(flow * FLOW_SCALE), -32767, 32767).astype(np.int16)
 
 
 def decode_flow(code: np.ndarray) -> np.ndarray:
-    """Inverse of `encode_flow`: float32 pixels.
+    """Convert the output of `encode_flow` back to float32 pixels.
 
     >>> decode_flow(encode_flow(np.array([1.25, -0.5]))).tolist()
     [1.25, -0.5]
@@ -53,38 +55,36 @@ def decode_flow(code: np.ndarray) -> np.ndarray:
 
 
 class PairMaps:
-    """Maps of K frame pairs, one after the other in one array.
+    """Per-pixel maps of K frame pairs, concatenated in one flat array.
 
-    That of two adjacent frames has a value for every pixel, any other for every second row and
-    column, from the first on: points are followed as well by it, for a quarter of the space
-    (docs/experiments/chains.md).
+    Maps of adjacent frames have full resolution. All others store every second row and column,
+    starting with the first, which gives the same tracking accuracy in a quarter of the space.
 
     Args:
-        values: (P, ...) of all maps; of every pixel, also (K, h, w, ...), as earlier versions wrote
-            them.
-        pairs: (K, 2) frames.
+        values: (P, ...) values of all maps, each in row-major order.
+        pairs: (K, 2) source and target frame indices.
         size: (h, w) of the frames.
 
     Attributes:
-        values: (P, ...), those of a map row by row.
-        starts: K + 1 places in them where the maps begin and the last one ends.
-        spacing: (K,) pixels between the rows and columns of each map.
+        values: (P, ...) view of the flat array.
+        starts: K + 1 offsets; map k is `values[starts[k]:starts[k + 1]]`.
+        spacing: (K,) grid spacing of each map in pixels.
 
     >>> pairs = np.array([[0, 1], [0, 4]])
-    >>> [each.shape for each in PairMaps(np.zeros(5 * 7 + 3 * 4), pairs, (5, 7))]
+    >>> [values.shape for values in PairMaps(np.zeros(5 * 7 + 3 * 4), pairs, (5, 7))]
     [(5, 7), (3, 4)]
     """
 
     def __init__(self, values: np.ndarray, pairs: np.ndarray, size: tuple[int, int]):
-        self.values = np.asarray(values)  # a memory map as such costs more at every access
-        self.spacing = _spacing(pairs)
-        self.starts = _starts(self.spacing, size)
-        self._shapes, self._starts = _shapes(self.spacing, size), np.array(self.starts)
+        self.values = np.asarray(values)  # a plain view is faster to index than np.memmap
+        self.spacing = _pair_spacing(pairs)
+        self.starts = _map_offsets(self.spacing, size)
+        self._shapes, self._starts = _map_shapes(self.spacing, size), np.array(self.starts)
 
     @staticmethod
     def layout(pairs: np.ndarray, size: tuple[int, int]) -> list[int]:
-        """The `starts` of maps that are yet to be written."""
-        return _starts(_spacing(pairs), size)
+        """Compute `starts` without an array; the last entry is the length P to allocate."""
+        return _map_offsets(_pair_spacing(pairs), size)
 
     def __len__(self) -> int:
         return len(self._shapes)
@@ -93,49 +93,49 @@ class PairMaps:
         return map(self.__getitem__, range(len(self)))
 
     def __getitem__(self, k: int) -> np.ndarray:
-        """A view of map k: (h, w, ...), or (ceil(h / 2), ceil(w / 2), ...)."""
-        part = self.values[self.starts[k] : self.starts[k + 1]]
-        return part.reshape(*self._shapes[k], *part.shape[1:])
+        """Return a view of map k: (h, w, ...) or (ceil(h / 2), ceil(w / 2), ...)."""
+        flat = self.values[self.starts[k] : self.starts[k + 1]]
+        return flat.reshape(*self._shapes[k], *flat.shape[1:])
 
     def locate(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Of maps k (...): where they begin in `values`, rows and columns (2, ...), and spacing."""
+        """Return the offsets (...), shapes (2, ...) and spacings (...) of the maps `k` (...)."""
         return self._starts[k], self._shapes.T[:, k], self.spacing[k]
 
     def __setitem__(self, k: int, values: np.ndarray) -> None:
-        """Keep those of map k's pixels among the values `(h, w, ...)` of every pixel."""
+        """Store full-resolution values (h, w, ...) as map k, subsampling them if necessary."""
         self[k][:] = values[:: self.spacing[k], :: self.spacing[k]]
 
 
-def _spacing(pairs: np.ndarray) -> np.ndarray:
+def _pair_spacing(pairs: np.ndarray) -> np.ndarray:
     return np.where(np.abs(pairs[:, 1] - pairs[:, 0]) > 1, COARSE_SPACING_PX, 1)
 
 
-def _shapes(spacing: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """(K, 2) rows and columns of each map."""
+def _map_shapes(spacing: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Return the number of rows and columns (K, 2) of each map."""
     return -(-np.array(size) // spacing[:, None])
 
 
-def _starts(spacing: np.ndarray, size: tuple[int, int]) -> list[int]:
-    return [0, *_shapes(spacing, size).prod(1).cumsum().tolist()]
+def _map_offsets(spacing: np.ndarray, size: tuple[int, int]) -> list[int]:
+    return [0, *_map_shapes(spacing, size).prod(1).cumsum().tolist()]
 
 
 def upsample_map(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """A map of `PairMaps`, float32, at every pixel `(h, w, ...)`: bilinear between those kept."""
+    """Bilinearly upsample a decoded float32 map of `PairMaps` to the full `size` (h, w)."""
     if values.shape[:2] == size:
         return values
-    kept = np.diag(np.array([COARSE_SPACING_PX, COARSE_SPACING_PX, 1], np.float32))[:2]
+    scaling = np.diag(np.array([COARSE_SPACING_PX, COARSE_SPACING_PX, 1], np.float32))[:2]
     return cv2.warpAffine(
-        values, kept, size[::-1], flags=cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
+        values, scaling, size[::-1], flags=cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
     )
 
 
 def encode_descriptors(descriptors: np.ndarray) -> np.ndarray:
-    """Unit vectors `(C, ...)` (float) as int8: their directions, to a hundredth."""
+    """Quantize unit vectors (C, ...) to int8, preserving their direction to about 1%."""
     return np.rint(descriptors * (127 / np.abs(descriptors).max(0))).astype(np.int8)
 
 
 def decode_descriptors(code: np.ndarray) -> np.ndarray:
-    """Inverse of `encode_descriptors`: `(C, ...)` float32 of unit length.
+    """Convert the output of `encode_descriptors` back to float32 unit vectors (C, ...).
 
     >>> decode_descriptors(encode_descriptors(np.array([[0.0], [-1.0]]))).tolist()
     [[0.0], [-1.0]]
@@ -146,13 +146,15 @@ def decode_descriptors(code: np.ndarray) -> np.ndarray:
 
 @dataclass(frozen=True)
 class Consistency(Generic[Array]):
-    """Results of the consistency checks for each pixel of a flow; arrays of one shape.
+    """Per-pixel results of the consistency checks of a flow field; all arrays have one shape.
 
-    error: forward-backward error in pixels (saturates at 9.3).
-    occluded: the first cycle fails, the second closes, the target lies inside: the point is
-        hidden in the target frame and the flow still plausible (OmniMotion's double cycle).
-    valid: the target lies inside the frame, on the same side of every cut, on the same mask label,
-        and passes the appearance filter if that is enabled.
+    Attributes:
+        error: Forward-backward error in pixels. Saturates at 9.3 when stored.
+        occluded: Whether the point is occluded in the target frame but its flow is plausible: the
+            first cycle fails, the second closes, and the target is in the frame (OmniMotion's
+            double cycle check).
+        valid: Whether the target is in the frame, in the same shot, on the same mask label, and
+            passes the optional appearance filter.
     """
 
     error: Array
@@ -160,23 +162,23 @@ class Consistency(Generic[Array]):
     valid: Array
 
 
-def pack_consistency(evidence: Consistency[np.ndarray]) -> np.ndarray:
-    """One byte per pixel: 6 bits of log-quantised error, 1 bit occluded, 1 bit valid.
+def pack_consistency(consistency: Consistency[np.ndarray]) -> np.ndarray:
+    """Pack each pixel into one byte: 6 bits of error, an occluded bit and a valid bit.
 
-    `code = round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
+    The error code is `round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
     """
-    code = np.rint(_LEVELS * np.log2(1 + 4 * np.maximum(evidence.error, 0)))
+    code = np.rint(_ERROR_CODES_PER_OCTAVE * np.log2(1 + 4 * np.maximum(consistency.error, 0)))
     code = np.minimum(np.nan_to_num(code, nan=_ERROR_BITS), _ERROR_BITS).astype(np.uint8)
     return (
         code
-        | (evidence.occluded * np.uint8(_OCCLUDED_BIT))
-        | (evidence.valid * np.uint8(_VALID_BIT))
+        | (consistency.occluded * np.uint8(_OCCLUDED_BIT))
+        | (consistency.valid * np.uint8(_VALID_BIT))
     )
 
 
 def unpack_consistency(code: Array) -> Consistency[Array]:
-    """Inverse of `pack_consistency`, up to the quantisation of the error: `(...)` uint8 to `(...)`."""
-    exponent = (code & _ERROR_BITS) / _LEVELS
+    """Decode uint8 codes of any shape that were produced by `pack_consistency`."""
+    exponent = (code & _ERROR_BITS) / _ERROR_CODES_PER_OCTAVE
     return Consistency(
         error=(2**exponent - 1) / 4,
         occluded=(code & _OCCLUDED_BIT) > 0,
@@ -185,4 +187,4 @@ def unpack_consistency(code: Array) -> Consistency[Array]:
 
 
 CONSISTENCY_BY_CODE = unpack_consistency(np.arange(256, dtype=np.uint8))
-"""(256,) what each code stands for: to look a map up in it is faster than to unpack the map."""
+"""Lookup tables (256,) of all codes; indexing them is faster than unpacking a map."""

@@ -11,7 +11,7 @@ class RunPaths:
     Attributes:
         folder: The run folder.
         config: Resolved settings.
-        manifest: Source video and preprocessing stages; see `omni.storage.store`.
+        manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
         matches: Tracks imported from another tracker.
         chains: Tracks from optical flow alone.

@@ -1,14 +1,16 @@
-"""One process per run folder, also where several machines share the disk.
+"""Exclusive lock on a run folder, including across machines that share a file system.
 
-`RUN/lock` names its owner: machine, process and when that process started, and a token that no two
-locks share. On the owner's own machine a lock is stale when that process is gone. Seen from any
-other machine, or container, or after the machine was started anew, it is stale when its heartbeat
-stands still: the owner touches the file every `HEARTBEAT_SECONDS` seconds, and a waiting process watches for a
-change during `STALE_AFTER_SECONDS` seconds of its own clock. No clocks of two machines are ever compared, so
-that wrong or changing ones do no harm.
+`RUN/lock` records the owner's host, process ID and start time, and a unique token. On the owner's
+machine, the lock is stale as soon as the process has exited. From another machine or container, or
+after a reboot, it is stale if the owner's heartbeat (touching the file) stops. Clocks of different
+machines are never compared, so clock skew is harmless.
 
-An owner that was suspended for so long that its lock was taken over finds another token, or no
-lock: it stops, and `require_lock` keeps it from writing until it does.
+An owner whose lock was taken over while it was suspended is interrupted at its next heartbeat.
+Until then, `require_lock` prevents it from writing.
+
+`filelock.SoftFileLease` (4.2) has a similar design, but would leave runs locked after a crash: it
+never reclaims an empty lock file, and on Linux its takeover needs an atomic name exchange, which
+NFS and SMB lack.
 """
 
 import _thread
@@ -36,111 +38,122 @@ __all__ = ["lock_run", "require_lock"]
 log = logging.getLogger(__name__)
 
 HEARTBEAT_SECONDS = 5.0
+"""Interval at which the owner touches the lock file."""
 STALE_AFTER_SECONDS = 60.0
+"""Time without a heartbeat after which the lock of another machine is taken over."""
 TAKEOVER_DELAY_SECONDS = 0.2
-"""Seconds after taking over a stale lock until it is read again: of two processes that take it over
-at once, the last to write owns it."""
-SLACK = 5.0
-"""Seconds by which the time of a boot may seem to change, since clocks are corrected."""
+"""Delay before a takeover is verified. Of two simultaneous takeovers, the last writer wins."""
+CLOCK_TOLERANCE_SECONDS = 5.0
+"""Tolerance for comparing boot and process start times, which shift with clock corrections."""
 
-_TEMPORARY = re.compile(r"\..+\.(\d+)\.tmp(\.(?!txt$)\w+)?")
-"""Names of files that are being written, with the process, as `omni.runtime.files.atomic_path` gives them.
-Text files are left alone: they may be notes of a person."""
+_TEMPORARY_NAME = re.compile(r"\..+\.(\d+)\.tmp(\.(?!txt$)\w+)?")
+"""Matches the temporary files of `atomic_path` and captures the process ID. Text files are
+excluded, because they may be the user's notes."""
 
-_held: dict[Path, tuple[int, dict]] = {}
-"""Resolved folder to the thread that holds it and the content of its lock."""
+_held_locks: dict[Path, tuple[int, dict]] = {}
+"""Thread ID and owner record of each lock held by this process, by resolved folder."""
 
 
 @contextmanager
-def lock_run(run: Path, patient: bool = True) -> Iterator[None]:
-    """Hold the run folder, made where missing; inside another such block of the thread, do nothing.
+def lock_run(run: Path, wait_for_heartbeat: bool = True) -> Iterator[None]:
+    """Lock a run folder, creating it if necessary. The lock is reentrant within a thread.
 
     Args:
-        run: the run folder.
-        patient: whether to watch the heartbeat of a lock that another machine holds.
+        run: Folder to lock.
+        wait_for_heartbeat: Whether to wait up to `STALE_AFTER_SECONDS` to determine if another
+            machine's lock is stale. If False, such a lock counts as held.
 
     Raises:
-        BusyError: another process or thread holds it.
-        OmniError: it cannot be written.
+        BusyError: Another process or thread holds the lock.
+        OmniError: The folder is not writable.
     """
     folder, thread = run.resolve(), threading.get_ident()
-    if folder in _held and _held[folder][0] == thread:
+    if folder in _held_locks and _held_locks[folder][0] == thread:
         yield
         return
     path, owner = RunPaths(folder).lock, _make_owner_record()
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        _acquire(path, owner, patient)
+        _acquire(path, owner, wait_for_heartbeat)
     except OSError as error:
         raise make_write_error(run, error) from None
-    _held[folder] = thread, owner
+    _held_locks[folder] = thread, owner
     stop = threading.Event()
-    beat = threading.Thread(target=_keep, args=(path, owner, stop), daemon=True)
+    heartbeat_thread = threading.Thread(
+        target=_send_heartbeats, args=(path, owner, stop), daemon=True
+    )
     try:
-        _sweep(folder)
-        beat.start()
+        _remove_orphaned_files(folder)
+        heartbeat_thread.start()
         yield
     finally:
         stop.set()
-        if beat.is_alive():
-            beat.join()
-        del _held[folder]
+        if heartbeat_thread.is_alive():
+            heartbeat_thread.join()
+        del _held_locks[folder]
         if read_json(path) == owner:
             with suppress(OSError):
                 remove(path)
 
 
 def is_locked(run: Path) -> bool:
-    """Whether a process works in a run folder, as far as can be told at once.
+    """Return whether a run folder is locked, without waiting for a heartbeat.
 
-    What a killed process of this machine left does not count.
+    A lock left by a dead process on this machine does not count.
     """
     path = RunPaths(run).lock
-    return path.exists() and not _is_stale(path, read_json(path), patient=False)
+    return path.exists() and not _is_stale(path, read_json(path), wait_for_heartbeat=False)
 
 
 def require_lock(run: Path) -> None:
-    """Check, before replacing a file of a run folder, that this process still owns it.
+    """Verify, before writing to a run folder, that this process has not lost its lock.
+
+    Does nothing if this process did not lock the folder.
 
     Raises:
-        OmniError: this process locked the folder and lost it. Without a lock nothing is checked.
+        OmniError: The lock was removed or taken over.
     """
     folder = run.resolve()
-    if folder in _held and _is_lost(RunPaths(folder).lock, _held[folder][1]):
+    if folder in _held_locks and _is_lost(RunPaths(folder).lock, _held_locks[folder][1]):
         raise OmniError(
-            f"{run} was taken over by {_describe(read_json(folder / 'lock'))} while this process "
-            "slept: nothing was written; wait for the other one, then run the same command again"
+            f"{run} was taken over by {_describe_owner(read_json(folder / 'lock'))} while this process "
+            "was suspended: nothing was written; wait for the other process, then run the same "
+            "command again"
         )
 
 
-def _acquire(path: Path, ours: dict[str, Any], patient: bool) -> None:
-    while not _create(path, ours):
-        pulse, owner = _pulse(path), read_json(path)
-        if not _is_stale(path, owner, patient):
+def _acquire(path: Path, own_record: dict[str, Any], wait_for_heartbeat: bool) -> None:
+    """Create the lock file or take over a stale one; raise `BusyError` if it is held."""
+    while not _try_create(path, own_record):
+        heartbeat, owner = _read_heartbeat(path), read_json(path)
+        if not _is_stale(path, owner, wait_for_heartbeat):
             raise BusyError(
-                f"run folder {path.parent} is in use by {_describe(owner)}: wait for it, or choose "
-                f"another folder with -o (if it is certainly gone, delete {path})"
+                f"run folder {path.parent} is in use by {_describe_owner(owner)}: wait for it, or choose "
+                f"another folder with -o (if that process no longer exists, delete {path})"
             )
-        if _pulse(path) != pulse or not os.path.lexists(path):
+        if _read_heartbeat(path) != heartbeat or not os.path.lexists(path):
             continue  # it was released, or another process took it over first
-        log.warning("%s was left by %s, which is gone: taking over", path, _describe(owner))
+        log.warning(
+            "%s was left by %s, which has stopped: taking over", path, _describe_owner(owner)
+        )
         # One rename, so that the lock is never missing in between.
-        temporary = path.with_name(f".lock.{ours['token']}.{os.getpid()}.tmp")
-        temporary.write_text(json.dumps(ours), encoding="utf-8")
+        temporary = path.with_name(f".lock.{own_record['token']}.{os.getpid()}.tmp")
+        temporary.write_text(json.dumps(own_record), encoding="utf-8")
         replace(temporary, path)
         time.sleep(TAKEOVER_DELAY_SECONDS)
-        if read_json(path) == ours:
+        if read_json(path) == own_record:
             return
 
 
-def _create(path: Path, ours: dict[str, Any]) -> bool:
+def _try_create(path: Path, own_record: dict[str, Any]) -> bool:
+    """Create the lock file exclusively; return False if it already exists."""
     try:
         file = open(path, "x", encoding="utf-8")
     except FileExistsError:
         return False
     try:
         with file:
-            file.write(json.dumps(ours))
+            file.write(json.dumps(own_record))
     except OSError:  # a full disk must not leave a lock without an owner
         path.unlink()
         raise
@@ -148,52 +161,53 @@ def _create(path: Path, ours: dict[str, Any]) -> bool:
 
 
 def _make_owner_record() -> dict[str, Any]:
-    """The content of a new lock of this process."""
+    """Return the content of a new lock file for this process."""
     return {
         "host": socket.gethostname(),
-        "kernel": _kernel(),
+        "kernel": _pid_namespace(),
         "booted": psutil.boot_time(),
         "pid": os.getpid(),
-        "started": _started(os.getpid()),
+        "started": _process_start_time(os.getpid()),
         "token": secrets.token_hex(8),
     }
 
 
-def _is_lost(path: Path, ours: dict[str, Any]) -> bool:
-    """Whether a lock is gone or another's; False while the disk cannot be read."""
+def _is_lost(path: Path, own_record: dict[str, Any]) -> bool:
+    """Return whether the lock was removed or replaced. An I/O error does not count as a loss."""
     try:
-        return not path.is_file() or json.loads(path.read_text(encoding="utf-8")) != ours
+        return not path.is_file() or json.loads(path.read_text(encoding="utf-8")) != own_record
     except OSError:
         return False
     except (ValueError, RecursionError):
         return True
 
 
-def _describe(owner: Any) -> str:
+def _describe_owner(owner: Any) -> str:
     if not isinstance(owner, dict):
         return "an unknown process"
     pid, host = (str(owner.get(key, "?"))[:80] for key in ("pid", "host"))
     return f"process {pid} on {host}"
 
 
-def _is_stale(path: Path, owner: Any, patient: bool) -> bool:
-    if isinstance(owner, dict) and _is_here(owner):
-        started, noted = _started(owner.get("pid")), owner.get("started")
-        # Earlier versions noted a text: then it counts alone that there is such a process.
-        return started is None or (type(noted) is float and not _near(noted, started))
-    if not patient:
+def _is_stale(path: Path, owner: Any, wait_for_heartbeat: bool) -> bool:
+    """Return whether a local owner has exited, or a remote owner's heartbeat has stopped."""
+    if isinstance(owner, dict) and _is_local(owner):
+        started = _process_start_time(owner.get("pid"))
+        # A different start time means that the process ID was reused.
+        return started is None or not _times_match(owner.get("started"), started)
+    if not wait_for_heartbeat:
         return False
-    log.info("%s is held by %s: watching its heartbeat", path, _describe(owner))
-    before, deadline = _pulse(path), time.monotonic() + STALE_AFTER_SECONDS
+    log.info("%s is held by %s: checking whether it is still running", path, _describe_owner(owner))
+    before, deadline = _read_heartbeat(path), time.monotonic() + STALE_AFTER_SECONDS
     while time.monotonic() < deadline:
         time.sleep(min(1.0, STALE_AFTER_SECONDS / 20))
-        if _pulse(path) != before:
+        if _read_heartbeat(path) != before:
             return False
     return True
 
 
-def _pulse(path: Path) -> tuple[int, int, int] | None:
-    """Changes whenever the owner touches, replaces or removes the lock."""
+def _read_heartbeat(path: Path) -> tuple[int, int, int] | None:
+    """Return a value that changes whenever the lock file is touched, replaced or removed."""
     try:
         # Opening makes network file systems query the server, not their cache; a pipe would block.
         descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0))
@@ -206,10 +220,10 @@ def _pulse(path: Path) -> tuple[int, int, int] | None:
     return status.st_mtime_ns, status.st_ino, status.st_size
 
 
-def _keep(path: Path, ours: dict[str, Any], stop: threading.Event) -> None:
-    """Touch the lock until `stop` is set; interrupt the process when another one took it over."""
+def _send_heartbeats(path: Path, own_record: dict[str, Any], stop: threading.Event) -> None:
+    """Touch the lock until `stop` is set; interrupt the main thread if the lock is lost."""
     while not stop.wait(HEARTBEAT_SECONDS):
-        if _is_lost(path, ours):
+        if _is_lost(path, own_record):
             log.error("%s was taken over by another process: stopping", path)
             _thread.interrupt_main()
             return
@@ -217,33 +231,32 @@ def _keep(path: Path, ours: dict[str, Any], stop: threading.Event) -> None:
             os.utime(path)
 
 
-def _sweep(run: Path) -> None:
-    """Remove temporary files of ours that a killed process left."""
+def _remove_orphaned_files(run: Path) -> None:
+    """Remove the temporary files of processes that no longer exist."""
     for folder in (run, RunPaths(run).store):
         for path in folder.glob(".*"):
-            ours = _TEMPORARY.fullmatch(path.name)
-            if ours and _started(int(ours[1])) is None:
+            match = _TEMPORARY_NAME.fullmatch(path.name)
+            if match and _process_start_time(int(match[1])) is None:
                 with suppress(OSError):
                     remove(path)
 
 
-def _is_here(owner: dict[str, Any]) -> bool:
-    """Whether the process number in a lock means the same process to us."""
-    if owner.get("kernel") != _kernel():
+def _is_local(owner: dict[str, Any]) -> bool:
+    """Return whether the owner's process ID can be looked up from this process."""
+    if owner.get("kernel") != _pid_namespace():
         return False
-    same = owner.get("host") == socket.gethostname()
-    return _kernel() != "" or (same and _near(owner.get("booted"), psutil.boot_time()))
+    same_host = owner.get("host") == socket.gethostname()
+    return _pid_namespace() != "" or (
+        same_host and _times_match(owner.get("booted"), psutil.boot_time())
+    )
 
 
-def _near(noted: Any, time: float) -> bool:
-    return type(noted) is float and abs(noted - time) < SLACK
+def _times_match(recorded: Any, actual: float) -> bool:
+    return type(recorded) is float and abs(recorded - actual) < CLOCK_TOLERANCE_SECONDS
 
 
-def _kernel() -> str:
-    """Names the space in which a process number means something: boot and pid namespace.
-
-    Empty where the system is not Linux: there the host and the time of its boot have to do.
-    """
+def _pid_namespace() -> str:
+    """Identify the current boot and PID namespace on Linux; return an empty string elsewhere."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="utf-8").strip()
         return f"{boot} {os.readlink('/proc/self/ns/pid')}"
@@ -251,16 +264,13 @@ def _kernel() -> str:
         return ""
 
 
-def _started(pid: Any) -> float | None:
-    """When a process started, in seconds since boot, which no clock changes; None where it is gone.
-
-    A killed process whose parent has not asked for its end (a zombie) is gone as well.
-    """
+def _process_start_time(pid: Any) -> float | None:
+    """Return a process's start time in seconds since boot, or None if it is dead or a zombie."""
     if type(pid) is not int or pid < 0:
         return None
     try:
         process = psutil.Process(pid)
-        gone = process.status() == psutil.STATUS_ZOMBIE
-        return None if gone else process.create_time() - psutil.boot_time()
+        is_zombie = process.status() == psutil.STATUS_ZOMBIE
+        return None if is_zombie else process.create_time() - psutil.boot_time()
     except psutil.NoSuchProcess:
         return None

@@ -1,4 +1,4 @@
-"""A stage of preprocessing while it is written: arrays on disk that survive an interruption."""
+"""Resumable writing of the arrays of one preprocessing stage."""
 
 import json
 import math
@@ -19,27 +19,26 @@ from omni.runtime.memory import release_pages
 
 __all__ = ["Stage"]
 
-_BLOCK = 1 << 22
+_BLOCK_BYTES = 1 << 22
 
 
 class Stage:
-    """An unfinished stage: memory-mapped arrays plus one checksum per finished item.
+    """A stage in progress: memory-mapped arrays and a checksum for each finished item.
 
-    A checksum records that an item was written, and shows whether it reached the disk: a power loss
-    may keep either one without the other. Space is taken when the stage starts, since a memory map
-    on a full disk kills the process without an error.
+    After a power loss, an item counts as done only if its data matches its checksum. Disk space is
+    reserved up front, because writing to a memory map on a full disk kills the process.
 
     Args:
-        folder: where the arrays are written.
-        key: hash of its inputs and settings.
-        arrays: name to (shape, dtype) of each.
-        items: number of items, each a row of every array; or where each begins in them, and the
-            end, for items of several rows.
+        folder: Folder for the array files.
+        key: Hash of the stage's inputs and settings. Partial work with another key is discarded.
+        arrays: Shape and dtype of each array, by name.
+        items: Number of items if each is one row of every array. Otherwise, the first row of each
+            item followed by the total number of rows.
 
     Attributes:
-        arrays: name to writable memory map.
-        done: (items,) bool, what earlier (interrupted) work already wrote.
-        meta: JSON-safe notes on the output, for the manifest.
+        arrays: Writable memory maps by name.
+        done: Boolean mask of the finished items, including those of an interrupted attempt.
+        meta: JSON-serializable metadata to store in the manifest.
     """
 
     def __init__(
@@ -48,115 +47,128 @@ class Stage:
         self._folder, self._names = folder, list(arrays)
         self._starts = range(items + 1) if isinstance(items, int) else items
         items = len(self._starts) - 1
-        state = self._state
-        expected = {"key": key, "arrays": _describe(arrays), "items": items}
-        if read_json(state) != expected or not self._restore(arrays, items):
-            remove(state)
+        state_path = self._state_path
+        expected = {"key": key, "arrays": _serialize_layout(arrays), "items": items}
+        if read_json(state_path) != expected or not self._restore(arrays, items):
+            remove(state_path)
             for name, (shape, dtype) in arrays.items():
-                _allocate(self._partial(name), dtype, shape)
-            remove(self._sums_path)  # it may lead elsewhere
-            self._sums_path.write_bytes(bytes(8 * items))
-            write_atomic(state, json.dumps(expected).encode())
+                _allocate(self._partial_path(name), dtype, shape)
+            remove(self._checksums_path)  # never write through an existing link
+            self._checksums_path.write_bytes(bytes(8 * items))
+            write_atomic(state_path, json.dumps(expected).encode())
         self.arrays = {
-            name: np.lib.format.open_memmap(self._partial(name), "r+") for name in arrays
+            name: np.lib.format.open_memmap(self._partial_path(name), "r+") for name in arrays
         }
-        self._sums = np.memmap(self._sums_path, dtype=np.uint64, mode="r+", shape=(items,))
+        self._checksums = np.memmap(
+            self._checksums_path, dtype=np.uint64, mode="r+", shape=(items,)
+        )
         self.meta: dict[str, Any] = {}
-        self.done = self._sums > 0
+        self.done = self._checksums > 0
         for item in np.flatnonzero(self.done).tolist():
-            self.done[item] = self._sums[item] == self._sum(item)
+            self.done[item] = self._checksums[item] == self._compute_checksum(item)
 
     @property
-    def _state(self) -> Path:
-        # Named after the stage: another one may run before an interrupted one goes on.
+    def _state_path(self) -> Path:
+        # One file per stage, because another stage may run before an interrupted one resumes.
         return self._folder / f"{self._names[0]}.partial.json"
 
     @property
-    def _sums_path(self) -> Path:
+    def _checksums_path(self) -> Path:
         return self._folder / f"{self._names[0]}.done"
 
-    def _partial(self, name: str) -> Path:
+    def _partial_path(self, name: str) -> Path:
         return self._folder / f"{name}.partial.npy"
 
     def _restore(self, arrays: dict[str, tuple], items: int) -> bool:
-        """Whether the files of an interrupted stage are there, renamed ones brought back."""
-        if not _is_own(self._sums_path) or self._sums_path.stat().st_size != 8 * items:
+        """Undo the renames of an interrupted `close`; return whether the files allow resuming."""
+        if (
+            not _is_unshared_file(self._checksums_path)
+            or self._checksums_path.stat().st_size != 8 * items
+        ):
             return False
         for name in arrays:
             final = self._folder / f"{name}.npy"
-            if not self._partial(name).is_file() and final.is_file():
-                with suppress(PermissionError):  # of an earlier stage, and mapped by a process
-                    replace(final, self._partial(name))
+            if not self._partial_path(name).is_file() and final.is_file():
+                with suppress(PermissionError):  # on Windows, another process may have it mapped
+                    replace(final, self._partial_path(name))
         return all(
-            _is_own(self._partial(name))
-            and _header(self._partial(name)) == (tuple(shape), np.dtype(dtype))
+            _is_unshared_file(self._partial_path(name))
+            and _read_header(self._partial_path(name)) == (tuple(shape), np.dtype(dtype))
             for name, (shape, dtype) in arrays.items()
         )
 
-    def _sum(self, item: int) -> int:
-        """1 + CRC-32 of an item in every array; 0 means that it is not written."""
-        value, rows = 0, slice(self._starts[item], self._starts[item + 1])
+    def _compute_checksum(self, item: int) -> int:
+        """Return 1 + the CRC-32 of an item across all arrays; 0 is reserved for unwritten items."""
+        checksum, rows = 0, slice(self._starts[item], self._starts[item + 1])
         for array in self.arrays.values():
-            value = zlib.crc32(np.ascontiguousarray(array[rows]).data, value)
-        return 1 + value
+            checksum = zlib.crc32(np.ascontiguousarray(array[rows]).data, checksum)
+        return 1 + checksum
 
     def mark_done(self, item: int) -> None:
-        """Note that `item` is written completely. Call after writing it to every array."""
-        self._sums[item] = self._sum(item)
+        """Mark `item` as finished. Call this after writing it to every array."""
+        self._checksums[item] = self._compute_checksum(item)
         self.done[item] = True
 
     def flush(self) -> None:
-        """Push everything written so far to disk."""
+        """Flush all written data to disk and release its memory."""
         for array in self.arrays.values():
             array.flush()
-        self._sums.flush()
+        self._checksums.flush()
         release_pages(self.arrays.values())
 
     def release(self) -> None:
-        """Push everything to disk and let go of the files: Windows renames none that is mapped."""
+        """Flush and unmap the files, because Windows cannot rename a mapped file."""
         self.flush()
         self.arrays.clear()
-        del self._sums
+        del self._checksums
 
     def close(self) -> dict[str, dict[str, Any]]:
-        """Rename the arrays to their final names; returns size and checksum of each by that name.
+        """Verify the arrays and rename them to their final names.
+
+        Returns:
+            The size and checksum of each file, by file name.
 
         Raises:
-            DamagedError: a finished item is not as it was written.
+            DamagedError: An item changed after it was marked as finished.
         """
-        written = np.flatnonzero(self._sums).tolist()
-        damaged = any(self._sums[item] != self._sum(item) for item in written)
+        written = np.flatnonzero(self._checksums).tolist()
+        damaged = any(self._checksums[item] != self._compute_checksum(item) for item in written)
         self.release()
         if damaged:
             raise DamagedError(
-                f"{self._partial(self._names[0])} was changed while it was written: see which "
-                "other process writes there, or check the disk, then run the same command again"
+                f"{self._partial_path(self._names[0])} was changed while it was written: stop any "
+                "other process that writes there, or check the disk, then run the command again"
             )
-        partial = [self._partial(name) for name in self._names]
-        facts = [{"bytes": path.stat().st_size, "crc32": file_crc32(path)} for path in partial]
-        files = map(self._finish, self._names)
-        records = dict(zip(files, facts, strict=True))
+        partial = [self._partial_path(name) for name in self._names]
+        file_records = [
+            {"bytes": path.stat().st_size, "crc32": file_crc32(path)} for path in partial
+        ]
+        files = map(self._rename_to_final, self._names)
+        records = dict(zip(files, file_records, strict=True))
         sync_folder(self._folder)
         return records
 
-    def _finish(self, name: str) -> str:
-        """Give an array its final name: another one where Windows keeps a file that is mapped."""
+    def _rename_to_final(self, name: str) -> str:
+        """Rename a finished array and return its file name.
+
+        The name gets a random suffix if Windows refuses to replace a mapped file.
+        """
         final = f"{name}.npy"
         try:
-            replace(self._partial(name), self._folder / final)
+            replace(self._partial_path(name), self._folder / final)
         except PermissionError:
             final = f"{name}.{secrets.token_hex(4)}.npy"
-            replace(self._partial(name), self._folder / final)
+            replace(self._partial_path(name), self._folder / final)
         return final
 
-    def forget(self) -> None:
-        """Remove the notes of a stage that the manifest now holds."""
-        for path in (self._state, self._sums_path):
+    def remove_resume_files(self) -> None:
+        """Remove the bookkeeping files once the stage is recorded in the manifest."""
+        for path in (self._state_path, self._checksums_path):
             remove(path)
 
 
-def _is_own(path: Path) -> bool:
-    """Whether writing to a file changes no file of another name or place."""
+def _is_unshared_file(path: Path) -> bool:
+    """Return whether `path` is a regular file that is neither a symbolic link nor hard-linked."""
     try:
         status = path.lstat()
     except OSError:
@@ -164,37 +176,37 @@ def _is_own(path: Path) -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_nlink == 1
 
 
-def _describe(arrays: dict[str, tuple]) -> dict[str, list]:
+def _serialize_layout(arrays: dict[str, tuple]) -> dict[str, list]:
     return {name: [list(shape), np.dtype(dtype).str] for name, (shape, dtype) in arrays.items()}
 
 
 def _allocate(path: Path, dtype: Any, shape: tuple[int, ...]) -> None:
-    """Make an `.npy` file of zeros that owns its disk space.
+    """Create a zero-filled `.npy` file and reserve its disk space.
 
     Raises:
-        OSError: the disk cannot hold it.
+        OSError: The disk is full or not writable.
     """
     remove(path)
-    facts = {"descr": np.dtype(dtype).str, "fortran_order": False, "shape": tuple(shape)}
+    header = {"descr": np.dtype(dtype).str, "fortran_order": False, "shape": tuple(shape)}
     with open(path, "wb") as file:
-        np.lib.format.write_array_header_1_0(file, facts)
+        np.lib.format.write_array_header_1_0(file, header)
         file.flush()
-        length = math.prod(shape) * np.dtype(dtype).itemsize
+        num_bytes = math.prod(shape) * np.dtype(dtype).itemsize
         if hasattr(os, "posix_fallocate"):
-            os.posix_fallocate(file.fileno(), file.tell(), length)
-        else:  # macOS takes no space for what was never written
-            for start in range(0, length, _BLOCK):
-                file.write(bytes(min(_BLOCK, length - start)))
+            os.posix_fallocate(file.fileno(), file.tell(), num_bytes)
+        else:  # write zeros, because a sparse file would reserve no space
+            for start in range(0, num_bytes, _BLOCK_BYTES):
+                file.write(bytes(min(_BLOCK_BYTES, num_bytes - start)))
 
 
-def _header(path: Path) -> tuple[tuple[int, ...], np.dtype] | None:
-    """Shape and type of an `.npy` file whose size is what they require; else None."""
+def _read_header(path: Path) -> tuple[tuple[int, ...], np.dtype] | None:
+    """Return the shape and dtype of a complete, C-ordered `.npy` file, otherwise None."""
     try:
         with open(path, "rb") as file:
             np.lib.format.read_magic(file)
             shape, fortran, dtype = np.lib.format.read_array_header_1_0(file)
             size = file.tell() + math.prod(shape) * dtype.itemsize
-            whole = os.fstat(file.fileno()).st_size == size
+            is_complete = os.fstat(file.fileno()).st_size == size
     except Exception:  # a hostile header can fail anywhere in numpy's parser
         return None
-    return (shape, dtype) if whole and not fortran else None
+    return (shape, dtype) if is_complete and not fortran else None

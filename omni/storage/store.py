@@ -1,22 +1,22 @@
-"""The on-disk contract between preprocessing and everything after it: the run folder's store.
+"""The store: preprocessing results on disk, read by all later stages.
 
-    RUN/manifest.json          format version, source, planned stages, one record per finished stage
-    RUN/store/frames.npy       (T, h, w, 3) uint8, processing resolution
-    RUN/store/masks.npy        (T, h, w) uint8 object labels, 0 background (only with masks)
-    RUN/store/flow.npy         (P, 2) int16, pixels x FLOW_SCALE, source to target, see `PairMaps`
-    RUN/store/evidence.npy     (P,) uint8 of the same P pixels, see `pack_evidence`
-    RUN/store/chained.npy      (P, 2) int16, reliable direct or chained flow (only with flow.chain)
-    RUN/store/descriptors.npy  (T, C, r, c) int8, what patches look like (only with weights)
-    RUN/store/motion.npz       global motion of the frames, found from all this on first use
-    RUN/store/structure-*.npz  what rests and how the camera moved, likewise
+    RUN/manifest.json          format version, source video, planned and finished stages
+    RUN/store/frames.npy       (T, h, w, 3) uint8 RGB at the processing resolution
+    RUN/store/masks.npy        (T, h, w) uint8 object labels, 0 for background (optional)
+    RUN/store/flow.npy         (P, 2) int16 flow from source to target; see `PairMaps`
+    RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
+    RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
+    RUN/store/descriptors.npy  (T, C, r, c) int8 appearance features (optional)
+    RUN/store/motion.npz       global affine motion, cached on first use
+    RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
 
-Letters: T frames, K ordered frame pairs, h x w processing size, P pixels with flow. A stage writes
-`NAME.partial.npy` and the checksum of every finished item, so that an interrupted one continues
-with what is truly on disk; only a finished one is renamed and entered in the manifest, under a key
-that hashes its inputs and settings. Nothing is ever overwritten in place: where another process
-maps the old file, which Windows does not let go then, the new one is called `NAME.XXXXXXXX.npy`, as
-the manifest says. All paths are relative to the run folder, and nothing read here is trusted:
-checksums, shapes and ranges are checked when a store is opened.
+Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
+
+A stage writes `NAME.partial.npy` and can resume after an interruption. When it finishes, the file
+is renamed and recorded in the manifest with a hash of its inputs and settings. Files are never
+overwritten in place. If Windows refuses to replace a file that another process has mapped, the new
+one is named `NAME.XXXXXXXX.npy`. The contents are untrusted: `Store.open` validates checksums,
+shapes and ranges.
 """
 
 import logging
@@ -53,17 +53,24 @@ log = logging.getLogger(__name__)
 
 
 UNKNOWN_LABEL = 255
-"""Mask label of pixels that the user left open."""
+"""Mask label of pixels that the user did not annotate."""
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
 
 
 class Store:
-    """Reads and writes one run folder. Arrays are memory-mapped on first use; writing to one
-    changes only this process's copy (torch refuses to wrap read-only memory).
+    """Access to the preprocessing results in a run folder.
+
+    Arrays are memory-mapped on first use. They are copy-on-write, because PyTorch does not support
+    read-only memory; modifying one never changes its file.
+
+    Attributes:
+        run: The run folder.
+        folder: Subfolder that holds the arrays.
+        manifest: Contents of `manifest.json`.
 
     Raises:
-        OmniError: the folder is not a run folder, was written by a newer version, or damaged.
+        OmniError: The manifest is damaged or has another format version.
     """
 
     def __init__(self, run: Path | str):
@@ -75,10 +82,10 @@ class Store:
 
     @classmethod
     def open(cls, run: Path | str) -> "Store":
-        """The store of a run whose preprocessing is finished, checked as a whole.
+        """Open and validate the store of a preprocessed run.
 
         Raises:
-            OmniError: not finished, damaged, or its parts do not fit each other.
+            OmniError: The run is missing, unfinished, damaged or in another format.
         """
         if not Path(run).is_dir():
             raise OmniError(f"run folder {run} does not exist: make one with `omni optimize VIDEO`")
@@ -87,10 +94,11 @@ class Store:
         return store
 
     def check(self) -> None:
-        """Check that preprocessing is finished and everything is as it was written.
+        """Verify that preprocessing is finished and that all arrays match the manifest.
 
         Raises:
-            OmniError: not finished, damaged, or its parts do not fit each other.
+            OmniError: Preprocessing is unfinished.
+            DamagedError: A file is missing, corrupt or inconsistent with the manifest.
         """
         run = self.run
         if not _REQUIRED_STAGES <= self.manifest["stages"].keys():
@@ -103,7 +111,7 @@ class Store:
                     f"{self.file(stage)} is missing or damaged (its checksum differs): "
                     f"run `omni optimize VIDEO -o {run}` to rebuild it"
                 )
-        if not self._fits():
+        if not self._matches_manifest():
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
                 f"delete it and run `omni optimize VIDEO -o {run}` to rebuild the store"
@@ -111,23 +119,23 @@ class Store:
 
     @classmethod
     def create(cls, run: Path | str) -> "Store":
-        """The store of a run folder to write into; what is damaged there is computed again.
+        """Open a store for writing, starting from scratch if its manifest is damaged.
 
         Raises:
-            OmniError: written by a newer version.
+            OmniError: The run has another format version.
         """
         try:
             store = cls(run)
         except DamagedError:
             path = RunPaths(Path(run)).manifest
-            log.warning("%s is damaged: preprocessing starts anew", path)
+            log.warning("%s is damaged: restarting preprocessing", path)
             path.unlink()
             store = cls(run)
         store._remove_replaced()
         return store
 
     def _remove_replaced(self) -> None:
-        """Remove arrays that were replaced by others while a process mapped them."""
+        """Delete superseded arrays that could not be replaced while a process had them mapped."""
         for path in self.folder.glob("*.npy"):
             record = self.manifest["stages"].get(path.name.partition(".")[0])
             if record is not None and path.name not in record["files"]:
@@ -141,7 +149,7 @@ class Store:
         return _REQUIRED_STAGES.union(planned).difference(self.manifest["stages"])
 
     def has(self, stage: str, key: str | None = None) -> bool:
-        """Whether `stage` is finished (under this `key`) and its files are as they were written."""
+        """Return whether `stage` is finished, has intact files, and matches `key` if given."""
         record = self.manifest["stages"].get(stage)
         if record is None or (key is not None and record["key"] != key):
             return False
@@ -151,13 +159,13 @@ class Store:
         )
 
     def file(self, name: str) -> Path:
-        """The file of an array of a finished stage of the same name."""
+        """Return the path of the array written by the stage `name`."""
         record = self.manifest["stages"].get(name, {"files": {}})
-        named = (file for file in record["files"] if file.partition(".")[0] == name)
-        return self.folder / next(named, f"{name}.npy")
+        matches = (file for file in record["files"] if file.partition(".")[0] == name)
+        return self.folder / next(matches, f"{name}.npy")
 
-    def _fits(self) -> bool:
-        """Whether manifest and arrays, which are not trusted, agree with each other."""
+    def _matches_manifest(self) -> bool:
+        """Return whether the arrays, frame pairs and video description agree with each other."""
         try:
             video = VideoRecord.model_validate(self.manifest.get("video"))
             stages, pairs = self.manifest["stages"], self.pairs
@@ -174,7 +182,7 @@ class Store:
                 expected["descriptors"] = (video.num_frames, *self.descriptors.shape[1:4]), np.int8
             arrays_match = all(
                 self.file(name).name in stages[name]["files"]
-                and (self._array(name).shape, self._array(name).dtype) == expected[name]
+                and (self._load_array(name).shape, self._load_array(name).dtype) == expected[name]
                 for name in expected.keys() & stages.keys()
             )
         except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
@@ -187,29 +195,32 @@ class Store:
         )
 
     def meta(self, stage: str) -> dict[str, Any]:
-        """What a finished stage noted about its output."""
+        """Return the metadata of a finished stage."""
         return self.manifest["stages"][stage]["meta"]
 
     @contextmanager
     def stage(
         self, name: str, key: str, arrays: dict[str, tuple], items: int | Sequence[int]
     ) -> Iterator[Stage]:
-        """Write (or continue to write) a stage's arrays; enter it in the manifest on a clean exit.
+        """Start or resume writing a stage, and record it in the manifest if the block succeeds.
+
+        After an exception, the finished items stay on disk for the next attempt.
 
         Args:
-            name: the stage's name in the manifest.
-            key: hash of its inputs and settings.
-            arrays: name to (shape, dtype) of each array.
-            items: number of independently resumable items, or where each begins (see `Stage`).
+            name: Name of the stage in the manifest.
+            key: Hash of the stage's inputs and settings.
+            arrays: Shape and dtype of each array, by name.
+            items: Number of independently resumable items, or their row offsets; see `Stage`.
 
-        An exception or interruption inside leaves the finished items on disk for the next try.
+        Raises:
+            OmniError: The files cannot be written, or the lock on the run was lost.
         """
         record = self.manifest["stages"].get(name)
         if record is not None and record["key"] == key:
             log.warning("%s in %s is damaged: computing it again", name, self.folder)
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
-            self._forget(name)
+            self._invalidate_stage(name)
             stage = Stage(self.folder, key, arrays, items)
         except OSError as error:
             raise make_write_error(self.folder, error) from None
@@ -217,57 +228,59 @@ class Store:
             yield stage
         except BaseException as error:
             stage.release()
-            # Notebooks keep the last error, and with it the arrays in the frames that it passed.
+            # Notebooks retain the last traceback, whose frames would keep the files mapped.
             traceback.clear_frames(error.__traceback__)
             raise
         require_lock(self.run)
-        self._record(name, key, stage.close(), stage.meta)
-        stage.forget()
+        self._record_stage(name, key, stage.close(), stage.meta)
+        stage.remove_resume_files()
 
     def load_or_compute(
         self,
         name: str,
         settings: object,
         shapes: Mapping[str, tuple[int, ...]],
-        find: Callable[[], Sequence[np.ndarray]],
+        compute: Callable[[], Sequence[np.ndarray]],
     ) -> Sequence[np.ndarray]:
-        """Arrays of floats that follow from the stages, found once and then kept beside them.
+        """Load float arrays derived from the stages, or compute and cache them.
 
-        They are found anew where their file is damaged, or was made from something else.
+        The cache is ignored if it is corrupt, or if a stage or `settings` has changed.
 
         Args:
-            name: of the file, without its ending.
-            settings: whatever else they depend on, as `digest` takes it.
-            shapes: of the arrays by their names, in their order; -1 for any length.
-            find: computes them.
+            name: Name of the cache file, without extension.
+            settings: Other inputs of the computation, as a JSON-serializable value.
+            shapes: Expected shape of each array by name; -1 allows any length.
+            compute: Function that returns the arrays in the order of `shapes`.
         """
         path = self.folder / f"{name}.npz"
-        key = digest(settings, {name: one["key"] for name, one in self.manifest["stages"].items()})
+        key = digest(
+            settings, {name: record["key"] for name, record in self.manifest["stages"].items()}
+        )
         with suppress(KeyError, ValueError):
-            kept = load_cached_arrays(path, key)
-            read = [kept[each].reshape(shape) for each, shape in shapes.items()]
-            if all(each.dtype.kind == "f" and np.isfinite(each).all() for each in read):
-                return read
-        found = find()
-        save_cached_arrays(path, key, dict(zip(shapes, found, strict=True)))
-        return found
+            cached = load_cached_arrays(path, key)
+            arrays = [cached[array_name].reshape(shape) for array_name, shape in shapes.items()]
+            if all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays):
+                return arrays
+        computed = compute()
+        save_cached_arrays(path, key, dict(zip(shapes, computed, strict=True)))
+        return computed
 
     def release(self) -> None:
-        """Give back the memory of what was read of the arrays: see `release_pages`."""
+        """Release the resident memory of the mapped arrays; see `release_pages`."""
         release_pages(self._arrays.values())
 
     def update_manifest(self, **values: Any) -> None:
-        """Set top-level manifest entries (source, video facts) and write it."""
+        """Set top-level manifest entries, such as `source` or `video`, and write the manifest."""
         self.manifest.update(values)
         self._write_manifest()
 
-    def _forget(self, name: str) -> None:
+    def _invalidate_stage(self, name: str) -> None:
         if self.manifest["stages"].pop(name, None) is not None:
             self._arrays.clear()
             self._maps.clear()
             self._write_manifest()
 
-    def _record(self, name: str, key: str, files: dict, meta: dict) -> None:
+    def _record_stage(self, name: str, key: str, files: dict, meta: dict) -> None:
         self.manifest["stages"][name] = {"key": key, "files": files, "meta": meta}
         self._write_manifest()
 
@@ -275,7 +288,7 @@ class Store:
         require_lock(self.run)
         write_manifest(self.run, self.manifest)
 
-    def _array(self, name: str) -> np.ndarray:
+    def _load_array(self, name: str) -> np.ndarray:
         if name not in self._arrays:
             path = self.file(name)
             try:
@@ -289,38 +302,38 @@ class Store:
 
     @property
     def frames(self) -> np.ndarray:
-        """(T, h, w, 3) uint8 RGB."""
-        return self._array("frames")
+        """RGB frames (T, h, w, 3), uint8."""
+        return self._load_array("frames")
 
     @property
     def masks(self) -> np.ndarray | None:
-        """(T, h, w) uint8 labels, 255 unknown, or None where the user gave none."""
-        return self._array("masks") if self.has("masks") else None
+        """Object labels (T, h, w), uint8, with 255 for unknown; None if no masks were given."""
+        return self._load_array("masks") if self.has("masks") else None
 
     @property
     def flow(self) -> PairMaps:
-        """A map (h, w, 2) int16 for each pair, see `decode_flow`; coarser over longer gaps."""
-        return self._pair_maps("flow")
+        """Encoded int16 flow of each frame pair; see `decode_flow`."""
+        return self._load_pair_maps("flow")
 
     @property
     def consistency(self) -> PairMaps:
-        """A map (h, w) uint8 for each pair, see `unpack_evidence`, at the same pixels."""
-        return self._pair_maps("evidence")
+        """Packed uint8 consistency map of each frame pair; see `unpack_consistency`."""
+        return self._load_pair_maps("evidence")
 
     @property
     def chained(self) -> PairMaps | None:
         """Reliable direct or chained flow, NO_FLOW elsewhere; None unless `flow.chain` is set."""
-        return self._pair_maps("chained") if "chained" in self.manifest["stages"] else None
+        return self._load_pair_maps("chained") if "chained" in self.manifest["stages"] else None
 
-    def _pair_maps(self, name: str) -> PairMaps:
+    def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            self._maps[name] = PairMaps(self._array(name), self.pairs, self.size)
+            self._maps[name] = PairMaps(self._load_array(name), self.pairs, self.size)
         return self._maps[name]
 
     @property
     def descriptors(self) -> np.ndarray | None:
-        """(T, C, r, c) of r x c patches, see `decode_descriptors`, or None where there are none."""
-        return self._array("descriptors") if "descriptors" in self.manifest["stages"] else None
+        """Encoded features (T, C, r, c) of r x c patches, or None; see `decode_descriptors`."""
+        return self._load_array("descriptors") if "descriptors" in self.manifest["stages"] else None
 
     @property
     def pairs(self) -> np.ndarray:
@@ -339,37 +352,37 @@ class Store:
 
     @property
     def region(self) -> Region:
-        """The part of the video that is processed: all of it where nothing else was asked for."""
+        """Processed region of the video; the full frame by default."""
         height, width = self.video_size
         x, y, *sides = self.manifest["video"].get("region", (0, 0, width, height))
         return Region((height, width), (x, y), (sides[1], sides[0]), self.size)
 
     def to_video_size(self, frame: np.ndarray) -> np.ndarray:
-        """One of `frames` at the video's size, black where that was not processed."""
+        """Resize a processed frame to the original size, with black outside the region."""
         size = self.region.extent[::-1]
         return self.region.paste(cv2.resize(frame, size, interpolation=cv2.INTER_CUBIC))
 
     @property
     def num_frames(self) -> int:
-        """T."""
+        """Number of stored frames, T."""
         return len(self.frames)
 
     @property
     def shots(self) -> np.ndarray:
-        """(T,) shot of each frame; one that returns after others keeps its number."""
+        """Shot ID (T,) of each frame. A shot that resumes after a cutaway keeps its ID."""
         meta = self.meta("frames")
         return assign_shots(meta["cuts"], meta["shots"], self.num_frames)
 
     @property
     def timeline(self) -> Timeline:
-        """How the footage counts the frames."""
+        """Source frame numbers, timestamps and file names of the stored frames."""
         video, count = self.manifest["video"], self.num_frames
         fps = math.nan if video["fps"] is None else float(video["fps"])
-        plain = Timeline.uniform(count, fps)
+        uniform = Timeline.uniform(count, fps)
         frames = video["frames"]
-        seconds = plain.seconds if frames["seconds"] is None else frames["seconds"]
+        seconds = uniform.seconds if frames["seconds"] is None else frames["seconds"]
         return Timeline(
-            plain.times,
+            uniform.times,
             np.asarray(frames["numbers"], np.float64),
             np.asarray(frames["positions"], np.float64),
             np.asarray(seconds, np.float64),
@@ -379,24 +392,29 @@ class Store:
         )
 
 
-def assign_shots(cuts: Sequence[int], numbers: Sequence[int], num_frames: int) -> np.ndarray:
-    """The shot (T,) of each frame, from the first frames of new ones and the numbers of all.
+def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) -> np.ndarray:
+    """Return the shot ID (T,) of each frame.
+
+    Args:
+        cuts: Index of the first frame after each cut, in ascending order.
+        shot_ids: Shot ID of each of the `len(cuts) + 1` segments.
+        num_frames: Number of frames, T.
 
     >>> shots_of([2, 3], [0, 1, 0], 5).tolist()
     [0, 0, 1, 0, 0]
     """
-    return np.array(numbers)[np.searchsorted(cuts, np.arange(num_frames), "right")]
+    return np.array(shot_ids)[np.searchsorted(cuts, np.arange(num_frames), "right")]
 
 
 def serialize_timeline(timeline: Timeline) -> dict[str, Any]:
-    """What the manifest says under `video` of how the footage counts its frames."""
-    is_known = math.isfinite(timeline.fps)
+    """Convert a timeline to the `fps` and `frames` fields of the manifest's `video` entry."""
+    has_fps = math.isfinite(timeline.fps)
     return {
-        "fps": timeline.fps if is_known else None,
+        "fps": timeline.fps if has_fps else None,
         "frames": {
             "numbers": timeline.numbers.tolist(),
             "positions": timeline.positions.tolist(),
-            "seconds": timeline.seconds.tolist() if is_known else None,
+            "seconds": timeline.seconds.tolist() if has_fps else None,
             "names": timeline.names.tolist(),
             "first": timeline.first,
         },

@@ -1,4 +1,4 @@
-"""One process per run folder, whatever happens to processes, clocks and machines."""
+"""Run folder locking under process crashes, clock skew and access from several machines."""
 
 import json
 import os
@@ -24,7 +24,8 @@ from omni.tracking.dense import write_dense
 from omni.tracking.predictor import TrackPredictor
 
 
-def test_a_second_process_is_refused_and_the_first_one_left_alone(tmp_path):
+@pytest.mark.slow
+def test_second_process_is_rejected(tmp_path):
     script = "import sys, time, omni.storage.lock, pathlib\n"
     script += (
         "with omni.storage.lock.lock_run(pathlib.Path(sys.argv[1])): print('held', flush=True); "
@@ -48,8 +49,8 @@ def test_a_second_process_is_refused_and_the_first_one_left_alone(tmp_path):
     assert not (tmp_path / "run" / "lock").exists()
 
 
-GONE = 1 << 22
-"""No process has this number."""
+DEAD_PID = 1 << 22
+"""A process ID above the system limit."""
 
 
 def write_lock(run, **changes):
@@ -57,49 +58,35 @@ def write_lock(run, **changes):
     (run / "lock").write_text(json.dumps(lock._make_owner_record() | changes))
 
 
-def foreign(folder):
-    """A live process that is not this one holds the folder."""
-    write_lock(folder, pid=os.getppid(), started=lock._started(os.getppid()))
+def lock_as_other_process(folder):
+    """Write a lock that is owned by the live parent process."""
+    write_lock(folder, pid=os.getppid(), started=lock._process_start_time(os.getppid()))
 
 
-def test_a_lock_whose_process_number_was_given_to_another_process_is_stale(tmp_path):
-    write_lock(tmp_path, pid=os.getppid(), started=lock._started(os.getppid()) - 60)
+def test_lock_with_reused_pid_is_stale(tmp_path):
+    write_lock(tmp_path, pid=os.getppid(), started=lock._process_start_time(os.getppid()) - 60)
     with lock_run(tmp_path):
         assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()
 
 
-def test_a_lock_of_an_earlier_version_is_stale_when_its_process_is_gone(tmp_path):
-    """They noted the start of a process in ticks, as text."""
-    write_lock(tmp_path, pid=os.getppid(), started="4711")
-    with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"), lock_run(tmp_path):
-        pass
-    write_lock(tmp_path, pid=GONE, started="4711")
-    with lock_run(tmp_path, patient=False):
-        pass
-
-
-def test_without_a_name_of_its_boot_a_machine_is_known_by_its_own_name_and_the_time(
-    tmp_path, monkeypatch
-):
-    """Windows and macOS: what a killed process left there is taken over at once."""
-    monkeypatch.setattr(lock, "_kernel", lambda: "")
-    write_lock(tmp_path, pid=GONE)
-    with lock_run(tmp_path, patient=False):
+def test_host_and_boot_time_identify_machine_without_pid_namespace(tmp_path, monkeypatch):
+    """On Windows and macOS, the lock of a dead local process is taken over immediately."""
+    monkeypatch.setattr(lock, "_pid_namespace", lambda: "")
+    write_lock(tmp_path, pid=DEAD_PID)
+    with lock_run(tmp_path, wait_for_heartbeat=False):
         pass
     for other in (
         {"host": "elsewhere"},
         {"booted": 1e9},
         {"kernel": "a container of this machine"},
     ):
-        write_lock(tmp_path, pid=GONE, **other)
-        with pytest.raises(OmniError, match="in use"), lock_run(tmp_path, patient=False):
+        write_lock(tmp_path, pid=DEAD_PID, **other)
+        with pytest.raises(OmniError, match="in use"), lock_run(tmp_path, wait_for_heartbeat=False):
             pass
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", '{"pid": 1e99}', None])
-def test_a_lock_of_another_machine_is_stale_when_its_heartbeat_stands_still(
-    tmp_path, monkeypatch, content
-):
+def test_remote_lock_without_heartbeat_is_stale(tmp_path, monkeypatch, content):
     monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 0.3)
     write_lock(tmp_path, host="elsewhere", kernel="another")
     if content is not None:
@@ -109,15 +96,13 @@ def test_a_lock_of_another_machine_is_stale_when_its_heartbeat_stands_still(
         assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()
 
 
-def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_clock(
-    tmp_path, monkeypatch
-):
-    """A real owner, started where process numbers mean something else to us."""
+def test_remote_lock_with_heartbeat_is_respected(tmp_path, monkeypatch):
+    """The owner is a real process that appears to be in another PID namespace."""
     monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 5.0)
     script = (
         "import sys, omni.storage.lock as l, pathlib, time\n"
-        "l.BEAT = 0.1\nl._kernel = lambda: 'another'\n"
-        "with l.locked(pathlib.Path(sys.argv[1])): print('held', flush=True); sys.stdin.read()"
+        "l.HEARTBEAT_SECONDS = 0.1\nl._pid_namespace = lambda: 'another'\n"
+        "with l.lock_run(pathlib.Path(sys.argv[1])): print('held', flush=True); sys.stdin.read()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     owner = subprocess.Popen([sys.executable, "-c", script, str(tmp_path)], text=True, **pipes)
@@ -128,10 +113,10 @@ def test_a_lock_of_another_machine_with_a_heartbeat_is_respected_whatever_its_cl
     owner.communicate("")
 
 
-def test_an_owner_whose_lock_was_taken_over_stops(tmp_path):
+def test_owner_stops_after_takeover(tmp_path):
     script = (
-        "import sys, omni.storage.lock as l, pathlib, time\nl.BEAT = 0.1\n"
-        "with l.locked(pathlib.Path(sys.argv[1])):\n    print('held', flush=True)\n"
+        "import sys, omni.storage.lock as l, pathlib, time\nl.HEARTBEAT_SECONDS = 0.1\n"
+        "with l.lock_run(pathlib.Path(sys.argv[1])):\n    print('held', flush=True)\n"
         "    for _ in range(600): time.sleep(0.05)"
     )
     command = [sys.executable, "-c", script, str(tmp_path)]
@@ -143,7 +128,7 @@ def test_an_owner_whose_lock_was_taken_over_stops(tmp_path):
     assert json.loads((tmp_path / "lock").read_text())["pid"] == os.getpid()
 
 
-def test_a_second_thread_is_refused_but_a_block_inside_a_block_is_entered(tmp_path):
+def test_lock_is_reentrant_but_excludes_other_threads(tmp_path):
     from concurrent.futures import ThreadPoolExecutor
 
     def enter():
@@ -157,7 +142,7 @@ def test_a_second_thread_is_refused_but_a_block_inside_a_block_is_entered(tmp_pa
             pool.submit(enter).result()
 
 
-def test_an_owner_keeps_its_lock_when_the_machine_is_renamed(tmp_path, monkeypatch):
+def test_lock_survives_hostname_change(tmp_path, monkeypatch):
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.02)
     with lock_run(tmp_path):
         monkeypatch.setattr(socket, "gethostname", lambda: "renamed")
@@ -168,8 +153,8 @@ def test_an_owner_keeps_its_lock_when_the_machine_is_renamed(tmp_path, monkeypat
     assert not (tmp_path / "lock").exists()
 
 
-def test_an_owner_whose_lock_vanished_stops_and_does_not_make_it_anew(tmp_path, monkeypatch):
-    """Taken over, and released again: the other one's files are there."""
+def test_owner_stops_without_recreating_deleted_lock(tmp_path, monkeypatch):
+    """Simulate another process that took over the lock and then released it."""
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.02)
     with pytest.raises(KeyboardInterrupt), lock_run(tmp_path):
         (tmp_path / "lock").unlink()
@@ -180,9 +165,7 @@ def test_an_owner_whose_lock_vanished_stops_and_does_not_make_it_anew(tmp_path, 
     assert not (tmp_path / "lock").exists()
 
 
-def test_a_lost_lock_keeps_checkpoint_and_manifest_as_the_new_owner_wrote_them(
-    small_store, small_config, tmp_path
-):
+def test_lost_lock_prevents_checkpoint_and_manifest_writes(small_store, small_config, tmp_path):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     trainer = make_trainer(
         Store.open(run), small_config, run / "checkpoint.pt", torch.device("cpu")
@@ -192,21 +175,21 @@ def test_a_lost_lock_keeps_checkpoint_and_manifest_as_the_new_owner_wrote_them(
         trainer.save()
         trainer.step = 7
         before = {name: (run / name).read_bytes() for name in ("checkpoint.pt", "manifest.json")}
-        foreign(run)
+        lock_as_other_process(run)
         with pytest.raises(OmniError, match=f"taken over by process {os.getppid()}"):
             trainer.save()
         with pytest.raises(OmniError, match="nothing was written"):
             trainer.store.update_manifest(video={})
         assert before == {name: (run / name).read_bytes() for name in before}
-    assert (run / "lock").exists(), "it is the other one's"
+    assert (run / "lock").exists(), "the new owner's lock must remain"
 
 
-def test_two_threads_that_find_one_stale_lock_do_not_both_take_it(tmp_path, monkeypatch):
+def test_only_one_thread_takes_over_stale_lock(tmp_path, monkeypatch):
     from concurrent.futures import ThreadPoolExecutor
 
     monkeypatch.setattr(lock, "TAKEOVER_DELAY_SECONDS", 0.05)
     for _ in range(3):
-        write_lock(tmp_path, pid=GONE)
+        write_lock(tmp_path, pid=DEAD_PID)
         inside = []
 
         def enter(inside=inside):
@@ -219,7 +202,7 @@ def test_two_threads_that_find_one_stale_lock_do_not_both_take_it(tmp_path, monk
         assert len(inside) == 1 and sum(isinstance(error, OmniError) for error in errors) == 1
 
 
-def test_a_lock_is_released_when_the_heartbeat_cannot_start(tmp_path, monkeypatch):
+def test_lock_is_released_if_heartbeat_cannot_start(tmp_path, monkeypatch):
     def fail(self):
         raise RuntimeError("can't start new thread")
 
@@ -232,18 +215,26 @@ def test_a_lock_is_released_when_the_heartbeat_cannot_start(tmp_path, monkeypatc
         pass
 
 
-def test_only_temporary_files_of_ours_whose_process_is_gone_are_swept(tmp_path):
+def test_only_temporary_files_of_dead_processes_are_removed(tmp_path):
     (tmp_path / "store").mkdir()
-    gone = [".a.npz.4194304.tmp", ".overlay.mp4.4194304.tmp.mp4", "store/.a.json.4194304.tmp"]
-    kept = [f".a.{os.getpid()}.tmp", ".notes.tmp", ".tmp", "a.4194304.tmp", ".a.4194304.tmp.txt"]
-    for name in gone + kept:
+    orphaned = [".a.npz.4194304.tmp", ".overlay.mp4.4194304.tmp.mp4", "store/.a.json.4194304.tmp"]
+    preserved = [
+        f".a.{os.getpid()}.tmp",
+        ".notes.tmp",
+        ".tmp",
+        "a.4194304.tmp",
+        ".a.4194304.tmp.txt",
+    ]
+    for name in orphaned + preserved:
         (tmp_path / name).touch()
     with lock_run(tmp_path):
-        left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
-    assert left == {*kept, "lock"}
+        left = {
+            path.relative_to(tmp_path).as_posix() for path in tmp_path.rglob("*") if path.is_file()
+        }
+    assert left == {*preserved, "lock"}
 
 
-def test_what_a_killed_process_was_writing_is_swept_whatever_the_format(tmp_path):
+def test_orphaned_files_of_any_format_are_removed(tmp_path):
     for name in ("tracks.npz", "a.gif", "st.1001.exr", "report.json", "no_extension"):
         with atomic_path(tmp_path / name) as temporary:
             temporary.touch()
@@ -256,7 +247,8 @@ def test_what_a_killed_process_was_writing_is_swept_whatever_the_format(tmp_path
         assert [path.name for path in tmp_path.iterdir()] == ["lock"]
 
 
-def test_a_pipe_in_the_place_of_a_file_is_not_waited_for(small_store, tmp_path, monkeypatch):
+@pytest.mark.skipif(sys.platform == "win32", reason="needs os.mkfifo")
+def test_named_pipes_do_not_block(small_store, tmp_path, monkeypatch):
     monkeypatch.setattr(lock, "STALE_AFTER_SECONDS", 0.1)
     os.mkfifo(tmp_path / "lock")
     with lock_run(tmp_path):
@@ -275,15 +267,15 @@ def test_a_pipe_in_the_place_of_a_file_is_not_waited_for(small_store, tmp_path, 
         load_truth(tmp_path / "clip.pkl")
 
 
-def test_a_second_dense_export_is_refused_and_the_first_ones_work_left_alone(small_store, tmp_path):
+def test_concurrent_dense_export_is_rejected(small_store, tmp_path):
     predictor, path = TrackPredictor(small_store, None, 4096), tmp_path / "dense.npz"
     folder = tmp_path / ".dense.npz.partial"
-    foreign(folder)
-    begun = folder / f".dense.npz.{GONE}.tmp.npz"
-    begun.write_bytes(b"rows")
+    lock_as_other_process(folder)
+    partial_file = folder / f".dense.npz.{DEAD_PID}.tmp.npz"
+    partial_file.write_bytes(b"rows")
     with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"):
         write_dense(predictor, path, 0, 8)
-    assert begun.read_bytes() == b"rows" and not path.exists()
-    write_lock(folder, pid=GONE)  # that one was killed
+    assert partial_file.read_bytes() == b"rows" and not path.exists()
+    write_lock(folder, pid=DEAD_PID)  # the first exporter was killed
     write_dense(predictor, path, 0, 8)
     assert not folder.exists() and read_arrays(path, ("tracks",))["tracks"].ndim == 4

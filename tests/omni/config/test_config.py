@@ -4,12 +4,12 @@ import pytest
 import yaml
 
 from omni.config import Config, Term, load_config, presets, to_yaml
-from omni.config.merging import apply_settings, to_dict
+from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.runtime.hashing import digest
 
 
-def test_resolved_yaml_loads_back_to_an_equal_config(tmp_path):
+def test_yaml_round_trip(tmp_path):
     changes = ["optim.betas=[0.8, 0.95]", "loss.flow.end=0.5", "flow.pairs=exhaustive", "seed=7"]
     config = load_config("cpu", changes)
     path = tmp_path / "config.yaml"
@@ -17,15 +17,15 @@ def test_resolved_yaml_loads_back_to_an_equal_config(tmp_path):
     assert load_config(str(path)) == config != Config()
 
 
-def test_the_preset_default_is_the_defaults_and_every_other_one_changes_something():
+def test_only_default_preset_equals_defaults():
     assert [name for name in presets() if load_config(name) == Config()] == ["default"]
 
 
-def test_without_a_gpu_only_the_size_of_the_frames_differs():
+def test_cpu_preset_changes_only_resolution():
     assert load_config("cpu") == load_config("default", ["data.resolution=256"])
 
 
-def test_no_preset_and_no_override_is_the_dataclass_defaults():
+def test_load_without_arguments_returns_defaults():
     assert load_config() == Config()
 
 
@@ -39,7 +39,7 @@ def test_no_preset_and_no_override_is_the_dataclass_defaults():
         ("loss.flow.wieght=1", "loss.flow.weight"),
     ],
 )
-def test_unknown_key_names_the_nearest_valid_one(wrong, nearest):
+def test_unknown_key_suggests_nearest_key(wrong, nearest):
     with pytest.raises(OmniError, match=f"unknown key .*nearest valid key: {nearest}\\)"):
         load_config("", [wrong])
 
@@ -87,13 +87,13 @@ def test_values_are_coerced_by_field_type(override, read, value):
         "optim.steps=[",
     ],
 )
-def test_a_value_of_the_wrong_type_is_refused(override):
+def test_wrong_type_is_rejected(override):
     with pytest.raises(OmniError):
         load_config("", [override])
 
 
 @pytest.mark.parametrize("text", ["- a\n- b", "a: [", "5", "\x00", "1: 2"])
-def test_a_file_that_is_no_mapping_of_keys_is_refused_in_one_line(tmp_path, text):
+def test_malformed_file_gives_one_line_error(tmp_path, text):
     path = tmp_path / "bad.yaml"
     path.write_text(text)
     with pytest.raises(OmniError) as caught:
@@ -101,30 +101,30 @@ def test_a_file_that_is_no_mapping_of_keys_is_refused_in_one_line(tmp_path, text
     assert "bad.yaml" in str(caught.value) and "\n" not in str(caught.value)
 
 
-def test_a_missing_file_names_the_presets():
+def test_missing_file_error_lists_presets():
     with pytest.raises(OmniError, match="nor a preset .*cpu, default"):
         load_config("nothing.yaml")
 
 
-def test_overrides_win_over_the_file_and_later_ones_over_earlier(tmp_path):
+def test_later_overrides_take_precedence(tmp_path):
     path = tmp_path / "mine.yaml"
     path.write_text("optim: {steps: 5, clip: 3}")
     config = load_config(str(path), ["optim.steps=6", "optim.steps=7"])
     assert (config.optim.steps, config.optim.clip) == (7, 3.0)
-    assert apply_settings(config, {"optim": {"clip": 4}}, "here").optim.steps == 7
+    assert load_config(config, ["optim.clip=4"]).optim.steps == 7
 
 
-def test_dictionary_is_plain_yaml_and_digest_sees_every_change():
+def test_to_dict_matches_yaml_and_determines_digest():
     config = Config()
     assert yaml.safe_load(to_yaml(config)) == to_dict(config)
     other = dataclasses.replace(config, seed=1)
     assert digest(to_dict(config)) == digest(to_dict(Config())) != digest(to_dict(other))
 
 
-def test_a_value_out_of_range_in_a_file_may_be_set_right_on_the_command_line(tmp_path):
+def test_override_can_correct_out_of_range_file_value(tmp_path):
     path = tmp_path / "config.yaml"
     path.write_text("optim: {steps: 0}\n")
-    with pytest.raises(OmniError, match="optim.steps must lie between 1"):
+    with pytest.raises(OmniError, match="config.yaml: optim.steps must be .* equal to 1"):
         load_config(str(path))
     assert load_config(str(path), ["optim.steps=5"]).optim.steps == 5
 
@@ -138,7 +138,12 @@ def test_contradictory_settings_are_rejected(override, message):
         load_config("omnimotion", [override])
 
 
-def test_omitted_settings_keep_their_defaults_and_given_ones_apply(tmp_path):
+def test_replace_validates_values():
+    with pytest.raises(OmniError, match=r"^optim.steps must be an integer \(got 1.5\)$"):
+        dataclasses.replace(Config().optim, steps=1.5)
+
+
+def test_omitted_settings_keep_defaults(tmp_path):
     model = to_dict(Config())["model"]
     del model["planes"]
     (tmp_path / "config.yaml").write_text(yaml.safe_dump({"model": model}))

@@ -28,13 +28,13 @@ def test_frame_corners_are_exactly_plus_minus_one(kind):
 
 
 @given(st.floats(-100, 100), st.floats(-100, 100), st.integers(1, 500), st.integers(1, 500))
-def test_normalize_and_rescale_are_inverted_by_their_inverses(x, y, height, width):
+def test_normalize_and_rescale_round_trip(x, y, height, width):
     xy, size = np.array([x, y]), (height, width)
     assert np.allclose(denormalize(normalize(xy, size), size), xy, atol=1e-9)
     assert np.allclose(rescale(rescale(xy, size, (7, 9)), (7, 9), size), xy, atol=1e-9)
 
 
-def test_pixel_centers_lie_half_a_pixel_in_and_strided_grids_are_centred():
+def test_pixel_centers_are_cell_centers():
     centers = pixel_centers(SIZE)
     assert centers.shape == (24, 32, 2) and centers[3, 5].tolist() == [5.5, 3.5]
     strided = pixel_centers((8, 12), stride=4)
@@ -46,7 +46,7 @@ def test_queries_are_time_row_column():
     assert queries.shape == (6, 3) and queries[1].tolist() == [2.5, 2, 6]
 
 
-def test_inside_counts_the_edges_and_nothing_beyond():
+def test_inside_includes_edges():
     points = np.array([*CORNERS, [-0.01, 5], [5, 24.01], [32.01, 5]])
     assert inside(points, SIZE).tolist() == [True] * 4 + [False] * 3
 
@@ -61,7 +61,7 @@ def test_sample_image_agrees_with_the_raster_convention():
     assert torch.allclose(sample_image(image, beyond), torch.tensor([[0.5, 3.5], [31.5, 23.5]]))
 
 
-def test_large_frames_are_shrunk_and_small_ones_enlarged_at_most_twice():
+def test_processing_size_shrinks_large_and_enlarges_small_frames():
     assert processing_size((480, 854), 240) == (240, 427)
     assert processing_size((854, 480), 240) == (427, 240)
     assert processing_size((480, 854), 0) == processing_size((480, 854), 1000) == (480, 854)

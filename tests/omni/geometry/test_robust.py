@@ -3,7 +3,7 @@ import torch
 from omni.geometry.robust import gaussian
 
 
-def test_a_gaussian_is_exact_where_it_counts_and_never_subnormal():
+def test_gaussian_is_accurate_and_never_subnormal():
     distance = torch.linspace(0, 200, 2001)
     weight = gaussian(distance.square(), 3.0)
     exact = torch.exp(-distance.double().square() / 18)

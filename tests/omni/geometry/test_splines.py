@@ -9,12 +9,12 @@ from omni.geometry.splines import (
 )
 
 
-def curve(weights, table):
+def make_curve(weights, table):
     return lambda times: evaluate_spline(table, *weights(times))
 
 
 def second_difference_jump(function, end):
-    """Largest change of the second difference between neighbours, relative to the largest one."""
+    """Return the largest jump of the second difference, relative to its largest magnitude."""
     step = 1e-3
     value = function(torch.arange(0, end, step, dtype=torch.float64))
     second = value.diff(dim=0).diff(dim=0)
@@ -34,20 +34,20 @@ def test_bspline_reproduces_a_line_over_every_frame(num_frames, spacing):
     assert torch.allclose(line, times / spacing + 1)
 
 
-def test_bspline_has_continuous_second_derivative_and_catmull_rom_has_not():
+def test_only_bspline_has_continuous_second_derivative():
     table = torch.randn(9, 2, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
-    smooth = curve(lambda t: bspline_weights(t, 3.0, 9), table)
-    less = curve(lambda t: catmull_rom_weights(t, 9), table)
-    assert second_difference_jump(smooth, 18.0) < 0.01
-    assert second_difference_jump(less, 8.0) > 0.1
+    bspline = make_curve(lambda t: bspline_weights(t, 3.0, 9), table)
+    catmull_rom = make_curve(lambda t: catmull_rom_weights(t, 9), table)
+    assert second_difference_jump(bspline, 18.0) < 0.01
+    assert second_difference_jump(catmull_rom, 8.0) > 0.1
 
 
-def test_catmull_rom_meets_every_frame_exactly_and_is_c1():
+def test_catmull_rom_interpolates_frames_and_is_c1():
     table = torch.randn(6, 2, 3, dtype=torch.float64, generator=torch.Generator().manual_seed(1))
-    at = curve(lambda t: catmull_rom_weights(t, 6), table)
-    assert torch.equal(at(torch.arange(6).double()), table)
-    slope = at(torch.arange(0, 5, 1e-4, dtype=torch.float64)).diff(dim=0)
-    assert slope.diff(dim=0).abs().max() < 0.01 * slope.abs().max()
+    spline = make_curve(lambda t: catmull_rom_weights(t, 6), table)
+    assert torch.equal(spline(torch.arange(6).double()), table)
+    derivative = spline(torch.arange(0, 5, 1e-4, dtype=torch.float64)).diff(dim=0)
+    assert derivative.diff(dim=0).abs().max() < 0.01 * derivative.abs().max()
 
 
 @pytest.mark.parametrize("num_frames", [2, 3, 7])
@@ -61,5 +61,5 @@ def test_catmull_rom_reproduces_a_line_up_to_the_ends(num_frames):
 @pytest.mark.parametrize("num_frames", [1, 2, 5])
 def test_catmull_rom_clamps_times_outside_the_video(num_frames):
     table = torch.randn(num_frames, 2)
-    at = curve(lambda t: catmull_rom_weights(t, num_frames), table)
-    assert torch.allclose(at(torch.tensor([-3.0, num_frames + 4.0])), table[[0, -1]])
+    spline = make_curve(lambda t: catmull_rom_weights(t, num_frames), table)
+    assert torch.allclose(spline(torch.tensor([-3.0, num_frames + 4.0])), table[[0, -1]])

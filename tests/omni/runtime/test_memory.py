@@ -1,3 +1,4 @@
+from pathlib import Path
 from types import SimpleNamespace
 
 import cv2
@@ -9,19 +10,19 @@ from omni.runtime import memory
 from omni.runtime.memory import available_memory, is_out_of_memory
 
 GIB = 1 << 30
-NESTED = "/sys/fs/cgroup/jobs.slice/job7"
-V1 = "/sys/fs/cgroup/memory"
+NESTED_CGROUP = "/sys/fs/cgroup/jobs.slice/job7"
+CGROUP_V1_ROOT = "/sys/fs/cgroup/memory"
 
 
-def group(folder, limit, used, prefix="", names=("memory.max", "memory.current"), **stat):
+def cgroup_files(folder, limit, used, prefix="", names=("memory.max", "memory.current"), **stat):
     stat = "\n".join(f"{prefix}{name}_file {value}" for name, value in stat.items())
     values = (str(limit), str(used), stat)
     return dict(zip((f"{folder}/{n}" for n in (*names, "memory.stat")), values, strict=True))
 
 
-def v1(folder, limit, used, **stat):
+def cgroup_v1_files(folder, limit, used, **stat):
     names = "memory.limit_in_bytes", "memory.usage_in_bytes"
-    return group(folder, limit, used, "total_", names, **stat)
+    return cgroup_files(folder, limit, used, "total_", names, **stat)
 
 
 @pytest.mark.parametrize(
@@ -31,22 +32,24 @@ def v1(folder, limit, used, **stat):
         (
             {
                 "/proc/self/cgroup": "0::/",
-                **group("/sys/fs/cgroup", 8 * GIB, 7 * GIB, inactive=3 * GIB, active=2 * GIB),
+                **cgroup_files(
+                    "/sys/fs/cgroup", 8 * GIB, 7 * GIB, inactive=3 * GIB, active=2 * GIB
+                ),
             },
             6 * GIB,
         ),
         (
             {
                 "/proc/self/cgroup": "0::/jobs.slice/job7",
-                **group(NESTED, "max", 5 * GIB),
-                **group("/sys/fs/cgroup/jobs.slice", 4 * GIB, 3 * GIB, inactive=GIB),
+                **cgroup_files(NESTED_CGROUP, "max", 5 * GIB),
+                **cgroup_files("/sys/fs/cgroup/jobs.slice", 4 * GIB, 3 * GIB, inactive=GIB),
             },
             2 * GIB,
         ),
         (
             {
                 "/proc/self/cgroup": "9:name=systemd:/\n4:memory:/docker/abc\n0::/",
-                **v1(V1, 3 * GIB, 2 * GIB, inactive=GIB // 2, active=0),
+                **cgroup_v1_files(CGROUP_V1_ROOT, 3 * GIB, 2 * GIB, inactive=GIB // 2, active=0),
                 "/sys/fs/cgroup/memory/memory.max": "1",
             },
             GIB + GIB // 2,
@@ -54,18 +57,18 @@ def v1(folder, limit, used, **stat):
         (
             {
                 "/proc/self/cgroup": "4:cpu,memory:/job",
-                **v1(f"{V1}/job", 2 * GIB, 3 * GIB),
-                **v1(V1, (1 << 63) - 4096, 9 * GIB),
+                **cgroup_v1_files(f"{CGROUP_V1_ROOT}/job", 2 * GIB, 3 * GIB),
+                **cgroup_v1_files(CGROUP_V1_ROOT, (1 << 63) - 4096, 9 * GIB),
             },
             0,
         ),
     ],
     ids=["machine", "v2 with cache", "limit of a parent", "v1 seen from a container", "v1 nested"],
 )
-def test_available_memory_is_the_least_that_machine_and_groups_leave(monkeypatch, files, expected):
+def test_available_memory_respects_cgroup_limits(monkeypatch, files, expected):
     machine = SimpleNamespace(available=20 * GIB)
     monkeypatch.setattr(memory.psutil, "virtual_memory", lambda: machine)
-    monkeypatch.setattr(memory, "_text", lambda path: files.get(str(path), ""))
+    monkeypatch.setattr(memory, "_read_text", lambda path: files.get(Path(path).as_posix(), ""))
     assert available_memory() == expected
 
 
@@ -80,7 +83,7 @@ def test_available_memory_is_the_least_that_machine_and_groups_leave(monkeypatch
     ],
     ids=["numpy", "torch", "opencv"],
 )
-def test_running_out_of_memory_is_distinguished_from_other_errors(allocate):
+def test_failed_allocations_are_detected(allocate):
     with pytest.raises(Exception) as caught:
         allocate()
     assert is_out_of_memory(caught.value), caught.value
@@ -98,5 +101,5 @@ def test_running_out_of_memory_is_distinguished_from_other_errors(allocate):
         (ValueError("Insufficient memory.mp4 is not a video"), False),
     ],
 )
-def test_errors_of_a_gpu_and_of_onednn(error, expected):
+def test_gpu_and_onednn_errors_are_classified(error, expected):
     assert is_out_of_memory(error) == expected

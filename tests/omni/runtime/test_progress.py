@@ -4,10 +4,8 @@ import math
 from omni.runtime import progress
 
 
-def test_without_a_terminal_a_line_tells_what_begins_and_then_is_silent_for_a_while(
-    caplog, monkeypatch
-):
-    monkeypatch.setattr(progress._Log, "last", -math.inf)
+def test_log_output_announces_task_and_is_throttled(caplog, monkeypatch):
+    monkeypatch.setattr(progress._ThrottledLog, "last_logged", -math.inf)
     with (
         caplog.at_level(logging.INFO, "omni"),
         progress.progress_bar("fit", 3, unit="steps") as bar,

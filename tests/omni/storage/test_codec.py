@@ -8,19 +8,19 @@ PAIRS = np.array([[0, 1], [1, 0], [0, 4], [4, 0]])
 
 
 @pytest.mark.parametrize("size", [(6, 8), (7, 9), (1, 5), (2, 1)])
-def test_maps_of_far_pairs_keep_every_second_row_and_column(size):
-    every = np.random.default_rng(0).integers(0, 99, (len(PAIRS), *size, 2))
+def test_non_adjacent_pairs_are_subsampled(size):
+    full_maps = np.random.default_rng(0).integers(0, 99, (len(PAIRS), *size, 2))
     maps = PairMaps(np.zeros((PairMaps.layout(PAIRS, size)[-1], 2), int), PAIRS, size)
-    for k, values in enumerate(every):
+    for k, values in enumerate(full_maps):
         maps[k] = values
-    for k, kept in enumerate(maps):
-        expected = every[k] if k < 2 else every[k][::2, ::2]
-        np.testing.assert_array_equal(kept, expected)
+    for k, stored in enumerate(maps):
+        expected = full_maps[k] if k < 2 else full_maps[k][::2, ::2]
+        np.testing.assert_array_equal(stored, expected)
 
 
-def test_between_the_pixels_kept_a_map_is_linear_and_beyond_the_last_one_constant():
+def test_upsampling_is_linear_and_replicates_border():
     size = 7, 10
     plane = pixel_centers(size) @ np.array([[0.3, -0.2], [0.1, 0.5]], np.float32)
-    found = upsample_map(plane[::2, ::2], size)
-    np.testing.assert_allclose(found[:, :9], plane[:, :9], atol=1e-5)
-    np.testing.assert_allclose(found[:, 9], found[:, 8], atol=1e-5)
+    upsampled = upsample_map(plane[::2, ::2], size)
+    np.testing.assert_allclose(upsampled[:, :9], plane[:, :9], atol=1e-5)
+    np.testing.assert_allclose(upsampled[:, 9], upsampled[:, 8], atol=1e-5)

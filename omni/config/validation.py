@@ -1,0 +1,81 @@
+"""Pydantic building blocks for the settings schema, and one-line validation errors."""
+
+import functools
+import sys
+from collections.abc import Callable
+from dataclasses import field
+from numbers import Real
+from typing import Annotated, Any, TypeVar, dataclass_transform
+
+from pydantic import BeforeValidator, ConfigDict, ValidationError
+from pydantic.dataclasses import dataclass
+
+from omni.errors import OmniError, short_repr
+
+__all__ = ["Float", "Int", "explain_error", "settings_section"]
+
+T = TypeVar("T")
+
+
+def _parse_number(value: Any) -> Any:
+    """Accept a finite number or a numeric string, because PyYAML reads `3e-5` as a string."""
+    number = float(value) if isinstance(value, str) else value
+    if isinstance(number, Real) and not isinstance(number, bool):
+        if abs(number) <= sys.float_info.max:
+            return number
+    raise ValueError("not a finite number")
+
+
+Int = Annotated[int, BeforeValidator(_parse_number)]
+Float = Annotated[float, BeforeValidator(_parse_number)]
+
+_REQUIREMENT_BY_ERROR_TYPE = {
+    "value_error": "must be a finite number",
+    "int_from_float": "must be an integer",
+    "int_parsing_size": "must be a smaller integer",
+    "bool_type": "must be true or false",
+    "unexpected_keyword_argument": "is not a setting",
+    "tuple_type": "must be a list",
+    "missing": "has too few items",
+    "too_long": "has too many items",
+}
+
+
+def explain_error(error: ValidationError) -> tuple[str, str]:
+    """Return the dotted key of the first invalid setting and a description of the problem."""
+    details = error.errors()[0]
+    key = ".".join(part for part in details["loc"] if isinstance(part, str))
+    default = details["msg"].replace("Input should", "must")
+    requirement = _REQUIREMENT_BY_ERROR_TYPE.get(details["type"], default)
+    return key, f"{requirement} (got {short_repr(details['input'])})"
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+def settings_section(prefix: str = "") -> Callable[[type[T]], type[T]]:
+    """Return a decorator that turns a class into a frozen pydantic dataclass.
+
+    Attribute docstrings become the field descriptions. The constructor and `dataclasses.replace`
+    raise `OmniError` for an invalid value.
+
+    Args:
+        prefix: Prefix of the section's keys in error messages, such as `flow.`.
+    """
+    options = ConfigDict(extra="forbid", use_attribute_docstrings=True)
+
+    def decorate(cls: type[T]) -> type[T]:
+        section: Any = dataclass(cls, frozen=True, config=options)
+        pydantic_init = section.__init__
+
+        @functools.wraps(pydantic_init)
+        def init(self: T, *args: Any, **kwargs: Any) -> None:
+            try:
+                pydantic_init(self, *args, **kwargs)
+            except ValidationError as error:
+                key, problem = explain_error(error)
+                name = prefix + key if key else f"an argument of {cls.__name__}"
+                raise OmniError(f"{name} {problem}") from None
+
+        section.__init__ = init
+        return section
+
+    return decorate
