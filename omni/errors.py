@@ -47,7 +47,7 @@ def short_repr(value: Any) -> str:
 
     A full `repr` is unsafe: ten lines of YAML aliases can describe a list of a billion items.
 
-    >>> len(shorten(list(range(1000)))) < 40
+    >>> len(short_repr(list(range(1000)))) < 40
     True
     """
     return reprlib.repr(value)

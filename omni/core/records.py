@@ -14,7 +14,7 @@ class ArrayRecord:
 
     >>> from dataclasses import dataclass
     >>> @dataclass
-    ... class Queries(Rows):
+    ... class Queries(ArrayRecord):
     ...     frames: np.ndarray
     >>> Queries.concatenate([Queries(np.arange(2)), Queries(np.arange(3))]).subset(slice(1, 4))
     Queries(frames=array([1, 0, 1]))

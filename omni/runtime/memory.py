@@ -79,8 +79,8 @@ def require_memory(num_bytes: int, purpose: str, advice: str) -> None:
     available = available_memory()
     if num_bytes > available:
         raise OmniError(
-            f"{purpose} needs {num_bytes / 1e9:.1f} GB of memory, but only {available / 1e9:.1f} GB are "
-            f"available: {advice}"
+            f"{purpose} needs {num_bytes / 1e9:.1f} GB of memory, but only "
+            f"{available / 1e9:.1f} GB are available: {advice}"
         )
 
 

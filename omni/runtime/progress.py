@@ -92,7 +92,7 @@ def fractional_progress(progress: Progress, count: int) -> Callable[[float], Non
     """Adapt `progress` to accept increments as fractions of a batch of `count` items.
 
     >>> done = []
-    >>> advance = in_shares(done.append, 4)
+    >>> advance = fractional_progress(done.append, 4)
     >>> for fraction in (0.05, 0.7, 0.25):
     ...     advance(fraction)
     >>> done

@@ -116,9 +116,9 @@ def require_lock(run: Path) -> None:
     folder = run.resolve()
     if folder in _held_locks and _is_lost(RunPaths(folder).lock, _held_locks[folder][1]):
         raise OmniError(
-            f"{run} was taken over by {_describe_owner(read_json(folder / 'lock'))} while this process "
-            "was suspended: nothing was written; wait for the other process, then run the same "
-            "command again"
+            f"{run} was taken over by {_describe_owner(read_json(folder / 'lock'))} while this "
+            "process was suspended: nothing was written; wait for the other process, then run the "
+            "same command again"
         )
 
 
@@ -128,8 +128,8 @@ def _acquire(path: Path, own_record: dict[str, Any], wait_for_heartbeat: bool) -
         heartbeat, owner = _read_heartbeat(path), read_json(path)
         if not _is_stale(path, owner, wait_for_heartbeat):
             raise BusyError(
-                f"run folder {path.parent} is in use by {_describe_owner(owner)}: wait for it, or choose "
-                f"another folder with -o (if that process no longer exists, delete {path})"
+                f"run folder {path.parent} is in use by {_describe_owner(owner)}: wait for it, or "
+                f"choose another folder with -o (if that process no longer exists, delete {path})"
             )
         if _read_heartbeat(path) != heartbeat or not os.path.lexists(path):
             continue  # it was released, or another process took it over first

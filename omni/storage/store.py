@@ -400,7 +400,7 @@ def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) 
         shot_ids: Shot ID of each of the `len(cuts) + 1` segments.
         num_frames: Number of frames, T.
 
-    >>> shots_of([2, 3], [0, 1, 0], 5).tolist()
+    >>> assign_shots([2, 3], [0, 1, 0], 5).tolist()
     [0, 0, 1, 0, 0]
     """
     return np.array(shot_ids)[np.searchsorted(cuts, np.arange(num_frames), "right")]
