@@ -20,9 +20,9 @@ T = TypeVar("T")
 def _parse_number(value: Any) -> Any:
     """Accept a finite number or a numeric string, because PyYAML reads `3e-5` as a string."""
     number = float(value) if isinstance(value, str) else value
-    if isinstance(number, Real) and not isinstance(number, bool):
-        if abs(number) <= sys.float_info.max:
-            return number
+    is_number = isinstance(number, Real) and type(value) is not bool
+    if is_number and abs(number) <= sys.float_info.max:
+        return number
     raise ValueError("not a finite number")
 
 

@@ -171,7 +171,7 @@ class Store:
             stages, pairs = self.manifest["stages"], self.pairs
             video_shape = video.num_frames, *self.size
             num_pixels = PairMaps.layout(pairs, self.size)[-1]
-            expected: dict[str, tuple[tuple[int, ...], type]] = {
+            expected: dict[str, tuple[tuple[int, ...], Any]] = {
                 "frames": ((*video_shape, 3), np.uint8),
                 "masks": (video_shape, np.uint8),
                 "flow": ((num_pixels, 2), np.int16),
