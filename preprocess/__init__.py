@@ -1,9 +1,5 @@
-"""Preprocessing: from a video to the store of frames, masks, flow and evidence.
+"""Preprocessing: compute the frames, masks, descriptors, flow and consistency maps of a video.
 
-This folder is the package `omni.preprocess`, as `configs` is `omni.configs`: in the repository they
-lie beside `omni`, in the wheel inside it (see `omni/__init__.py` and `pyproject.toml`).
-
-`prepare` (in `omni.preprocess.pipeline`) is all that the rest of `omni` uses; the fit reads the
-store that it leaves, never its objects. It is imported on first use, so that flow can be computed
-on a machine without the libraries that read and write videos.
+This folder is imported as `omni.preprocess`. The entry point is `omni.preprocess.pipeline.prepare`,
+which writes its results to the run's store, where tracking and optimization read them.
 """

@@ -1,4 +1,4 @@
-"""Cost of preprocessing, estimated before it starts; refusal when the disk is too small."""
+"""Estimate the time, memory and disk space that preprocessing needs before it starts."""
 
 import io
 import logging
@@ -30,27 +30,34 @@ __all__ = [
 logger = logging.getLogger(__name__)
 
 _BASE_BYTES = 600 << 20  # interpreter with torch, OpenCV and a decoder
-_PIXEL_BYTES = 460  # working set of one refined DIS flow per pixel, measured at 480x854
-_VIDEO_PIXEL_BYTES = 12  # decoded frames on the way
+_FLOW_BYTES_PER_PIXEL = 460  # working set of one refined DIS flow, measured at 480x854
+_DECODER_BYTES_PER_PIXEL = 12  # buffers for decoded frames
 
 ArraySpecs = dict[str, tuple]
-"""Name to (shape, dtype), as `Store.stage` takes it."""
+"""`(shape, dtype)` by array name, in the form that `Store.stage` accepts."""
 
 
 @dataclass(frozen=True)
 class CostEstimate:
-    """Cost of preprocessing: bytes on disk (exact), bytes of memory and seconds (roughly)."""
+    """Resources that preprocessing needs.
+
+    Attributes:
+        disk: Exact disk space in bytes.
+        memory: Approximate peak memory in bytes.
+        seconds: Approximate wall-clock time.
+    """
 
     disk: int
     memory: int
     seconds: float
 
     def __str__(self) -> str:
-        return f"{_size(self.disk)} on disk, {_size(self.memory)} of memory, {self.duration}"
+        disk, memory = _format_bytes(self.disk), _format_bytes(self.memory)
+        return f"{disk} on disk, {memory} of memory, {self.duration}"
 
     @property
     def duration(self) -> str:
-        """The seconds, for people."""
+        """Human-readable duration, such as `about 11 min`."""
         if self.seconds < 90:
             return f"about {max(1, math.ceil(self.seconds))} s"
         if self.seconds < 5400:
@@ -65,74 +72,81 @@ def estimate_cost(
     pairs: np.ndarray,
     arrays: ArraySpecs,
     provider: FlowProvider,
-    describer: FeatureExtractor | None = None,
+    extractor: FeatureExtractor | None = None,
 ) -> CostEstimate:
-    """Cost of the flows `pairs` `(K, 2)`, from timing one near and one far flow here and now.
+    """Estimate the cost of preprocessing by timing a few flows on this machine.
 
     Args:
-        images: two adjacent frames `(h, w, 3)` uint8 at processing size.
-        video_size: (H, W) of the original.
-        pairs: the schedule.
-        arrays: everything that will be written.
-        provider: the flow method.
-        describer: what describes the frames, if anything does.
+        images: Two adjacent `(h, w, 3)` uint8 frames at the flow resolution.
+        video_size: (H, W) of the source video.
+        pairs: `(K, 2)` frame pairs that need flow.
+        arrays: Arrays that remain to be written.
+        provider: Flow method to time.
+        extractor: Feature extractor to time, if descriptors will be computed.
     """
-    far = np.count_nonzero(np.abs(pairs[:, 1] - pairs[:, 0]) > 1)
-    # A network's first call also loads its kernels. Upside down, for some methods remember what
-    # they found.
+    num_far_pairs = np.count_nonzero(np.abs(pairs[:, 1] - pairs[:, 0]) > 1)
+    # Warm up, because a network's first call also loads its kernels. Flipped images keep the timed
+    # calls from hitting the provider's cache.
     provider.estimate(*(np.ascontiguousarray(image[::-1]) for image in images))
-    began, worked = time.perf_counter(), time.process_time()
-    # Both ways, for some methods find both at once.
+    wall_start, cpu_start = time.perf_counter(), time.process_time()
+    # Time both directions, because some providers compute them together.
     flow, _ = provider.estimate(*images), provider.estimate(*images[::-1])
-    near_seconds = (time.perf_counter() - began) / 2
-    if far:
-        # Mirrored, for some methods remember what they found.
+    near_seconds = (time.perf_counter() - wall_start) / 2
+    if num_far_pairs:
+        # Mirror the images to bypass the provider's cache.
         first, second = (np.ascontiguousarray(image[:, ::-1]) for image in images)
         flow = np.ascontiguousarray(flow[:, ::-1] * np.array([-1, 1], np.float32))
         provider.estimate(first, second, flow)
         provider.estimate(second, first, -flow)
-    far_seconds = (time.perf_counter() - began) / 2 - near_seconds
-    # A network on a CPU keeps several cores busy by itself, which other workers then lack.
-    busy = (time.process_time() - worked) / (2 * (near_seconds + far_seconds))
-    threads = min(provider.workers, worker_count(0) / max(1.0, busy))
-    seconds = ((len(pairs) - far) * near_seconds + far * far_seconds) / threads
-    if describer:
-        describer.extract(images[0])
-        began = time.perf_counter()
-        describer.extract(images[0])
-        seconds += arrays["descriptors"][0][0] * (time.perf_counter() - began)
+    far_seconds = (time.perf_counter() - wall_start) / 2 - near_seconds
+    # A network on a CPU already uses several cores, which leaves fewer for other workers.
+    busy_cores = (time.process_time() - cpu_start) / (2 * (near_seconds + far_seconds))
+    threads = min(provider.workers, worker_count(0) / max(1.0, busy_cores))
+    seconds = ((len(pairs) - num_far_pairs) * near_seconds + num_far_pairs * far_seconds) / threads
+    if extractor:
+        extractor.extract(images[0])
+        wall_start = time.perf_counter()
+        extractor.extract(images[0])
+        seconds += arrays["descriptors"][0][0] * (time.perf_counter() - wall_start)
     pixels = math.prod(images[0].shape[:2])
-    working = _PIXEL_BYTES * pixels * provider.workers
-    memory = _BASE_BYTES + working + _VIDEO_PIXEL_BYTES * math.prod(video_size)
+    flow_bytes = _FLOW_BYTES_PER_PIXEL * pixels * provider.workers
+    memory = _BASE_BYTES + flow_bytes + _DECODER_BYTES_PER_PIXEL * math.prod(video_size)
     return CostEstimate(file_bytes(arrays), memory, seconds)
 
 
 def max_workers_for_memory(
     workers: int, size: tuple[int, int], video_size: tuple[int, int], available: int
 ) -> int:
-    """At most `workers` threads of flow at `size` (h, w), as many as `available` bytes hold."""
-    room = available - _BASE_BYTES - _VIDEO_PIXEL_BYTES * math.prod(video_size)
-    return max(1, min(workers, room // (_PIXEL_BYTES * math.prod(size))))
+    """Return how many flow threads fit in memory, between 1 and `workers`.
+
+    Args:
+        workers: Requested number of threads.
+        size: (h, w) at which flow is computed.
+        video_size: (H, W) of the source video.
+        available: Available memory in bytes.
+    """
+    spare_bytes = available - _BASE_BYTES - _DECODER_BYTES_PER_PIXEL * math.prod(video_size)
+    return max(1, min(workers, spare_bytes // (_FLOW_BYTES_PER_PIXEL * math.prod(size))))
 
 
 def limit_workers(
     provider: FlowProvider, size: tuple[int, int], video_size: tuple[int, int]
 ) -> None:
-    """Let as many threads compute flow at `size` (h, w) as memory holds."""
-    wanted = provider.workers
-    fitting = max_workers_for_memory(wanted, size, video_size, available_memory())
-    if fitting < wanted:
-        logger.warning("memory holds %d of %d threads of flow", fitting, wanted)
-        provider.workers = fitting
+    """Lower `provider.workers`, with a warning, if its threads would not fit in memory."""
+    requested = provider.workers
+    allowed = max_workers_for_memory(requested, size, video_size, available_memory())
+    if allowed < requested:
+        logger.warning("not enough memory for %d flow threads: using %d", requested, allowed)
+        provider.workers = allowed
 
 
 def file_bytes(arrays: ArraySpecs) -> int:
-    """Exact size on disk of `arrays` as .npy files, headers included."""
+    """Compute the exact size of `arrays` as .npy files, including headers."""
     total = 0
     for shape, dtype in arrays.values():
         header = io.BytesIO()
-        facts = {"shape": shape, "fortran_order": False, "descr": np.dtype(dtype).str}
-        np.lib.format.write_array_header_1_0(header, facts)
+        metadata = {"shape": shape, "fortran_order": False, "descr": np.dtype(dtype).str}
+        np.lib.format.write_array_header_1_0(header, metadata)
         total += len(header.getvalue()) + math.prod(shape) * np.dtype(dtype).itemsize
     return total
 
@@ -143,21 +157,22 @@ def require_space(folder: Path, arrays: ArraySpecs) -> None:
     Writing to a memory map on a full disk kills the process without a message, hence this check.
 
     Raises:
-        OmniError: too little space is free.
+        OmniError: There is not enough free space.
     """
     needed = file_bytes(arrays)
     for name in arrays:
         partial = folder / f"{name}.partial.npy"
         if partial.is_file():
-            needed -= partial.stat().st_size  # a stage takes its space when it starts
+            needed -= partial.stat().st_size  # already allocated by an interrupted stage
     existing = next(p for p in (folder, *folder.absolute().parents) if p.exists())
     free = shutil.disk_usage(existing).free
     if free < needed:
         raise OmniError(
-            f"{folder} needs {_size(needed)} more, but only {_size(free)} are free there: free "
-            "some, choose another run folder, or lower data.resolution or flow.max_gap"
+            f"not enough disk space: {folder} needs {_format_bytes(needed)} more, but only "
+            f"{_format_bytes(free)} are free. Free up space, choose another run folder, or lower "
+            "data.resolution or flow.max_gap"
         )
 
 
-def _size(count: int) -> str:
+def _format_bytes(count: int) -> str:
     return f"{count / 1e9:.1f} GB" if count >= 1e8 else f"{count / 1e6:.1f} MB"

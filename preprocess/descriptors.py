@@ -18,20 +18,23 @@ __all__ = ["FeatureExtractor", "descriptor_weights", "load_feature_extractor"]
 
 
 class FeatureExtractor(Protocol):
-    """Describes the patches of frames, so that the same part of an object is alike in all of them.
+    """Computes patch descriptors that match the same object part across frames.
 
     Attributes:
-        name: identifies network and weights.
+        name: Identifier of the network and its weights.
     """
 
     name: str
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
-        """(C, r, c) of the descriptors of frames of `size` (H, W): r x c patches."""
+        """Return the descriptor shape (channels, rows, columns) for frames of `size` (H, W)."""
 
     def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
-        """Descriptors `(C, r, c)` float16 of unit length, of a picture `(H, W, 3)` uint8 RGB;
-        by default in as many patches as `shape` says.
+        """Compute unit-length float16 descriptors of shape (channels, rows, columns).
+
+        Args:
+            image: `(H, W, 3)` uint8 RGB frame or crop.
+            patches: Rows and columns of the patch grid. Defaults to the grid given by `shape`.
         """
 
 
@@ -68,10 +71,10 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
 
 
 def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:
-    """DINOv2 with these weights.
+    """Load a DINOv2 feature extractor onto a torch device.
 
     Raises:
-        OmniError: they are unreadable or of another network.
+        OmniError: The weights are unreadable or belong to another network.
     """
     from omni.pretrained.dinov2 import DinoV2
 

@@ -1,4 +1,4 @@
-"""Running the independent items of a stage on threads, so that it can stop at any moment."""
+"""Process the items of a stage on a thread pool, recording progress so that it can resume."""
 
 import os
 import time
@@ -13,15 +13,15 @@ from omni.storage.stage import Stage
 
 __all__ = ["run_items", "worker_count"]
 
-_FLUSH_SECONDS = 10.0
+_FLUSH_INTERVAL_S = 10.0
 
 
 def worker_count(workers: int) -> int:
-    """Number of threads: `workers`, or one per core that this process may use when it is 0."""
+    """Return `workers` if positive, otherwise the number of cores available to this process."""
     if workers > 0:
         return workers
-    allowed = getattr(os, "sched_getaffinity", None)
-    return len(allowed(0)) if allowed else os.cpu_count() or 1
+    get_affinity = getattr(os, "sched_getaffinity", None)
+    return len(get_affinity(0)) if get_affinity else os.cpu_count() or 1
 
 
 def run_items(
@@ -32,22 +32,23 @@ def run_items(
     bar: tqdm,
     batch: int = 1,
 ) -> None:
-    """Call `work` for every group of `batch` items, level after level, and mark them as done.
+    """Process the unfinished items of a stage in batches, and mark them as done.
 
-    Within a level the order is free; a level starts when the one before it is finished. A group
-    with an unfinished item is done again as a whole: rounding may depend on its composition.
+    A partly finished batch is recomputed in full, because rounding can depend on which items are
+    processed together.
 
     Args:
-        stage: of which the items are.
-        levels: item numbers.
-        work: writes the given items to the stage's arrays, on any thread.
-        workers: number of threads.
-        bar: advanced by one per finished item.
-        batch: items per group.
+        stage: Stage that records which items are done.
+        levels: Item indices grouped by dependency. Levels run in order, and the batches of one
+            level run concurrently.
+        work: Thread-safe function that writes the given items to the stage's arrays.
+        workers: Number of threads.
+        bar: Progress bar, advanced once per finished item.
+        batch: Number of items per call of `work`.
     """
-    _keep_freed_memory()
+    _raise_mmap_threshold()
     pool = ThreadPoolExecutor(workers)
-    flushed = time.monotonic()
+    last_flush = time.monotonic()
     try:
         with single_threaded_opencv():
             for level in levels:
@@ -57,19 +58,19 @@ def run_items(
                     for item in group:
                         bar.update(not stage.done[item])
                         stage.mark_done(item)
-                    if time.monotonic() - flushed > _FLUSH_SECONDS:
+                    if time.monotonic() - last_flush > _FLUSH_INTERVAL_S:
                         stage.flush()
-                        flushed = time.monotonic()
+                        last_flush = time.monotonic()
     finally:
         pool.shutdown(cancel_futures=True)
 
 
-def _keep_freed_memory() -> None:
-    """Let glibc reuse freed blocks of up to 32 MB instead of returning each to the system.
+def _raise_mmap_threshold() -> None:
+    """Make glibc reuse freed blocks of up to 32 MB instead of returning them to the system.
 
-    Otherwise every array of more than 128 KB costs page faults, a tenth of the time of a flow.
-    glibc raises its threshold to the largest mapped block that was freed (mallopt(3), "dynamic
-    mmap threshold"). The block is never written and thus takes no memory; without glibc it does
-    nothing.
+    Otherwise every array above 128 KB causes page faults, which take 10% of the flow computation.
+    glibc raises its threshold to the largest mapped block freed so far (see "dynamic mmap
+    threshold" in mallopt(3)). The block allocated here is never written, so it uses no memory.
+    Other allocators are unaffected.
     """
     np.empty(31 << 20, np.uint8)

@@ -1,7 +1,8 @@
-"""From a video to a finished store: frames, masks, flow, evidence; each resumable and cached.
+"""Run the preprocessing stages: frames, masks, descriptors, flow and consistency maps.
 
-A stage's key hashes its input's key and the settings it depends on, so that running again skips
-what is finished, continues what was interrupted, and redoes only what a change touches.
+Each stage has a key that hashes its inputs and settings. A repeated call skips finished stages,
+resumes interrupted ones, and recomputes only the stages whose key changed. In the store, the stage
+of the consistency maps is named `evidence`.
 """
 
 import logging
@@ -61,12 +62,12 @@ __all__ = ["prepare"]
 logger = logging.getLogger(__name__)
 
 Labels = dict[int, np.ndarray]
-"""Object mask `(H, W)` uint8 by frame."""
+"""`(H, W)` uint8 object labels by frame index."""
 
-_UNITS = dict.fromkeys(("frames", "masks", "descriptors"), "frames")
-_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
+_PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors"), "frames")
+_PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
-Fill = Callable[[Stage, tqdm], None]
+StageWriter = Callable[[Stage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
 
 
@@ -78,45 +79,48 @@ def prepare(
     progress: bool = True,
     on_start: Callable[[], None] = lambda: None,
 ) -> Store:
-    """Everything the fit needs from a video, in the run folder's store (see `omni.storage.store`).
+    """Preprocess a video into the store of a run folder.
 
-    May be stopped at any moment and called again: it continues to the same bytes as a run
-    without interruption.
+    The call can be interrupted at any time. Calling it again resumes the work and produces the same
+    bytes as an uninterrupted call.
 
     Args:
-        video: open, or as `omni.io.video.source.open_video` takes it.
-        run: run folder, made if missing.
-        config: the settings in `data` and `flow` matter here, and `device`.
-        masks: labels of some or all frames, or where `omni.io.masks.load_masks` finds them; None
-            keeps those given before.
-        progress: whether to show progress bars on a terminal.
+        video: An open video, or the path of a video or image sequence.
+        run: Run folder, created if missing.
+        config: Settings; `data`, `flow`, `descriptors` and `device` are used.
+        masks: Object labels for some or all frames, or a path to load them from. None keeps
+            previously stored masks.
+        progress: Whether to show progress bars on a terminal.
         on_start: Called once inputs, weights and disk space are checked, before any stage changes.
 
+    Returns:
+        The finished store.
+
     Raises:
-        OmniError: unreadable video or masks, fewer than 2 frames, RAFT without weights, or too
-            little disk space.
+        OmniError: The video or masks are unreadable, there are fewer than 2 frames, requested
+            weights are unavailable, or there is not enough disk space.
     """
     source = video if isinstance(video, VideoSource) else open_configured_video(video, config.data)
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     store = Store.create(run)
-    job = _Job(source, store, config, labels, progress)
-    job.check_resources()  # a refusal must leave finished stages and their settings in place
+    job = _PreprocessingJob(source, store, config, labels, progress)
+    job.check_resources()  # a failure must leave finished stages and their settings in place
     on_start()
     job.drop_outdated_stages()
     job.record_plan()
     job.write_frames()
     job.write_masks()
     job.write_descriptors()
-    job.note_dissolves()
+    job.record_dissolves()
     job.write_flow()
-    job.write_evidence()
+    job.write_consistency()
     job.write_chained()
     store.check()
     return store
 
 
-class _Job:
-    """One call of `prepare`: its inputs, the shapes of its arrays and the keys of its stages."""
+class _PreprocessingJob:
+    """State of one `prepare` call: its inputs, array shapes and stage keys."""
 
     def __init__(
         self,
@@ -130,10 +134,10 @@ class _Job:
         self.progress = progress
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
-        larger = source.region(config.flow.resolution or config.data.resolution)
-        self.flow_size = max(self.size, larger.size)
-        self.provider = self._provider()
-        self.keys = self._keys()
+        flow_region = source.region(config.flow.resolution or config.data.resolution)
+        self.flow_size = max(self.size, flow_region.size)
+        self.provider = self._select_provider()
+        self.keys = self._compute_stage_keys()
         weights = descriptor_weights(config.descriptors, self._finished_descriptors())
         self.keys["descriptors"] = self._descriptors_key(weights)
         if threshold := config.flow.appearance_threshold:
@@ -146,35 +150,35 @@ class _Job:
 
     @cached_property
     def _device(self) -> str:
-        """Where networks compute, if any do: finished stages are kept without that device."""
+        """Device for the networks, resolved lazily so that finished runs do not require it."""
         return str(choose_device(self.config.device))
 
     @cached_property
-    def _legible(self) -> VideoSource:
+    def _enhanced_source(self) -> VideoSource:
         return self.source.contrast_enhanced()
 
-    def _provider(self) -> FlowProvider | None:
-        """Resolved early, so that missing weights show before any work; None if not needed."""
+    def _select_provider(self) -> FlowProvider | None:
+        """Load the flow provider, or return None if the stored flow can be reused."""
         if self.store.has("flow") and can_reuse_flow(self.config.flow, self._finished_provider()):
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
         return resolve_provider(self.config.flow, self._device)
 
     def _finished_provider(self) -> str:
-        """Name of the provider of the flow that is in the store."""
+        """Return the name of the provider that computed the stored flow."""
         return self.store.meta("flow").get("provider", "")
 
     def _frames_key(self) -> str:
-        return digest("frames", self.source.fingerprint, self.size, *self._part())
+        return digest("frames", self.source.fingerprint, self.size, *self._crop_key())
 
-    def _part(self) -> Sequence[tuple[int, int, int, int]]:
-        """What keys say of a part of the frames; nothing of the whole."""
+    def _crop_key(self) -> Sequence[tuple[int, int, int, int]]:
+        """Return the crop's contribution to stage keys, which is empty for uncropped video."""
         return [self.source.crop] if self.source.crop else []
 
     def _flow_key(self, provider: str) -> str:
         flow = self.config.flow
-        larger = [self.flow_size] if self.flow_size > self.size else []
-        return digest("flow", self._frames_key(), provider, flow.pairs, flow.max_gap, *larger)
+        size_key = [self.flow_size] if self.flow_size > self.size else []
+        return digest("flow", self._frames_key(), provider, flow.pairs, flow.max_gap, *size_key)
 
     def _finished_descriptors(self) -> str | None:
         """Return the name of the weights that produced this video's stored descriptors.
@@ -193,29 +197,33 @@ class _Job:
         return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
 
     def _hash_descriptors(self, name: str | None) -> str:
-        of = self.source.fingerprint, name, *self._part()
-        return digest("descriptors", *of) if name else ""
+        inputs = self.source.fingerprint, name, *self._crop_key()
+        return digest("descriptors", *inputs) if name else ""
 
-    def _keys(self) -> dict[str, str]:
-        """Hash of inputs and settings of each stage, by its name."""
+    def _compute_stage_keys(self) -> dict[str, str]:
+        """Hash the inputs and settings of each stage; an empty key means the stage is skipped."""
         frames = self._frames_key()
-        masks = digest("masks", frames, _checksums(self.labels)) if self.labels else ""
+        masks = digest("masks", frames, _checksum_masks(self.labels)) if self.labels else ""
         if self.labels is None and self.store.has("masks"):
-            if self.store.has("frames", frames):  # masks given before are kept
+            if self.store.has("frames", frames):  # keep the stored masks
                 masks = self.store.manifest["stages"]["masks"]["key"]
             else:
-                logger.warning("the masks given before do not fit these frames: give them again")
+                logger.warning(
+                    "the frames changed, so the stored masks are dropped: pass --masks again"
+                )
         elif self.labels is None and "masks" in self.store.pending:
-            logger.warning("the masks given before are not stored in the run: give them again")
+            logger.warning(
+                "the run was interrupted before its masks were stored: pass --masks again"
+            )
         name = self.provider.name if self.provider else self._finished_provider()
         flow = self._flow_key(name)
         sigma = SENSOR_NOISE_PX, load_calibration(name, [1, 2, 4, 8, 16, 32])
-        evidence = digest("evidence", flow, masks, self.config.flow.cycle_threshold, sigma)
-        return {"frames": frames, "masks": masks, "flow": flow, "evidence": evidence}
+        consistency = digest("evidence", flow, masks, self.config.flow.cycle_threshold, sigma)
+        return {"frames": frames, "masks": masks, "flow": flow, "evidence": consistency}
 
-    def _arrays(self, shots: np.ndarray | None = None) -> ArraySpecs:
-        """Shape and dtype of every array that the store will hold, by the name of its stage."""
-        num_pixels = self._starts(shots)[-1]
+    def _array_specs(self, shots: np.ndarray | None = None) -> ArraySpecs:
+        """Return the shape and dtype of each stage's array, by stage name."""
+        num_pixels = self._pair_offsets(shots)[-1]
         shape = (self.source.num_frames, *self.size)
         arrays: ArraySpecs = {
             "frames": ((*shape, 3), np.uint8),
@@ -225,18 +233,18 @@ class _Job:
         if self.config.flow.chain:
             arrays["chained"] = arrays["flow"]
         if self.extractor:
-            described = self.source.num_frames, *self.extractor.shape(self.region.extent)
-            arrays["descriptors"] = described, np.int8
+            descriptor_shape = self.source.num_frames, *self.extractor.shape(self.region.extent)
+            arrays["descriptors"] = descriptor_shape, np.int8
         return arrays | ({"masks": (shape, np.uint8)} if self.labels else {})
 
-    def _starts(self, shots: np.ndarray | None) -> list[int]:
-        """Where the map of each pair begins in the arrays of flow and evidence."""
+    def _pair_offsets(self, shots: np.ndarray | None) -> list[int]:
+        """Return the offset of each pair's map in the flat arrays, followed by the total length."""
         if self.store.has("flow", self.keys["flow"]):
             return self.store.flow.starts
-        return PairMaps.layout(self._pairs(shots), self.size)
+        return PairMaps.layout(self._schedule_pairs(shots), self.size)
 
-    def _pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
-        """Scheduled pairs `(K, 2)`, each within a shot."""
+    def _schedule_pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
+        """List the `(K, 2)` frame pairs that need flow; no pair connects different shots."""
         flow = self.config.flow
         return schedule_pairs(self.source.num_frames, flow.pairs, flow.max_gap, shots)
 
@@ -245,10 +253,10 @@ class _Job:
         stages = self.store.manifest["stages"]
         outdated = [n for n, key in self.keys.items() if n in stages and stages[n]["key"] != key]
         if "flow" in outdated and self._finished_provider() == SearchFlow.name:
-            # Its file stays until it is replaced by the flow that starts from it.
+            # Keep a record of the draft flow, which initializes the full-quality flow.
             manifest = self.store.manifest
-            of = [manifest["source"]["fingerprint"], *manifest["video"].get("region", ())]
-            manifest["draft"] = stages["flow"] | {"of": of}
+            inputs = [manifest["source"]["fingerprint"], *manifest["video"].get("region", ())]
+            manifest["draft"] = stages["flow"] | {"of": inputs}
         for name in outdated:
             del stages[name]
         if outdated:
@@ -262,19 +270,23 @@ class _Job:
             source={
                 "name": source.path.name,
                 "place": source.path_hash,
-                "path": _relative(source.path, self.store.folder.parent),
+                "path": _relative_path(source.path, self.store.folder.parent),
                 "fingerprint": source.fingerprint,
                 "levels": None if source.levels is None else str(source.levels),
             },
         )
 
     def _update_manifest(self, **entries: Any) -> None:
+        """Write entries to the manifest, leaving the file untouched if nothing changed."""
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
             self.store.update_manifest(**entries)
 
     def check_resources(self) -> None:
-        """Log what the work will cost; refuse if the disk cannot hold it. Cuts only lower it."""
-        arrays = self._arrays()
+        """Check disk space, limit the flow threads to fit in memory, and log the expected cost.
+
+        Cuts are not known yet. They only remove pairs, so the estimate is an upper bound.
+        """
+        arrays = self._array_specs()
         done = {n: self.store.has(n, key) for n, key in self.keys.items()}
         missing = {n: a for n, a in arrays.items() if not done[n]}
         if "flow" in missing and self.flow_size > self.size:
@@ -283,31 +295,31 @@ class _Job:
         if self.provider:
             limit_workers(self.provider, self.flow_size, self.source.size)
             first, second = (
-                self._resized(image, self.flow_size) for image in islice(self.source, 2)
+                self._crop_and_resize(image, self.flow_size) for image in islice(self.source, 2)
             )
             images, video = (first, second), self.source.size
             cost = estimate_cost(
-                images, video, self._pairs(), missing, self.provider, self.extractor
+                images, video, self._schedule_pairs(), missing, self.provider, self.extractor
             )
             count = self.source.num_frames
             logger.info("preprocessing %d frames at %dx%d: %s", count, *self.size, cost)
 
-    def _write(self, name: str, items: int | Sequence[int], fill: Fill) -> None:
+    def _run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.
 
         Args:
-            name: the stage's.
-            items: number of independently resumable items, or where each begins (see `Stage`).
-            fill: what writes them.
+            name: Stage name.
+            items: Number of independently resumable items, or their offsets (see `Stage`).
+            fill: Function that writes the items.
         """
         key = self.keys[name]
         if self.store.has(name, key):
             return
         shots = self.store.shots if self.store.has("frames") else None
-        arrays = {name: self._arrays(shots)[name]}
+        arrays = {name: self._array_specs(shots)[name]}
         with self.store.stage(name, key, arrays, items) as stage:
             finished, count = int(stage.done.sum()), len(stage.done)
-            with progress_bar(name, count, finished, _UNITS[name], self.progress) as bar:
+            with progress_bar(name, count, finished, _PROGRESS_UNITS[name], self.progress) as bar:
                 fill(stage, bar)
 
     def write_frames(self) -> None:
@@ -315,16 +327,16 @@ class _Job:
 
         def fill(stage: Stage, bar: tqdm) -> None:
             frames = stage.arrays["frames"]
-            for t, image in enumerate(self._legible):
+            for t, image in enumerate(self._enhanced_source):
                 if not stage.done[t]:
-                    frames[t] = self._resized(image, self.size)
+                    frames[t] = self._crop_and_resize(image, self.size)
                     stage.mark_done(t)
                     bar.update()
             stage.meta["cuts"] = cuts = find_cuts(frames)
             stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
         source = self.source
-        self._write("frames", source.num_frames, fill)
+        self._run_stage("frames", source.num_frames, fill)
         self._update_manifest(
             video={
                 "size": list(source.size),
@@ -343,36 +355,36 @@ class _Job:
         def fill(stage: Stage, bar: tqdm) -> None:
             for t in range(self.source.num_frames):
                 mask = labels.get(t, np.full(self.source.size, UNKNOWN_LABEL, np.uint8))
-                part, size = self.region.crop(mask), self.size[::-1]
-                shrunk = cv2.resize(part, size, interpolation=cv2.INTER_NEAREST_EXACT)
-                stage.arrays["masks"][t] = shrunk
+                crop, size = self.region.crop(mask), self.size[::-1]
+                resized = cv2.resize(crop, size, interpolation=cv2.INTER_NEAREST_EXACT)
+                stage.arrays["masks"][t] = resized
                 stage.mark_done(t)
                 bar.update()
 
-        self._write("masks", self.source.num_frames, fill)
+        self._run_stage("masks", self.source.num_frames, fill)
 
     def write_flow(self) -> None:
         """Compute the flow of all scheduled pairs within a shot."""
         if cuts := self.store.meta("frames")["cuts"]:
-            logger.info("cuts before frames %s", ", ".join(map(str, cuts)))
+            logger.info("detected cuts before frames %s", ", ".join(map(str, cuts)))
         shots = self.store.shots
-        pairs = self._pairs(shots)
+        pairs = self._schedule_pairs(shots)
 
         def fill(stage: Stage, bar: tqdm) -> None:
-            assert self.provider is not None  # only finished flow needs none
-            resting = StaticBackground(self.store.frames, shots)
-            with self._flow_frames() as frames:
-                known = resting, shots, self._draft()
-                compute_flows(frames, self.size, pairs, self.provider, stage, bar, *known)
-            facts = {"provider": self.provider.name, "size": self.size}
-            stage.meta.update(pairs=pairs.tolist(), **facts)
+            assert self.provider is not None  # None only if the flow is already finished
+            background = StaticBackground(self.store.frames, shots)
+            with self._open_flow_frames() as frames:
+                priors = background, shots, self._load_draft_flows()
+                compute_flows(frames, self.size, pairs, self.provider, stage, bar, *priors)
+            metadata = {"provider": self.provider.name, "size": self.size}
+            stage.meta.update(pairs=pairs.tolist(), **metadata)
 
-        self._write("flow", self._starts(shots), fill)
+        self._run_stage("flow", self._pair_offsets(shots), fill)
         if self.store.manifest.pop("draft", None):
             self.store.update_manifest()
 
-    def _draft(self) -> dict[tuple[int, int], np.ndarray]:
-        """Adjacent flows of a draft of the same video and region, if any, by their frames."""
+    def _load_draft_flows(self) -> dict[tuple[int, int], np.ndarray]:
+        """Load adjacent draft flows by (source, target), if they match this video and crop."""
         record = self.store.manifest.get("draft", {})
         if record.get("of") != [self.source.fingerprint, *(self.source.crop or ())]:
             return {}
@@ -381,58 +393,60 @@ class _Job:
         if not is_intact(path, file["bytes"], file["crc32"]):
             return {}
         flow = np.load(path, mmap_mode="r", allow_pickle=False)
-        pairs, size = record["meta"]["pairs"], record["meta"].get("size", flow.shape[1:3])
+        pairs, size = record["meta"]["pairs"], record["meta"]["size"]
         maps = PairMaps(flow, np.array(pairs).reshape(-1, 2), tuple(size))
         if len(maps.values) != maps.starts[-1]:
             return {}
-        return {(i, j): each for (i, j), each in zip(pairs, maps, strict=True) if abs(i - j) == 1}
+        return {
+            (i, j): values for (i, j), values in zip(pairs, maps, strict=True) if abs(i - j) == 1
+        }
 
     @contextmanager
-    def _flow_frames(self) -> Iterator[np.ndarray]:
-        """Frames `(T, H, W, 3)` at the size at which flow is found: a temporary file if larger."""
+    def _open_flow_frames(self) -> Iterator[np.ndarray]:
+        """Yield `(T, H, W, 3)` frames at the flow resolution, via a temporary file if needed."""
         if self.flow_size == self.size:
             yield self.store.frames
             return
         with TemporaryFile(dir=self.store.folder) as file:
-            for image in self._legible:
-                file.write(self._resized(image, self.flow_size).tobytes())
+            for image in self._enhanced_source:
+                file.write(self._crop_and_resize(image, self.flow_size).tobytes())
             file.flush()
             shape = (self.source.num_frames, *self.flow_size, 3)
             yield np.memmap(file, np.uint8, "c", shape=shape)
 
-    def write_evidence(self) -> None:
-        """Check every flow against its reverse; note sigma and statistics of every gap."""
+    def write_consistency(self) -> None:
+        """Check each flow against its reverse, and record sigma and statistics for each gap."""
         pairs, flow = self.store.pairs, self.store.flow
         masks, size = self.store.masks, self.size
         threshold = self.config.flow.cycle_threshold
         index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
         def fill(stage: Stage, bar: tqdm) -> None:
-            evidence = PairMaps(stage.arrays["evidence"], pairs, size)
+            consistency = PairMaps(stage.arrays["evidence"], pairs, size)
 
             def work(group: Sequence[int]) -> None:
                 for k in group:
                     i, j = map(int, pairs[k])
-                    both = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
-                    there, back = (upsample_map(each, size) for each in both)
+                    decoded = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
+                    forward, backward = (upsample_map(values, size) for values in decoded)
                     labels = None if masks is None else (masks[i], masks[j])
-                    checks = check_consistency(there, back, threshold, labels)
+                    checks = check_consistency(forward, backward, threshold, labels)
                     if self.config.flow.appearance_threshold and abs(i - j) >= MIN_FILTERED_GAP:
                         spacing = flow.spacing[k]
                         checks.valid[::spacing, ::spacing] &= self._match_appearance(k, i, j)
-                    evidence[k] = pack_consistency(checks)
+                    consistency[k] = pack_consistency(checks)
                 self.store.release()
 
             workers = worker_count(self.config.flow.workers)
             run_items(stage, [range(len(pairs))], work, workers, bar, batch=16)
-            sigma = estimate_sigma_coefficients(self.store, evidence, threshold)
+            sigma = estimate_sigma_coefficients(self.store, consistency, threshold)
             stage.meta.update(
                 threshold=threshold,
-                sigma={str(g): line for g, line in sigma.items()},
-                gaps=gap_statistics(evidence, pairs, threshold),
+                sigma={str(g): coefficients for g, coefficients in sigma.items()},
+                gaps=gap_statistics(consistency, pairs, threshold),
             )
 
-        self._write("evidence", flow.starts, fill)
+        self._run_stage("evidence", flow.starts, fill)
 
     def _match_appearance(self, k: int, source: int, target: int) -> np.ndarray:
         """Return a mask of the stored pixels of flow `k` that pass the appearance filter."""
@@ -461,48 +475,48 @@ class _Job:
             workers = worker_count(self.config.flow.workers)
             run_items(stage, levels_by_gap(pairs), work, workers, bar, batch=16)
 
-        self._write("chained", self.store.flow.starts, fill)
+        self._run_stage("chained", self.store.flow.starts, fill)
 
     def write_descriptors(self) -> None:
-        """Describe the patches of the frames, by which lost points are found again."""
-        describer = self.extractor
-        if describer is None:
+        """Compute and store the patch descriptors used to re-detect lost points."""
+        extractor = self.extractor
+        if extractor is None:
             return
 
         def fill(stage: Stage, bar: tqdm) -> None:
-            for t, image in enumerate(self._legible):
+            for t, image in enumerate(self._enhanced_source):
                 if not stage.done[t]:
-                    part = np.ascontiguousarray(self.region.crop(image))
-                    stage.arrays["descriptors"][t] = encode_descriptors(describer.extract(part))
+                    crop = np.ascontiguousarray(self.region.crop(image))
+                    stage.arrays["descriptors"][t] = encode_descriptors(extractor.extract(crop))
                     stage.mark_done(t)
                     bar.update()
-            stage.meta["network"] = describer.name
+            stage.meta["network"] = extractor.name
 
-        self._write("descriptors", self.source.num_frames, fill)
+        self._run_stage("descriptors", self.source.num_frames, fill)
 
-    def note_dissolves(self) -> None:
-        """Let shots end where they dissolve into others, before flow is computed across."""
-        frames, notes = self.store.frames, self.store.meta("frames")
-        if self.provider is None or self.store.descriptors is None or "dissolves" in notes:
+    def record_dissolves(self) -> None:
+        """Add dissolves to the shot boundaries, so that no flow is computed across them."""
+        frames, metadata = self.store.frames, self.store.meta("frames")
+        if self.provider is None or self.store.descriptors is None or "dissolves" in metadata:
             return
-        found = find_dissolves(frames, self.store.descriptors, notes["cuts"])
-        cuts = sorted([*notes["cuts"], *found])
-        notes |= {"dissolves": found, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
+        dissolves = find_dissolves(frames, self.store.descriptors, metadata["cuts"])
+        cuts = sorted([*metadata["cuts"], *dissolves])
+        metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
         self.store.update_manifest()
 
-    def _resized(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-        """The part of a frame that is processed, at a size."""
+    def _crop_and_resize(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+        """Crop a source frame to the processed region and resize it to `size` (h, w)."""
         return resize_frame(self.region.crop(image), size)
 
 
-def _checksums(labels: Labels) -> list[list[int]]:
-    """Frame and CRC-32 of every mask."""
+def _checksum_masks(labels: Labels) -> list[list[int]]:
+    """Return `[frame index, CRC-32]` for each mask."""
     return [[t, zlib.crc32(np.ascontiguousarray(labels[t]).data)] for t in sorted(labels)]
 
 
-def _relative(path: Path, folder: Path) -> str:
-    """A path as seen from a folder, so that both can be moved together."""
+def _relative_path(path: Path, folder: Path) -> str:
+    """Express `path` relative to `folder` if possible, so that both can be moved together."""
     try:
         return os.path.relpath(path.absolute(), folder.absolute())
-    except ValueError:  # on another drive of Windows
+    except ValueError:  # different drives on Windows
         return str(path.absolute())

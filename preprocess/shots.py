@@ -1,12 +1,11 @@
-"""Cuts and dissolves: where a video goes over to another shot, so that no flow should be computed
-across, and shots that return after others.
+"""Detect shot boundaries (cuts and dissolves), and recognize shots that resume later.
 
-At a cut neighbouring frames differ. They are compared after motion compensation, so that fast
-motion does not count, and up to brightness and contrast, so that fades and flicker do not. On 16
-continuous clips neighbours differed by at most 0.13; frames of different clips by at least 0.46.
+Cuts are found by comparing adjacent frames. The comparison is motion-compensated and invariant to
+brightness and contrast, so it ignores fast motion, fades and flicker. On 16 continuous clips the
+dissimilarity was at most 0.13; between different clips it was at least 0.46.
 
-In a dissolve neighbours are alike, but what was seen before it is not seen after it: so frames
-farther apart are compared by the descriptors of their patches, wherever these have moved.
+Adjacent frames of a dissolve are similar, so dissolves are found by matching the patch descriptors
+of more distant frames.
 """
 
 from itertools import pairwise
@@ -21,129 +20,181 @@ from omni.storage.codec import decode_descriptors
 
 __all__ = ["find_cuts", "find_dissolves", "assign_shot_ids"]
 
-_DIFFERENT = 0.35  # dissimilarity that a cut exceeds
-_SPIKE = 4.0  # times by which it exceeds the median of its surroundings
-_SURROUNDINGS = 8  # frames on either side that make the median
-_CONTEXT = 3  # frames on either side that must all differ: after a flash the old shot returns
-_SHORTEST_SHOT = 2  # frames; a single one would be indistinguishable from a flash
-_REMEMBERED = 8  # shots that may return
-_BRIEF = 4  # most frames of an interruption after which a shot returns, whatever it looks like
-_SIZE = (96, 64)  # width and height at which frames are compared, whatever their shape
-_NOISE = 50.0  # variance (grey levels squared) below which contrast is not significant
-_APART = 16  # frames between two that are compared across a dissolve
-_UNLIKE = 0.6  # mean cosine of the best matches below which they have nothing in common
-_FALL = 0.8  # share of the usual one that it then also has to stay below
-_FLASH = 5  # pairs of which most must have nothing in common
-_DIM = 0.75  # share of the usual contrast below which a frame shows little, as in a fade
+_MIN_CUT_DISSIMILARITY = 0.35
+"""Dissimilarity above which two frames may belong to different shots."""
+
+_MIN_CUT_PEAK_RATIO = 4.0
+"""Factor by which the dissimilarity at a cut must exceed the local median."""
+
+_MEDIAN_RADIUS_FRAMES = 8
+"""Radius of the window for the local median dissimilarity."""
+
+_CONTEXT_FRAMES = 3
+"""Frames on each side of a cut that must all differ from the other side, to rule out a flash."""
+
+_MIN_SHOT_FRAMES = 2
+"""Minimum shot length; a single frame is indistinguishable from a flash."""
+
+_MAX_RECENT_SHOTS = 8
+"""Number of earlier shots that a new segment is compared with."""
+
+_MAX_INTERRUPTION_FRAMES = 4
+"""Longest interruption after which the previous shot is assumed to resume."""
+
+_THUMBNAIL_SIZE_PX = (96, 64)
+"""Width and height at which frames are compared, regardless of aspect ratio."""
+
+_NOISE_VARIANCE = 50.0
+"""Image variance, in squared gray levels, below which contrast is insignificant."""
+
+_DISSOLVE_GAP_FRAMES = 16
+"""Distance between the frames that are compared to detect a dissolve."""
+
+_MAX_DISSOLVE_SIMILARITY = 0.6
+"""Maximum descriptor similarity across a dissolve."""
+
+_MAX_DISSOLVE_SIMILARITY_RATIO = 0.8
+"""Maximum similarity across a dissolve, relative to the video's 90th percentile."""
+
+_FLASH_FILTER_FRAMES = 5
+"""Length of the median filter applied to the descriptor similarities."""
+
+_MIN_CONTRAST_RATIO = 0.75
+"""Fraction of the median contrast below which a frame is skipped as part of a fade."""
 
 
 @single_threaded_opencv()
 def find_cuts(frames: np.ndarray) -> list[int]:
-    """First frames of new shots (the first shot left out), of `(T, h, w, 3)` uint8 frames."""
-    search, small, count = _search(), list(map(_small, frames)), len(frames)
-    step = np.array([_dissimilarity(search, *small[t - 1 : t + 1]) for t in range(1, count)])
+    """Return the index of the first frame after each cut in `(T, h, w, 3)` uint8 RGB frames."""
+    dis, thumbnails, count = _create_dis(), list(map(_make_thumbnail, frames)), len(frames)
+    changes = np.array([_dissimilarity(dis, *thumbnails[t - 1 : t + 1]) for t in range(1, count)])
     cuts: list[int] = []
-    for t in range(_SHORTEST_SHOT, count - _SHORTEST_SHOT + 1):
-        around = np.delete(step, t - 1)[max(0, t - 1 - _SURROUNDINGS) : t - 1 + _SURROUNDINGS]
-        spike = step[t - 1] > max(_DIFFERENT, _SPIKE * np.median(around))
-        long_enough = not cuts or t - cuts[-1] >= _SHORTEST_SHOT
-        if spike and long_enough and _stays_different(search, small, t):
+    for t in range(_MIN_SHOT_FRAMES, count - _MIN_SHOT_FRAMES + 1):
+        neighbors = np.delete(changes, t - 1)[
+            max(0, t - 1 - _MEDIAN_RADIUS_FRAMES) : t - 1 + _MEDIAN_RADIUS_FRAMES
+        ]
+        spike = changes[t - 1] > max(
+            _MIN_CUT_DISSIMILARITY, _MIN_CUT_PEAK_RATIO * np.median(neighbors)
+        )
+        long_enough = not cuts or t - cuts[-1] >= _MIN_SHOT_FRAMES
+        if spike and long_enough and _stays_different(dis, thumbnails, t):
             cuts.append(t)
     return cuts
 
 
 def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int]) -> list[int]:
-    """First frames, in dissolves, that are more like the new shot than like the old one.
+    """Return, for each dissolve, the first frame that is closer to the new shot than to the old.
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        descriptors: (T, C, r, c) of their patches, see `decode_descriptors`.
-        cuts: first frames of shots that are known.
+        frames: (T, h, w, 3) uint8 RGB frames.
+        descriptors: (T, C, rows, columns) int8 patch descriptors, as stored.
+        cuts: Known cuts, as returned by `find_cuts`.
     """
     contrast = np.array([frame[::4, ::4].std() for frame in frames])
-    shown = np.flatnonzero(contrast >= _DIM * np.median(contrast))
-    pairs = np.stack([shown[:-_APART], shown[_APART:]], 1)
+    usable = np.flatnonzero(contrast >= _MIN_CONTRAST_RATIO * np.median(contrast))
+    pairs = np.stack([usable[:-_DISSOLVE_GAP_FRAMES], usable[_DISSOLVE_GAP_FRAMES:]], 1)
     pairs = pairs[np.diff(np.searchsorted(cuts, pairs, "right"))[:, 0] == 0]
-    # The median leaves out single frames, as of a flash.
-    alike = median_filter([_alike(*(descriptors[t] for t in pair)) for pair in pairs], _FLASH)
-    found = list[int]()
-    least = min(_UNLIKE, _FALL * np.quantile(alike, 0.9)) if len(alike) else 0.0
-    while len(alike) and alike.min() < least:
-        before, after = pairs[alike.argmin()].tolist()
+    # The median suppresses isolated outliers such as flashes.
+    similarity = median_filter(
+        [_descriptor_similarity(*(descriptors[t] for t in pair)) for pair in pairs],
+        _FLASH_FILTER_FRAMES,
+    )
+    dissolves = list[int]()
+    threshold = (
+        min(_MAX_DISSOLVE_SIMILARITY, _MAX_DISSOLVE_SIMILARITY_RATIO * np.quantile(similarity, 0.9))
+        if len(similarity)
+        else 0.0
+    )
+    while len(similarity) and similarity.min() < threshold:
+        before, after = pairs[similarity.argmin()].tolist()
         start = next(
             t
             for t in range(before + 1, after + 1)
-            if _alike(descriptors[t], descriptors[after])
-            >= _alike(descriptors[t], descriptors[before])
+            if _descriptor_similarity(descriptors[t], descriptors[after])
+            >= _descriptor_similarity(descriptors[t], descriptors[before])
         )
-        found.append(start)
-        apart = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
-        pairs, alike = pairs[apart], alike[apart]
-    return found
+        dissolves.append(start)
+        disjoint = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
+        pairs, similarity = pairs[disjoint], similarity[disjoint]
+    return dissolves
 
 
-def _alike(first: np.ndarray, second: np.ndarray) -> float:
-    """Mean cosine of the patches of either frame, `(C, r, c)`, to the most similar of the other."""
-    one, other = (decode_descriptors(code).reshape(len(code), -1) for code in (first, second))
-    cosine = one.T @ other
+def _descriptor_similarity(first: np.ndarray, second: np.ndarray) -> float:
+    """Average the cosine similarity of each patch's best match, and return the worse direction."""
+    features1, features2 = (
+        decode_descriptors(code).reshape(len(code), -1) for code in (first, second)
+    )
+    cosine = features1.T @ features2
     return float(min(cosine.max(0).mean(), cosine.max(1).mean()))
 
 
 @single_threaded_opencv()
 def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
-    """Number of the shot between each two cuts; one that returns after others keeps its own.
+    """Assign a shot ID to each segment between cuts, reusing the ID of a shot that resumes.
 
-    A cutaway, a few black frames or somebody close before the camera interrupt a shot, which then
-    goes on about where it was left. After a brief interruption that is taken for granted.
+    A cutaway, black frames or a passerby can interrupt a shot. A segment resumes an earlier shot if
+    its first frames match that shot's last frames, or if the interruption was very short.
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        cuts: first frames of new shots, as `find_cuts` returns them.
+        frames: (T, h, w, 3) uint8 RGB frames.
+        cuts: Index of the first frame after each cut, in ascending order.
+
+    Returns:
+        `len(cuts) + 1` shot IDs, starting at 0.
     """
-    search, numbers, brief, lasting = _search(), [0], False, 0
-    ends: dict[int, list[np.ndarray]] = {}
+    dis, shot_ids, previous_was_brief, last_long_shot = _create_dis(), [0], False, 0
+    shot_tails: dict[int, list[np.ndarray]] = {}
     for start, stop in pairwise([0, *cuts, len(frames)]):
-        begin = [_small(frame) for frame in frames[start : min(stop, start + _CONTEXT)]]
+        head = [
+            _make_thumbnail(frame) for frame in frames[start : min(stop, start + _CONTEXT_FRAMES)]
+        ]
         if start:
-            unlike = {
-                shot: min(_dissimilarity(search, a, b) for a in end for b in begin)
-                for shot, end in list(ends.items())[-_REMEMBERED:]
-                if shot != numbers[-1]
+            distances = {
+                shot: min(_dissimilarity(dis, a, b) for a in tail for b in head)
+                for shot, tail in list(shot_tails.items())[-_MAX_RECENT_SHOTS:]
+                if shot != shot_ids[-1]
             }
-            best = min(unlike, key=unlike.__getitem__, default=-1)
-            if unlike.get(best, 1) > _DIFFERENT:
-                # Flow will tell whether it is the same: what interrupts it may still cover a part.
-                goes_on = brief and stop - start > _BRIEF and lasting != numbers[-1]
-                best = lasting if goes_on else max(numbers) + 1
-            numbers.append(best)
-        ends.pop(numbers[-1], None)
-        ends[numbers[-1]] = [_small(frame) for frame in frames[max(start, stop - _CONTEXT) : stop]]
-        brief = stop - start <= _BRIEF
-        lasting = lasting if brief else numbers[-1]
-    return numbers
+            best = min(distances, key=distances.__getitem__, default=-1)
+            if distances.get(best, 1) > _MIN_CUT_DISSIMILARITY:
+                # The occluder may still cover part of the frame, so assume that the shot resumes.
+                # If it does not, the flow will fail the consistency checks.
+                resumes = (
+                    previous_was_brief
+                    and stop - start > _MAX_INTERRUPTION_FRAMES
+                    and last_long_shot != shot_ids[-1]
+                )
+                best = last_long_shot if resumes else max(shot_ids) + 1
+            shot_ids.append(best)
+        shot_tails.pop(shot_ids[-1], None)
+        shot_tails[shot_ids[-1]] = [
+            _make_thumbnail(frame) for frame in frames[max(start, stop - _CONTEXT_FRAMES) : stop]
+        ]
+        previous_was_brief = stop - start <= _MAX_INTERRUPTION_FRAMES
+        last_long_shot = last_long_shot if previous_was_brief else shot_ids[-1]
+    return shot_ids
 
 
-def _search() -> cv2.DISOpticalFlow:
+def _create_dis() -> cv2.DISOpticalFlow:
     return cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
 
 
-def _small(frame: np.ndarray) -> np.ndarray:
-    return cv2.resize(frame, _SIZE, interpolation=cv2.INTER_AREA)
+def _make_thumbnail(frame: np.ndarray) -> np.ndarray:
+    return cv2.resize(frame, _THUMBNAIL_SIZE_PX, interpolation=cv2.INTER_AREA)
 
 
-def _stays_different(search: cv2.DISOpticalFlow, small: list[np.ndarray], t: int) -> bool:
-    """Whether no frame shortly before `t` returns in the frames from `t` on."""
-    before, after = small[max(0, t - _CONTEXT) : t], small[t : t + _CONTEXT]
-    return all(_dissimilarity(search, a, b) > _DIFFERENT for a in before for b in after)
+def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: int) -> bool:
+    """Check that all frames just before `t` differ from all frames just after the cut."""
+    before, after = thumbnails[max(0, t - _CONTEXT_FRAMES) : t], thumbnails[t : t + _CONTEXT_FRAMES]
+    return all(_dissimilarity(dis, a, b) > _MIN_CUT_DISSIMILARITY for a in before for b in after)
 
 
-def _dissimilarity(search: cv2.DISOpticalFlow, first: np.ndarray, second: np.ndarray) -> float:
-    """1 - correlation of two small frames (contrast-invariant), after motion compensation."""
+def _dissimilarity(dis: cv2.DISOpticalFlow, first: np.ndarray, second: np.ndarray) -> float:
+    """Compute 1 minus the normalized cross-correlation of two motion-compensated thumbnails."""
     gray1, gray2 = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
-    # OpenCV takes None, against its stubs.
-    found = search.calc(gray1, gray2, None)  # type: ignore[call-overload]
-    flow = np.nan_to_num(found)
+    # OpenCV accepts None, although its type stubs do not.
+    raw_flow = dis.calc(gray1, gray2, None)  # type: ignore[call-overload]
+    flow = np.nan_to_num(raw_flow)
     warped = sample(second, flow)
     a, b = (image - image.mean((0, 1)) for image in (first.astype(np.float32), warped))
-    variances = ((a * a).mean() + _NOISE) * ((b * b).mean() + _NOISE)
-    return 1 - ((a * b).mean() + _NOISE) / np.sqrt(variances)
+    variances = ((a * a).mean() + _NOISE_VARIANCE) * ((b * b).mean() + _NOISE_VARIANCE)
+    return 1 - ((a * b).mean() + _NOISE_VARIANCE) / np.sqrt(variances)

@@ -1,7 +1,8 @@
-"""What lies over a film and does not move with it: black bars, borders, logos.
+"""Detect static overlays such as letterbox bars, borders and logos.
 
-Such an area has no texture of its own, so that flow there follows the scene beside it. It is told
-from a wall or a sky, which may look as even, by its outline: that stands still as well.
+Overlays are textureless, so optical flow from the adjacent scene bleeds into them. A region counts
+as an overlay if it is uniform, constant over all frames, and bounded by a stationary edge. The edge
+test separates it from walls and sky.
 """
 
 import cv2
@@ -9,67 +10,78 @@ import numpy as np
 
 __all__ = ["find_overlay"]
 
-FRAMES = 32
-"""Frames looked at, spread over the clip."""
-CHANGE = 8
-"""Grey levels by which compression changes an even area."""
-CONTRAST = 16
-"""Least difference across an outline, grey levels."""
-SHARE = 0.6
-"""Least share of an outline, over all frames, that can be seen."""
-SMALLEST = 5e-4
-"""Share of the picture from which an area counts."""
+NUM_SAMPLED_FRAMES = 32
+"""Approximate number of evenly spaced frames used for the edge test."""
+MAX_CHANGE_GRAY_LEVELS = 8
+"""Temporal variation that is tolerated as compression noise."""
+MIN_EDGE_GRAY_LEVELS = 16
+"""Minimum intensity difference across an edge."""
+MIN_EDGE_FRACTION = 0.6
+"""Minimum fraction of a region's boundary that must be an edge, over all sampled frames."""
+MIN_AREA_FRACTION = 5e-4
+"""Minimum area of an overlay, as a fraction of the frame."""
 
 
 def find_overlay(frames: np.ndarray) -> np.ndarray | None:
-    """Where a clip shows the same in all frames, within an outline that does not move.
+    """Find uniform regions that never change and are bounded by stationary edges.
 
     Args:
-        frames: (T, h, w, 3) uint8.
+        frames: (T, h, w, 3) uint8 RGB frames.
 
     Returns:
-        (h, w) bool; None where there is no such area.
+        An (h, w) bool mask, or None if there is no overlay.
     """
-    some = np.asarray(frames[:: max(1, len(frames) // FRAMES)])
-    around = np.ones((3, 3), np.uint8)
-    darkest, brightest = some[0].copy(), some[0].copy()
-    for frame in frames:  # all of them: something may pass between two of those looked at
+    samples = np.asarray(frames[:: max(1, len(frames) // NUM_SAMPLED_FRAMES)])
+    kernel = np.ones((3, 3), np.uint8)
+    darkest, brightest = samples[0].copy(), samples[0].copy()
+    for frame in frames:  # use every frame, because an object may pass between two samples
         np.minimum(darkest, frame, out=darkest)
         np.maximum(brightest, frame, out=brightest)
-    constant = (brightest - darkest).max(-1) <= CHANGE
-    # A bar beside a wall that happens to stay in the picture is an area of its own.
-    # Without diagonal neighbours: two pixels beside an edge at 45 degrees the film begins, too.
+    constant = (brightest - darkest).max(-1) <= MAX_CHANGE_GRAY_LEVELS
+    # Split regions at edges, so that a bar does not merge with an adjacent constant wall. A square
+    # kernel would erode diagonal edges beyond the two-pixel reach of the edge test.
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
-    even = (cv2.dilate(some[0], cross) - cv2.erode(some[0], cross)).max(-1) <= CONTRAST
-    areas = (constant & even).astype(np.uint8)
-    count, labels, facts, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
-    chosen, outlined = facts[:, cv2.CC_STAT_AREA] > SMALLEST * areas.size, np.zeros(count, bool)
-    for inner, outer in _across_outlines(areas.astype(bool)):
-        label, seen = labels[inner], np.zeros(count)
-        for frame in some:
-            apart = np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1) > CONTRAST
-            seen += np.bincount(label, apart, count)
-        length = len(some) * np.bincount(label, minlength=count)
-        # On every side: a long thing that slides along itself has two that seem to stand still.
-        chosen &= seen >= SHARE * length
-        outlined |= length > 0
-    chosen &= outlined
-    chosen[0] = False
-    if not chosen.any():
+    uniform = (cv2.dilate(samples[0], cross) - cv2.erode(samples[0], cross)).max(
+        -1
+    ) <= MIN_EDGE_GRAY_LEVELS
+    areas = (constant & uniform).astype(np.uint8)
+    count, labels, stats, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
+    is_overlay, has_boundary = (
+        stats[:, cv2.CC_STAT_AREA] > MIN_AREA_FRACTION * areas.size,
+        np.zeros(count, bool),
+    )
+    for inner, outer in _find_boundary_pairs(areas.astype(bool)):
+        label, edge_count = labels[inner], np.zeros(count)
+        for frame in samples:
+            is_edge = (
+                np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1) > MIN_EDGE_GRAY_LEVELS
+            )
+            edge_count += np.bincount(label, is_edge, count)
+        length = len(samples) * np.bincount(label, minlength=count)
+        # Test all four directions: a long object that slides lengthwise has two stationary edges.
+        is_overlay &= edge_count >= MIN_EDGE_FRACTION * length
+        has_boundary |= length > 0
+    is_overlay &= has_boundary
+    is_overlay[0] = False
+    if not is_overlay.any():
         return None
-    return (cv2.dilate(chosen[labels].astype(np.uint8), around) > 0) & constant
+    return (cv2.dilate(is_overlay[labels].astype(np.uint8), kernel) > 0) & constant
 
 
-def _across_outlines(area: np.ndarray) -> list[tuple[tuple, tuple]]:
-    """Indices of the outermost pixels of an area `(h, w)`, and of those two pixels farther out."""
+def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
+    """Index the boundary pixels of an `(h, w)` mask and the pixels two steps outside them.
+
+    Returns:
+        An `(inner, outer)` pair of index tuples for each of the four directions.
+    """
     pairs = []
     for axis in range(2):
         length = area.shape[axis]
         for step in (1, -1):
-            places = np.arange(length - 2) if step > 0 else np.arange(2, length)
-            inner, beside = area.take(places, axis), area.take(places + step, axis)
-            edge = np.nonzero(inner & ~beside)
-            first = tuple(places[index] if a == axis else index for a, index in enumerate(edge))
+            positions = np.arange(length - 2) if step > 0 else np.arange(2, length)
+            inner, neighbor = area.take(positions, axis), area.take(positions + step, axis)
+            edge = np.nonzero(inner & ~neighbor)
+            first = tuple(positions[index] if a == axis else index for a, index in enumerate(edge))
             second = tuple(index + 2 * step * (a == axis) for a, index in enumerate(first))
             pairs.append((first, second))
     return pairs

@@ -2,9 +2,9 @@
 
     python scripts/calibrate.py --work runs/calibration
 
-Writes `preprocess/evidence/sigma.json`, for the flow provider and each gap. Flows of clips made as
-those of `scripts/training_clips.py` are compared with the ground truth; the evaluation clips are
-not used. Another provider: `--set flow.provider=raft --set flow.weights=raft-small.pth`.
+Updates the flow provider's entry in `preprocess/consistency/sigma.json`. The clips come from
+`scripts/training_clips.py`; evaluation clips are not used. To calibrate another provider, add for
+example `--set flow.provider=raft --set flow.weights=raft-small.pth`.
 """
 
 import argparse
@@ -23,16 +23,16 @@ from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, 
 from omni.storage.store import Store
 from omni.tracking.flow_graph import FlowGraph
 
-POINTS = 400
-"""points per frame at which flows are compared with the truth"""
-RELIABLE = 1.5
-"""forward-backward error in pixels up to which a flow's sigma is fitted"""
+POINTS_PER_FRAME = 400
+"""Number of random points at which each flow is compared with the ground truth."""
+MAX_CYCLE_ERROR_PX = 1.5
+"""Flow vectors with a larger forward-backward error are excluded from the fit."""
 REPO = Path(__file__).resolve().parent.parent
-SIGMA_PATH = REPO / "preprocess" / "evidence" / "sigma.json"
+SIGMA_PATH = REPO / "preprocess" / "consistency" / "sigma.json"
 
 
 def main() -> None:
-    """Render, read out, fit, write."""
+    """Render and preprocess the clips, then fit and save the calibration."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--work", type=Path, default=Path("runs/training"))
     parser.add_argument("--scenes", nargs="+", default=NAMED, choices=list(SCENES))
@@ -53,59 +53,75 @@ def main() -> None:
 
 
 def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str) -> None:
-    """Fit floor and slope of each gap, then measure the cycle residuals; write all of them."""
+    """Fit the sigma model for each gap, measure its cycle residuals, and update `sigma.json`."""
     stores = [Store.open(folder / "run") for folder in folders]
-    errors = [flow_errors(store, *clip) for store, clip in zip(stores, clips, strict=True)]
-    joined = np.concatenate(errors)
-    lines = {}
-    for gap in np.unique(joined[:, 0]).astype(int).tolist():
-        chosen = joined[joined[:, 0] == gap]
-        lines[gap] = [*line(chosen[:, 1], chosen[:, 2:]), 0.0]
-    for gap in lines:
+    errors = [measure_flow_errors(store, *clip) for store, clip in zip(stores, clips, strict=True)]
+    samples = np.concatenate(errors)
+    coefficients = {}
+    for gap in np.unique(samples[:, 0]).astype(int).tolist():
+        gap_samples = samples[samples[:, 0] == gap]
+        coefficients[gap] = [*fit_sigma_model(gap_samples[:, 1], gap_samples[:, 2:]), 0.0]
+    for gap in coefficients:
         residuals = [
-            cycle_residuals(store, store.consistency, RELIABLE, gap, lines) for store in stores
+            cycle_residuals(store, store.consistency, MAX_CYCLE_ERROR_PX, gap, coefficients)
+            for store in stores
         ]
-        every = np.concatenate(residuals)
-        lines[gap][2] = round(float(np.median(every)), 4) if len(every) else 0.0
-    # Gap 1 has no cycles of its own.
+        pooled = np.concatenate(residuals)
+        coefficients[gap][2] = round(float(np.median(pooled)), 4) if len(pooled) else 0.0
     provider = calibration_key(stores[0].meta("flow")["provider"])
     table = json.loads(SIGMA_PATH.read_text(encoding="utf-8"))
     table["made_by"][provider] = made_by
-    table["providers"][provider] = lines
+    table["providers"][provider] = coefficients
     SIGMA_PATH.write_text(json.dumps(table, indent=1) + "\n", encoding="utf-8")
     reload_sigma()
 
 
-def flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
-    """Rows (gap, cycle error, |x error|, |y error|) of reliable flows to visible points."""
-    links, count = FlowGraph(store), store.num_frames
+def measure_flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
+    """Return (N, 4) rows of (gap, cycle error, |x error|, |y error|) for reliable flow vectors."""
+    graph, count = FlowGraph(store), store.num_frames
     blank = np.zeros((count, *SIZE, 3), np.uint8)
     clip = SyntheticClip(scene, seed, SCENES[scene](SIZE, np.random.default_rng(seed)), blank)
     rng, rows = np.random.default_rng((seed, 7)), []
     for t in range(1, count, 4):
-        xy = rng.uniform(1, min(SIZE) - 1, (POINTS, 2)).astype(np.float32)
-        queries = np.concatenate([np.full((POINTS, 1), t, np.float32), xy[:, ::-1]], axis=1)
+        xy = rng.uniform(1, min(SIZE) - 1, (POINTS_PER_FRAME, 2)).astype(np.float32)
+        queries = np.concatenate(
+            [np.full((POINTS_PER_FRAME, 1), t, np.float32), xy[:, ::-1]], axis=1
+        )
         tracks, visible = clip.track(queries)
-        for gap in links.gaps:
-            for other in (t - gap, t + gap):
-                if links.has_pair(t, other):
-                    arrived, error = links.advect(t, other, xy)
-                    good = visible[:, other] & inside(arrived, SIZE) & (error < RELIABLE)
-                    off = np.abs(arrived - tracks[:, other])[good]
-                    gaps = np.full((len(off), 1), gap)
-                    rows.append(np.concatenate([gaps, error[good][:, None], off], axis=1))
+        for gap in graph.gaps:
+            for target in (t - gap, t + gap):
+                if graph.has_pair(t, target):
+                    predicted, cycle_error = graph.advect(t, target, xy)
+                    reliable = (
+                        visible[:, target]
+                        & inside(predicted, SIZE)
+                        & (cycle_error < MAX_CYCLE_ERROR_PX)
+                    )
+                    true_error = np.abs(predicted - tracks[:, target])[reliable]
+                    gaps = np.full((len(true_error), 1), gap)
+                    rows.append(
+                        np.concatenate([gaps, cycle_error[reliable][:, None], true_error], axis=1)
+                    )
     return np.concatenate(rows)
 
 
-def line(error: np.ndarray, off: np.ndarray) -> list[float]:
-    """Floor and slope such that 68 % of `off` (n, 2) lie below, by quantile regression on
-    `error` (n,).
-    """
-    error, off = np.repeat(error, 2), off.ravel()
+def fit_sigma_model(cycle_error: np.ndarray, true_error: np.ndarray) -> list[float]:
+    """Fit `sigma = floor + slope * cycle_error` by regression on the 68% quantile.
 
-    def loss(b):
-        over = off - np.exp(b[0]) - np.exp(b[1]) * error
-        return np.mean(np.maximum(0.68 * over, -0.32 * over))
+    Args:
+        cycle_error: (N,) forward-backward errors in pixels.
+        true_error: (N, 2) absolute flow errors per axis, in pixels.
+
+    Returns:
+        `[floor, slope]`.
+    """
+    cycle_error, true_error = np.repeat(cycle_error, 2), true_error.ravel()
+
+    def loss(log_coefficients):
+        excess = (
+            true_error - np.exp(log_coefficients[0]) - np.exp(log_coefficients[1]) * cycle_error
+        )
+        return np.mean(np.maximum(0.68 * excess, -0.32 * excess))
 
     starts = [np.log([floor, slope]) for floor in (0.05, 0.2) for slope in (0.3, 0.8)]
     best = min((minimize(loss, s, method="Nelder-Mead") for s in starts), key=lambda r: r.fun)

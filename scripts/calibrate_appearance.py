@@ -38,7 +38,9 @@ def main() -> None:
             random.extend(feature_similarity(source, target, start, rng.permutation(start), SIZE))
     print("threshold  correct kept  occluded rejected  random rejected")
     for threshold in np.arange(0.4, 0.91, 0.05):
-        lost, *rejected = (np.less(each, threshold).mean() for each in (correct, occluded, random))
+        lost, *rejected = (
+            np.less(scores, threshold).mean() for scores in (correct, occluded, random)
+        )
         print(f"{threshold:9.2f}  {1 - lost:12.1%}  {rejected[0]:17.1%}  {rejected[1]:15.1%}")
 
 

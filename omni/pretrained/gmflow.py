@@ -1,13 +1,11 @@
-"""GMFlow: optical flow as global matching of features that a transformer makes distinctive.
+"""GMFlow: optical flow by global matching of transformer features.
 
-Features of both images at an eighth of their size are matched globally, the flow is propagated to
-what has no match, and refined at a quarter by matching within a window. Parameters have the names
-of the published checkpoints.
+Features at 1/8 resolution are matched globally. The flow is propagated to unmatched pixels and
+refined by local matching at 1/4 resolution. Parameter names follow the published checkpoints.
 
-Letters: B pairs, C channels, H x W size of features, W windows along a side, N features
-of a window.
+Shapes: B image pairs, C channels, H x W feature map size, M attention windows, N tokens per window.
 
-Source: Xu et al., GMFlow: Learning Optical Flow via Global Matching, CVPR 2022; two scales.
+Source: Xu et al., GMFlow: Learning Optical Flow via Global Matching, CVPR 2022 (two-scale model).
 """
 
 import math
@@ -16,57 +14,68 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, make_pixel_grid, upsample_convex
 from omni.runtime.threads import chunk_slices
 
 __all__ = ["SIZE_MULTIPLE_PX", "GMFlow"]
 
 SIZE_MULTIPLE_PX = 32
-"""Sides of images are multiples of this: up to two windows along an eighth of them, up to eight
-along a quarter."""
+"""Image sides must be multiples of this, so that both feature maps divide evenly into windows."""
 
-CHANNELS, LAYERS = 128, 6
-MOST_EIGHTH, MOST_QUARTER = 2, 8
-"""Most windows along a side within which a layer attends, at either scale."""
+CHANNELS = 128
+NUM_LAYERS = 6
 
-WINDOW_EIGHTH, WINDOW_QUARTER = (20, 48), (10, 32)
-"""Rows and columns of a window as in training. Positions are relative to the window: the published
-numbers of windows make those of a square image too narrow, and its flow up to 1.5 px wrong."""
+MAX_COARSE_WINDOWS = 2
+"""Maximum number of attention windows per axis at 1/8 resolution."""
 
-MATCHING_RADIUS, PROPAGATION_RADIUS = 4, 1
-"""Radii of the windows at a quarter, in its pixels."""
+MAX_FINE_WINDOWS = 8
+"""Maximum number of attention windows per axis at 1/4 resolution."""
 
-CACHED = 1024
-"""Features that a CPU takes through a block at once: those of whole images exceed its cache."""
+COARSE_WINDOW_SHAPE = (20, 48)
+"""Rows and columns of an attention window at 1/8 resolution during training."""
 
-UPSAMPLING = 4
-MEAN, STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
+FINE_WINDOW_SHAPE = (10, 32)
+"""Rows and columns of an attention window at 1/4 resolution during training."""
 
-Windows = tuple[int, int]
-"""Numbers of them along the rows and the columns of features."""
+MATCHING_RADIUS = 4
+"""Search radius of local matching, in pixels at 1/4 resolution."""
+
+PROPAGATION_RADIUS = 1
+"""Radius of local flow propagation, in pixels at 1/4 resolution."""
+
+CPU_CHUNK_TOKENS = 1024
+"""Tokens that a transformer block processes at once on a CPU, chosen to fit its cache."""
+
+UPSAMPLING_FACTOR = 4
+
+WindowCounts = tuple[int, int]
+"""Number of attention windows along the vertical and the horizontal axis."""
 
 Features = tuple[Tensor, Tensor]
-"""Of images, `(B, C, H, W)` each: at an eighth and at a quarter of their size."""
+"""Feature maps `(B, C, H, W)` at 1/8 and at 1/4 resolution."""
 
 
 class ResidualBlock(nn.Module):
-    """Two convolutions with instance normalisation, and a shortcut."""
+    """Two convolutions with instance normalization and a skip connection."""
 
-    def __init__(self, inputs: int, outputs: int, stride: int):
+    def __init__(self, in_channels: int, out_channels: int, stride: int):
         super().__init__()
-        self.conv1 = nn.Conv2d(inputs, outputs, 3, stride, 1, bias=False)
-        self.conv2 = nn.Conv2d(outputs, outputs, 3, 1, 1, bias=False)
-        shortcut = nn.Conv2d(inputs, outputs, 1, stride), nn.InstanceNorm2d(outputs)
-        self.downsample = None if inputs == outputs and stride == 1 else nn.Sequential(*shortcut)
+        self.conv1 = nn.Conv2d(in_channels, out_channels, 3, stride, 1, bias=False)
+        self.conv2 = nn.Conv2d(out_channels, out_channels, 3, 1, 1, bias=False)
+        shortcut = nn.Conv2d(in_channels, out_channels, 1, stride), nn.InstanceNorm2d(out_channels)
+        self.downsample = (
+            None if in_channels == out_channels and stride == 1 else nn.Sequential(*shortcut)
+        )
 
     def forward(self, x: Tensor) -> Tensor:
-        """`(B, inputs, H, W)` to `(B, outputs, H / stride, W / stride)`."""
+        """Map `(B, in_channels, H, W)` to `(B, out_channels, H / stride, W / stride)`."""
         y = F.relu(F.instance_norm(self.conv1(x)))
         y = F.relu(F.instance_norm(self.conv2(y)))
         return F.relu(y + (x if self.downsample is None else self.downsample(x)))
 
 
 class Encoder(nn.Module):
-    """Convolutional features at two scales, the last layer of which has shared weights."""
+    """Convolutional encoder whose last layer produces two scales with shared weights."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +87,7 @@ class Encoder(nn.Module):
         self.trident_conv = nn.Conv2d(CHANNELS, CHANNELS, 3, bias=False)
 
     def forward(self, images: Tensor) -> Features:
-        """Features of normalised images `(B, 3, H, W)`."""
+        """Compute features at both scales from normalized images `(B, 3, H, W)`."""
         x = F.relu(F.instance_norm(self.conv1(images)))
         x = self.conv2(self.layer3(self.layer2(self.layer1(x))))
         weight = self.trident_conv.weight
@@ -86,206 +95,230 @@ class Encoder(nn.Module):
 
 
 class Attention(nn.Module):
-    """Attention of one image's features to another's, added to them; with a network if `deep`."""
+    """Residual single-head attention, with a feed-forward network if `use_mlp` is set."""
 
-    def __init__(self, deep: bool):
+    def __init__(self, use_mlp: bool):
         super().__init__()
         self.q_proj, self.k_proj, self.v_proj, self.merge = (
             nn.Linear(CHANNELS, CHANNELS, bias=False) for _ in range(4)
         )
         self.norm1 = nn.LayerNorm(CHANNELS)
-        self.deep = deep
-        if deep:
-            wide = 2 * CHANNELS
+        self.use_mlp = use_mlp
+        if use_mlp:
+            mlp_channels = 2 * CHANNELS
             self.mlp = nn.Sequential(
-                nn.Linear(wide, 4 * wide, bias=False),
+                nn.Linear(mlp_channels, 4 * mlp_channels, bias=False),
                 nn.GELU(),
-                nn.Linear(4 * wide, CHANNELS, bias=False),
+                nn.Linear(4 * mlp_channels, CHANNELS, bias=False),
             )
             self.norm2 = nn.LayerNorm(CHANNELS)
 
     def forward(self, source: Tensor, target: Tensor, mask: Tensor | None) -> Tensor:
-        """Of the features `(M, N, C)` of M windows.
+        """Update the source tokens by attending to the target tokens.
 
         Args:
-            source: which attend.
-            target: to which.
-            mask: `(M, N, N)` added to the scores; None without.
+            source: `(M, N, C)` tokens that provide the queries.
+            target: `(M, N, C)` tokens that provide the keys and values.
+            mask: Optional `(M, N, N)` additive attention mask.
         """
         parts = self.q_proj(source), self.k_proj(target), self.v_proj(target)
         message = F.scaled_dot_product_attention(*parts, mask)
         message = self.norm1(self.merge(message))
-        if self.deep:
+        if self.use_mlp:
             message = self.norm2(self.mlp(torch.cat([source, message], dim=-1)))
         return source + message
 
 
 class TransformerBlock(nn.Module):
-    """Attention within an image, then to the other one."""
+    """Self-attention followed by cross-attention to the other image of the pair."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.self_attn, self.cross_attn_ffn = Attention(deep=False), Attention(deep=True)
+        self.self_attn, self.cross_attn_ffn = Attention(use_mlp=False), Attention(use_mlp=True)
 
-    def forward(self, both: Tensor, windows: Windows, mask: Tensor | None) -> Tensor:
-        """Of features `(2 B, H, W, C)`, the first images of all pairs and then the second ones.
+    def forward(self, features: Tensor, windows: WindowCounts, mask: Tensor | None) -> Tensor:
+        """Apply windowed attention and return features of the same shape.
 
         Args:
-            both: the features.
-            windows: within which they attend.
-            mask: of `_shifted_mask` for every image, with windows moved by half their size; None
-                without.
+            features: `(2 B, H, W, C)` features of all first images, then of all second images.
+            windows: Number of attention windows per axis.
+            mask: Result of `_build_shift_mask`, repeated for each image. If given, the windows are
+                shifted by half their size.
         """
-        size = [side // number for side, number in zip(both.shape[1:3], windows, strict=True)]
+        size = [side // count for side, count in zip(features.shape[1:3], windows, strict=True)]
         down, right = (0 if mask is None else side // 2 for side in size)
-        sources = _split(both.roll((-down, -right), (1, 2)), windows).flatten(1, 2)
-        targets, found = sources.roll(len(sources) // 2, 0), torch.empty_like(sources)
-        at_once = max(1, CACHED // sources.shape[1]) if both.device.type == "cpu" else len(sources)
-        for some in chunk_slices(len(sources), at_once):
-            source, barred = sources[some], None if mask is None else mask[some]
-            source = self.self_attn(source, source, barred)
-            found[some] = self.cross_attn_ffn(source, targets[some], barred)
-        return _merged(found.unflatten(1, size), windows).roll((down, right), (1, 2))
+        sources = _split_windows(features.roll((-down, -right), (1, 2)), windows).flatten(1, 2)
+        targets, output = sources.roll(len(sources) // 2, 0), torch.empty_like(sources)
+        chunk_size = (
+            max(1, CPU_CHUNK_TOKENS // sources.shape[1])
+            if features.device.type == "cpu"
+            else len(sources)
+        )
+        for chunk in chunk_slices(len(sources), chunk_size):
+            source, chunk_mask = sources[chunk], None if mask is None else mask[chunk]
+            source = self.self_attn(source, source, chunk_mask)
+            output[chunk] = self.cross_attn_ffn(source, targets[chunk], chunk_mask)
+        return _merge_windows(output.unflatten(1, size), windows).roll((down, right), (1, 2))
 
 
 class Transformer(nn.Module):
-    """Makes the features of two images distinctive; every other block has shifted windows."""
+    """Feature enhancement transformer; every second block uses shifted windows."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.layers = nn.ModuleList(TransformerBlock() for _ in range(LAYERS))
+        self.layers = nn.ModuleList(TransformerBlock() for _ in range(NUM_LAYERS))
 
-    def forward(self, first: Tensor, second: Tensor, windows: Windows) -> tuple[Tensor, Tensor]:
-        """Of features `(B, C, H, W)`, with their positions added."""
+    def forward(
+        self, first: Tensor, second: Tensor, windows: WindowCounts
+    ) -> tuple[Tensor, Tensor]:
+        """Add positional encodings to two `(B, C, H, W)` feature maps and enhance them jointly."""
         size = first.shape[-2:]
-        position = _positions((size[0] // windows[0], size[1] // windows[1]), first)
+        position = _encode_positions((size[0] // windows[0], size[1] // windows[1]), first)
         position = position.repeat(*windows, 1)
-        both = torch.cat([first, second]).movedim(1, -1) + position
-        mask = _shifted_mask(size, windows, both).repeat(len(both), 1, 1)
-        for number, layer in enumerate(self.layers):
-            both = layer(both, windows, mask if number % 2 else None)
-        first, second = both.movedim(-1, 1).chunk(2)
+        features = torch.cat([first, second]).movedim(1, -1) + position
+        mask = _build_shift_mask(size, windows, features).repeat(len(features), 1, 1)
+        for index, layer in enumerate(self.layers):
+            features = layer(features, windows, mask if index % 2 else None)
+        first, second = features.movedim(-1, 1).chunk(2)
         return first, second
 
 
 class Propagation(nn.Module):
-    """Flow as the mean of that of similar pixels, which also reaches what has no match."""
+    """Self-attention that fills in unmatched pixels with the flow of similar pixels."""
 
     def __init__(self) -> None:
         super().__init__()
         self.q_proj, self.k_proj = (nn.Linear(CHANNELS, CHANNELS) for _ in range(2))
 
-    def everywhere(self, features: Tensor, flow: Tensor) -> Tensor:
-        """Over all pixels; features `(B, C, H, W)`, flow `(B, 2, H, W)`."""
+    def propagate_globally(self, features: Tensor, flow: Tensor) -> Tensor:
+        """Average flow `(B, 2, H, W)` over all pixels, weighted by feature similarity."""
         query = self.q_proj(features.flatten(2).mT)
-        # The published weights project the query once more instead of the features.
-        moved = F.scaled_dot_product_attention(query, self.k_proj(query), flow.flatten(2).mT)
-        return moved.mT.unflatten(2, flow.shape[-2:])
+        # The published model derives the keys from the projected queries, not from the features.
+        propagated = F.scaled_dot_product_attention(query, self.k_proj(query), flow.flatten(2).mT)
+        return propagated.mT.unflatten(2, flow.shape[-2:])
 
-    def nearby(self, features: Tensor, flow: Tensor) -> Tensor:
-        """Over the window of PROPAGATION_RADIUS; arguments as `everywhere`."""
+    def propagate_locally(self, features: Tensor, flow: Tensor) -> Tensor:
+        """Average flow `(B, 2, H, W)` over each neighborhood, weighted by feature similarity."""
         flat = features.movedim(1, -1)
         query, key = self.q_proj(flat).movedim(-1, 1), self.k_proj(flat).movedim(-1, 1)
-        scores = _window_products(query, key, PROPAGATION_RADIUS)
+        scores = _correlate_locally(query, key, PROPAGATION_RADIUS)
         weight = (scores / math.sqrt(CHANNELS)).softmax(1)
-        around = F.unfold(flow, 2 * PROPAGATION_RADIUS + 1, padding=PROPAGATION_RADIUS)
-        around = around.unflatten(1, (2, -1)).unflatten(-1, flow.shape[-2:])
-        return (weight[:, None] * around).sum(2)
+        neighbors = F.unfold(flow, 2 * PROPAGATION_RADIUS + 1, padding=PROPAGATION_RADIUS)
+        neighbors = neighbors.unflatten(1, (2, -1)).unflatten(-1, flow.shape[-2:])
+        return (weight[:, None] * neighbors).sum(2)
 
 
 class GMFlow(nn.Module):
-    """Flow between two images in both directions, from the features of either."""
+    """Bidirectional flow network with a separate encoding step, so that features can be cached."""
 
     def __init__(self) -> None:
         super().__init__()
         self.backbone, self.transformer = Encoder(), Transformer()
         self.feature_flow_attn = Propagation()
         self.upsampler = nn.Sequential(
-            nn.Conv2d(2 + CHANNELS, 256, 3, 1, 1), nn.ReLU(), nn.Conv2d(256, UPSAMPLING**2 * 9, 1)
+            nn.Conv2d(2 + CHANNELS, 256, 3, 1, 1),
+            nn.ReLU(),
+            nn.Conv2d(256, UPSAMPLING_FACTOR**2 * 9, 1),
         )
 
     def encode(self, images: Tensor) -> Features:
-        """Features of images `(B, 3, H, W)` RGB in [0, 1], whose sides are multiples of MULTIPLE.
+        """Compute features at 1/8 and 1/4 resolution, independently for each image.
 
-        At an eighth and a quarter of their size; those of each image do not depend on the others.
+        Args:
+            images: `(B, 3, H, W)` RGB in [0, 1]. H and W must be multiples of `SIZE_MULTIPLE_PX`.
         """
-        mean, std = (images.new_tensor(values).view(3, 1, 1) for values in (MEAN, STD))
+        mean, std = (
+            images.new_tensor(values).view(3, 1, 1) for values in (IMAGENET_MEAN, IMAGENET_STD)
+        )
         return self.backbone((images - mean) / std)
 
     def forward(self, first: Features, second: Features) -> Tensor:
-        """Flow `(2 B, 2, H, W)` in pixels of the images, first to second and then back.
+        """Estimate flow in both directions.
 
         Args:
-            first: features of B images.
-            second: of those that they are matched to.
+            first: Result of `encode` for the first image of each pair.
+            second: Result of `encode` for the second image of each pair.
+
+        Returns:
+            `(2 B, 2, H, W)` flow in image pixels: all forward flows, then all backward flows.
         """
-        windows = _windows(first[0].shape[-2:], WINDOW_EIGHTH, MOST_EIGHTH)
+        windows = _choose_window_counts(
+            first[0].shape[-2:], COARSE_WINDOW_SHAPE, MAX_COARSE_WINDOWS
+        )
         source, target = self.transformer(first[0], second[0], windows)
         source, target = torch.cat([source, target]), torch.cat([target, source])
         with _single_precision(source):
-            flow = self.feature_flow_attn.everywhere(source, _matched_globally(source, target))
+            flow = self.feature_flow_attn.propagate_globally(
+                source, _match_globally(source, target)
+            )
         flow = 2 * F.interpolate(flow, scale_factor=2, mode="bilinear", align_corners=True)
         source, target = torch.cat([first[1], second[1]]), torch.cat([second[1], first[1]])
-        windows = _windows(source.shape[-2:], WINDOW_QUARTER, MOST_QUARTER)
-        source, target = self.transformer(source, _warped(target, flow), windows)
+        windows = _choose_window_counts(source.shape[-2:], FINE_WINDOW_SHAPE, MAX_FINE_WINDOWS)
+        source, target = self.transformer(source, _warp_features(target, flow), windows)
         with _single_precision(source):
-            flow = flow + _matched_nearby(source, target)
-            return self._upsampled(self.feature_flow_attn.nearby(source, flow), source)
+            flow = flow + _match_locally(source, target)
+            return self._upsample_flow(
+                self.feature_flow_attn.propagate_locally(source, flow), source
+            )
 
-    def _upsampled(self, flow: Tensor, features: Tensor) -> Tensor:
-        """Convex combinations of neighbours, as in RAFT, section 3.3."""
-        weight = self.upsampler(torch.cat([flow, features], dim=1))
-        weight = weight.unflatten(1, (9, UPSAMPLING, UPSAMPLING)).softmax(1)
-        around = F.unfold(UPSAMPLING * flow, 3, padding=1)
-        around = around.unflatten(1, (2, 9)).unflatten(-1, flow.shape[-2:])
-        fine = torch.einsum("bkijhw,bckhw->bchiwj", weight, around)
-        return fine.flatten(4, 5).flatten(2, 3)
+    def _upsample_flow(self, flow: Tensor, features: Tensor) -> Tensor:
+        """Upsample flow from 1/4 to full resolution with learned interpolation weights."""
+        logits = self.upsampler(torch.cat([flow, features], dim=1))
+        return upsample_convex(flow, logits, UPSAMPLING_FACTOR)
 
 
 def _single_precision(like: Tensor) -> torch.autocast:
-    """For positions and flow, which half precision would round by up to pixels."""
+    """Disable autocast, because half precision can round positions and flow by whole pixels."""
     return torch.autocast(like.device.type, enabled=False)
 
 
-def _windows(size: torch.Size, window: tuple[int, int], most: int) -> Windows:
-    """How many windows, a power of two along each side, come closest to the size of `window`."""
-    numbers = [2**k for k in range(most.bit_length())]
+def _choose_window_counts(
+    size: torch.Size, window: tuple[int, int], max_count: int
+) -> WindowCounts:
+    """Choose the power-of-two window count per axis that best reproduces the shape `window`.
+
+    Positional encodings are relative to the window. On square images, the paper's fixed counts give
+    narrower windows than in training, which causes flow errors of up to 1.5 px.
+    """
+    counts = [2**k for k in range(max_count.bit_length())]
     rows, columns = (
-        min(numbers, key=lambda n: abs(math.log(side / n / wanted)))
-        for side, wanted in zip(size, window, strict=True)
+        min(counts, key=lambda n: abs(math.log(side / n / window_side)))
+        for side, window_side in zip(size, window, strict=True)
     )
     return rows, columns
 
 
-def _split(features: Tensor, windows: Windows) -> Tensor:
-    """`(B, H, W, C)` to windows `(B W W, H / W, W / W, C)`, row by row."""
+def _split_windows(features: Tensor, windows: WindowCounts) -> Tensor:
+    """Split `(B, H, W, C)` features into `(M, height, width, C)` windows in row-major order."""
     parts = features.unflatten(2, (windows[1], -1)).unflatten(1, (windows[0], -1))
     return parts.transpose(2, 3).flatten(0, 2)
 
 
-def _merged(parts: Tensor, windows: Windows) -> Tensor:
-    """The inverse of `_split`."""
+def _merge_windows(parts: Tensor, windows: WindowCounts) -> Tensor:
+    """Reassemble the output of `_split_windows` into `(B, H, W, C)` features."""
     features = parts.unflatten(0, (-1, *windows)).transpose(2, 3)
     return features.flatten(3, 4).flatten(1, 2)
 
 
-def _shifted_mask(size: torch.Size, windows: Windows, like: Tensor) -> Tensor:
-    """Added to the scores of shifted windows `(W W, N, N)`: -100 between the frame's two ends.
+def _build_shift_mask(size: torch.Size, windows: WindowCounts, like: Tensor) -> Tensor:
+    """Build the `(M, N, N)` mask that blocks attention across the seam of cyclically shifted maps.
 
     Source: Liu et al., Swin Transformer, ICCV 2021, figure 4.
     """
-    ends = []
-    for side, number in zip(size, windows, strict=True):
-        window = side // number
-        place = torch.arange(side, device=like.device)
-        ends.append((place >= side - window).long() + (place >= side - window // 2).long())
-    region = 3 * ends[0][:, None] + ends[1]
-    region = _split(region[None, :, :, None], windows).flatten(1)
+    axis_regions = []
+    for side, count in zip(size, windows, strict=True):
+        window = side // count
+        position = torch.arange(side, device=like.device)
+        axis_regions.append(
+            (position >= side - window).long() + (position >= side - window // 2).long()
+        )
+    region = 3 * axis_regions[0][:, None] + axis_regions[1]
+    region = _split_windows(region[None, :, :, None], windows).flatten(1)
     return -100.0 * (region[:, None] != region[:, :, None]).to(like.dtype)
 
 
-def _positions(size: tuple[int, int], like: Tensor) -> Tensor:
-    """Sines and cosines `(H, W, C)` of the rows and columns, scaled to a turn.
+def _encode_positions(size: tuple[int, int], like: Tensor) -> Tensor:
+    """Compute sinusoidal encodings `(H, W, C)` of row and column positions scaled to (0, 2 pi].
 
     Source: Vaswani et al., section 3.5, in two dimensions as in DETR.
     """
@@ -293,56 +326,49 @@ def _positions(size: tuple[int, int], like: Tensor) -> Tensor:
     frequency = 10000.0 ** (torch.arange(0, half, 2, device=like.device) / half)
     encoded = []
     for side in size:
-        place = torch.arange(1.0, side + 1, device=like.device)
-        angle = place / (side + 1e-6) * (2 * math.pi)
+        position = torch.arange(1.0, side + 1, device=like.device)
+        angle = position / (side + 1e-6) * (2 * math.pi)
         angle = angle[:, None] / frequency
         encoded.append(torch.stack([angle.sin(), angle.cos()], dim=-1).flatten(1))
     rows, columns = encoded
     shape = *size, half
-    both = rows[:, None].expand(shape), columns.expand(shape)
-    return torch.cat(both, dim=-1).to(like.dtype)
+    features = rows[:, None].expand(shape), columns.expand(shape)
+    return torch.cat(features, dim=-1).to(like.dtype)
 
 
-def _grid(like: Tensor) -> Tensor:
-    """Columns and rows `(2, H, W)` of features `(..., H, W)`."""
-    height, width = like.shape[-2:]
-    rows, columns = (torch.arange(s, device=like.device, dtype=like.dtype) for s in (height, width))
-    return torch.stack([columns.expand(height, width), rows[:, None].expand(height, width)])
-
-
-def _matched_globally(source: Tensor, target: Tensor) -> Tensor:
-    """Mean displacement `(B, 2, H, W)` to all pixels, by the softmax of feature products."""
-    grid = _grid(source)
-    places = grid.flatten(1).mT.expand(len(source), -1, -1)
+def _match_globally(source: Tensor, target: Tensor) -> Tensor:
+    """Compute flow `(B, 2, H, W)` as the soft argmax of the correlation with all target pixels."""
+    grid = make_pixel_grid(source)
+    positions = grid.flatten(1).mT.expand(len(source), -1, -1)
     query, key = source.flatten(2).mT, target.flatten(2).mT
-    arrived = F.scaled_dot_product_attention(query, key, places)
-    return arrived.mT.unflatten(2, grid.shape[1:]) - grid
+    matches = F.scaled_dot_product_attention(query, key, positions)
+    return matches.mT.unflatten(2, grid.shape[1:]) - grid
 
 
-def _matched_nearby(source: Tensor, target: Tensor) -> Tensor:
-    """The same over the window of MATCHING_RADIUS, within the frame."""
-    scores = _window_products(source, target, MATCHING_RADIUS) / math.sqrt(CHANNELS)
+def _match_locally(source: Tensor, target: Tensor) -> Tensor:
+    """Compute flow `(B, 2, H, W)` as the soft argmax of the correlation in a local window."""
+    scores = _correlate_locally(source, target, MATCHING_RADIUS) / math.sqrt(CHANNELS)
     ones = torch.ones_like(target[:1, :1])
-    within = _window_products(ones, ones, MATCHING_RADIUS) > 0
-    weight = scores.masked_fill(~within, -torch.inf).softmax(1)
+    in_frame = _correlate_locally(ones, ones, MATCHING_RADIUS) > 0
+    weight = scores.masked_fill(~in_frame, -torch.inf).softmax(1)
     ticks = torch.arange(-MATCHING_RADIUS, MATCHING_RADIUS + 1, device=source.device)
     offsets = torch.stack(torch.meshgrid(ticks, ticks, indexing="xy")).flatten(1)
     return torch.einsum("bkhw,ck->bchw", weight, offsets.to(weight.dtype))
 
 
-def _window_products(source: Tensor, target: Tensor, radius: int) -> Tensor:
-    """Products `(B, (2 r + 1)^2, H, W)` of features with those around them, row by row."""
+def _correlate_locally(source: Tensor, target: Tensor, radius: int) -> Tensor:
+    """Compute the local correlation volume `(B, (2 radius + 1)^2, H, W)`, offsets row-major."""
     height = source.shape[2]
     padded, side = F.pad(target, [radius] * 4), range(2 * radius + 1)
-    # One product of whole rows, of which a band is kept, is faster than one for each shift.
+    # Multiplying whole rows and extracting a band is faster than one product per offset.
     rows = (source.movedim(1, -1) @ padded[:, :, y : y + height].movedim(1, 2) for y in side)
     bands = [torch.stack([row.diagonal(x, 2, 3) for x in side], dim=1) for row in rows]
     return torch.cat(bands, dim=1)
 
 
-def _warped(features: Tensor, flow: Tensor) -> Tensor:
-    """Bilinear features `(B, C, H, W)` where a flow `(B, 2, H, W)` leads; 0 beyond the frame."""
+def _warp_features(features: Tensor, flow: Tensor) -> Tensor:
+    """Backward-warp features `(B, C, H, W)` by flow `(B, 2, H, W)`, with zero padding."""
     height, width = flow.shape[-2:]
-    place = (_grid(flow) + flow).movedim(1, -1)
-    place = 2 * place / place.new_tensor([width - 1, height - 1]) - 1
-    return F.grid_sample(features, place, align_corners=True)
+    position = (make_pixel_grid(flow) + flow).movedim(1, -1)
+    position = 2 * position / position.new_tensor([width - 1, height - 1]) - 1
+    return F.grid_sample(features, position, align_corners=True)

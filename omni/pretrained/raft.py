@@ -1,6 +1,6 @@
 """RAFT: torchvision's network, split so that every frame is encoded once.
 
-Letters: B pairs, h x w feature resolution (an eighth of the images), C channels.
+Shapes: B image pairs, C channels, H x W image size, h x w feature map size (1/8 resolution).
 """
 
 from typing import Any
@@ -9,35 +9,38 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 from torchvision.models import optical_flow
-from torchvision.models.optical_flow._utils import make_coords_grid, upsample_flow
+
+from omni.pretrained.common import make_pixel_grid, upsample_convex
 
 __all__ = ["MIN_SIDE_PX", "FlowNetwork"]
 
 MIN_SIDE_PX = 128
-"""pixels: four levels of correlation at 1/8 resolution"""
+"""Smallest image side that supports a four-level correlation pyramid at 1/8 resolution."""
+
+_FEATURE_STRIDE_PX = 8
 
 
 class FlowNetwork(nn.Module):
-    """torchvision's `raft_small` or `raft_large`, for inference.
+    """Inference wrapper for torchvision's `raft_small` or `raft_large`.
 
     Source: Teed and Deng, RAFT, ECCV 2020.
 
     Args:
-        state: torchvision's parameters by name.
-        variant: `large` or `small`, the architecture they are of.
+        state: State dict with torchvision's parameter names.
+        variant: Architecture, `large` or `small`.
 
     Raises:
-        Exception: of any kind, when these are the parameters of something else.
+        RuntimeError: `state` does not match the architecture.
     """
 
     def __init__(self, state: dict[str, Tensor], variant: str):
         super().__init__()
         self.raft = getattr(optical_flow, f"raft_{variant}")(weights=None)
         self.raft.load_state_dict(state)
-        self._hidden = self.raft.update_block.hidden_state_size
+        self._hidden_channels = self.raft.update_block.hidden_state_size
 
     def encode(self, images: Tensor) -> tuple[Tensor, Tensor]:
-        """Features and context (B, C, h, w) of images (B, 3, H, W) in [-1, 1]."""
+        """Compute matching and context features (B, C, h, w) of images (B, 3, H, W) in [-1, 1]."""
         return self.raft.feature_encoder(images), self.raft.context_encoder(images)
 
     def forward(
@@ -48,24 +51,26 @@ class FlowNetwork(nn.Module):
         flow_init: Tensor | None = None,
         updates: int = 12,
     ) -> Tensor:
-        """Flow (B, 2, H, W) of B pairs, in pixels.
+        """Estimate flow (B, 2, H, W) in image pixels.
 
         Args:
-            features1: (B, C, h, w) of the first images.
-            features2: (B, C, h, w) of the second images.
-            context: (B, C, h, w) of the first images.
-            flow_init: (B, 2, h, w) initial flow in pixels of the feature resolution, None for
-                zero.
-            updates: number of recurrent updates, at least 1.
+            features1: (B, C, h, w) matching features of the source images.
+            features2: (B, C, h, w) matching features of the target images.
+            context: (B, C, h, w) context features of the source images.
+            flow_init: (B, 2, h, w) initial flow in feature map pixels. Defaults to zero.
+            updates: Number of recurrent updates, at least 1.
         """
         raft, update = self.raft, self.raft.update_block
-        raft.corr_block.corr_pyramid = []  # else the last call's stays in memory beside the new one
-        with torch.autocast(context.device.type, enabled=False):  # sub-pixel peaks need all bits
+        raft.corr_block.corr_pyramid = []  # free the previous pyramid before building the next
+        with torch.autocast(context.device.type, enabled=False):  # subpixel peaks need float32
             raft.corr_block.build_pyramid(features1.float(), features2.float())
         context = context.float()
-        hidden, context = torch.tanh(context[:, : self._hidden]), F.relu(context[:, self._hidden :])
+        hidden, context = (
+            torch.tanh(context[:, : self._hidden_channels]),
+            F.relu(context[:, self._hidden_channels :]),
+        )
         flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
-        origin = make_coords_grid(len(context), *context.shape[-2:]).to(context.device)
+        origin = make_pixel_grid(context).repeat(len(context), 1, 1, 1)
         hidden = _to_channels_last(hidden)
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
@@ -74,9 +79,12 @@ class FlowNetwork(nn.Module):
             for cell in cells:
                 hidden = cell.step(hidden, motion)
             flow = flow + update.flow_head(hidden).float()
+        stride = _FEATURE_STRIDE_PX
         if raft.mask_predictor is None:
-            return upsample_flow(flow)
-        return upsample_flow(flow, raft.mask_predictor(hidden).float().contiguous())
+            return stride * F.interpolate(
+                flow, scale_factor=stride, mode="bilinear", align_corners=True
+            )
+        return upsample_convex(flow, raft.mask_predictor(hidden).float().contiguous(), stride)
 
 
 class _ConditionedGru:

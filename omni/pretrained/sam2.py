@@ -1,11 +1,12 @@
-"""Masked things, followed through a video by SAM 2.
+"""Propagate object masks through a video with SAM 2.
 
-The network remembers how a thing looked in the frames before. So it tells it from others of its
-kind, and finds it again behind what has covered it.
+The network keeps a memory of each object's appearance, which lets it distinguish similar objects
+and recover from occlusions.
 
-Source: N. Ravi et al., "SAM 2: Segment Anything in Images and Videos", 2024, in transformers.
+Source: Ravi et al., SAM 2: Segment Anything in Images and Videos, 2024, as implemented in
+transformers.
 
-Letters: L things, T frames, S the side of the square as which the network sees a frame.
+Shapes: L objects, T frames, S x S network input size.
 """
 
 import json
@@ -19,32 +20,35 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import resize_frame
+from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
 from omni.pretrained.weights import read_weights, wrap_load_errors
 
 __all__ = ["propagate_object_masks"]
 
-SIDE, SIDE_OF_GPU = 512, 1024
-"""S. The network was trained with the second, which takes six times as long."""
+GPU_INPUT_SIDE_PX = 1024
+"""Input size on a GPU; the network was trained at this size."""
 
-REMEMBERED = 16
-"""Frames from which on the network does not ask for what it has found."""
+CPU_INPUT_SIDE_PX = 512
+"""Input size on a CPU, where the training size would take six times as long."""
 
-MEAN, STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
-"""Of the colours that the network was trained with, shares of white."""
+MEMORY_FRAMES = 16
+"""Number of past frames that the network attends to. Older outputs are freed."""
 
 
 @dataclass(frozen=True)
-class _Frames:
-    """Frames (T, S, S, 3) uint8, each as the network takes it once it is asked for."""
+class _LazyFrames:
+    """Sequence that converts (T, S, S, 3) uint8 frames to normalized tensors on access."""
 
-    squares: np.ndarray
+    resized: np.ndarray
 
     def __len__(self) -> int:
-        return len(self.squares)
+        return len(self.resized)
 
     def __getitem__(self, t: int) -> torch.Tensor:
-        colors = torch.from_numpy(np.array(self.squares[t])) / 255
-        return ((colors - torch.tensor(MEAN)) / torch.tensor(STD)).permute(2, 0, 1)
+        colors = torch.from_numpy(np.array(self.resized[t])) / 255
+        return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(
+            2, 0, 1
+        )
 
 
 def propagate_object_masks(
@@ -54,69 +58,69 @@ def propagate_object_masks(
     count: int,
     masks: Mapping[int, np.ndarray],
 ) -> Iterator[tuple[int, np.ndarray]]:
-    """Find masked things in all frames.
+    """Segment objects in every frame, given their masks in some frames.
 
     Args:
-        weights: the file, beside its `config.json`.
-        device: where to compute.
-        frames: T pictures (H, W, 3) uint8 RGB.
-        count: T.
-        masks: (L, H, W) bool of some frames, counted from 0.
+        weights: Weights file. Its folder must also contain `config.json`.
+        device: Device to run the network on.
+        frames: The video's frames, each (H, W, 3) uint8 RGB.
+        count: Number of frames.
+        masks: (L, H, W) bool object masks by zero-based frame index.
 
     Yields:
-        each frame and the log-odds (L, S / 4, S / 4) float16 that its pixels show each thing: from
-        the first masked frame on to the last, and then back to the first.
+        The frame index and (L, S / 4, S / 4) float16 mask logits. Frames run forward from the first
+        masked frame to the end of the video, then backward from it to the start.
 
     Raises:
-        OmniError: the weights are of another network.
+        OmniError: The weights are corrupt or belong to another network.
     """
     from transformers.models.sam2_video.modeling_sam2_video import Sam2VideoInferenceSession
 
-    side = SIDE if device.type == "cpu" else SIDE_OF_GPU
-    network = _load(weights, side).to(device)
+    side = CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX
+    network = _load_network(weights, side).to(device)
     with TemporaryFile() as file:
-        squares = np.memmap(file, np.uint8, "w+", shape=(count, side, side, 3))
+        resized = np.memmap(file, np.uint8, "w+", shape=(count, side, side, 3))
         for t, frame in enumerate(frames):
-            squares[t] = resize_frame(frame, (side, side))
+            resized[t] = resize_frame(frame, (side, side))
         session = Sam2VideoInferenceSession(
             inference_device=device, inference_state_device=device, dtype=torch.float32
         )
-        session.processed_frames = _Frames(squares)  # type: ignore[assignment] # read when needed
-        for t, things in masks.items():
-            for k, thing in enumerate(things.astype(np.float32)):
-                square = cv2.resize(thing, (side, side), interpolation=cv2.INTER_AREA) >= 0.5
-                number = session.obj_id_to_idx(k)
-                session.add_mask_inputs(number, t, torch.from_numpy(square)[None, None])
-            session.obj_with_new_inputs = list(range(len(things)))
-            _found(network, session, t, False)
+        session.processed_frames = _LazyFrames(resized)  # type: ignore[assignment]
+        for t, object_masks in masks.items():
+            for k, mask in enumerate(object_masks.astype(np.float32)):
+                resized_mask = cv2.resize(mask, (side, side), interpolation=cv2.INTER_AREA) >= 0.5
+                object_index = session.obj_id_to_idx(k)
+                session.add_mask_inputs(object_index, t, torch.from_numpy(resized_mask)[None, None])
+            session.obj_with_new_inputs = list(range(len(object_masks)))
+            _predict_logits(network, session, t, False)
         first = min(masks)
         for step, times in (1, range(first, count)), (-1, range(first - 1, -1, -1)):
             for t in times:
-                yield t, _found(network, session, t, step < 0)
+                yield t, _predict_logits(network, session, t, step < 0)
                 for outputs in session.output_dict_per_obj.values():
-                    outputs["non_cond_frame_outputs"].pop(t - step * REMEMBERED, None)
+                    outputs["non_cond_frame_outputs"].pop(t - step * MEMORY_FRAMES, None)
 
 
 @torch.inference_mode()
-def _found(network: torch.nn.Module, session: object, t: int, reverse: bool) -> np.ndarray:
-    """Log-odds (L, S / 4, S / 4) of a frame."""
-    found = network(session, frame_idx=t, reverse=reverse).pred_masks[:, 0]
-    odds: np.ndarray = found.half().cpu().numpy()
-    return odds
+def _predict_logits(network: torch.nn.Module, session: object, t: int, reverse: bool) -> np.ndarray:
+    """Predict the mask logits (L, S / 4, S / 4) of frame `t`."""
+    prediction = network(session, frame_idx=t, reverse=reverse).pred_masks[:, 0]
+    logits: np.ndarray = prediction.half().cpu().numpy()
+    return logits
 
 
-def _load(weights: Path, side: int) -> torch.nn.Module:
-    """The network for frames of side x side pixels."""
+def _load_network(weights: Path, side: int) -> torch.nn.Module:
+    """Load SAM 2, configured for square inputs of `side` pixels."""
     from transformers import Sam2VideoConfig, Sam2VideoModel
 
     with wrap_load_errors(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
-        values = json.loads((weights.parent / "config.json").read_text())
-        del values["memory_attention_rope_theta"]  # the default, of whose name transformers warns
-        values["image_size"] = values["prompt_encoder_config"]["image_size"] = side
-        values["vision_config"]["backbone_config"]["image_size"] = [side, side]
-        values["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
-        values["memory_attention_rope_feat_sizes"] = [side // 16] * 2
-        config = Sam2VideoConfig.from_dict(values)
+        settings = json.loads((weights.parent / "config.json").read_text())
+        del settings["memory_attention_rope_theta"]  # deprecated key that holds the default
+        settings["image_size"] = settings["prompt_encoder_config"]["image_size"] = side
+        settings["vision_config"]["backbone_config"]["image_size"] = [side, side]
+        settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
+        settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2
+        config = Sam2VideoConfig.from_dict(settings)
         network: torch.nn.Module = Sam2VideoModel(config)
         network.load_state_dict(read_weights(weights))
     return network.eval()

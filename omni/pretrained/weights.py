@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from omni.errors import OmniError
 from omni.pretrained.sources import HubSource, UrlSource, download_once, hash_file
 
-if TYPE_CHECKING:  # torch takes seconds to import, and DIS does without
+if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor
 
 __all__ = [
@@ -42,9 +42,9 @@ class Weights:
     """A weights file.
 
     Attributes:
-        path: .safetensors or .pth.
-        network: a name of PUBLISHED, whose architecture it is of.
-        origin: `given` by the user, or of a `cache`.
+        path: Path of the .safetensors or .pth file.
+        network: Architecture, a key of `PUBLISHED`.
+        origin: `given` for a file that the user supplied, or `cache` for a download.
     """
 
     path: Path
@@ -53,10 +53,10 @@ class Weights:
 
     @property
     def name(self) -> str:
-        """Identifies the weights by their architecture and content.
+        """Identifier made of the architecture and a hash of the file.
 
         Raises:
-            OmniError: there is no such file.
+            OmniError: The file does not exist.
         """
         return f"{self.network}-{weights_digest(str(self.path))}"
 
@@ -93,15 +93,15 @@ def weights_digest(path: str) -> str:
 
 def _require_file(path: str) -> Path:
     if not Path(path).is_file():
-        raise OmniError(f"{path} is not a file: give a .safetensors or .pth file of weights")
+        raise OmniError(f"{path} is not a file: specify a .safetensors or .pth weights file")
     return Path(path)
 
 
 def read_weights(path: Path) -> "dict[str, Tensor]":
-    """Parameters by name, of a file of weights, without executing anything.
+    """Read a state dict from a .safetensors or .pth file without executing code from it.
 
     Raises:
-        Exception: of any kind, when the file is damaged.
+        Exception: The file is corrupt. The type varies, so use `wrap_load_errors`.
     """
     if path.suffix == ".safetensors":
         from safetensors.torch import load_file
@@ -110,25 +110,25 @@ def read_weights(path: Path) -> "dict[str, Tensor]":
     import torch
 
     state = torch.load(path, map_location="cpu", weights_only=True)
-    state = state.get("model", state)  # the original's checkpoints
+    state = state.get("model", state)  # GMFlow's checkpoints nest the state dict
     return {name.removeprefix("module."): value for name, value in state.items()}
 
 
 @contextmanager
 def wrap_load_errors(path: Path, kind: str, remedy: str) -> Iterator[None]:
-    """While a network is made from the weights in a file: whatever goes wrong becomes one sentence.
+    """Convert any error raised while loading a network into an `OmniError`.
 
     Args:
-        path: the file.
-        kind: what it should hold weights of, for people.
+        path: Weights file being loaded.
+        kind: Name of the expected network, for the message.
         remedy: Complete advice that ends the message.
 
     Raises:
-        OmniError: the file is torn, or of another network.
+        OmniError: The file is corrupt or belongs to another network.
     """
     try:
         yield
-    except Exception as error:  # a torn file raises whatever its reader meets first
+    except Exception as error:  # corrupt files raise many different types
         reason = " ".join(str(error).split())[:200] or type(error).__name__
         if "weights_only" in str(error):  # do not repeat torch's advice to disable safe loading
             reason = "not a checkpoint of plain tensors"

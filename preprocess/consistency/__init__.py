@@ -1,5 +1,5 @@
-"""How reliable flow is, measured without ground truth.
+"""Estimate the reliability of optical flow without ground truth.
 
-`consistency` checks cycles, `appearance` compares features, `chaining` replaces unreliable flow,
-`sigma` calibrates the flow error, and `cuts` finds shot boundaries.
+`cycle` checks forward-backward consistency, `appearance` compares features, `chaining` replaces
+unreliable flow, and `sigma` models the standard deviation of the flow error.
 """

@@ -48,6 +48,7 @@ def feature_similarity(
 
 
 def _bilinear_stencil(xy: np.ndarray, size: tuple[int, int], grid: tuple[int, ...]) -> _Stencil:
+    """Find the four surrounding patches of each pixel position, and their bilinear weights."""
     rows, columns = grid
     x = np.clip(xy[..., 0] * (columns / size[1]) - 0.5, 0, columns - 1)
     y = np.clip(xy[..., 1] * (rows / size[0]) - 0.5, 0, rows - 1)
@@ -59,6 +60,7 @@ def _bilinear_stencil(xy: np.ndarray, size: tuple[int, int], grid: tuple[int, ..
 
 
 def _interpolate_gram(gram: np.ndarray, first: _Stencil, second: _Stencil) -> np.ndarray:
+    """Compute inner products of interpolated features from the patches' inner products `gram`."""
     total = np.zeros_like(first[1][0])
     for index, weight in zip(*first, strict=True):
         total += weight * (gram.take(index * len(gram) + second[0]) * second[1]).sum(0)

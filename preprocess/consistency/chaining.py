@@ -71,5 +71,6 @@ class FlowChainer:
 
 
 def _sample(image: np.ndarray, xy: np.ndarray) -> np.ndarray:
+    """Sample an image bilinearly at (h, w, 2) pixel positions, replicating its border."""
     x, y = xy[..., 0] - 0.5, xy[..., 1] - 0.5
     return cv2.remap(image, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)

@@ -1,6 +1,6 @@
-"""How far a flow can be trusted, from its agreement with the reverse flow. Pure functions.
+"""Forward-backward (cycle) consistency checks for optical flow.
 
-Flows are `(h, w, 2)` float32 pixels; `forward` runs i -> j, `backward` j -> i.
+Flows are `(h, w, 2)` float32, in pixels. `forward` maps frame i to j, and `backward` maps j to i.
 """
 
 import cv2
@@ -18,7 +18,8 @@ __all__ = [
     "labels_agree",
 ]
 
-_OCCLUDED_FACTOR = 1.5  # times the threshold: the least error of an occluded point
+_MIN_OCCLUSION_ERROR_RATIO = 1.5
+"""Minimum cycle error of an occluded pixel, as a multiple of the reliability threshold."""
 
 
 def check_consistency(
@@ -27,55 +28,64 @@ def check_consistency(
     threshold: float,
     labels: tuple[np.ndarray, np.ndarray] | None = None,
 ) -> Consistency[np.ndarray]:
-    """Results of the consistency checks for each pixel `(h, w)` of `forward`.
+    """Run the cycle and double-cycle tests on each pixel of a flow.
+
+    Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
 
     Args:
-        forward: `(h, w, 2)` flow i -> j.
-        backward: `(h, w, 2)` flow j -> i.
-        threshold: forward-backward error in pixels up to which a correspondence is reliable.
-        labels: masks `(h, w)` uint8 of frames i and j, None without masks.
+        forward: `(h, w, 2)` flow from frame i to j.
+        backward: `(h, w, 2)` flow from frame j to i.
+        threshold: Maximum cycle error of a reliable correspondence, in pixels.
+        labels: Optional `(h, w)` uint8 object labels of frames i and j.
 
-    Source: OmniMotion (Wang et al., ICCV 2023), supplement: cycle and double-cycle tests.
+    Returns:
+        `(h, w)` maps of the cycle error, occlusion and validity. A pixel is valid if its flow ends
+        inside the frame and on the same object.
     """
-    error, second = cycle_errors(forward, backward)
+    error, double_cycle_error = cycle_errors(forward, backward)
     valid = inside(pixel_centers(forward.shape[:2]) + forward, forward.shape[:2])
-    occluded = (error > _OCCLUDED_FACTOR * threshold) & (second < threshold) & valid
+    occluded = (
+        (error > _MIN_OCCLUSION_ERROR_RATIO * threshold) & (double_cycle_error < threshold) & valid
+    )
     if labels is not None:
         valid = valid & labels_agree(forward, *labels)
     return Consistency(error, occluded, valid)
 
 
 def cycle_errors(forward: np.ndarray, backward: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Errors `(h, w)` of the cycle and of the double cycle, pixels.
+    """Compute the cycle and double-cycle errors, each `(h, w)` in pixels.
 
-    Returns:
-        The distance between a point and its image after i -> j -> i, and the distance in j between
-        the targets of i -> j and of i -> j -> i -> j. The second one is small for a point that its
-        occluder hides in j, too: the occluder's own motion is consistent.
+    The cycle error is a point's displacement after i -> j -> i. The double-cycle error is the
+    distance between the end points of i -> j and i -> j -> i -> j. It stays small for a point that
+    is occluded in j, because the occluder's own flow is consistent.
     """
-    back = compose(forward, backward)
-    return length(back), length(compose(back, forward) - forward)
+    round_trip = compose(forward, backward)
+    return length(round_trip), length(compose(round_trip, forward) - forward)
 
 
 def labels_agree(flow: np.ndarray, source: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """`(h, w)` bool: label where a pixel starts equals label where it lands, or one is unknown.
+    """Return an `(h, w)` mask of pixels whose flow connects equal labels or an unknown label.
 
     Args:
-        flow: `(h, w, 2)` pixels.
+        flow: `(h, w, 2)` flow from the source to the target frame, in pixels.
         source: `(h, w)` uint8 labels of the source frame.
         target: `(h, w)` uint8 labels of the target frame.
     """
-    landed = sample(target, flow, cv2.INTER_NEAREST)
-    return (landed == source) | (landed == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
+    target_labels = sample(target, flow, cv2.INTER_NEAREST)
+    return (target_labels == source) | (target_labels == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
 
 
-def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> list[dict]:
-    """Per gap: shares of reliable and occluded pixels, median forward-backward error.
+def gap_statistics(consistency: PairMaps, pairs: np.ndarray, threshold: float) -> list[dict]:
+    """Summarize flow consistency for each frame gap.
 
     Args:
-        evidence: as packed in the store.
-        pairs: `(K, 2)`.
-        threshold: pixels up to which a valid correspondence counts as reliable.
+        consistency: Packed consistency maps, as stored.
+        pairs: `(K, 2)` source and target frame of each map.
+        threshold: Maximum cycle error of a reliable correspondence, in pixels.
+
+    Returns:
+        One dict per `gap`, with the fractions of `reliable` and `occluded` pixels and the
+        `median_error` of valid pixels.
     """
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
     reliable = CONSISTENCY_BY_CODE.valid & (CONSISTENCY_BY_CODE.error <= threshold)
@@ -83,7 +93,7 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
     for gap in np.unique(gaps):
         counts = np.zeros(256, np.int64)
         for k in np.flatnonzero(gaps == gap).tolist():
-            counts += np.bincount(evidence[k].ravel(), minlength=256)
+            counts += np.bincount(consistency[k].ravel(), minlength=256)
         statistics.append(
             {
                 "gap": int(gap),
@@ -98,7 +108,7 @@ def gap_statistics(evidence: PairMaps, pairs: np.ndarray, threshold: float) -> l
 
 
 def _weighted_median(values: np.ndarray, counts: np.ndarray) -> float:
-    """Median of `values` (N,) that occur `counts` (N,) times each; 0 if there are none."""
+    """Return the median of `values` (N,) weighted by `counts` (N,), or 0 if all counts are 0."""
     order = np.argsort(values, kind="stable")
     total = np.cumsum(counts[order])
     middle = np.searchsorted(total, total[-1] / 2)

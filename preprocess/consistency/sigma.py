@@ -1,17 +1,19 @@
-"""Standard deviation of flow: calibrated per provider and gap, corrected for the video at hand.
+"""Model the standard deviation (sigma) of the flow error.
 
-The standard deviation of a flow over `gap` frames is `floor + slope * forward-backward error`,
-pixels of the processing resolution per axis. Floor and slope are data, `sigma.json` beside
-this module, fitted to exact ground truth by `scripts/calibrate.py`. A video may be harder or easier
-than the clips they were fitted on, which cycles show without ground truth: a flow over 2g frames
-against two flows over g. Their residual in units of the predicted sigma, relative to that on the
-calibration clips, is the correction:
+For each frame gap, `sigma = floor + slope * forward_backward_error`, per axis and in pixels at the
+processing resolution. `scripts/calibrate.py` fits both coefficients to synthetic ground truth for
+each flow provider and writes them to `sigma.json`.
 
-    factor = median residual / median residual on the calibration clips, within [1/2, 2]
-    floor = factor * calibrated floor + NOISE        slope = factor * calibrated slope
+A video may be harder or easier than the calibration clips. This is measured without ground truth by
+the cycle residual: the distance between a direct flow and a chain of shorter flows, divided by the
+predicted sigma. The coefficients are then corrected:
 
-The store keeps `[floor, slope]` per gap in the notes of its evidence; `omni.tracking.flow_graph` and
-the batches of `omni.field.sampling` apply them to the error at a point.
+    factor = median residual / median residual on the calibration clips, clipped to [1/2, 2]
+    floor = factor * calibrated floor + SENSOR_NOISE_PX
+    slope = factor * calibrated slope
+
+The result is saved in the store, and applied by `omni.tracking.flow_graph` and
+`omni.field.sampling`.
 """
 
 import json
@@ -37,18 +39,18 @@ __all__ = [
     "reload_sigma",
 ]
 
-LARGEST = 2.0
-"""A video's correction lies between 1 / LARGEST and LARGEST."""
+MAX_CORRECTION_FACTOR = 2.0
+"""Largest factor by which a video's coefficients may be scaled up or down."""
 
 SENSOR_NOISE_PX = 0.15
-"""Pixels added to every floor: the clips of the calibration have no sensor noise."""
+"""Added to every floor, because the calibration clips have no sensor noise."""
 
 FALLBACK_PROVIDER = "dis-wide"
-"""The provider whose numbers are used for one that is not calibrated."""
+"""Provider whose coefficients are used for uncalibrated providers."""
 
-_STRIDE = 6  # pixels between the points at which cycles are closed
-_SAMPLES = 12  # cycles per gap: enough for a median
-_PATH = Path(__file__).with_name("sigma.json")
+_SAMPLE_STRIDE_PX = 6  # spacing of the points at which residuals are measured
+_CYCLES_PER_GAP = 12  # enough for a stable median
+_CALIBRATION_PATH = Path(__file__).with_name("sigma.json")
 
 
 def calibration_key(provider: str) -> str:
@@ -66,94 +68,102 @@ def load_calibration(provider: str, gaps: list[int]) -> dict[int, list[float]]:
 
     `cycle` is the median cycle residual in units of sigma on the calibration clips, 0 if unknown.
     """
-    table = _table()
-    lines = table.get(calibration_key(provider), table[FALLBACK_PROVIDER])
-    known = {int(gap): line for gap, line in lines.items()}
-    return {g: known[min(known, key=lambda k: abs(np.log2(k / g)))] for g in gaps}
+    table = _read_table()
+    coefficients = table.get(calibration_key(provider), table[FALLBACK_PROVIDER])
+    by_gap = {int(gap): gap_coefficients for gap, gap_coefficients in coefficients.items()}
+    return {g: by_gap[min(by_gap, key=lambda k: abs(np.log2(k / g)))] for g in gaps}
 
 
 def estimate_sigma_coefficients(
-    store: Store, evidence: PairMaps, threshold: float
+    store: Store, consistency: PairMaps, threshold: float
 ) -> dict[int, list[float]]:
-    """`[floor, slope]` by gap for this video: the provider's, scaled by its cycle residuals.
+    """Estimate `[floor, slope]` for each gap by adapting the calibration to this video.
 
     Args:
-        store: finished flows.
-        evidence: of the flows, packed.
-        threshold: forward-backward error in pixels up to which a flow is used.
+        store: Store with finished flow.
+        consistency: Packed consistency maps of that flow.
+        threshold: Maximum forward-backward error of a usable flow vector, in pixels.
     """
     gaps = np.unique(np.abs(np.diff(store.pairs, axis=1))).tolist()
-    lines = load_calibration(store.meta("flow")["provider"], gaps)
+    coefficients = load_calibration(store.meta("flow")["provider"], gaps)
     factors = {}
     for gap in gaps:
-        residuals = cycle_residuals(store, evidence, threshold, gap, lines)
-        expected = lines[gap][2]
+        residuals = cycle_residuals(store, consistency, threshold, gap, coefficients)
+        expected = coefficients[gap][2]
         if len(residuals) >= 200 and expected > 0:
             ratio = float(np.median(residuals)) / expected
-            factors[gap] = float(np.clip(ratio, 1 / LARGEST, LARGEST))
-    # A gap without cycles of its own takes the factor of the nearest one that has some.
+            factors[gap] = float(np.clip(ratio, 1 / MAX_CORRECTION_FACTOR, MAX_CORRECTION_FACTOR))
+    # A gap with too few residuals uses the factor of the nearest measured gap.
     for gap in gaps:
-        near = min(factors, key=lambda k: abs(np.log2(k / gap)), default=None)
-        factor = 1.0 if near is None else factors[near]
-        floor, slope, _ = lines[gap]
-        lines[gap] = [round(factor * floor + SENSOR_NOISE_PX, 4), round(factor * slope, 4)]
-    return lines
+        nearest_gap = min(factors, key=lambda k: abs(np.log2(k / gap)), default=None)
+        factor = 1.0 if nearest_gap is None else factors[nearest_gap]
+        floor, slope, _ = coefficients[gap]
+        coefficients[gap] = [round(factor * floor + SENSOR_NOISE_PX, 4), round(factor * slope, 4)]
+    return coefficients
 
 
 def cycle_residuals(
-    store: Store, evidence: PairMaps, threshold: float, gap: int, lines: dict[int, list[float]]
+    store: Store,
+    consistency: PairMaps,
+    threshold: float,
+    gap: int,
+    coefficients: dict[int, list[float]],
 ) -> np.ndarray:
-    """Residuals (N,) of flows over `gap` frames against shorter ones along it, in units of sigma.
+    """Measure the disagreement between direct flows and chains of shorter flows.
 
     Args:
-        store: finished flows.
-        evidence: of the flows, packed.
-        threshold: forward-backward error in pixels up to which a flow is used.
-        gap: frames.
-        lines: floor and slope by gap.
+        store: Store with finished flow.
+        consistency: Packed consistency maps of that flow.
+        threshold: Maximum forward-backward error of a usable flow vector, in pixels.
+        gap: Frame gap of the direct flows.
+        coefficients: `[floor, slope]` of the sigma model for each gap.
+
+    Returns:
+        (N,) end point distances divided by the predicted sigma. Empty if no shorter flows exist.
     """
     height, width = store.size
-    grid = np.mgrid[:height:_STRIDE, :width:_STRIDE][::-1]
+    grid = np.mgrid[:height:_SAMPLE_STRIDE_PX, :width:_SAMPLE_STRIDE_PX][::-1]
     starts = np.moveaxis(grid, 0, -1).astype(np.float32)
-    parts = [np.empty(0, np.float32)]
-    for whole, *along in _cycles(store.pairs, gap):
-        place, passed = starts, [_checked(evidence, whole, starts, store.size)]
-        variance = _variance(lines[gap], passed[0].error)
-        for k in along:
-            passed.append(_checked(evidence, k, place, store.size))
-            shorter = abs(int(np.diff(store.pairs[k])[0]))
-            variance = variance + _variance(lines[shorter], passed[-1].error)
-            place = _moved(store, k, place)
-        residual = length(_moved(store, whole, starts) - place) / np.sqrt(variance)
-        good = np.all([each.valid & (each.error <= threshold) for each in passed], axis=0)
-        parts.append(residual[good].astype(np.float32))
-    return np.concatenate(parts)
+    residuals = [np.empty(0, np.float32)]
+    for direct, *chain in _sample_cycles(store.pairs, gap):
+        position, checks = starts, [_sample_consistency(consistency, direct, starts, store.size)]
+        variance = _predict_variance(coefficients[gap], checks[0].error)
+        for k in chain:
+            checks.append(_sample_consistency(consistency, k, position, store.size))
+            step_gap = abs(int(np.diff(store.pairs[k])[0]))
+            variance = variance + _predict_variance(coefficients[step_gap], checks[-1].error)
+            position = _advect_points(store, k, position)
+        residual = length(_advect_points(store, direct, starts) - position) / np.sqrt(variance)
+        reliable = np.all([check.valid & (check.error <= threshold) for check in checks], axis=0)
+        residuals.append(residual[reliable].astype(np.float32))
+    return np.concatenate(residuals)
 
 
-def _moved(store: Store, k: int, place: np.ndarray) -> np.ndarray:
-    """Where flow `k` leads from columns and rows `(r, c, 2)` float32."""
+def _advect_points(store: Store, k: int, position: np.ndarray) -> np.ndarray:
+    """Move `(r, c, 2)` float32 positions, given as (column, row) indices, along flow `k`."""
     flow = upsample_map(decode_flow(store.flow[k]), store.size)
-    # OpenCV takes None, against its stubs.
-    return place + cv2.remap(  # type: ignore[call-overload]
-        flow, place, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
+    # OpenCV accepts None, although its type stubs do not.
+    return position + cv2.remap(  # type: ignore[call-overload]
+        flow, position, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
     )
 
 
-def _checked(
-    evidence: PairMaps, k: int, place: np.ndarray, size: tuple[int, int]
+def _sample_consistency(
+    consistency: PairMaps, k: int, position: np.ndarray, size: tuple[int, int]
 ) -> Consistency[np.ndarray]:
-    """Evidence `(r, c)` of the pixels of flow `k` next to columns and rows `(r, c, 2)`."""
-    pixel = np.clip(np.rint(place), 0, np.subtract(size[::-1], 1)).astype(np.int64)
-    column, row = np.moveaxis(pixel // evidence.spacing[k], -1, 0)
-    return unpack_consistency(evidence[k][row, column])
+    """Look up the consistency of flow `k` at the pixels nearest to `(r, c, 2)` (column, row)."""
+    pixel = np.clip(np.rint(position), 0, np.subtract(size[::-1], 1)).astype(np.int64)
+    column, row = np.moveaxis(pixel // consistency.spacing[k], -1, 0)
+    return unpack_consistency(consistency[k][row, column])
 
 
-def _variance(line: list[float], error: np.ndarray) -> np.ndarray:
-    return (line[0] + line[1] * error) ** 2
+def _predict_variance(gap_coefficients: list[float], error: np.ndarray) -> np.ndarray:
+    """Evaluate `(floor + slope * error) ** 2` for forward-backward errors in pixels."""
+    return (gap_coefficients[0] + gap_coefficients[1] * error) ** 2
 
 
-def _cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
-    """Indices of a flow over `gap` frames and of the shorter ones along it, evenly spaced."""
+def _sample_cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
+    """Yield pair indices `[direct, *chain]` for evenly spaced flows that span `gap` frames."""
     index = {tuple(pair): k for k, pair in enumerate(pairs.tolist())}
     cycles = []
     for source, target in index:
@@ -164,15 +174,17 @@ def _cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
         )
         if len(steps) > 1:
             cycles.append([index[source, target], *(index[step] for step in steps)])
-    for i in np.unique(np.linspace(0, len(cycles) - 1, min(len(cycles), _SAMPLES)).astype(int)):
+    for i in np.unique(
+        np.linspace(0, len(cycles) - 1, min(len(cycles), _CYCLES_PER_GAP)).astype(int)
+    ):
         yield cycles[i]
 
 
 def reload_sigma() -> None:
-    """Read the calibration again, after it was written anew."""
-    _table.cache_clear()
+    """Clear the cached calibration, so that the next lookup rereads `sigma.json`."""
+    _read_table.cache_clear()
 
 
 @cache
-def _table() -> dict[str, dict[str, list[float]]]:
-    return json.loads(_PATH.read_text(encoding="utf-8"))["providers"]
+def _read_table() -> dict[str, dict[str, list[float]]]:
+    return json.loads(_CALIBRATION_PATH.read_text(encoding="utf-8"))["providers"]

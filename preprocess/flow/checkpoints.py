@@ -58,12 +58,12 @@ def detect_network(path: Path) -> str:
     """Identify the network in a .pth or .safetensors file: `raft-large`, `raft-small` or `gmflow`.
 
     Raises:
-        OmniError: the file is missing, damaged, or holds another network.
+        OmniError: The file is missing, corrupt, or holds another network.
     """
     if not path.is_file():
         raise OmniError(f"{path} is not a file: set flow.weights to a .pth or .safetensors file")
     with wrap_load_errors(
-        path, "RAFT or GMFlow", "give another file as flow.weights, or leave it empty"
+        path, "RAFT or GMFlow", "set flow.weights to another file, or leave it empty"
     ):
         state = convert_raft_names(read_weights(path))
         for network, parameter in _SIGNATURES.items():

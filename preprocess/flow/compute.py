@@ -1,4 +1,4 @@
-"""Flow of every scheduled pair, near pairs first; far ones start from composed near ones."""
+"""Compute the flow of all scheduled frame pairs, in order of increasing gap."""
 
 from collections.abc import Mapping, Sequence
 from functools import reduce
@@ -21,7 +21,7 @@ __all__ = ["compute_flows", "levels_by_gap"]
 
 
 def levels_by_gap(pairs: np.ndarray) -> list[list[int]]:
-    """Indices of `pairs` `(K, 2)` grouped by gap, near first: a level needs only those before."""
+    """Group the indices of `(K, 2)` frame pairs by gap, in ascending order."""
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
     return [np.flatnonzero(gaps == gap).tolist() for gap in np.unique(gaps)]
 
@@ -33,47 +33,56 @@ def compute_flows(
     provider: FlowProvider,
     stage: Stage,
     bar: tqdm,
-    resting: StaticBackground | None = None,
+    background: StaticBackground | None = None,
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
 ) -> None:
-    """Fill `stage.arrays["flow"]`, the maps of `pairs` `(K, 2)` of `frames` `(T, H, W, 3)`.
+    """Compute the flow of each pair and write it to `stage.arrays["flow"]`.
 
-    Flow is found at the size of the frames, which may be larger, and averaged to `size` (h, w).
-    Far flows start from near ones as stored, quantised, so that an interrupted run continues to
-    the same bytes as an uninterrupted one. Both frames are compared in the same light. What is
-    known to be `resting` does not move. `shots` as for `schedule`. The flows of a `draft`, which
-    may have been stored at another size, shorten the search of `DisFlow`; no other method has one.
+    Long-range flow is initialized by composing shorter flows. These are read back in their stored,
+    quantized form, so that a resumed run produces the same bytes as an uninterrupted one.
+
+    Args:
+        frames: `(T, H, W, 3)` uint8 RGB frames at the resolution for flow estimation.
+        size: Processing size (h, w), to which the flow is downsampled.
+        pairs: `(K, 2)` source and target frame indices.
+        provider: Flow method.
+        stage: Stage that receives the flow and records progress.
+        bar: Progress bar, advanced once per pair.
+        background: If given, the flow of static pixels is set to zero.
+        shots: `(T,)` shot ID of each frame, or None for a single shot.
+        draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
+            `DisFlow`, and other providers ignore them.
     """
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
-    def inputs(k: int) -> ImagePair:
+    def prepare_pair(k: int) -> ImagePair:
         source, target = map(int, pairs[k])
         flow_init, steps = None, list(pairwise(composition_path(source, target, index, shots)))
         if len(steps) > 1:
-            along = (decode_flow(flow[index[step]]) for step in steps)
-            flow_init = reduce(compose, (upsample_map(each, size) for each in along))
+            step_flows = (decode_flow(flow[index[step]]) for step in steps)
+            flow_init = reduce(compose, (upsample_map(step_flow, size) for step_flow in step_flows))
             flow_init = resize_flow(flow_init, frames.shape[1:3])
         first, second = np.asarray(frames[source]), np.asarray(frames[target])
         if getattr(provider, "handles_exposure", False):
             return first, second, flow_init
         return first, match_exposure(first, second, flow_init), flow_init
 
-    def drafted(k: int) -> np.ndarray | None:
+    def load_draft(k: int) -> np.ndarray | None:
         stored = (draft or {}).get(tuple(pairs[k].tolist()))
         return None if stored is None else resize_flow(decode_flow(stored), frames.shape[1:3])
 
     def work(group: Sequence[int]) -> None:
         if draft and isinstance(provider, DisFlow):
-            estimated = [provider.estimate(*inputs(k), drafted(k)) for k in group]
+            estimated = [provider.estimate(*prepare_pair(k), load_draft(k)) for k in group]
         else:
-            estimated = provider.estimate_batch(list(map(inputs, group)))
+            estimated = provider.estimate_batch(list(map(prepare_pair, group)))
         for k, values in zip(group, estimated, strict=True):
             stored = resize_flow(values, size)
-            if resting is not None:
+            if background is not None:
                 source, target = pairs[k].tolist()
-                stored = resting.zero_static_flow(source, target, stored)
+                stored = background.zero_static_flow(source, target, stored)
             flow[k] = encode_flow(stored)
 
     run_items(stage, levels_by_gap(pairs), work, provider.workers, bar, provider.batch)

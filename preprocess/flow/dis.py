@@ -1,9 +1,12 @@
-"""Dense flow without any weights: OpenCV's DIS, sharpened at motion borders, and refined.
+"""Optical flow without learned weights, based on OpenCV's dense inverse search (DIS).
 
-The constants were selected by measurement (docs/experiments/flow.md). A quick search gives a start,
-and smoothing from coarse to fine fills textureless areas. Block matching finds small objects that
-move far, composed initial flows make far flows usable, sharpening takes back what smoothing smears
-across borders, and a refinement that keeps borders makes it exact.
+1. DIS gives an initial flow, and coarse-to-fine smoothing fills in textureless areas.
+2. Each pixel may switch to a second candidate: block matching for adjacent frames, or the
+      composition of shorter flows for distant frames.
+3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
+4. Edge-preserving variational refinement gives subpixel accuracy.
+
+The constants were tuned empirically; `benchmarks/flow.py` measures their effect.
 """
 
 from collections.abc import Sequence
@@ -23,27 +26,35 @@ __all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
 Size = tuple[int, int]
 Frames = tuple[Frame, Frame]
 
-_COARSE_SCALES = (0.35, 0.5)  # of the start
-_SCALES, _FINE_SCALE = (0.5, 0.6), 0.7  # coarser ones would discard details of the start
-_SMALLEST_SIDE = 32  # DIS refuses less than about 12 pixels, and the coarsest scale is a third
-# Fixed-point iterations, relaxation iterations, and the weight of smoothness.
-_STRONG, _LIGHT, _BRIEF = (5, 15, 3.0), (3, 5, 3.0), (2, 3, 1.5)
-_THOROUGH, _QUICK = (4, 25), (6, 12)  # pixels between the search's patches, and steps for each
+# Image scales, relative to the input frames.
+_INITIAL_SCALES = (0.35, 0.5)
+_SMOOTHING_SCALES = (0.5, 0.6)  # coarser scales would discard details of the initial flow
+_REFINEMENT_SCALE = 0.7
 
-# Grey levels of photo-consistency cost by which a later candidate must win over the earlier ones.
-_MATCHED = 0.5  # block matching over search
-_SMOOTHED = -0.3  # the smoothed search may even be worse, for it is more cycle consistent
-_NARROW = 1.0  # flow propagated in narrow windows
+_MIN_SIDE_PX = 32  # DIS needs about 12 pixels, and the coarsest scale is about 1/3
+
+# (fixed-point iterations, SOR iterations, smoothness weight) for `_smooth_flow`.
+_STRONG_SMOOTHING = (5, 15, 3.0)
+_LIGHT_SMOOTHING = (3, 5, 3.0)
+_DRAFT_SMOOTHING = (2, 3, 1.5)
+
+# (patch stride in pixels, gradient descent steps) for `_run_dis`.
+_THOROUGH_SEARCH = (4, 25)
+_QUICK_SEARCH = (6, 12)
+
+# Photometric cost, in gray levels, by which a candidate must beat the current flow.
+_BLOCK_MATCH_PENALTY = 0.5
+_SMOOTHED_FLOW_PENALTY = -0.3  # negative, because smoothed flow is more cycle-consistent
+_NARROW_WINDOW_PENALTY = 1.0
 
 
 class DisFlow:
-    """Flow by dense inverse search plus variational refinement (a `FlowProvider`).
+    """Flow provider that combines dense inverse search with variational refinement.
 
-    Source: Kroeger et al., Fast Optical Flow using Dense Inverse Search, ECCV 2016; for sharpening
-    see `PhotoConsistency`, for refinement `omni.preprocess.flow.variational`.
+    Source: Kroeger et al., Fast Optical Flow using Dense Inverse Search, ECCV 2016.
 
     Args:
-        workers: number of `estimate` calls the caller may run at the same time.
+        workers: Maximum number of concurrent `estimate` calls.
     """
 
     name = "dis-wide"
@@ -59,38 +70,46 @@ class DisFlow:
         flow_init: np.ndarray | None = None,
         draft: np.ndarray | None = None,
     ) -> np.ndarray:
-        """Flow `(h, w, 2)` float32 pixels from `image1` to `image2`, both `(h, w, 3)` uint8 RGB.
+        """Estimate the `(h, w, 2)` float32 flow from `image1` to `image2`, in pixels.
 
         Args:
-            image1: source frame.
-            image2: target frame.
-            flow_init: `(h, w, 2)` initial flow in pixels for distant frames, None for adjacent
-                ones.
-            draft: `(h, w, 2)` pixels, what `SearchFlow` found for these adjacent frames. It
-                shortens the search; what that loses, block matching has to find all the same.
+            image1: `(h, w, 3)` uint8 RGB source frame.
+            image2: Target frame of the same shape.
+            flow_init: `(h, w, 2)` initial flow for distant frames, or None for adjacent frames.
+            draft: Optional `(h, w, 2)` result of `SearchFlow` for the same adjacent frames. It
+                speeds up the initial search; block matching still runs.
         """
         height, width = image1.shape[:2]
-        frames, pad = _padded(image1, image2)
+        frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
         if flow_init is None:
-            other, penalty = block_match(*(frame.image for frame in frames)), _MATCHED
-            found = _start(frames, None) if draft is None else _resumed(frames, _pad(draft, pad))
+            alternative, penalty = (
+                block_match(*(frame.image for frame in frames)),
+                _BLOCK_MATCH_PENALTY,
+            )
+            initial = (
+                _initialize_flow(frames, None)
+                if draft is None
+                else _initialize_from_draft(frames, _pad(draft, pad))
+            )
         else:
-            other, penalty = _pad(flow_init, pad), 0.0
-            found = _start(frames, other)
-        flow = consistency.choose([_smoothed(frames, found, *_LIGHT), other], [0, penalty])
+            alternative, penalty = _pad(flow_init, pad), 0.0
+            initial = _initialize_flow(frames, alternative)
+        flow = consistency.choose(
+            [_smooth_flow(frames, initial, *_LIGHT_SMOOTHING), alternative], [0, penalty]
+        )
         return np.ascontiguousarray(_sharpen(frames, consistency, flow)[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
+        """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
         return [self.estimate(*pair) for pair in pairs]
 
 
 class SearchFlow:
-    """The start of `DisFlow` alone, refined briefly: for a first look (a `FlowProvider`).
+    """Fast flow provider for drafts: the initial search of `DisFlow` with light smoothing.
 
     Args:
-        workers: number of `estimate` calls the caller may run at the same time.
+        workers: Maximum number of concurrent `estimate` calls.
     """
 
     name = "search"
@@ -102,14 +121,14 @@ class SearchFlow:
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
     ) -> np.ndarray:
-        """As `DisFlow.estimate`."""
+        """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
         height, width = image1.shape[:2]
-        frames, pad = _padded(image1, image2)
-        flow = _start(frames, None if flow_init is None else _pad(flow_init, pad))
-        return np.ascontiguousarray(_smoothed(frames, flow, *_BRIEF)[:height, :width])
+        frames, pad = _pad_frames(image1, image2)
+        flow = _initialize_flow(frames, None if flow_init is None else _pad(flow_init, pad))
+        return np.ascontiguousarray(_smooth_flow(frames, flow, *_DRAFT_SMOOTHING)[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Flow of each `(image1, image2, flow_init)`, by `estimate`."""
+        """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
         return [self.estimate(*pair) for pair in pairs]
 
 
@@ -117,113 +136,119 @@ def sharpen_flow(image1: np.ndarray, image2: np.ndarray, flow: np.ndarray) -> np
     """Apply the post-processing of `DisFlow` to the flow of another method.
 
     Args:
-        image1: source frame, `(h, w, 3)` uint8 RGB.
-        image2: target frame, with matched exposure.
-        flow: `(h, w, 2)` float32 pixels, accurate to a few pixels.
+        image1: `(h, w, 3)` uint8 RGB source frame.
+        image2: Target frame, with matched exposure.
+        flow: `(h, w, 2)` float32 flow in pixels, accurate to a few pixels.
 
     Returns:
-        `(h, w, 2)` float32 pixels, refined, with motion boundaries aligned to image edges.
+        Refined flow of the same shape, with motion boundaries aligned to image edges.
     """
     height, width = image1.shape[:2]
-    frames, pad = _padded(image1, image2)
+    frames, pad = _pad_frames(image1, image2)
     flow = _sharpen(frames, PhotoConsistency(*frames), _pad(flow, pad))
     return np.ascontiguousarray(flow[:height, :width])
 
 
 def _sharpen(frames: Frames, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
     """Refine from coarse to fine, propagate flow up to motion boundaries, and refine again."""
-    flow = consistency.propagate(_coarse_to_fine(frames, flow))
-    flow = consistency.with_radius(1).propagate(flow, _NARROW)
+    flow = consistency.propagate(_refine_coarse_to_fine(frames, flow))
+    flow = consistency.with_radius(1).propagate(flow, _NARROW_WINDOW_PENALTY)
     return refine_flow(*frames, median_filter_flow(flow, 3))
 
 
-def _start(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
-    """Flow `(h, w, 2)` by a search, smoothed where that fits no worse.
+def _initialize_flow(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
+    """Run DIS, and smooth the `(h, w, 2)` flow wherever that barely raises the photometric cost.
 
-    From an initial flow a quick search does as well: that has filled the textureless areas already.
+    With `flow_init`, a quick search suffices because textureless areas are already filled in.
     """
     if flow_init is not None:
-        return _search(frames, flow_init, *_QUICK)
-    flow = _search(frames, None, *_THOROUGH)
-    smooth = _at_scale(frames[0], _filled(frames, flow, _COARSE_SCALES), 1)
-    return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED])
+        return _run_dis(frames, flow_init, *_QUICK_SEARCH)
+    flow = _run_dis(frames, None, *_THOROUGH_SEARCH)
+    smooth = _rescale_flow(frames[0], _smooth_multiscale(frames, flow, _INITIAL_SCALES), 1)
+    return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED_FLOW_PENALTY])
 
 
-def _resumed(frames: Frames, draft: np.ndarray) -> np.ndarray:
-    """As `_start` without an initial flow, sooner: a draft is the smoothed search.
-
-    A quick one from there brings back what it lost by being made and stored at a smaller size.
-    """
-    flow = _search(frames, draft, *_QUICK)
-    return PhotoConsistency(*frames).choose([flow, draft], [0, _SMOOTHED])
+def _initialize_from_draft(frames: Frames, draft: np.ndarray) -> np.ndarray:
+    """Use a draft as the initial flow, restoring details lost to downsampling by a quick search."""
+    flow = _run_dis(frames, draft, *_QUICK_SEARCH)
+    return PhotoConsistency(*frames).choose([flow, draft], [0, _SMOOTHED_FLOW_PENALTY])
 
 
-def _search(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
-    """Flow `(h, w, 2)` by dense inverse search from `flow_init`, if given."""
-    # A new object each time: after a guided search OpenCV's object keeps its initial flow for the
-    # plain ones that follow, and crashes when their size differs.
+def _run_dis(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
+    """Compute `(h, w, 2)` flow with OpenCV's DIS, starting from `flow_init` if given."""
+    # Do not reuse the object: OpenCV keeps the initial flow for later calls that pass none, and
+    # crashes if their image size differs.
     search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
     search.setFinestScale(0)
-    search.setVariationalRefinementIterations(0)  # what follows refines it anyway
+    search.setVariationalRefinementIterations(0)  # later steps refine the flow
     search.setPatchStride(stride)
     search.setGradientDescentIterations(steps)
-    # A copy, for the search overwrites it. OpenCV takes None, against its stubs.
+    # DIS overwrites the initial flow. It accepts None, although its type stubs do not.
     start = None if flow_init is None else flow_init.copy()
-    return _finite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
+    return _zero_nonfinite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
 
 
-def _coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
-    """Flow `(h, w, 2)` refined on smaller images, where errors of some pixels can be mended."""
-    flow = _at_scale(frames[0], _filled(frames, flow, _SCALES), _FINE_SCALE)
-    return _at_scale(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
+def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
+    """Refine `(h, w, 2)` flow on downscaled images, to correct errors of several pixels."""
+    flow = _rescale_flow(
+        frames[0], _smooth_multiscale(frames, flow, _SMOOTHING_SCALES), _REFINEMENT_SCALE
+    )
+    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
 
 
-def _filled(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
-    """Flow smoothed at one scale after the other, and left at the last."""
+def _smooth_multiscale(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
+    """Smooth the flow at each scale in turn, and return it at the last scale."""
     for scale in scales:
-        flow = median_filter_flow(_smoothed(frames, _at_scale(frames[0], flow, scale), *_STRONG), 3)
+        flow = median_filter_flow(
+            _smooth_flow(frames, _rescale_flow(frames[0], flow, scale), *_STRONG_SMOOTHING), 3
+        )
     return flow
 
 
-def _at_scale(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
+def _rescale_flow(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
+    """Resize the flow to `scale` times the size of `frame`."""
     width, height = frame.size
     return resize_flow(flow, (round(scale * height), round(scale * width)))
 
 
-def _smoothed(
-    frames: Frames, flow: np.ndarray, fixed_point: int, relaxation: int, smoothness: float
+def _smooth_flow(
+    frames: Frames,
+    flow: np.ndarray,
+    fixed_point_iterations: int,
+    sor_iterations: int,
+    smoothness: float,
 ) -> np.ndarray:
-    """OpenCV's quick refinement of a flow of any size, which it overwrites.
+    """Smooth a flow of any resolution in place with OpenCV's variational refinement.
 
-    Its energy is convex: it blurs motion borders, but removes the islands of wrong flow on even
-    surfaces that `refine_flow` would keep.
+    Its convex energy blurs motion boundaries, but removes the islands of wrong flow on textureless
+    surfaces that `refine_flow` would preserve.
     """
     solver = cv2.VariationalRefinement.create()
-    solver.setFixedPointIterations(fixed_point)
-    solver.setSorIterations(relaxation)
+    solver.setFixedPointIterations(fixed_point_iterations)
+    solver.setSorIterations(sor_iterations)
     solver.setAlpha(smoothness * frames[0].contrast)
     solver.setDelta(0.5)
     solver.setGamma(5)
     solver.setOmega(1.6)
-    smooth1, smooth2 = (frame.smooth((flow.shape[1], flow.shape[0])) for frame in frames)
-    return _finite(solver.calc(smooth1, smooth2, flow))
+    smooth1, smooth2 = (frame.smoothed_gray((flow.shape[1], flow.shape[0])) for frame in frames)
+    return _zero_nonfinite(solver.calc(smooth1, smooth2, flow))
 
 
-def _padded(image1: np.ndarray, image2: np.ndarray) -> tuple[Frames, Size]:
-    """Frames large enough for the search, and what was added to them."""
+def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[Frames, Size]:
+    """Pad both images to the minimum size for DIS; return them and the added (rows, columns)."""
     height, width = image1.shape[:2]
-    pad = max(0, _SMALLEST_SIDE - height), max(0, _SMALLEST_SIDE - width)
+    pad = max(0, _MIN_SIDE_PX - height), max(0, _MIN_SIDE_PX - width)
     return (Frame(_pad(image1, pad)), Frame(_pad(image2, pad))), pad
 
 
 def _pad(array: np.ndarray, pad: Size) -> np.ndarray:
-    """`array` with `pad` (rows, columns) of replicated border added below and to the right."""
+    """Add `pad` (rows, columns) at the bottom and right by replicating the border."""
     if pad == (0, 0):
         return array
     return cv2.copyMakeBorder(array, 0, pad[0], 0, pad[1], cv2.BORDER_REPLICATE)
 
 
-def _finite(flow: np.ndarray) -> np.ndarray:
+def _zero_nonfinite(flow: np.ndarray) -> np.ndarray:
     if np.isfinite(flow).all():
         return flow
     return np.nan_to_num(flow, copy=False, nan=0.0, posinf=0.0, neginf=0.0)

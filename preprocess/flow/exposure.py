@@ -1,9 +1,8 @@
-"""Changes of light between two frames, which flow would take for motion.
+"""Compensate for illumination changes that optical flow would mistake for motion.
 
-Lamps flicker, and cameras change their exposure, white balance and black level from one frame to
-the next. On an even surface a few grey levels of that are enough for another place to look more
-alike than the true one. All these change colours by one affine map, which is fitted to the colours
-that a rough flow pairs. Letters: N pairs of colours.
+Lamps flicker, and cameras adjust exposure, white balance and black level between frames. On a
+textureless surface, a few gray levels are enough to cause a false match. These changes are modeled
+as one affine color transform, fitted to colors paired by a coarse flow.
 """
 
 import cv2
@@ -14,82 +13,117 @@ from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
 __all__ = ["match_exposure"]
 
-SIZE, BLOCK = (128, 128), 3
-"""Pixels of the images that are compared, and of the side of the blocks whose means are."""
+THUMBNAIL_SIZE_PX = (128, 128)
+"""Size at which the images are compared."""
 
-DARKEST, BRIGHTEST = 8, 247
-"""Grey levels beyond which a colour may be clipped, and tells nothing."""
+BLOCK_SIDE_PX = 3
+"""Side of the thumbnail blocks whose mean colors are paired."""
 
-FEWEST = 100
-"""Blocks that must tell."""
+MIN_GRAY_LEVEL = 8
+"""Darker blocks may be clipped and are ignored."""
 
-LEAST, LEFT = 1.5, 0.7
-"""Grey levels by which typical colours must differ, and the share of that which the map may leave.
-Of what motion and occlusion make differ it leaves more."""
+MAX_GRAY_LEVEL = 247
+"""Brighter blocks may be clipped and are ignored."""
 
-ROUNDS, NOISE = 6, 0.5
-"""Rounds of reweighted least squares, and grey levels of a residual that is never an outlier."""
+MIN_BLOCKS = 100
+"""Minimum number of usable blocks for a fit."""
 
-RIDGE = 4.0
-"""Variance, grey levels squared, below which a direction of colours is taken to stay as it is."""
+MIN_DIFFERENCE_GRAY_LEVELS = 1.5
+"""Median color difference below which no correction is applied."""
+
+MAX_RESIDUAL_FRACTION = 0.7
+"""A fit that leaves more of the difference is rejected: the cause is motion or occlusion."""
+
+IRLS_ITERATIONS = 6
+"""Iterations of reweighted least squares."""
+
+NOISE_GRAY_LEVELS = 0.5
+"""Minimum scale of the robust kernel."""
+
+RIDGE_VARIANCE = 4.0
+"""Ridge penalty in squared gray levels. Color directions with less variance stay unchanged."""
 
 
 def match_exposure(source: np.ndarray, target: np.ndarray, flow: np.ndarray | None) -> np.ndarray:
-    """The target of a flow in the light of its source; the target itself where light is the same.
+    """Match the exposure and white balance of `target` to `source`.
 
     Args:
-        source: `(h, w, 3)` uint8 RGB.
-        target: likewise.
-        flow: `(h, w, 2)` pixels, roughly from the one to the other; None between near frames.
+        source: `(h, w, 3)` uint8 RGB reference frame.
+        target: Frame to correct, of the same shape.
+        flow: Approximate `(h, w, 2)` flow from source to target, in pixels. If None, a coarse DIS
+            flow is computed, which suits nearby frames.
+
+    Returns:
+        The corrected frame, or `target` itself if too few blocks are usable, the difference is
+        negligible, or an affine color transform does not explain it.
     """
-    wanted, found = _paired(source, target, flow)
-    if found.shape[1] < FEWEST or (before := _typical(wanted - found)) < LEAST:
+    reference, colors = _sample_color_pairs(source, target, flow)
+    if (
+        colors.shape[1] < MIN_BLOCKS
+        or (error_before := _median_difference(reference - colors)) < MIN_DIFFERENCE_GRAY_LEVELS
+    ):
         return target
-    change = _colour_map(found, wanted)
-    after = _typical(wanted - change[:, :3] @ found - change[:, 3:])
-    return cv2.transform(target, change) if after < LEFT * before else target
+    transform = _fit_color_transform(colors, reference)
+    error_after = _median_difference(reference - transform[:, :3] @ colors - transform[:, 3:])
+    return (
+        cv2.transform(target, transform)
+        if error_after < MAX_RESIDUAL_FRACTION * error_before
+        else target
+    )
 
 
-def _paired(source: np.ndarray, target: np.ndarray, flow: np.ndarray | None) -> np.ndarray:
-    """Colours `(2, 3, N)` float64 of the same things in both images."""
-    first, second = (cv2.resize(i, SIZE, interpolation=cv2.INTER_AREA) for i in (source, target))
-    if flow is None:  # this search removes the mean of its patches, and so hardly heeds light
+def _sample_color_pairs(
+    source: np.ndarray, target: np.ndarray, flow: np.ndarray | None
+) -> np.ndarray:
+    """Return the `(2, 3, N)` float64 colors of N corresponding, unclipped blocks in both images."""
+    first, second = (
+        cv2.resize(i, THUMBNAIL_SIZE_PX, interpolation=cv2.INTER_AREA) for i in (source, target)
+    )
+    if flow is None:  # DIS subtracts patch means, so it tolerates illumination changes
         search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
         search.setFinestScale(1)
         grays = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
         flow = np.nan_to_num(search.calc(*grays, None))  # type: ignore[call-overload]
-    flow, middles = resize_flow(flow, SIZE), np.s_[BLOCK // 2 :: BLOCK, BLOCK // 2 :: BLOCK]
+    flow, centers = (
+        resize_flow(flow, THUMBNAIL_SIZE_PX),
+        np.s_[BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX, BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX],
+    )
     means = [
-        cv2.blur(each.astype(np.float32), (BLOCK, BLOCK)) for each in (first, sample(second, flow))
+        cv2.blur(values.astype(np.float32), (BLOCK_SIDE_PX, BLOCK_SIDE_PX))
+        for values in (first, sample(second, flow))
     ]
-    colours = np.array([cv2.split(each[middles]) for each in means], np.float64).reshape(2, 3, -1)
-    arrived, level = flow[middles] + pixel_grid(SIZE)[middles], colours.max(1)
-    told = cv2.inRange(arrived, np.zeros(2), np.subtract(SIZE, 1.0)).ravel() > 0
-    return colours.compress(told & ((level > DARKEST) & (level < BRIGHTEST)).all(0), axis=2)
+    colors = np.array([cv2.split(values[centers]) for values in means], np.float64).reshape(
+        2, 3, -1
+    )
+    end_points, level = flow[centers] + pixel_grid(THUMBNAIL_SIZE_PX)[centers], colors.max(1)
+    in_frame = cv2.inRange(end_points, np.zeros(2), np.subtract(THUMBNAIL_SIZE_PX, 1.0)).ravel() > 0
+    return colors.compress(
+        in_frame & ((level > MIN_GRAY_LEVEL) & (level < MAX_GRAY_LEVEL)).all(0), axis=2
+    )
 
 
-def _typical(differences: np.ndarray) -> float:
-    """Grey levels by which the median one of colours `(3, N)` differs."""
+def _median_difference(differences: np.ndarray) -> float:
+    """Return the median magnitude of `(3, N)` color differences, in gray levels."""
     return float(np.median(np.abs(differences).mean(0)))
 
 
-def _colour_map(found: np.ndarray, wanted: np.ndarray) -> np.ndarray:
-    """The affine map `(3, 4)` that takes most colours `(3, N)` to those wanted.
+def _fit_color_transform(colors: np.ndarray, reference: np.ndarray) -> np.ndarray:
+    """Fit a `(3, 4)` affine transform from `colors` to `reference`, both `(3, N)`.
 
-    Their difference is regressed on their mean. On either of them, noise and wrong pairs would
-    look like a loss of contrast.
+    The difference is regressed on the mean of both, with Geman-McClure weights. Regressing on
+    either one would mistake noise and false matches for a loss of contrast.
 
     Source: Bland and Altman, "Comparing Methods of Measurement: Why Plotting Difference Against
-    Standard Method Is Misleading", Lancet 1995; the weights of Geman and McClure.
+    Standard Method Is Misleading", Lancet 1995.
     """
-    difference, mean = wanted - found, np.insert((wanted + found) / 2, 3, 1, axis=0)
+    difference, mean = reference - colors, np.insert((reference + colors) / 2, 3, 1, axis=0)
     fit = np.c_[np.zeros((3, 3)), np.median(difference, axis=1)]
-    for _ in range(ROUNDS):
+    for _ in range(IRLS_ITERATIONS):
         residual = np.linalg.norm(difference - fit @ mean, axis=0)
-        weight = geman_mcclure(residual, 2 * np.median(residual) + NOISE)
+        weight = geman_mcclure(residual, 2 * np.median(residual) + NOISE_GRAY_LEVELS)
         weighted = mean * (weight / weight.sum())
-        # Not by BLAS, whose long sums depend on the number of its threads.
-        normal, right = (np.einsum("in,jn->ij", weighted, each) for each in (mean, difference))
-        fit = np.linalg.solve(normal + np.diag([RIDGE] * 3 + [0]), right).T
+        # Avoid BLAS, whose rounding depends on the number of threads.
+        normal, rhs = (np.einsum("in,jn->ij", weighted, values) for values in (mean, difference))
+        fit = np.linalg.solve(normal + np.diag([RIDGE_VARIANCE] * 3 + [0]), rhs).T
     half, offset = fit[:, :3] / 2, fit[:, 3]
     return np.linalg.pinv(np.eye(3) - half) @ np.c_[np.eye(3) + half, offset]

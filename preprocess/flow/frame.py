@@ -1,4 +1,4 @@
-"""What the parts of a flow need of one frame, computed once: features, smoothed images, windows."""
+"""Image statistics and filtered images shared by the steps of flow estimation."""
 
 from functools import cached_property
 
@@ -9,20 +9,20 @@ __all__ = ["Frame", "matching_features"]
 
 Size = tuple[int, int]
 
-_SOFTNESS = 25.0  # grey levels squared: weaker edges do not separate in a guided filter
-_BLUR = 0.6  # pixels, standard deviation before variational refinement
-_USUAL = 20.0  # grey levels, root mean square, from which a picture is not pale
-_CLEAN = 3.3  # grey levels: below, rich texture may be taken for noise
-_OPPONENTS = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
+_GUIDED_FILTER_EPSILON = 25.0  # squared gray levels; weaker edges are smoothed over
+_BLUR_SIGMA_PX = 0.6  # presmoothing for variational refinement
+_NORMAL_CONTRAST_GRAY_LEVELS = 20.0  # RMS contrast that counts as full contrast
+_MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3  # lower noise estimates may be due to fine texture
+_RGB_TO_OPPONENT = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
 
 
 class Frame:
-    """An image and its parts that several steps of one flow share, computed on first use.
+    """An image with lazily computed derived data.
 
-    It is not kept from one pair to the next: that saves less than a hundredth of the time.
+    Instances are not reused between frame pairs, because that would save less than 1% of the time.
 
     Args:
-        image: `(h, w, 3)` uint8 RGB, which must not change afterwards.
+        image: `(h, w, 3)` uint8 RGB image, which must not be modified afterward.
     """
 
     def __init__(self, image: np.ndarray):
@@ -30,71 +30,79 @@ class Frame:
         self.gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
         self.size = self.gray.shape[1], self.gray.shape[0]
         self._guide = self.gray.astype(np.float32)
-        self._smooth: dict[Size, np.ndarray] = {}
+        self._smoothed_by_size: dict[Size, np.ndarray] = {}
 
     @cached_property
     def contrast(self) -> float:
-        """1 for a usual picture, down to 0.1 for one that is pale all over, as of cells.
+        """Relative contrast, from 0.1 (faint images, as in microscopy) to 1 (normal images).
 
-        Smoothness of flow is weighted by it, or it would outweigh all that such a picture tells.
+        It scales the smoothness term, which would otherwise dominate the data term in faint images.
         """
-        side = min(self.size) // 2 | 1  # uneven light is no contrast
+        side = min(self.size) // 2 | 1  # subtract a wide blur to ignore uneven illumination
         detail = cv2.norm(self.image, cv2.blur(self.image, (side, side))) / self.image.size**0.5
-        return min(max(detail / _USUAL, 0.1), 1.0)
+        return min(max(detail / _NORMAL_CONTRAST_GRAY_LEVELS, 0.1), 1.0)
 
     @cached_property
     def noise(self) -> float:
-        """Standard deviation of the noise in grey levels, from the evenest tenth of the picture.
+        """Noise standard deviation in gray levels, estimated from the smoothest 10% of the image.
 
         Source: Immerkaer, "Fast Noise Variance Estimation", CVIU 1996.
         """
-        second = np.array([1, -2, 1], np.float32)
-        finest = cv2.sepFilter2D(self._guide, -1, second, second / 6)
-        blocks = cv2.resize(finest**2, (16, 16), interpolation=cv2.INTER_AREA)
-        noisy = blocks[blocks > 1e-3]  # black borders and what is overexposed have none
+        second_derivative = np.array([1, -2, 1], np.float32)
+        high_pass = cv2.sepFilter2D(self._guide, -1, second_derivative, second_derivative / 6)
+        blocks = cv2.resize(high_pass**2, (16, 16), interpolation=cv2.INTER_AREA)
+        noisy = blocks[blocks > 1e-3]  # skip black borders and overexposed areas
         return float(np.sqrt(np.quantile(noisy, 0.1))) if noisy.size else 0.0
 
     @property
-    def grain(self) -> float:
-        """Noise over what a clean picture of this contrast may have: above 1 it is noisy."""
-        return self.noise / (_CLEAN * self.contrast)
+    def noise_ratio(self) -> float:
+        """Noise relative to the limit for a clean image of this contrast; above 1 means noisy."""
+        return self.noise / (_MAX_CLEAN_NOISE_GRAY_LEVELS * self.contrast)
 
-    def smooth(self, size: Size) -> np.ndarray:
-        """The smoothed grey image in [0, 1], float32, at `size` (w, h)."""
-        if self.size not in self._smooth:
-            self._smooth[self.size] = cv2.GaussianBlur(self._guide / 255, (0, 0), _BLUR)
-        if size not in self._smooth:
-            level = cv2.resize(self._smooth[self.size], size, interpolation=cv2.INTER_AREA)
-            self._smooth[size] = level
-        return self._smooth[size]
+    def smoothed_gray(self, size: Size) -> np.ndarray:
+        """Return the blurred float32 grayscale image in [0, 1], resized to `size` (w, h)."""
+        if self.size not in self._smoothed_by_size:
+            self._smoothed_by_size[self.size] = cv2.GaussianBlur(
+                self._guide / 255, (0, 0), _BLUR_SIGMA_PX
+            )
+        if size not in self._smoothed_by_size:
+            level = cv2.resize(
+                self._smoothed_by_size[self.size], size, interpolation=cv2.INTER_AREA
+            )
+            self._smoothed_by_size[size] = level
+        return self._smoothed_by_size[size]
 
-    def colors(self, size: Size) -> list[np.ndarray]:
-        """Brightness and two opponent colours, smoothed, at `size` (w, h); float32 grey levels."""
-        return [cv2.resize(each, size, interpolation=cv2.INTER_AREA) for each in self._opponents]
+    def opponent_channels(self, size: Size) -> list[np.ndarray]:
+        """Return blurred luma and two opponent colors at `size` (w, h), in float32 gray levels."""
+        return [
+            cv2.resize(channel, size, interpolation=cv2.INTER_AREA) for channel in self._opponents
+        ]
 
     @cached_property
     def _opponents(self) -> list[np.ndarray]:
-        channels = cv2.split(cv2.transform(self.image.astype(np.float32), _OPPONENTS))
-        return [cv2.GaussianBlur(each, (0, 0), _BLUR) for each in channels]
+        channels = cv2.split(cv2.transform(self.image.astype(np.float32), _RGB_TO_OPPONENT))
+        return [cv2.GaussianBlur(channel, (0, 0), _BLUR_SIGMA_PX) for channel in channels]
 
-    def guide(self, radius: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Grey levels, and their mean and softened variance in windows of `radius` (pixels).
+    def guide_statistics(self, radius: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """Return the guide image, its local mean and its regularized variance for a guided filter.
 
-        All `(h, w)` float32, as guided filters need them (He et al., TPAMI 2013).
+        All three are `(h, w)` float32. `radius` is the window radius in pixels.
         """
         box = 2 * radius + 1, 2 * radius + 1
         mean = cv2.blur(self._guide, box)
-        return self._guide, mean, cv2.blur(self._guide**2, box) - mean**2 + _SOFTNESS
+        return self._guide, mean, cv2.blur(self._guide**2, box) - mean**2 + _GUIDED_FILTER_EPSILON
 
 
 def matching_features(image: np.ndarray) -> np.ndarray:
-    """Grey, red minus blue and the two gradients, `(h, w, 4)` uint8: bytes are fast to sample.
+    """Compute `(h, w, 4)` features: gray, red minus blue, and the x and y gradients.
+
+    They are stored as uint8 for fast sampling, with signed channels offset by 128.
 
     Args:
-        image: `(h, w, 3)` uint8 RGB.
+        image: `(h, w, 3)` uint8 RGB image.
     """
     gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
-    slopes = (cv2.Sobel(gray, cv2.CV_16S, *axes, ksize=3) // 4 for axes in ((1, 0), (0, 1)))
+    gradients = (cv2.Sobel(gray, cv2.CV_16S, *axes, ksize=3) // 4 for axes in ((1, 0), (0, 1)))
     red, _, blue = cv2.split(image.astype(np.int16))
-    signed = [(red - blue) // 2, *slopes]
+    signed = [(red - blue) // 2, *gradients]
     return cv2.merge([gray, *(np.clip(v + 128, 0, 255).astype(np.uint8) for v in signed)])

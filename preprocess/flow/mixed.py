@@ -2,7 +2,7 @@
 
 A network handles textureless surfaces and fast motion, but is less accurate than refined DIS and
 blurs motion boundaries. Its flow therefore gets the same post-processing as DIS, and the candidate
-with the lower cost wins. Measurements: docs/experiments/flow.md.
+with the lower cost wins.
 """
 
 from threading import Lock
@@ -25,7 +25,7 @@ MIN_CONTRAST = 0.5
 """`Frame.contrast` below which even a wrong flow has a low cost."""
 
 AMBIGUOUS_COST_MARGIN = 1.0
-"""Gray levels by which learned flow must beat DIS at occlusions and in pale or noisy frames.
+"""Gray levels by which learned flow must beat DIS at occlusions and in faint or noisy frames.
 Networks predict cycle-consistent flow there, which would pass for a visible match."""
 
 PREFERRED_COST_TOLERANCE = 3.0
@@ -33,12 +33,12 @@ PREFERRED_COST_TOLERANCE = 3.0
 
 
 class MixedFlow(DisFlow):
-    """DIS and a learned method, chosen pixel by pixel (a `FlowProvider`).
+    """Flow provider that chooses between DIS and a learned method for each pixel.
 
     Args:
-        learned: the learned method.
-        workers: number of `estimate` calls the caller may run at the same time.
-        prefer_learned: keep the network's motion boundaries, and choose its flow even at a slightly
+        learned: Provider of the learned flow.
+        workers: Maximum number of concurrent `estimate` calls.
+        prefer_learned: Keep the network's motion boundaries, and choose its flow even at a slightly
             higher cost. This reduces accuracy unless the network is about as accurate as DIS.
     """
 
@@ -74,6 +74,6 @@ class MixedFlow(DisFlow):
         else:
             learned, tolerance = sharpen_flow(image1, image2, learned), 0.0
         cost, classical_cost = map(PhotoConsistency(*frames).cost, (learned, classical))
-        clear = frames[0].contrast > MIN_CONTRAST and frames[0].grain < 1
+        clear = frames[0].contrast > MIN_CONTRAST and frames[0].noise_ratio < 1
         allowance = np.where(clear & (cost < MAX_MATCH_COST), tolerance, -AMBIGUOUS_COST_MARGIN)
         return np.where((cost < classical_cost + allowance)[..., None], learned, classical)

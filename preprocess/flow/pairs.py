@@ -1,7 +1,7 @@
-"""Which ordered pairs of frames get a flow.
+"""Schedule the ordered frame pairs for which flow is computed.
 
-Frames are counted within their shot. A shot that returns after another one goes on where it was
-left, so that points are followed across an interruption of any length.
+Gaps count frames within a shot. A shot that resumes after an interruption is treated as contiguous,
+so points can be tracked across interruptions of any length.
 """
 
 from collections.abc import Container
@@ -11,25 +11,26 @@ import numpy as np
 
 __all__ = ["schedule_pairs", "composition_path"]
 
-FACTORS = {"log": 2, "sparse": 4}
-"""Between a gap and the next: the second takes half the time and space, and costs about an AJ
-(docs/experiments/chains.md)."""
+GAP_GROWTH_FACTORS = {"log": 2, "sparse": 4}
+"""Ratio of successive gaps. `sparse` halves time and disk space, and loses about one point of
+Average Jaccard.
+"""
 
 
 def schedule_pairs(
     num_frames: int, kind: str, max_gap: int, shots: np.ndarray | None = None
 ) -> np.ndarray:
-    """Ordered pairs `(K, 2)` int64 (source, target), near ones first, each within a shot.
+    """List `(K, 2)` int64 (source, target) frame pairs within each shot, by increasing gap.
 
-    Every pair comes with its reverse, and those that lead along a far one (see `composition_path`) come before
-    it, so that far flows can start from the composition of near ones.
+    Each pair is followed by its reverse, and comes after all pairs on its `composition_path`, so
+    that long-range flow can be initialized from shorter flows.
 
     Args:
-        num_frames: T.
-        kind: `log` for gaps 1, 2, 4, ... up to `max_gap` (about 2 T log2 max_gap pairs), `sparse`
-            for 1, 4, 16, ..., `exhaustive` for all T (T - 1) pairs.
-        max_gap: longest gap in frames, unless exhaustive; at least 1 is used.
-        shots: (T,) shot of each frame, None for a single one.
+        num_frames: Number of frames T.
+        kind: `log` for gaps 1, 2, 4, ... (about 2 T log2 max_gap pairs), `sparse` for gaps
+            1, 4, 16, ..., or `exhaustive` for all T (T - 1) pairs.
+        max_gap: Largest gap in frames; ignored by `exhaustive`. Gap 1 is always included.
+        shots: (T,) shot ID of each frame, or None for a single shot.
 
     >>> schedule(5, "sparse", 4).tolist()
     [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2], [3, 4], [4, 3], [0, 4], [4, 0]]
@@ -37,7 +38,7 @@ def schedule_pairs(
     shots = np.zeros(num_frames, np.int64) if shots is None else shots
     frames = [np.flatnonzero(shots == shot) for shot in np.unique(shots)]
     pairs = [np.empty((0, 2), np.int64)]
-    for gap in _gaps(num_frames, kind, max_gap):
+    for gap in _list_gaps(num_frames, kind, max_gap):
         ends = [np.stack([shot[:-gap], shot[gap:]], 1) for shot in frames]
         forward = np.concatenate(ends)
         forward = forward[np.argsort(forward[:, 0])]
@@ -48,16 +49,19 @@ def schedule_pairs(
 def composition_path(
     source: int,
     target: int,
-    linked: Container[tuple[int, int]],
+    available: Container[tuple[int, int]],
     shots: np.ndarray | None = None,
 ) -> list[int]:
-    """The frames through which the flow between two of a shot is composed, both ends included.
+    """List the frames through which shorter flows connect `source` to `target`, inclusive.
+
+    The path uses the longest available steps of at most half the distance, rounded up. If there
+    are no such steps, it is `[source, target]`.
 
     Args:
-        source: first frame.
-        target: last frame.
-        linked: pairs with flow, of which the longest up to half of this one are used.
-        shots: as for `schedule_pairs`.
+        source: Index of the first frame.
+        target: Index of the last frame, in the same shot.
+        available: The (source, target) pairs that have flow.
+        shots: (T,) shot ID of each frame, or None for a single shot.
 
     >>> way(8, 0, {(8, 4), (4, 0)})
     [8, 4, 0]
@@ -67,18 +71,19 @@ def composition_path(
     first, last = np.searchsorted(frames, (source, target)).tolist()
     sign = 1 if last > first else -1
     for gap in range((abs(last - first) + 1) // 2, 0, -1):
-        found = frames[[*range(first, last, sign * gap), last]].tolist()
-        if all(pair in linked for pair in pairwise(found)):
-            return found
+        path = frames[[*range(first, last, sign * gap), last]].tolist()
+        if all(pair in available for pair in pairwise(path)):
+            return path
     return [source, target]
 
 
-def _gaps(num_frames: int, kind: str, max_gap: int) -> list[int]:
+def _list_gaps(num_frames: int, kind: str, max_gap: int) -> list[int]:
+    """List the frame gaps of a schedule in ascending order; see `schedule_pairs`."""
     if kind == "exhaustive":
         return list(range(1, num_frames))
     gaps = [1]
-    while FACTORS[kind] * gaps[-1] <= max_gap:
-        gaps.append(FACTORS[kind] * gaps[-1])
-    # Where a short video has no room for a gap, half of it still leads over a few bad frames.
+    while GAP_GROWTH_FACTORS[kind] * gaps[-1] <= max_gap:
+        gaps.append(GAP_GROWTH_FACTORS[kind] * gaps[-1])
+    # If a gap exceeds the length of the video, half of it can still bridge a few bad frames.
     shorter = [gap if gap < num_frames else max(1, gap // 2) for gap in gaps]
     return sorted({gap for gap in shorter if gap < num_frames})

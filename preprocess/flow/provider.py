@@ -16,15 +16,15 @@ ImagePair = tuple[np.ndarray, np.ndarray, np.ndarray | None]
 
 
 class FlowProvider(Protocol):
-    """Anything that maps two images to a dense flow.
+    """A method that estimates dense optical flow between two images.
 
     The target's exposure is matched to the source's beforehand, unless the provider sets the
     optional attribute `handles_exposure` to True.
 
     Attributes:
-        name: identifies the method, its settings and its weights.
-        workers: how many `estimate` or `estimate_batch` calls may run at the same time.
-        batch: how many pairs `estimate_batch` is best given at once.
+        name: Identifier of the method, its settings and its weights.
+        workers: Maximum number of concurrent `estimate` or `estimate_batch` calls.
+        batch: Preferred number of pairs per `estimate_batch` call.
     """
 
     name: str
@@ -34,13 +34,17 @@ class FlowProvider(Protocol):
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
     ) -> np.ndarray:
-        """Flow `(h, w, 2)` float32 pixels between two `(h, w, 3)` uint8 RGB images.
+        """Estimate the `(h, w, 2)` float32 flow from `image1` to `image2`, in pixels.
 
-        `flow_init` is an initial flow in pixels, None for adjacent frames. The result depends on
-        the arguments alone.
+        The result must not depend on earlier calls.
+
+        Args:
+            image1: `(h, w, 3)` uint8 RGB source frame.
+            image2: Target frame of the same shape.
+            flow_init: `(h, w, 2)` initial flow for distant frames, or None for adjacent frames.
         """
         ...
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Flow of each `(image1, image2, flow_init)`, all of one size, as by `estimate`."""
+        """Estimate the flow of each `(image1, image2, flow_init)`; all images have one size."""
         ...

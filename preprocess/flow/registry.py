@@ -1,4 +1,4 @@
-"""Selection of the flow provider of a run, and of finished flow that can be kept."""
+"""Select the flow provider of a run, and decide whether stored flow can be reused."""
 
 import logging
 import re
@@ -19,9 +19,12 @@ __all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
 logger = logging.getLogger(__name__)
 
 ENTRY_POINTS = "omni.flow"
-"""Group in which installed packages offer flow providers: a name that `flow.provider` may take,
-and a function `(config: FlowConfig, device: str) -> FlowProvider`. What it returns is called by
-that name, or by it, a hyphen and whatever identifies its settings and weights."""
+"""Entry point group for flow provider plugins.
+
+An entry point's name becomes a value of `flow.provider`. It refers to a factory `(config:
+FlowConfig, device: str) -> FlowProvider`. The provider's `name` must be the entry point's name,
+optionally followed by a hyphen and an identifier of its settings and weights.
+"""
 
 _CLASSICAL: dict[str, type[DisFlow | SearchFlow]] = {"dis": DisFlow, "search": SearchFlow}
 
@@ -48,10 +51,10 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     Otherwise it is DIS: on a CPU the network takes several times as long as everything else.
 
     Raises:
-        OmniError: the provider is unknown, or its weights are unavailable, invalid or unused.
+        OmniError: The provider is unknown, or its weights are unavailable, invalid or unused.
     """
     if config.provider not in (*_CLASSICAL, *_LEARNED):
-        return _offered(config, device)
+        return _load_plugin(config, device)
     workers = worker_count(config.workers)
     weights = _select_weights(config, device)
     if weights is None:
@@ -96,7 +99,9 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     if not config.weights:
         return auto or stored["network"] == _default_network(config)
     if not Path(config.weights).is_file():
-        logger.warning("flow.weights %s is gone: keeping finished %s", config.weights, name)
+        logger.warning(
+            "flow.weights %s is missing: reusing the stored flow from %s", config.weights, name
+        )
         return True
     return stored["digest"] == weights_digest(config.weights)
 
@@ -148,25 +153,25 @@ def _load_network(weights: Weights, config: FlowConfig, device: str) -> FlowProv
     return provider
 
 
-def _offered(config: FlowConfig, device: str) -> FlowProvider:
-    """A provider that an installed package offers under ENTRY_POINTS."""
-    name, offered = config.provider, entry_points(group=ENTRY_POINTS)
-    for point in offered:
-        if point.name == name:
+def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:
+    """Create the provider that an installed package registers under the name `config.provider`."""
+    name, plugins = config.provider, entry_points(group=ENTRY_POINTS)
+    for plugin in plugins:
+        if plugin.name == name:
             try:
-                provider: FlowProvider = point.load()(config, device)
+                provider: FlowProvider = plugin.load()(config, device)
             except OmniError:
                 raise
-            except Exception as error:  # whatever another package raises
+            except Exception as error:  # third-party code can raise anything
                 raise OmniError(
-                    f"the flow provider {name} ({point.value}) could not be made "
-                    f"({type(error).__name__}: {error}): repair its package, or choose another "
+                    f"flow provider {name} ({plugin.value}) failed to load "
+                    f"({type(error).__name__}: {error}): reinstall its package, or choose another "
                     "flow.provider"
                 ) from error
-            logger.info("flow: %s (%s) on %s", provider.name, point.value, device)
+            logger.info("flow: %s (%s) on %s", provider.name, plugin.value, device)
             return provider
-    known = [*sorted([*_CLASSICAL, *_LEARNED]), *sorted(offered.names)]
+    known = [*sorted([*_CLASSICAL, *_LEARNED]), *sorted(plugins.names)]
     raise OmniError(
-        f"there is no flow provider {name!r}: set flow.provider to one of {', '.join(known)}, or "
-        f"install a package that offers it (entry points {ENTRY_POINTS})"
+        f"unknown flow provider {name!r}: set flow.provider to one of {', '.join(known)}, or "
+        f"install a plugin that provides it (entry point group {ENTRY_POINTS})"
     )

@@ -1,9 +1,8 @@
-"""What rests in the picture: its flow is zero, and need not be found.
+"""Set the flow of the static background to zero.
 
-A white wall or the floor of an arena has no texture. Flow there follows whatever moves nearby, by
-many pixels, and closes its cycles as well as the true one. Only the other frames of the video tell
-that nothing moved, and only where the camera rests: what a frame shows is compared with the median
-of its shot, as in background subtraction.
+On textureless surfaces such as a white wall or an arena floor, flow bleeds in from nearby moving
+objects and still passes the cycle test. If the camera is static, background subtraction against the
+temporal median of the shot identifies these pixels.
 """
 
 from collections.abc import Sequence
@@ -19,165 +18,235 @@ from omni.preprocess.static_overlay import find_overlay
 
 __all__ = ["StaticBackground"]
 
-_SAMPLED = 25  # frames of which a background is the median
-_SOFTNESS = 1.0  # pixels, standard deviation of the blur that removes noise
-_SHADOW, _BLACK = 0.3, 8.0  # share by which light may change grey levels, counted from below 0
-_SLOPE, _SLOPES = 1.5, 0.3  # grey levels a pixel, and share of them, by which gradients may differ
-_CHANGE, _AROUND = 2.0, 33  # grey levels by which a pixel may change more than those around it
-_TEXTURE = 2.0  # grey levels a pixel from which texture tells its own motion
-_FINE = 1.0  # pixels below which the flow that it tells is kept
-_TOLD = 30  # pixels of resting texture in an area at rest
-_CAMERA = 0.15  # share of all texture that rests if the camera does: .2 to .9, of others below .03
-_DRIFT = 0.25  # pixels by which the background may shift if the camera rests
-_SINGLE = 2.0  # factor by which a single frame may miss these two
-_EXPLAINED = 0.7  # share of a change that the flow of what has moved leaves unexplained at most
-_KEPT = 48  # frames whose views are kept: those of a long flow and all between them
+_NUM_MEDIAN_FRAMES = 25
+"""Number of frames sampled for the median background of a shot."""
+
+_BLUR_SIGMA_PX = 1.0
+"""Standard deviation of the denoising blur."""
+
+_MAX_SHADOW_FRACTION = 0.3
+"""Largest relative brightness change that is attributed to illumination."""
+
+_BLACK_OFFSET_GRAY_LEVELS = 8.0
+"""Added to the brightness in the shadow test, so that black pixels have some tolerance too."""
+
+_GRADIENT_ABS_TOLERANCE = 1.5
+"""Allowed deviation from the background gradient, in gray levels per pixel."""
+
+_GRADIENT_REL_TOLERANCE = 0.3
+"""Additional allowed deviation, as a fraction of the background gradient."""
+
+_NOISE_GRAY_LEVELS = 2.0
+"""Amount by which a pixel's brightness change may deviate from the local mean change."""
+
+_SHADOW_WINDOW_PX = 33
+"""Window size for the local mean change."""
+
+_MIN_TEXTURE_GRADIENT = 2.0
+"""Gradient magnitude, in gray levels per pixel, above which a pixel counts as textured."""
+
+_SUBPIXEL_FLOW_PX = 1.0
+"""Shorter flow vectors are preserved on textured pixels."""
+
+_MIN_TEXTURED_PIXELS = 30
+"""Number of unchanged textured pixels that a region needs to count as background."""
+
+_MIN_STATIC_TEXTURE_FRACTION = 0.15
+"""Fraction of textured pixels that must match the background. Measured values are 0.2 to 0.9 for
+static cameras, and below 0.03 for moving cameras.
+"""
+
+_MAX_DRIFT_PX = 0.25
+"""Largest global shift of the background for a static camera."""
+
+_SINGLE_FRAME_TOLERANCE = 2.0
+"""Factor that relaxes the texture fraction and drift limits for an individual frame."""
+
+_MAX_MOVING_ERROR_RATIO = 0.7
+"""A region has moved if its flow reduces the photometric error below this fraction."""
+
+_MAX_CACHED_FRAMES = 48
+"""Number of cached segmentations, enough to span a long-range frame pair."""
 
 
 class StaticBackground:
-    """What rests in each frame of a video.
+    """Identifies the static pixels in each frame of a video.
 
     Args:
-        frames: `(T, h, w, 3)` uint8 RGB.
-        shots: `(T,)` number of each frame's shot.
+        frames: `(T, h, w, 3)` uint8 RGB frames.
+        shots: `(T,)` shot ID of each frame.
     """
 
     def __init__(self, frames: np.ndarray, shots: np.ndarray):
         self._overlay = find_overlay(frames)
-        backgrounds = dict[int, _Background]()
+        backgrounds = dict[int, _BackgroundModel]()
         for shot in np.unique(shots).tolist():
-            shown = np.flatnonzero(shots == shot)
-            chosen = np.unique(np.linspace(0, len(shown) - 1, _SAMPLED).astype(int))
-            background = _Background([frames[t] for t in shown[chosen]])
-            if background.rests:
+            shot_frames = np.flatnonzero(shots == shot)
+            samples = np.unique(
+                np.linspace(0, len(shot_frames) - 1, _NUM_MEDIAN_FRAMES).astype(int)
+            )
+            background = _BackgroundModel([frames[t] for t in shot_frames[samples]])
+            if background.camera_is_static:
                 backgrounds[shot] = background
 
-        def look(frame: int) -> _View | None:
+        def segment_frame(frame: int) -> _Segmentation | None:
             background = backgrounds.get(int(shots[frame]))
-            return background.view(frames[frame]) if background else None
+            return background.segment(frames[frame]) if background else None
 
-        self._view = lru_cache(_KEPT)(look)
+        self._segment_frame = lru_cache(_MAX_CACHED_FRAMES)(segment_frame)
 
     def zero_static_flow(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
-        """`flow` `(h, w, 2)` between two frames, in pixels, with zeros for what rests.
+        """Return a copy of `flow` that is zero on overlays and on the static background.
 
-        These are overlays such as logos, and, while the camera rests, the background. There flow
-        of less than a pixel is kept on texture: things may tremble, or be strained.
+        The background is only affected while the camera is static. Subpixel flow on textured
+        background is preserved, because it may be real vibration or strain.
+
+        Args:
+            source: Index of the source frame.
+            target: Index of the target frame.
+            flow: `(h, w, 2)` flow between these frames, in pixels.
         """
-        rests = np.zeros(flow.shape[:2], bool) if self._overlay is None else self._overlay
-        before, after = self._view(source), self._view(target)
+        static = np.zeros(flow.shape[:2], bool) if self._overlay is None else self._overlay
+        before, after = self._segment_frame(source), self._segment_frame(target)
         if before and after:
-            fine = before.textured & (length(flow) < _FINE)
-            rests = rests | (before.background & ~fine & ~_departed(before, after, flow))
-        return np.where(rests[..., None], np.float32(0), flow)
+            subpixel = before.textured & (length(flow) < _SUBPIXEL_FLOW_PX)
+            static = static | (
+                before.background & ~subpixel & ~_find_moving_regions(before, after, flow)
+            )
+        return np.where(static[..., None], np.float32(0), flow)
 
 
 @dataclass(frozen=True)
-class _View:
-    """A frame's smoothed grey levels, where it has texture, and where it shows the background."""
+class _Segmentation:
+    """A frame's blurred grayscale image, texture mask and background mask, each `(h, w)`."""
 
     gray: np.ndarray
     textured: np.ndarray
     background: np.ndarray
 
 
-def _departed(before: _View, after: _View, flow: np.ndarray) -> np.ndarray:
-    """`(h, w)` bool: what seemed to be background in one frame and has moved in the other.
+def _find_moving_regions(
+    before: _Segmentation, after: _Segmentation, flow: np.ndarray
+) -> np.ndarray:
+    """Return an `(h, w)` mask of apparent background that moves between two frames.
 
-    An animal that rests in most frames is part of their median. Where the background is no longer
-    seen it was either covered, or it has moved: then flow explains what has changed where it leads.
+    An animal that sits still in most frames becomes part of the median. A region that stops
+    matching the background has either been occluded or has moved. It has moved if the flow explains
+    the image change at its destination.
     """
-    _, labels = cv2.connectedComponents(_byte(before.background & ~after.background))
-    changed, there = labels > 0, sample(after.gray, flow)
-    by_flow, at_rest = (
-        np.bincount(labels[changed], np.abs(there - gray)[changed] + _CHANGE, minlength=1)
+    _, labels = cv2.connectedComponents(_as_uint8(before.background & ~after.background))
+    changed, warped = labels > 0, sample(after.gray, flow)
+    moving_error, static_error = (
+        np.bincount(
+            labels[changed], np.abs(warped - gray)[changed] + _NOISE_GRAY_LEVELS, minlength=1
+        )
         for gray in (before.gray, sample(before.gray, flow))
     )
-    return (by_flow < _EXPLAINED * at_rest)[labels]
+    return (moving_error < _MAX_MOVING_ERROR_RATIO * static_error)[labels]
 
 
-class _Background:
-    """The median of some frames of a shot, uint8 RGB, and whether the camera rests."""
+class _BackgroundModel:
+    """Temporal median of uint8 RGB frames from one shot, with a test for a static camera."""
 
     def __init__(self, frames: Sequence[np.ndarray]):
-        seen = list(map(_smooth, frames))
-        slopes = list(map(_slopes, seen))
-        self._gray, self._slopes = np.median(seen, axis=0), np.median(slopes, axis=0)
-        self._fine_slopes = _slopes(_fine(self._gray))
-        # An even thing in front of such texture does not look like it.
-        self._telling = length(self._slopes) > _SLOPE / (1 - _SLOPES)
-        textured = list(map(_steep, slopes))
-        shown = list(map(self._shown_in, seen, slopes))
-        enough = np.logical_and(shown, textured).sum() > _CAMERA * np.sum(textured)
-        self.rests = bool(
-            enough and np.quantile(list(map(self._shift, seen, shown)), 0.75) < _DRIFT
+        grays = list(map(_blur_to_gray, frames))
+        gradients = list(map(_compute_gradients, grays))
+        self._gray, self._gradients = np.median(grays, axis=0), np.median(gradients, axis=0)
+        self._high_pass_gradients = _compute_gradients(_high_pass(self._gray))
+        # These gradients are too strong for a textureless occluder to pass the gradient test.
+        self._distinctive = length(self._gradients) > _GRADIENT_ABS_TOLERANCE / (
+            1 - _GRADIENT_REL_TOLERANCE
+        )
+        textured = list(map(_is_textured, gradients))
+        is_background = list(map(self._match_background, grays, gradients))
+        enough_texture = np.logical_and(
+            is_background, textured
+        ).sum() > _MIN_STATIC_TEXTURE_FRACTION * np.sum(textured)
+        self.camera_is_static = bool(
+            enough_texture
+            and np.quantile(list(map(self._estimate_drift, grays, is_background)), 0.75)
+            < _MAX_DRIFT_PX
         )
 
-    def view(self, frame: np.ndarray) -> _View | None:
-        """What a frame, uint8 RGB, shows of the background; None if the camera has moved."""
-        gray = _smooth(frame)
-        slopes = _slopes(gray)
-        shown, textured = self._shown_in(gray, slopes), _steep(slopes)
-        enough = _SINGLE * (shown & textured).sum() > _CAMERA * textured.sum()
-        if not enough or self._shift(gray, shown) > _SINGLE * _DRIFT:
+    def segment(self, frame: np.ndarray) -> _Segmentation | None:
+        """Find the background in a uint8 RGB frame; return None if the camera has moved."""
+        gray = _blur_to_gray(frame)
+        gradients = _compute_gradients(gray)
+        is_background, textured = self._match_background(gray, gradients), _is_textured(gradients)
+        enough_texture = (
+            _SINGLE_FRAME_TOLERANCE * (is_background & textured).sum()
+            > _MIN_STATIC_TEXTURE_FRACTION * textured.sum()
+        )
+        if (
+            not enough_texture
+            or self._estimate_drift(gray, is_background) > _SINGLE_FRAME_TOLERANCE * _MAX_DRIFT_PX
+        ):
             return None
-        return _View(gray, cv2.dilate(_byte(textured), np.ones((5, 5), np.uint8)) > 0, shown)
+        return _Segmentation(
+            gray, cv2.dilate(_as_uint8(textured), np.ones((5, 5), np.uint8)) > 0, is_background
+        )
 
-    def _shift(self, gray: np.ndarray, shown: np.ndarray) -> float:
-        """Pixels by which what a frame seems to show of the background has moved as a whole.
+    def _estimate_drift(self, gray: np.ndarray, is_background: np.ndarray) -> float:
+        """Estimate the global shift of the background in pixels, with one Lucas-Kanade step.
 
-        Faint texture, and an edge along the motion, look the same pixel by pixel while the camera
-        drifts. All of them together tell it (one step of Lucas and Kanade, 1981).
+        Faint texture and edges parallel to the motion pass the per-pixel tests even while the
+        camera drifts. Pooling all pixels reveals the shift.
         """
-        inner = cv2.erode(_byte(shown), np.ones((9, 9), np.uint8)) > 0
-        slopes = self._fine_slopes[inner]
-        change = _fine(self._gray - gray)[inner].clip(-_CHANGE, _CHANGE)
-        return float(np.hypot(*np.linalg.solve(slopes.T @ slopes + np.eye(2), change @ slopes)))
+        inner = cv2.erode(_as_uint8(is_background), np.ones((9, 9), np.uint8)) > 0
+        gradients = self._high_pass_gradients[inner]
+        change = _high_pass(self._gray - gray)[inner].clip(-_NOISE_GRAY_LEVELS, _NOISE_GRAY_LEVELS)
+        return float(
+            np.hypot(*np.linalg.solve(gradients.T @ gradients + np.eye(2), change @ gradients))
+        )
 
-    def _shown_in(self, gray: np.ndarray, slopes: np.ndarray) -> np.ndarray:
-        """`(h, w)` bool: where a frame, smoothed, and its gradient show the background.
+    def _match_background(self, gray: np.ndarray, gradients: np.ndarray) -> np.ndarray:
+        """Return an `(h, w)` mask of pixels whose brightness and gradient match the background.
 
-        Whole areas do, in which some texture rests. The middle of an even thing that moves slowly
-        has not changed, either.
+        A connected region counts only if it contains unchanged texture, because the interior of a
+        slow, textureless object does not change either.
         """
         change = gray - self._gray
-        alike = np.abs(change) < _SHADOW * (self._gray + _BLACK)
-        apart = length(slopes - self._slopes)
-        alike &= apart < _SLOPE + _SLOPES * length(self._slopes)
-        # A shadow changes an area evenly, a pale thing that moves over it does not.
-        share = np.maximum(_around(alike.astype(np.float32)), 1e-3)
-        uneven = alike & (np.abs(change - _around(change * alike) / share) > _CHANGE)
-        alike &= cv2.medianBlur(_byte(uneven), 5) == 0
-        areas = cv2.erode(_byte(alike), np.ones((3, 3), np.uint8))
+        matches = np.abs(change) < _MAX_SHADOW_FRACTION * (self._gray + _BLACK_OFFSET_GRAY_LEVELS)
+        gradient_error = length(gradients - self._gradients)
+        matches &= gradient_error < _GRADIENT_ABS_TOLERANCE + _GRADIENT_REL_TOLERANCE * length(
+            self._gradients
+        )
+        # A shadow changes brightness smoothly, whereas a faint moving object does not.
+        match_fraction = np.maximum(_local_mean(matches.astype(np.float32)), 1e-3)
+        uneven = matches & (
+            np.abs(change - _local_mean(change * matches) / match_fraction) > _NOISE_GRAY_LEVELS
+        )
+        matches &= cv2.medianBlur(_as_uint8(uneven), 5) == 0
+        areas = cv2.erode(_as_uint8(matches), np.ones((3, 3), np.uint8))
         count, labels = cv2.connectedComponents(areas, connectivity=4)
-        rests = np.bincount(labels[self._telling], minlength=count) > _TOLD
-        rests[0] = False
-        return rests[labels]
+        static = np.bincount(labels[self._distinctive], minlength=count) > _MIN_TEXTURED_PIXELS
+        static[0] = False
+        return static[labels]
 
 
-def _smooth(image: np.ndarray) -> np.ndarray:
-    """Grey levels `(h, w)` float32 without noise."""
+def _blur_to_gray(image: np.ndarray) -> np.ndarray:
+    """Convert an RGB image to denoised `(h, w)` float32 gray levels."""
     gray = cv2.cvtColor(np.asarray(image), cv2.COLOR_RGB2GRAY).astype(np.float32)
-    return cv2.GaussianBlur(gray, (0, 0), _SOFTNESS)
+    return cv2.GaussianBlur(gray, (0, 0), _BLUR_SIGMA_PX)
 
 
-def _slopes(gray: np.ndarray) -> np.ndarray:
-    """Gradient `(h, w, 2)`, grey levels a pixel."""
+def _compute_gradients(gray: np.ndarray) -> np.ndarray:
+    """Compute the `(h, w, 2)` image gradient in gray levels per pixel."""
     return cv2.merge([cv2.Sobel(gray, cv2.CV_32F, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1))])
 
 
-def _fine(gray: np.ndarray) -> np.ndarray:
-    """Grey levels less their local mean, which light changes."""
+def _high_pass(gray: np.ndarray) -> np.ndarray:
+    """Subtract the local mean, which varies with illumination."""
     return gray - cv2.blur(gray, (9, 9))
 
 
-def _around(values: np.ndarray) -> np.ndarray:
-    return cv2.blur(values, (_AROUND, _AROUND))
+def _local_mean(values: np.ndarray) -> np.ndarray:
+    return cv2.blur(values, (_SHADOW_WINDOW_PX, _SHADOW_WINDOW_PX))
 
 
-def _steep(slopes: np.ndarray) -> np.ndarray:
-    return length(slopes) > _TEXTURE
+def _is_textured(gradients: np.ndarray) -> np.ndarray:
+    return length(gradients) > _MIN_TEXTURE_GRADIENT
 
 
-def _byte(mask: np.ndarray) -> np.ndarray:
+def _as_uint8(mask: np.ndarray) -> np.ndarray:
     return mask.view(np.uint8)

@@ -1,13 +1,14 @@
-"""Variational refinement: the flow nearby that explains two images best and is smooth in pieces.
+"""Variational refinement of optical flow with a piecewise smoothness prior.
 
-The energy is that of Brox et al., "High Accuracy Optical Flow Estimation Based on a Theory for
-Warping", ECCV 2004, with the practices of Sun, Roth and Black, "Secrets of Optical Flow Estimation
-and Their Principles", CVPR 2010. Both of its penalties level off, so that an occluded pixel pulls
-at nothing, and a motion border stays sharp. Each warp gives a linear system by reweighted least
-squares, which conjugate gradients solve.
+The energy follows Brox et al., "High Accuracy Optical Flow Estimation Based on a Theory for
+Warping", ECCV 2004, and Sun, Roth and Black, "Secrets of Optical Flow Estimation and Their
+Principles", CVPR 2010. The data and smoothness penalties are both non-convex, so occluded pixels
+have little influence and motion boundaries stay sharp. Each warping step solves a reweighted
+least-squares problem by conjugate gradients.
 
-Arrays `(2, n)` hold x and y of the n = h w pixels row by row: the neighbours of a pixel lie 1 and
-w entries on, and every operation runs over contiguous memory.
+Arrays of shape `(2, n)` hold the x and y components of the n = h * w pixels in row-major order. A
+pixel's right and lower neighbors are at index offsets (`step`) 1 and w, so all operations run over
+contiguous memory.
 """
 
 from dataclasses import dataclass
@@ -20,215 +21,271 @@ from omni.preprocess.flow.warp import pixel_grid, sample
 
 __all__ = ["refine_flow"]
 
-WARPS, ITERATIONS = 2, 10
-"""Linear systems that are solved, and steps of conjugate gradients for each."""
+NUM_WARPS = 2
+"""Number of times that the data term is linearized."""
 
-SMOOTHNESS = 2.5
-"""Weight of smoothness at full size. In a smaller image it is smaller, as the noise there is."""
+CG_ITERATIONS = 10
+"""Conjugate gradient iterations per warp."""
 
-EVEN, BORDER = 0.008, 0.17
-"""Pixels between the flows of neighbours up to which the penalty is quadratic, and from which it
-levels off at an edge of the image."""
+SMOOTHNESS_WEIGHT = 2.5
+"""Weight at full resolution. It decreases with the image scale, as the noise does."""
 
-EDGE = 12.0
-"""Grey levels between neighbours that make an edge. Elsewhere a motion border costs more."""
+SMOOTHNESS_EPSILON_PX = 0.008
+"""Flow difference between neighbors below which the smoothness penalty is quadratic."""
 
-NOISE, OUTLIER = 0.25, 3.0
-"""Grey levels between the images up to which the penalty is quadratic, and from which it levels
-off."""
+MOTION_BOUNDARY_PX = 0.17
+"""Flow difference across an image edge above which the smoothness penalty levels off."""
 
-STEEP = 6.0
-"""Grey levels a pixel from which a steeper gradient counts no more (Zimmer et al., "Optic Flow in
-Harmony", IJCV 2011)."""
+EDGE_GRAY_LEVELS = 12.0
+"""Color difference that counts as a full edge. Motion boundaries cost more away from edges."""
 
-LIGHT, LIGHT_SHARE = 2.0, 0.88
-"""Standard deviation in pixels of the mean that counts as light, and the share of it removed."""
+DATA_EPSILON_GRAY_LEVELS = 0.25
+"""Photometric residual below which the data penalty is quadratic."""
 
-EXPOSURE = 31
-"""Pixels of the window whose mean change is removed in full. Cameras adjust their exposure, and on
-a shaded wall even a little of that looks like motion along the shading."""
+OUTLIER_GRAY_LEVELS = 3.0
+"""Photometric residual above which the data penalty levels off."""
 
-NOISIEST = 4.0
-"""Largest factor by which OUTLIER and LIGHT grow with the square of `Frame.grain`: the fine texture
-of a noisy picture tells little, and soft things, such as cells, have none."""
+GRADIENT_SATURATION = 6.0
+"""Gradient, in gray levels per pixel, above which the data term is normalized (Zimmer et al.,
+"Optic Flow in Harmony", IJCV 2011).
+"""
 
-DAMPING = 0.01
-"""Weight that keeps the flow as it is where the images tell nothing."""
+ILLUMINATION_SIGMA_PX = 2.0
+"""Standard deviation of the blur that estimates local illumination."""
 
-COARSE = 2, 4
-"""Levels of the Gaussian pyramid on which the preconditioner moves whole areas."""
+ILLUMINATION_FRACTION = 0.88
+"""Fraction of the estimated illumination that is subtracted."""
+
+EXPOSURE_WINDOW_PX = 31
+"""Size of the window whose mean brightness change is removed. On a shaded wall, even a small
+exposure change would look like motion along the shading.
+"""
+
+MAX_NOISE_FACTOR = 4.0
+"""Limit on the factor by which noise increases `OUTLIER_GRAY_LEVELS` and `ILLUMINATION_SIGMA_PX`.
+Fine texture is unreliable in noisy images, and absent in soft objects such as cells.
+"""
+
+DAMPING_WEIGHT = 0.01
+"""Penalty on the update, which keeps the flow unchanged where the images do not constrain it."""
+
+PRECONDITIONER_LEVELS = (2, 4)
+"""Coarse levels of the Gaussian pyramid that the preconditioner uses."""
+
 
 _DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
-_FITTED = 16  # flows along the short side to which the motion of the whole picture is fitted
+_AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
 
 
 def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
-    """A more exact flow from one that is right to a pixel or two.
+    """Refine a flow that is already accurate to one or two pixels.
 
     Args:
-        source: the frame that flow starts from.
-        target: the frame that it leads to, of the same size.
-        flow: `(h, w, 2)` float32 pixels, at the size of the frames or at a smaller one.
+        source: Source frame of the flow.
+        target: Target frame of the same size.
+        flow: `(h, w, 2)` float32 flow in pixels, at the frames' resolution or a lower one.
 
     Returns:
-        `(h, w, 2)` float32 pixels.
+        The refined flow, with the same shape and units.
     """
     height, width = flow.shape[:2]
-    first, second = (frame.colors((width, height)) for frame in (source, target))
-    grain = min(max(source.grain, 1) ** 2, NOISIEST)
-    textures, edges = [_texture(channel, grain) for channel in first], _edges(first)
-    # Zoom and roll of the camera cost nothing, and so carry on into areas without texture.
-    overall, weight = _affine(flow), SMOOTHNESS * source.contrast * width / source.size[0]
-    for _ in range(WARPS):
-        tensor = _motion_tensor(textures, second, flow, grain)
-        own = np.stack(cv2.split(flow - overall)).reshape(2, -1)
-        links = {step: weight * _diffusivity(own, step, edge) for step, edge in edges.items()}
-        links[1][width - 1 :: width] = 0  # the next row begins at the other side
-        system = _System(tensor[:2] + DAMPING, tensor[2], links, (height, width))
-        change = system.solve(-system.add_laplacian(own, tensor[3:5]))
-        flow = flow + cv2.merge(list(change.reshape(2, height, width)))
+    first, second = (frame.opponent_channels((width, height)) for frame in (source, target))
+    noise_factor = min(max(source.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
+    textures, edges = (
+        [_extract_texture(channel, noise_factor) for channel in first],
+        _compute_edge_strength(first),
+    )
+    # Penalize only non-affine motion, so that camera zoom and roll extend into textureless areas.
+    affine_flow, weight = (
+        _fit_affine_flow(flow),
+        SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0],
+    )
+    for _ in range(NUM_WARPS):
+        tensor = _compute_motion_tensor(textures, second, flow, noise_factor)
+        local_flow = np.stack(cv2.split(flow - affine_flow)).reshape(2, -1)
+        neighbor_weights = {
+            step: weight * _compute_diffusivity(local_flow, step, edge)
+            for step, edge in edges.items()
+        }
+        neighbor_weights[1][width - 1 :: width] = 0  # do not connect the ends of rows
+        system = _NormalEquations(
+            tensor[:2] + DAMPING_WEIGHT, tensor[2], neighbor_weights, (height, width)
+        )
+        update = system.solve(-system.add_laplacian(local_flow, tensor[3:5]))
+        flow = flow + cv2.merge(list(update.reshape(2, height, width)))
     return flow
 
 
-def _texture(channel: np.ndarray, grain: float) -> np.ndarray:
-    return cv2.scaleAdd(cv2.GaussianBlur(channel, (0, 0), LIGHT * grain), -LIGHT_SHARE, channel)
+def _extract_texture(channel: np.ndarray, noise_factor: float) -> np.ndarray:
+    """Subtract most of the low-frequency illumination from an `(h, w)` image channel."""
+    return cv2.scaleAdd(
+        cv2.GaussianBlur(channel, (0, 0), ILLUMINATION_SIGMA_PX * noise_factor),
+        -ILLUMINATION_FRACTION,
+        channel,
+    )
 
 
-def _edges(colors: list[np.ndarray]) -> dict[int, np.ndarray]:
-    """How much of an edge, 0.1 to 1, lies between each pixel and the one a step on, by step."""
-    # Differences of hue are smaller than those of brightness, and tell more of objects.
+def _compute_edge_strength(colors: list[np.ndarray]) -> dict[int, np.ndarray]:
+    """Compute the edge strength, 0.1 to 1, between neighboring pixels, keyed by index offset."""
+    # Chroma differences are smaller than luma differences, but indicate object boundaries better.
     flat = np.stack(colors).reshape(3, -1) * np.array([[1], [2], [2]], np.float32)
     steps = 1, colors[0].shape[1]
-    return {step: np.minimum(np.sqrt(_apart(flat, step)) / EDGE + 0.1, 1) for step in steps}
+    return {
+        step: np.minimum(np.sqrt(_squared_differences(flat, step)) / EDGE_GRAY_LEVELS + 0.1, 1)
+        for step in steps
+    }
 
 
-def _apart(values: np.ndarray, step: int) -> np.ndarray:
-    """Squared distances `(n - step,)` between vectors `(C, n)` and those a step on."""
+def _squared_differences(values: np.ndarray, step: int) -> np.ndarray:
+    """Compute the `(n - step,)` squared distances between columns of `values` `step` apart."""
     difference = values[:, step:] - values[:, :-step]
     return np.einsum("cn,cn->n", difference, difference)
 
 
-def _diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.ndarray:
-    """Weights `(n - step,)` of the squared differences of a flow `(2, n)` between neighbours."""
-    difference = np.sqrt(_apart(flow, step) + EVEN**2)
-    return 1 / (difference * (1 + difference * edge / BORDER))
+def _compute_diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.ndarray:
+    """Compute the `(n - step,)` robust smoothness weights between neighbors in a `(2, n)` flow."""
+    difference = np.sqrt(_squared_differences(flow, step) + SMOOTHNESS_EPSILON_PX**2)
+    return 1 / (difference * (1 + difference * edge / MOTION_BOUNDARY_PX))
 
 
-def _affine(flow: np.ndarray) -> np.ndarray:
-    """The affine flow `(h, w, 2)` that most of a flow agrees with (least median of squares)."""
-    pixels, pitch = pixel_grid(flow.shape[:2]), max(1, min(flow.shape[:2]) // _FITTED)
-    some = (slice(pitch // 2, None, pitch),) * 2
-    start, motion = pixels[some].reshape(-1, 2), flow[some].reshape(-1, 2)
+def _fit_affine_flow(flow: np.ndarray) -> np.ndarray:
+    """Fit an affine motion by least median of squares, and return it as `(h, w, 2)` flow."""
+    pixels, stride = (
+        pixel_grid(flow.shape[:2]),
+        max(1, min(flow.shape[:2]) // _AFFINE_SAMPLES_PER_SIDE),
+    )
+    grid = (slice(stride // 2, None, stride),) * 2
+    start, motion = pixels[grid].reshape(-1, 2), flow[grid].reshape(-1, 2)
     if len(start) < 3:
         return np.zeros_like(flow)
     matrix, _ = cv2.estimateAffine2D(start, start + motion, method=cv2.LMEDS)
     return np.zeros_like(flow) if matrix is None else cv2.transform(pixels, matrix) - pixels
 
 
-def _motion_tensor(
-    textures: list[np.ndarray], colors: list[np.ndarray], flow: np.ndarray, grain: float
+def _compute_motion_tensor(
+    textures: list[np.ndarray], colors: list[np.ndarray], flow: np.ndarray, noise_factor: float
 ) -> np.ndarray:
-    """Robustly weighted products `(5, n)` xx, yy, xy, xt, yt of the derivatives between the
-    source's textures and the target's colours, warped by a flow; 0 where that leaves the picture.
+    """Linearize the data term around the current flow.
+
+    Args:
+        textures: `(h, w)` source channels, after `_extract_texture`.
+        colors: `(h, w)` target channels, unwarped and with their illumination.
+        flow: Current `(h, w, 2)` flow in pixels.
+        noise_factor: Scale of the noise-dependent parameters, 1 for a clean image.
+
+    Returns:
+        `(5, n)` robustly weighted derivative products xx, yy, xy, xt and yt. They are zero where
+        the flow leaves the frame.
     """
     height, width = flow.shape[:2]
     tensor = np.zeros((6, height, width), np.float32)
     for texture, color in zip(textures, colors, strict=True):
-        warped = _texture(sample(color, flow, cv2.INTER_CUBIC), grain)
-        both, t = warped + texture, warped - texture
-        t -= cv2.blur(t, (EXPOSURE, EXPOSURE))
+        warped = _extract_texture(sample(color, flow, cv2.INTER_CUBIC), noise_factor)
+        texture_sum, t = warped + texture, warped - texture
+        t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
         x, y = (
-            cv2.filter2D(both, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
+            cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
             for kernel in (_DERIVATIVE, _DERIVATIVE.T)
         )
-        for total, one, other in zip(tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True):
-            cv2.accumulateProduct(one, other, total)
-    weight = 1 / (1 + cv2.blur(tensor[0] + tensor[1], (3, 3)) / STEEP**2)
+        for total, first, second in zip(
+            tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True
+        ):
+            cv2.accumulateProduct(first, second, total)
+    weight = 1 / (1 + cv2.blur(tensor[0] + tensor[1], (3, 3)) / GRADIENT_SATURATION**2)
     residual = cv2.blur(tensor[5] * weight, (5, 5))
-    weight /= np.sqrt(residual + NOISE**2) * (1 + residual / (OUTLIER * grain) ** 2)
+    weight /= np.sqrt(residual + DATA_EPSILON_GRAY_LEVELS**2) * (
+        1 + residual / (OUTLIER_GRAY_LEVELS * noise_factor) ** 2
+    )
     last = np.array([width - 1.0, height - 1.0])
     weight *= cv2.inRange(flow + pixel_grid((height, width)), np.zeros(2), last) > 0
     return (tensor[:5] * weight).reshape(5, -1)
 
 
 @dataclass(frozen=True)
-class _System:
+class _NormalEquations:
     """The normal equations of one warp: a 2 x 2 block for each pixel plus a weighted Laplacian.
 
     Attributes:
-        diagonal: (2, n) of the blocks.
-        coupling: (n,) their other entry.
-        links: by step, weights (n - step,) between pixels and those a step on.
-        size: (h, w).
+        diagonal: (2, n) diagonal entries of the blocks.
+        coupling: (n,) off-diagonal entry of each block.
+        neighbor_weights: (n - step,) Laplacian weights for each index offset `step`.
+        size: Image size (h, w).
     """
 
     diagonal: np.ndarray
     coupling: np.ndarray
-    links: dict[int, np.ndarray]
+    neighbor_weights: dict[int, np.ndarray]
     size: tuple[int, int]
 
     def add_laplacian(self, values: np.ndarray, total: np.ndarray) -> np.ndarray:
-        """`total` (2, n), to which the Laplacian of `values` (2, n) is added in place."""
-        for step, weight in self.links.items():
+        """Add the weighted Laplacian of `values` (2, n) to `total` in place, and return `total`."""
+        for step, weight in self.neighbor_weights.items():
             flux = values[:, step:] - values[:, :-step]
             flux *= weight
             total[:, step:] += flux
             total[:, :-step] -= flux
         return total
 
-    def solve(self, right: np.ndarray) -> np.ndarray:
-        """The solution (2, n) for a right-hand side (2, n), by conjugate gradients."""
-        inverses, residual = self._inverse_diagonals(), right.copy()
-        solution, direction, before = np.zeros_like(right), np.zeros_like(right), 1.0
-        for _ in range(ITERATIONS):
-            descent = self._preconditioned(residual, inverses)
+    def solve(self, rhs: np.ndarray) -> np.ndarray:
+        """Solve for a (2, n) right-hand side by preconditioned conjugate gradients."""
+        inverses, residual = self._inverse_diagonals(), rhs.copy()
+        solution, direction, previous_energy = np.zeros_like(rhs), np.zeros_like(rhs), 1.0
+        for _ in range(CG_ITERATIONS):
+            descent = self._apply_preconditioner(residual, inverses)
             energy = _dot(residual, descent)
             if energy < 1e-9:
                 break
-            cv2.scaleAdd(direction, energy / before, descent, direction)
+            cv2.scaleAdd(direction, energy / previous_energy, descent, direction)
             product = self.diagonal * direction
             product += self.coupling * direction[::-1]
-            length = energy / _dot(direction, self.add_laplacian(direction, product))
-            cv2.scaleAdd(direction, length, solution, solution)
-            cv2.scaleAdd(product, -length, residual, residual)
-            before = energy
+            step_size = energy / _dot(direction, self.add_laplacian(direction, product))
+            cv2.scaleAdd(direction, step_size, solution, solution)
+            cv2.scaleAdd(product, -step_size, residual, residual)
+            previous_energy = energy
         return solution
 
     def _inverse_diagonals(self) -> list[list[np.ndarray]]:
-        """For x and for y, one over the diagonal of the system on each level of the pyramid."""
+        """Compute the reciprocal of the system's diagonal, indexed by [axis][pyramid level]."""
         degree = np.zeros_like(self.coupling)
-        for step, weight in self.links.items():
+        for step, weight in self.neighbor_weights.items():
             degree[step:] += weight
             degree[:-step] += weight
-        smooth = [each / 4**level for level, each in enumerate(self._pyramid(degree))]
+        degrees = [values / 4**level for level, values in enumerate(self._build_pyramid(degree))]
         return [
-            [1 / (data + other) for data, other in zip(self._pyramid(axis), smooth, strict=True)]
+            [
+                1 / (data + smoothness)
+                for data, smoothness in zip(self._build_pyramid(axis), degrees, strict=True)
+            ]
             for axis in self.diagonal
         ]
 
-    def _preconditioned(self, residual: np.ndarray, inverses: list[list[np.ndarray]]) -> np.ndarray:
-        """The sum of Jacobi steps on several levels: alone the finest would reach a pixel a step.
+    def _apply_preconditioner(
+        self, residual: np.ndarray, inverses: list[list[np.ndarray]]
+    ) -> np.ndarray:
+        """Sum Jacobi steps over several pyramid levels.
+
+        With the finest level alone, information would spread only one pixel per iteration.
 
         Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
         """
         result = np.empty_like(residual)
         for axis, inverse in enumerate(inverses):
-            levels = self._pyramid(residual[axis])
+            levels = self._build_pyramid(residual[axis])
             total = levels.pop() * inverse[-1]
             for level, values in reversed(list(enumerate(levels))):
                 total = cv2.pyrUp(total, dstsize=values.shape[::-1])
-                if level in (0, *COARSE):
+                if level in (0, *PRECONDITIONER_LEVELS):
                     cv2.accumulateProduct(values, inverse[level], total)
             result[axis] = total.ravel()
         return result
 
-    def _pyramid(self, values: np.ndarray) -> list[np.ndarray]:
+    def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
         levels = [values.reshape(self.size)]
-        for _ in range(max(COARSE)):
+        for _ in range(max(PRECONDITIONER_LEVELS)):
             levels.append(cv2.pyrDown(levels[-1]))
         return levels
 
 
 def _dot(first: np.ndarray, second: np.ndarray) -> float:
-    # Not by BLAS, whose sums depend on the number of its threads.
+    # Avoid BLAS, whose rounding depends on the number of threads.
     return float(np.einsum("cn,cn->", first, second))

@@ -22,7 +22,7 @@ def test_file_size_is_exact(tmp_path):
     assert file_bytes(arrays) == total
 
 
-def test_too_small_a_disk_is_refused_before_anything_is_written(tmp_path):
+def test_insufficient_disk_space_is_reported_before_writing(tmp_path):
     arrays = {"flow": ((10**6, 10**4, 10**4, 2), np.int16)}
     folder = tmp_path / "run" / "store"
     with pytest.raises(OmniError, match=r"needs 400000\.0 GB more"):
@@ -44,8 +44,8 @@ def test_estimate_grows_with_pairs_and_reads_as_one_line():
     )
 
 
-def test_what_only_the_first_call_takes_is_not_counted(monkeypatch):
-    """As loading its kernels does, for a network on a GPU."""
+def test_warm_up_time_is_excluded(monkeypatch):
+    """A network on a GPU loads its kernels during the first call."""
 
     class Network:
         name, workers, batch, clock, calls = "network-1", 1, 1, 0.0, 0
@@ -60,7 +60,7 @@ def test_what_only_the_first_call_takes_is_not_counted(monkeypatch):
     assert estimate_cost(images, (8, 8), schedule_pairs(9, "log", 1), {}, network).seconds == 16
 
 
-def test_only_as_many_threads_as_the_memory_holds():
+def test_worker_count_is_limited_by_memory():
     size, video = (480, 854), (1080, 1920)
     assert max_workers_for_memory(16, size, video, 64 << 30) == 16
     assert (
@@ -70,7 +70,7 @@ def test_only_as_many_threads_as_the_memory_holds():
     assert max_workers_for_memory(16, size, video, 0) == 1
 
 
-def test_workers_do_not_hasten_a_method_that_uses_all_cores_by_itself(monkeypatch):
+def test_workers_do_not_speed_up_a_provider_that_already_uses_all_cores(monkeypatch):
     class Network:
         name, workers, batch, clock = "network-1", 4, 1, 0.0
 

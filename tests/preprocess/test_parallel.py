@@ -6,7 +6,7 @@ from omni.preprocess.parallel import run_items
 from omni.storage.store import Store
 
 
-def test_groups_are_fixed_and_one_that_was_cut_short_is_done_again_whole(tmp_path):
+def test_partly_finished_batch_is_recomputed_in_full(tmp_path):
     levels, calls = [list(range(5)), [5, 6]], []
     arrays = {"values": ((7,), np.int64)}
 
@@ -25,7 +25,7 @@ def test_groups_are_fixed_and_one_that_was_cut_short_is_done_again_whole(tmp_pat
         with store.stage("values", "k", arrays, 7) as stage:
             run_items(stage, levels, interrupted, 1, tqdm(disable=True), batch=2)
     with store.stage("values", "k", arrays, 7) as stage:
-        stage.done[3] = 0  # as if the process had died between the two
+        stage.done[3] = 0  # simulate a crash between marking items 2 and 3
         bar = tqdm(total=7, initial=int(stage.done.sum()), disable=True)
         run_items(stage, levels, work, 1, bar, batch=2)
     assert calls == [[0, 1], [2, 3], [2, 3], [4], [5, 6]]

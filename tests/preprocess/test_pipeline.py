@@ -1,4 +1,5 @@
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -47,14 +48,14 @@ def write_clip(folder, num_frames=NUM_FRAMES, speed=2, seed=0):
     return folder
 
 
-def settings(resolution=40, workers=2, max_gap=4, pairs="log", **flow):
+def make_config(resolution=40, workers=2, max_gap=4, pairs="log", **flow):
     flow |= {"max_gap": max_gap, "workers": workers, "pairs": pairs}
     return Config(
         data=DataConfig(resolution=resolution), flow=FlowConfig("dis", resolution=60, **flow)
     )
 
 
-def contents(run):
+def read_files(run):
     files = sorted(p for p in run.rglob("*") if p.is_file())
     return {str(p.relative_to(run)): p.read_bytes() for p in files}
 
@@ -67,11 +68,11 @@ def clip(tmp_path_factory):
 @pytest.fixture(scope="module")
 def finished(clip, tmp_path_factory):
     run = tmp_path_factory.mktemp("finished") / "run"
-    prepare(clip, run, settings(), progress=False)
+    prepare(clip, run, make_config(), progress=False)
     return run
 
 
-def test_store_holds_frames_flow_and_evidence_at_processing_size(finished):
+def test_store_holds_frames_flow_and_consistency_at_processing_size(finished):
     store = Store.open(finished)
     assert store.frames.shape == (10, 40, 53, 3)
     adjacent, far = (store.pairs.tolist().index(pair) for pair in ([0, 1], [0, 4]))
@@ -94,7 +95,7 @@ def test_flow_measures_the_motion_of_every_gap(finished):
         np.testing.assert_allclose(np.median(flow, axis=(0, 1)), [expected, 0], atol=0.15)
 
 
-def test_evidence_and_its_statistics_find_the_flow_reliable(finished):
+def test_consistency_maps_and_statistics_report_reliable_flow(finished):
     store = Store.open(finished)
     meta = store.meta("evidence")
     assert [s["gap"] for s in meta["gaps"]] == [1, 2, 4]
@@ -107,99 +108,108 @@ def test_evidence_and_its_statistics_find_the_flow_reliable(finished):
 
 def test_result_does_not_depend_on_the_number_of_threads(clip, finished, tmp_path):
     threads = cv2.getNumThreads()
-    prepare(clip, tmp_path / "run", settings(workers=1), progress=False)
-    assert contents(tmp_path / "run") == contents(finished)
+    prepare(clip, tmp_path / "run", make_config(workers=1), progress=False)
+    assert read_files(tmp_path / "run") == read_files(finished)
     assert cv2.getNumThreads() == threads
 
 
 def test_running_again_writes_nothing(clip, finished):
     before = {p: p.stat().st_mtime_ns for p in finished.rglob("*")}
-    prepare(clip, finished, settings(), progress=False)
+    prepare(clip, finished, make_config(), progress=False)
     assert {p: p.stat().st_mtime_ns for p in finished.rglob("*")} == before
 
 
 @pytest.mark.slow
-def test_a_killed_run_continues_to_the_bytes_of_an_uninterrupted_one(clip, finished, tmp_path):
+def test_killed_run_resumes_to_identical_bytes(clip, finished, tmp_path):
     run = tmp_path / "run"
     code = (
-        "from omni.preprocess.pipeline import prepare; import sys, tests.preprocess.test_pipeline as t\n"
+        "import sys, tests.preprocess.test_pipeline as t\n"
+        "from omni.preprocess.pipeline import prepare\n"
         "import time; from omni.preprocess.flow.dis import DisFlow\n"
         "original = DisFlow.estimate\n"
         "def slow(*a, **k):\n    time.sleep(0.03); return original(*a, **k)\n"
         "DisFlow.estimate = slow\n"
-        "prepare(sys.argv[1], sys.argv[2], t.settings(), progress=False)\n"
+        "prepare(sys.argv[1], sys.argv[2], t.make_config(), progress=False)\n"
     )
     kills = 0
     for target in (4, 30):
         command = [sys.executable, "-c", code, str(clip), str(run)]
-        process = subprocess.Popen(command, cwd=Path(__file__).parents[2])
+        root = Path(__file__).parents[2]
+        environment = os.environ | {"PYTHONPATH": str(root / "tests")}
+        process = subprocess.Popen(command, cwd=root, env=environment)
         done = run / "store" / "flow.done"
         while process.poll() is None:
-            if (run / "store" / "flow.partial.npy").exists() and marked(done) >= target:
+            if (run / "store" / "flow.partial.npy").exists() and count_done_items(done) >= target:
                 process.kill()
                 kills += 1
                 break
             time.sleep(0.003)
         process.wait()
-    assert kills == 2 and marked(done) < 46
-    prepare(clip, run, settings(), progress=False)
-    assert contents(run) == contents(finished)
+    assert kills == 2 and count_done_items(done) < 46
+    prepare(clip, run, make_config(), progress=False)
+    assert read_files(run) == read_files(finished)
 
 
-def marked(path):
+def count_done_items(path):
     try:
         return np.count_nonzero(np.frombuffer(path.read_bytes(), np.uint64))
     except FileNotFoundError:
         return 0
 
 
-def test_only_what_a_change_touches_is_redone(clip, tmp_path):
+def test_only_affected_stages_are_recomputed(clip, tmp_path):
     run = tmp_path / "run"
-    prepare(clip, run, settings(), progress=False)
+    prepare(clip, run, make_config(), progress=False)
 
-    def times():
+    def modification_times():
         return {p.stem: p.stat().st_mtime_ns for p in (run / "store").iterdir()}
 
-    first = times()
-    prepare(clip, run, settings(cycle_threshold=1.0), progress=False)
-    second = times()
+    first = modification_times()
+    prepare(clip, run, make_config(cycle_threshold=1.0), progress=False)
+    second = modification_times()
     assert {n for n in second if second[n] != first[n]} == {"evidence"}
-    prepare(clip, run, settings(cycle_threshold=1.0, max_gap=2), progress=False)
-    third = times()
+    prepare(clip, run, make_config(cycle_threshold=1.0, max_gap=2), progress=False)
+    third = modification_times()
     assert {n for n in third if third[n] != second[n]} == {"flow", "evidence"}
 
 
-def test_near_flow_starts_from_a_draft_also_after_an_interruption(clip, tmp_path, monkeypatch):
-    starts, estimate, run = [], DisFlow.estimate, tmp_path / "run"
+def test_draft_initializes_adjacent_flow_even_after_an_interruption(clip, tmp_path, monkeypatch):
+    initial_flows, estimate, run = [], DisFlow.estimate, tmp_path / "run"
 
-    def seen(self, first, second, start=None, draft=None):
-        if len(starts) == 5:
-            starts.append(None)
+    def recording_estimate(self, first, second, start=None, draft=None):
+        if len(initial_flows) == 5:
+            initial_flows.append(None)
             raise KeyboardInterrupt
-        starts.append(draft if start is None else start)
+        initial_flows.append(draft if start is None else start)
         return estimate(self, first, second, start, draft)
 
     prepare(clip, run, DRAFT, progress=False)
-    monkeypatch.setattr(DisFlow, "estimate", seen)
-    monkeypatch.setattr("omni.preprocess.pipeline.estimate_cost", lambda *_: "it calls that too")
+    monkeypatch.setattr(DisFlow, "estimate", recording_estimate)
+    # The cost estimate would also call DisFlow.estimate.
+    monkeypatch.setattr("omni.preprocess.pipeline.estimate_cost", lambda *_: "skipped")
     with pytest.raises(KeyboardInterrupt):
-        prepare(clip, run, settings(workers=1, pairs="sparse"), progress=False)
-    store = prepare(clip, run, settings(workers=1, pairs="sparse"), progress=False)
-    assert len(starts) > 18 and sum(start is None for start in starts) == 1, "only the interruption"
-    assert starts[0].shape == (60, 80, 2) and 1.5 < abs(np.median(starts[0][..., 0])) < 2.5
+        prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
+    store = prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
+    assert len(initial_flows) > 18 and sum(start is None for start in initial_flows) == 1, (
+        "only the interruption"
+    )
+    assert (
+        initial_flows[0].shape == (60, 80, 2)
+        and 1.5 < abs(np.median(initial_flows[0][..., 0])) < 2.5
+    )
     assert store.meta("flow")["provider"] == "dis-wide" and "draft" not in store.manifest
     prepare(write_clip(tmp_path / "other", speed=3), run, DRAFT, progress=False)
-    before = len(starts)
-    prepare(clip, run, settings(workers=1, pairs="sparse"), progress=False)
-    assert starts[before] is None, "the draft is of another video"
+    before = len(initial_flows)
+    prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
+    assert initial_flows[before] is None, "the draft belongs to another video"
 
 
-def test_going_on_from_a_draft_finds_the_small_fast_thing_that_the_draft_lost(tmp_path):
+def test_full_run_recovers_a_small_fast_object_that_the_draft_missed(tmp_path):
     video = write_clip(tmp_path / "frames", 2, speed=0)
-    thing = np.kron(np.random.default_rng(1).integers(0, 2, (4, 4, 3)), np.full((3, 3, 1), 255))
+    patch = np.kron(np.random.default_rng(1).integers(0, 2, (4, 4, 3)), np.full((3, 3, 1), 255))
     for path, left in zip(sorted(video.iterdir()), (20, 35), strict=True):
         frame = np.array(Image.open(path))
-        frame[24:36, left : left + 12] = thing
+        frame[24:36, left : left + 12] = patch
         Image.fromarray(frame).save(path)
 
     def error(config):
@@ -209,27 +219,27 @@ def test_going_on_from_a_draft_finds_the_small_fast_thing_that_the_draft_lost(tm
         return np.linalg.norm(flow[round(30 * scale), round(26 * scale)] / scale - (15, 0))
 
     assert error(DRAFT) > 5
-    assert error(settings(resolution=60)) < 0.5
+    assert error(make_config(resolution=60)) < 0.5
 
 
-def test_the_draft_of_the_whole_picture_is_no_start_for_a_region(clip, tmp_path):
-    region = replace(settings(), data=DataConfig(resolution=40, region="30,10,48,40"))
+def test_uncropped_draft_is_not_used_for_a_cropped_run(clip, tmp_path):
+    region = replace(make_config(), data=DataConfig(resolution=40, region="30,10,48,40"))
     prepare(clip, tmp_path / "run", DRAFT, progress=False)
     prepare(clip, tmp_path / "run", region, progress=False)
     prepare(clip, tmp_path / "fresh", region, progress=False)
-    assert contents(tmp_path / "run") == contents(tmp_path / "fresh")
+    assert read_files(tmp_path / "run") == read_files(tmp_path / "fresh")
 
 
-def test_another_video_in_the_same_run_folder_leaves_nothing_of_the_old_one(tmp_path):
+def test_new_video_replaces_all_data_in_the_run_folder(tmp_path):
     run = tmp_path / "run"
-    prepare(write_clip(tmp_path / "a", 6), run, settings(), progress=False)
+    prepare(write_clip(tmp_path / "a", 6), run, make_config(), progress=False)
     other = write_clip(tmp_path / "b", 6, speed=1, seed=1)
-    prepare(other, run, settings(), progress=False)
-    prepare(other, tmp_path / "fresh", settings(), progress=False)
-    assert contents(run) == contents(tmp_path / "fresh")
+    prepare(other, run, make_config(), progress=False)
+    prepare(other, tmp_path / "fresh", make_config(), progress=False)
+    assert read_files(run) == read_files(tmp_path / "fresh")
 
 
-def test_masks_are_stored_and_forbid_links_between_labels(clip, tmp_path):
+def test_masks_are_stored_and_invalidate_flow_between_objects(clip, tmp_path):
     masks = tmp_path / "masks"
     masks.mkdir()
     label = np.zeros(SIZE, np.uint8)
@@ -237,15 +247,15 @@ def test_masks_are_stored_and_forbid_links_between_labels(clip, tmp_path):
     Image.fromarray(label).save(masks / "000.png")
     Image.fromarray(255 - label).save(masks / "001.png")
     run = tmp_path / "run"
-    store = prepare(clip, run, settings(), masks=masks, progress=False)
+    store = prepare(clip, run, make_config(), masks=masks, progress=False)
     assert store.masks.shape == (10, 40, 53)
     assert set(np.unique(store.masks[0])) == {0, 1}
     assert (store.masks[2:] == 255).all(), "frames without a mask are unknown"
     pairs = store.pairs.tolist()
     assert not unpack_consistency(store.consistency[pairs.index([0, 1])]).valid[:, 5:20].any()
     assert unpack_consistency(store.consistency[pairs.index([0, 2])]).valid[:, 5:20].all()
-    again = prepare(clip, run, settings(), progress=False)
-    assert (again.masks == store.masks).all(), "they are kept"
+    again = prepare(clip, run, make_config(), progress=False)
+    assert (again.masks == store.masks).all(), "stored masks should be kept"
 
 
 @pytest.mark.parametrize(("pairs", "count"), [("log", 10), ("exhaustive", 12)])
@@ -273,14 +283,14 @@ def test_no_flow_crosses_a_cut(tmp_path):
     other = write_clip(tmp_path / "b", 5, seed=7)
     for path in sorted(other.iterdir()):
         path.rename(clip / f"1{path.name}")
-    store = prepare(clip, tmp_path / "run", settings(), progress=False)
+    store = prepare(clip, tmp_path / "run", make_config(), progress=False)
     assert store.meta("frames")["cuts"] == [5]
     assert ((store.pairs < 5).all(axis=1) | (store.pairs >= 5).all(axis=1)).all()
 
 
 def test_a_single_frame_is_refused(tmp_path):
     with pytest.raises(OmniError, match="2"):
-        prepare(write_clip(tmp_path / "a", 1), tmp_path / "run", settings(), progress=False)
+        prepare(write_clip(tmp_path / "a", 1), tmp_path / "run", make_config(), progress=False)
 
 
 def test_a_one_pixel_wide_video_is_processed(tmp_path):
@@ -288,8 +298,8 @@ def test_a_one_pixel_wide_video_is_processed(tmp_path):
     clip.mkdir()
     for t in range(3):
         Image.fromarray(np.full((9, 1, 3), 40 * t, np.uint8)).save(clip / f"{t}.png")
-    store = prepare(clip, tmp_path / "run", settings(resolution=1), progress=False)
-    assert [each.shape for each in store.flow] == 4 * [(9, 1, 2)] + 2 * [(5, 1, 2)]
+    store = prepare(clip, tmp_path / "run", make_config(resolution=1), progress=False)
+    assert [flow.shape for flow in store.flow] == 4 * [(9, 1, 2)] + 2 * [(5, 1, 2)]
 
 
 def test_manifest_names_the_source_without_its_folder(clip, finished):
@@ -298,18 +308,18 @@ def test_manifest_names_the_source_without_its_folder(clip, finished):
     assert json.loads(text)["source"]["fingerprint"]
 
 
-def test_flow_is_found_on_larger_frames_than_those_stored(tmp_path):
+def test_higher_flow_resolution_improves_thin_structures(tmp_path):
     """Posts 6 px wide move against their background; stored frames have a third of the size."""
-    still, moving = (write_clip(tmp_path / f"{seed}", 1, seed=seed) for seed in (1, 2))
-    still, moving = (
-        cv2.resize(cv2.imread(str(f / "000.png")), (160, 120)) for f in (still, moving)
+    background, foreground = (write_clip(tmp_path / f"{seed}", 1, seed=seed) for seed in (1, 2))
+    background, foreground = (
+        cv2.resize(cv2.imread(str(f / "000.png")), (160, 120)) for f in (background, foreground)
     )
     folder, posts = tmp_path / "frames", range(12, 140, 24)
     folder.mkdir()
     for t in range(2):
-        frame = still.copy()
+        frame = background.copy()
         for left in posts:
-            frame[:, left + 3 * t : left + 3 * t + 6] = moving[:, left : left + 6]
+            frame[:, left + 3 * t : left + 3 * t + 6] = foreground[:, left : left + 6]
         cv2.imwrite(str(folder / f"{t}.png"), frame)
     errors = []
     for side in (40, 120):
@@ -318,14 +328,14 @@ def test_flow_is_found_on_larger_frames_than_those_stored(tmp_path):
         store = prepare(folder, tmp_path / f"run-{side}", config, progress=False)
         names = {path.stem for path in store.folder.iterdir()}
         assert names == {"frames", "flow", "evidence"}, "larger frames are only kept while needed"
-        found = decode_flow(store.flow[0])[5:-5, [(left + 3) // 3 for left in posts]]
-        errors.append(np.abs(found - [1, 0]).mean())
+        post_flow = decode_flow(store.flow[0])[5:-5, [(left + 3) // 3 for left in posts]]
+        errors.append(np.abs(post_flow - [1, 0]).mean())
     assert errors[1] < 0.7 * errors[0]
 
 
 @pytest.fixture
 def dinov2(tmp_path):
-    """Weights of a small network, as published ones but for their size."""
+    """Write random weights for a small DINOv2 model."""
     torch.manual_seed(0)
     path = tmp_path / "dinov2.pth"
     torch.save(make_dinov2().state_dict(), path)
@@ -341,45 +351,47 @@ def test_weights_are_downloaded_only_for_unfinished_work(
     monkeypatch.setitem(published.PUBLISHED, "dinov2", replace(entry, source=source))
     # The cache stays empty, as if each call ran on a new machine.
     monkeypatch.setattr(published, "download_once", lambda *_: downloads.append(1) or dinov2)
-    prepare(clip, shutil.copytree(finished, tmp_path / "offline"), settings(), progress=False)
+    prepare(clip, shutil.copytree(finished, tmp_path / "offline"), make_config(), progress=False)
     assert not downloads
-    config = replace(settings(), descriptors=DescriptorConfig(provider))
+    config = replace(make_config(), descriptors=DescriptorConfig(provider))
     for _ in range(2):
         assert prepare(clip, tmp_path / "run", config, progress=False).descriptors is not None
         assert len(downloads) == 1
 
 
-def test_frames_are_described_where_there_are_weights(clip, dinov2, tmp_path, monkeypatch):
-    """And stay so where the weights are gone, until no descriptors are wanted."""
-    run, described = tmp_path / "run", DescriptorConfig(weights=str(dinov2))
-    store = prepare(clip, run, replace(settings(), descriptors=described), progress=False)
+def test_descriptors_are_stored_when_weights_are_available(clip, dinov2, tmp_path, monkeypatch):
+    """They are kept when the weights disappear, and dropped only when disabled."""
+    run, descriptor_config = tmp_path / "run", DescriptorConfig(weights=str(dinov2))
+    store = prepare(
+        clip, run, replace(make_config(), descriptors=descriptor_config), progress=False
+    )
     assert store.descriptors.shape == (10, 64, 16, 21)
-    describer = load_feature_extractor(descriptor_weights(described), "cpu")
-    last = describer.extract(cv2.imread(str(clip / "009.png"))[..., ::-1].copy())
-    alike = (decode_descriptors(store.descriptors[9]) * last).sum(0)
-    np.testing.assert_allclose(alike, 1, atol=2e-3)
-    before = contents(run)
-    prepare(clip, run, settings(), progress=False)
-    assert contents(run) == before
-    none = replace(settings(), descriptors=DescriptorConfig("none"))
-    assert prepare(clip, run, none, progress=False).descriptors is None
+    extractor = load_feature_extractor(descriptor_weights(descriptor_config), "cpu")
+    last = extractor.extract(cv2.imread(str(clip / "009.png"))[..., ::-1].copy())
+    similarity = (decode_descriptors(store.descriptors[9]) * last).sum(0)
+    np.testing.assert_allclose(similarity, 1, atol=2e-3)
+    before = read_files(run)
+    prepare(clip, run, make_config(), progress=False)
+    assert read_files(run) == before
+    disabled = replace(make_config(), descriptors=DescriptorConfig("none"))
+    assert prepare(clip, run, disabled, progress=False).descriptors is None
 
 
 @pytest.mark.parametrize("size", [(1, 9), (9, 1), (40, 2000)])
-def test_frames_of_any_shape_are_described_by_few_patches(dinov2, tmp_path, size):
+def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     folder = tmp_path / "frames"
     folder.mkdir()
     for t in range(2):
         Image.fromarray(np.full((*size, 3), 90 + t, np.uint8)).save(folder / f"{t}.png")
-    config = replace(settings(), descriptors=DescriptorConfig(weights=str(dinov2)))
+    config = replace(make_config(), descriptors=DescriptorConfig(weights=str(dinov2)))
     store = prepare(folder, tmp_path / "run", config, progress=False)
     assert np.isfinite(store.descriptors).all() and store.descriptors[0, 0].size <= 2100
     tracks = TrackPredictor(store, None, 64).tracks(np.array([[0, 0.5, 0.5]])).tracks
     assert np.isfinite(tracks).all()
 
 
-def test_describing_continues_where_it_was_interrupted(clip, dinov2, tmp_path, monkeypatch):
-    config = replace(settings(), descriptors=DescriptorConfig(weights=str(dinov2)))
+def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_path, monkeypatch):
+    config = replace(make_config(), descriptors=DescriptorConfig(weights=str(dinov2)))
     prepare(clip, tmp_path / "whole", config, progress=False)
     original, calls = DinoV2.extract, []
 
@@ -395,29 +407,29 @@ def test_describing_continues_where_it_was_interrupted(clip, dinov2, tmp_path, m
     calls[:] = [1] * 10
     prepare(clip, tmp_path / "run", config, progress=False)
     assert len(calls) == 10 + 2 + 10 - 3, "two to estimate the time, then the frames still missing"
-    assert contents(tmp_path / "run") == contents(tmp_path / "whole")
+    assert read_files(tmp_path / "run") == read_files(tmp_path / "whole")
 
 
 def test_weights_of_another_network_are_refused_before_any_work(clip, tmp_path):
     weights = tmp_path / "weights.safetensors"
     save_file({"layer": torch.zeros(1)}, weights)
-    for name, sentence in ((weights, "does not hold DINOv2"), (tmp_path / "none", "not a file")):
-        config = replace(settings(), descriptors=DescriptorConfig(weights=str(name)))
-        with pytest.raises(OmniError, match=sentence):
+    for name, message in ((weights, "does not hold DINOv2"), (tmp_path / "none", "not a file")):
+        config = replace(make_config(), descriptors=DescriptorConfig(weights=str(name)))
+        with pytest.raises(OmniError, match=message):
             prepare(clip, tmp_path / "run", config, progress=False)
     assert not (tmp_path / "run" / "store").exists()
     for name in ("dinov2", "dinov2-base"):
-        config = replace(settings(), descriptors=DescriptorConfig(name))
+        config = replace(make_config(), descriptors=DescriptorConfig(name))
         with pytest.raises(OmniError, match=f"omni weights get {name}`.*descriptors.weights"):
             prepare(clip, tmp_path / "run", config, progress=False)
 
 
 @pytest.mark.parametrize("content", [None, b"torn"])
-def test_flow_that_is_gone_or_torn_is_computed_again(clip, finished, tmp_path, content):
+def test_missing_or_corrupt_flow_is_recomputed(clip, finished, tmp_path, content):
     run = shutil.copytree(finished, tmp_path / "run")
     path = run / "store" / "flow.npy"
     path.unlink()
     if content:
         path.write_bytes(content)
-    prepare(clip, run, settings(), progress=False).check()
+    prepare(clip, run, make_config(), progress=False).check()
     assert path.read_bytes() == (finished / "store" / "flow.npy").read_bytes()

@@ -1,12 +1,13 @@
-"""CUDA devices simulated on the CPU: real numbers, CUDA's rules.
+"""Simulate CUDA devices on the CPU, with real arithmetic and CUDA's restrictions.
 
     with simulated(): ...                                            # in a test
-    CUDA_SIM=1 PYTHONPATH=tests/simulated:. python -m omni.cli ...   # every process
+    CUDA_SIM=1 PYTHONPATH=tests/simulated:. python -m omni.cli ...   # in every process
 
-A `Cuda` tensor holds a CPU tensor. To torch's C++ it is a `meta` tensor, so that `.to` and autograd
-ask no driver; to Python it lies on `cuda:N`. What makes the host wait for the device is counted in
-`WAITS`, and fails while a graph is captured. A graph is a list of operations that are done again.
-Speed, memory and half precision are not simulated, nor what torch's C++ reads on the host.
+A `CudaTensor` wraps a CPU tensor. Python sees it on `cuda:N`; torch's C++ code sees a `meta`
+tensor, so `.to` and autograd never call the driver. Host synchronizations are counted in `WAITS`,
+and raise during graph capture. A graph is a recorded list of operations.
+
+Speed, memory limits, half precision and host reads inside torch's C++ code are not simulated.
 """
 
 import atexit
@@ -15,28 +16,36 @@ import threading
 import warnings
 from collections import Counter
 from contextlib import ExitStack, contextmanager, nullcontext
+from functools import cache
 from types import SimpleNamespace
 from unittest.mock import patch
 from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
-import torch._dynamo  # keeps a table of torch's functions: of the real ones
+import torch._dynamo  # records torch's functions on import, so it must precede the patches
 import torch.utils._device
 from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 
-DEVICES = 2
-MEMORY = 2**33
+NUM_DEVICES = 2
+MEMORY_BYTES = 2**33
 WAITS = Counter()
-"""How often the host waited, by what for and by the line of `omni` that did."""
+"""Number of host synchronizations by (reason, source line in `omni`)."""
 
-READ = {"_local_scalar_dense", "nonzero", "masked_select", "_unique2", "unique_dim", "bincount"}
-"""Operations whose result, or its size, the host reads."""
-INDEXING = {"index", "index_put", "index_put_", "_index_put_impl_"}
+SYNCHRONIZING_OPS = {
+    "_local_scalar_dense",
+    "nonzero",
+    "masked_select",
+    "_unique2",
+    "unique_dim",
+    "bincount",
+}
+"""Operations that make the host read a result or its size."""
+INDEXING_OPS = {"index", "index_put", "index_put_", "_index_put_impl_"}
 
 
 class State(threading.local):
-    """What CUDA keeps for each thread."""
+    """Per-thread state: the current device, the last used device and the graph being captured."""
 
     current, last, graph = 0, 0, None
 
@@ -44,17 +53,20 @@ class State(threading.local):
 STATE = State()
 
 
-class Cuda(torch.Tensor):
+class CudaTensor(torch.Tensor):
     """A tensor on a simulated device."""
 
     __torch_function__ = torch._C._disabled_torch_function_impl
 
     @staticmethod
-    def __new__(cls, held, index):
-        facts = {"dtype": held.dtype, "layout": held.layout, "device": "meta"}
-        facts |= {"strides": held.stride(), "storage_offset": held.storage_offset()}
-        self = torch.Tensor._make_wrapper_subclass(cls, held.shape, **facts)
-        self.held, self.index = held, index
+    def __new__(cls, cpu_tensor, index):
+        properties = {"dtype": cpu_tensor.dtype, "layout": cpu_tensor.layout, "device": "meta"}
+        properties |= {
+            "strides": cpu_tensor.stride(),
+            "storage_offset": cpu_tensor.storage_offset(),
+        }
+        self = torch.Tensor._make_wrapper_subclass(cls, cpu_tensor.shape, **properties)
+        self.cpu_tensor, self.index = cpu_tensor, index
         return self
 
     device = property(lambda self: torch.device("cuda", self.index))
@@ -70,75 +82,90 @@ class Cuda(torch.Tensor):
         return self.cpu().tolist()
 
     def __getitem__(self, index):
-        return super().__getitem__(_with_tensors(index))
+        return super().__getitem__(_convert_index(index))
 
     def __setitem__(self, index, value):
-        super().__setitem__(_with_tensors(index), value)
+        super().__setitem__(_convert_index(index), value)
 
     def numpy(self, *args, **kwargs):
         raise TypeError("can't convert cuda:0 device type tensor to numpy. Use Tensor.cpu() first")
 
-    def __reduce_ex__(self, protocol):  # to files, as torch writes tensors of any device
-        return self.held.__reduce_ex__(protocol)
+    def __reduce_ex__(self, protocol):  # serialize as a CPU tensor
+        return self.cpu_tensor.__reduce_ex__(protocol)
 
     def __repr__(self, **kwargs):
-        return f"Cuda({self.held}, index={self.index})"
+        return f"CudaTensor({self.cpu_tensor}, index={self.index})"
 
     @classmethod
     def __torch_dispatch__(cls, func, types, args=(), kwargs=None):
-        return _run(func, args, kwargs or {})
+        return _dispatch(func, args, kwargs or {})
 
 
-def _with_tensors(index):
-    """C++ would make tensors of lists on `meta`, without their numbers."""
+def _convert_index(index):
+    """Convert list and array indices to tensors; C++ would put them on `meta` and lose the data."""
     if isinstance(index, tuple):
-        return tuple(map(_with_tensors, index))
+        return tuple(map(_convert_index, index))
     return torch.as_tensor(index) if isinstance(index, list | np.ndarray) else index
 
 
-def _map(function, value):
-    """An argument or result of an operation, with `function` of every tensor in it."""
+def _map_tensors(function, value):
+    """Apply `function` to every tensor in a nested argument or result."""
     if isinstance(value, torch.Tensor):
         return function(value)
-    if isinstance(value, tuple | list):
-        return type(value)([_map(function, one) for one in value])
+    if isinstance(value, (tuple, list)):
+        return type(value)([_map_tensors(function, item) for item in value])
     return value
 
 
-def _tensors(value):
-    """All tensors in an argument or result."""
-    found = []
-    _map(found.append, value)
-    return found
+def _collect_tensors(value):
+    """List the tensors in a nested argument or result."""
+    tensors = []
+    _map_tensors(tensors.append, value)
+    return tensors
 
 
-class Mode(TorchDispatchMode):
-    """Sees what is made on a device from nothing or from CPU tensors."""
+class SimulationMode(TorchDispatchMode):
+    """Intercepts operations that create CUDA tensors without having any as input."""
 
     def __torch_dispatch__(self, func, types, args=(), kwargs=None):
-        return _run(func, args, kwargs or {})
+        if not types and "device" not in (kwargs or ()) and not _is_composite(func):
+            return func(*args, **(kwargs or {}))  # fast path for operations that stay on the CPU
+        return _dispatch(func, args, kwargs or {})
 
 
-def _run(func, args, kwargs):
-    """Do an operation with the tensors held; refuse it where CUDA would."""
-    if torch.is_inference_mode_enabled():  # where composed operations arrive whole
-        with Mode():
-            parts = func.decompose(*args, **kwargs)
-        if parts is not NotImplemented:
-            return parts
-    name, tensors = func._schema.name.partition("::")[2], _tensors([*args, *kwargs.values()])
-    ours = [t for t in tensors if isinstance(t, Cuda)]
-    index = _index_of_result(name, args, kwargs, ours)
-    if index is None and not ours:
+@cache
+def _inspect_operation(func):
+    """Return an operation's name and whether it returns a view. Reading the schema is slow."""
+    schema = func._schema
+    return schema.name.partition("::")[2], any(result.alias_info for result in schema.returns)
+
+
+@cache
+def _is_composite(func):
+    key = torch._C.DispatchKey.CompositeImplicitAutograd
+    return func.has_kernel_for_dispatch_key(key)
+
+
+def _dispatch(func, args, kwargs):
+    """Run an operation on the wrapped CPU tensors, raising wherever CUDA would."""
+    # Inference mode bypasses autograd, which normally decomposes composite operations.
+    if torch.is_inference_mode_enabled() and _is_composite(func):
+        with SimulationMode():
+            return func.decompose(*args, **kwargs)
+    name, is_view = _inspect_operation(func)
+    tensors = _collect_tensors([*args, *kwargs.values()])
+    cuda_tensors = [t for t in tensors if isinstance(t, CudaTensor)]
+    index = _index_of_result(name, args, kwargs, cuda_tensors)
+    if index is None and not cuda_tensors:
         return func(*args, **kwargs)
-    _check(name, args, kwargs, tensors, index)
+    _check_devices(name, args, kwargs, tensors, index)
     if "device" in kwargs:
         kwargs = {**kwargs, "device": torch.device("cpu")}
-    if drawn := Generator.made.get(getattr(kwargs.get("generator"), "_cdata", None)):
-        drawn.advance(index)
-    originals = {id(_held(t)): t for t in tensors}
-    args = _map(_held, args)
-    kwargs = {name: _map(_held, value) for name, value in kwargs.items()}
+    if generator := Generator.instances.get(getattr(kwargs.get("generator"), "_cdata", None)):
+        generator.advance(index)
+    originals = {id(_unwrap(t)): t for t in tensors}
+    args = _map_tensors(_unwrap, args)
+    kwargs = {name: _map_tensors(_unwrap, value) for name, value in kwargs.items()}
     graph = STATE.graph if STATE.graph and STATE.graph.index == index else None
     if graph:
         graph.save(func, args)
@@ -150,61 +177,63 @@ def _run(func, args, kwargs):
     STATE.last = index
 
     def wrap(tensor):
-        return originals[id(tensor)] if id(tensor) in originals else Cuda(tensor, index)
+        return originals[id(tensor)] if id(tensor) in originals else CudaTensor(tensor, index)
 
-    is_view = any(one.alias_info for one in func._schema.returns)
-    # In inference mode the view of a normal tensor is a normal one.
-    normal = torch.is_inference_mode_enabled() and is_view and not ours[0].is_inference()
+    # Even in inference mode, a view of a normal tensor is a normal tensor.
+    normal = torch.is_inference_mode_enabled() and is_view and not cuda_tensors[0].is_inference()
     with torch.inference_mode(False) if normal else nullcontext():
-        return _map(wrap, out)
+        return _map_tensors(wrap, out)
 
 
-def _held(tensor):
-    return tensor.held if isinstance(tensor, Cuda) else tensor
+def _unwrap(tensor):
+    return tensor.cpu_tensor if isinstance(tensor, CudaTensor) else tensor
 
 
-def _index_of_result(name, args, kwargs, ours):
-    """The number of the device on which the result of an operation lies; None: the CPU."""
+def _index_of_result(name, args, kwargs, cuda_tensors):
+    """Return the device index of an operation's result, or None for the CPU."""
     if (device := kwargs.get("device")) is None:
-        if not ours or (name == "copy_" and not isinstance(args[0], Cuda)):
+        if not cuda_tensors or (name == "copy_" and not isinstance(args[0], CudaTensor)):
             return None
-        return (args[0] if isinstance(args[0], Cuda) else ours[0]).index
-    wanted = torch.utils._device.CURRENT_DEVICE
-    if device.type == "cpu" or (wanted and wanted.type == "meta"):
+        return (args[0] if isinstance(args[0], CudaTensor) else cuda_tensors[0]).index
+    default_device = torch.utils._select_device.CURRENT_DEVICE
+    if device.type == "cpu" or (default_device and default_device.type == "meta"):
         return None
-    # `meta` comes from C++, which has it from one of ours.
+    # C++ passes `meta` when it copies the device of a simulated tensor.
     default = STATE.last if device.type == "meta" else STATE.current
     index = default if device.index is None else device.index
-    if index >= DEVICES:
+    if index >= NUM_DEVICES:
         raise RuntimeError("CUDA error: invalid device ordinal")
     return index
 
 
-def _check(name, args, kwargs, tensors, index):
-    """Refuse an operation on tensors of several devices; count what the host waits for."""
-    if name in INDEXING:
-        if not isinstance(args[0], Cuda):
+def _check_devices(name, args, kwargs, tensors, index):
+    """Reject operations that mix devices, and record host synchronizations."""
+    if name in INDEXING_OPS:
+        if not isinstance(args[0], CudaTensor):
             raise RuntimeError("indices should be on the same device as the indexed tensor (cpu)")
         indices = [t for t in args[1] if t is not None]
-        if any(not isinstance(t, Cuda) for t in indices):
-            _wait("index to device")
+        if any(not isinstance(t, CudaTensor) for t in indices):
+            _record_wait("index to device")
         if any(t.dtype in (torch.bool, torch.uint8) for t in indices):
-            _wait("mask")
+            _record_wait("mask")
     elif name in ("_to_copy", "copy_"):
         source, to_device = args[name == "copy_"], index is not None
-        if isinstance(source, Cuda) != to_device and not kwargs.get("non_blocking"):
-            _wait("to device" if to_device else "to host")
+        if isinstance(source, CudaTensor) != to_device and not kwargs.get("non_blocking"):
+            _record_wait("to device" if to_device else "to host")
     else:
-        ours = [t for t in tensors if isinstance(t, Cuda)]
-        others = [t for t in tensors if t.dim() and not isinstance(t, Cuda)]
-        if ours and (others or len({t.index for t in ours}) > 1):
-            places = [str(t.device) for t in (*ours, *others)]
-            raise RuntimeError(f"Expected all tensors to be on the same device: {places} ({name})")
-    if name in READ or (name == "multinomial" and (args[1] == 1 or not any(args[2:3]))):
-        _wait("value" if name == "_local_scalar_dense" else name)
+        cuda_tensors = [t for t in tensors if isinstance(t, CudaTensor)]
+        cpu_tensors = [t for t in tensors if t.dim() and not isinstance(t, CudaTensor)]
+        if cuda_tensors and (cpu_tensors or len({t.index for t in cuda_tensors}) > 1):
+            devices = [str(t.device) for t in (*cuda_tensors, *cpu_tensors)]
+            raise RuntimeError(f"Expected all tensors to be on the same device: {devices} ({name})")
+    if name in SYNCHRONIZING_OPS or (
+        name == "multinomial" and (args[1] == 1 or not any(args[2:3]))
+    ):
+        _record_wait("value" if name == "_local_scalar_dense" else name)
 
 
-def _wait(kind):
+def _record_wait(kind):
+    """Count a host synchronization against the innermost calling line in `omni`."""
     if STATE.graph:
         raise RuntimeError(f"operation not permitted when stream is capturing ({kind})")
     frame = sys._getframe(2)
@@ -214,64 +243,66 @@ def _wait(kind):
 
 
 class Generator(torch._C.Generator):
-    """Counts its draws, as Philox does, so that its state has CUDA's 16 bytes."""
+    """Counter-based generator with a 16-byte state, like CUDA's Philox generator."""
 
-    made = WeakValueDictionary()
-    """All of them by the address of what C++ hands to operations."""
+    instances = WeakValueDictionary()
+    """Live generators by the address of their C++ object, which is all that operations receive."""
 
     def __new__(cls, device="cpu"):
         on_cuda = torch.device(device).type == "cuda"
         return super().__new__(cls) if on_cuda else torch._C.Generator(device)
 
     def __init__(self, device="cpu"):
-        self.first, self.offset = 67280421310721, 0
+        self.base_seed, self.offset = 67280421310721, 0
         self.index = STATE.current if (given := torch.device(device).index) is None else given
-        self.made[self._cdata] = self
+        self.instances[self._cdata] = self
 
     device = property(lambda self: torch.device("cuda", self.index))
 
     def manual_seed(self, seed):
-        self.first, self.offset = seed, 0
+        self.base_seed, self.offset = seed, 0
         return self
 
     def advance(self, index):
-        """Prepare a draw on a device."""
+        """Check the device, and seed the generator for its next draw."""
         if STATE.graph:
             raise RuntimeError("the generator is not registered with the graph")
         if index != self.index:
             raise RuntimeError(f"Expected a 'cuda:{index}' generator but found '{self.device}'")
-        super().manual_seed((self.first * 1000003 + self.offset) % 2**63)
+        super().manual_seed((self.base_seed * 1000003 + self.offset) % 2**63)
         self.offset += 1
 
     def get_state(self):
-        return torch.tensor([self.first, self.offset]).view(torch.uint8)
+        return torch.tensor([self.base_seed, self.offset]).view(torch.uint8)
 
     def set_state(self, state):
         if state.numel() != 16:
             raise RuntimeError("RNG state is wrong size")
-        self.first, self.offset = state.clone().view(torch.int64).tolist()
+        self.base_seed, self.offset = state.clone().view(torch.int64).tolist()
 
 
 class Graph:
-    """A `torch.cuda.CUDAGraph`: what was done on one device."""
+    """Replacement for `torch.cuda.CUDAGraph` that records the operations on one device."""
 
     def __init__(self):
-        self.index, self.tape, self.before = STATE.current, [], {}
+        self.index, self.tape, self.backups = STATE.current, [], {}
 
     def save(self, func, args):
-        """Keep what an operation overwrites: a capture computes nothing."""
+        """Back up the tensors that an operation overwrites, because capture has no side effects."""
         for value, argument in zip(args, func._schema.arguments, strict=False):
             if argument.alias_info is not None and argument.alias_info.is_write:
-                for tensor in _tensors(value):
+                for tensor in _collect_tensors(value):
                     storage = tensor.untyped_storage()
-                    self.before.setdefault(storage.data_ptr(), (storage, storage.clone()))
+                    self.backups.setdefault(storage.data_ptr(), (storage, storage.clone()))
 
     def replay(self):
         with torch.no_grad(), _disable_current_modes():
             for func, args, kwargs, out in self.tape:
-                again = func(*args, **kwargs)
-                if not any(one.alias_info for one in func._schema.returns):
-                    for old, new in zip(_tensors(out), _tensors(again), strict=True):
+                result = func(*args, **kwargs)
+                if not _inspect_operation(func)[1]:
+                    for old, new in zip(
+                        _collect_tensors(out), _collect_tensors(result), strict=True
+                    ):
                         old.copy_(new)
 
 
@@ -282,14 +313,14 @@ def _capture(graph):
         yield
     finally:
         STATE.graph = None
-        for storage, before in graph.before.values():
+        for storage, before in graph.backups.values():
             storage.copy_(before)
     if not graph.tape:
         warnings.warn("The CUDA Graph is empty: captured on the wrong device?", stacklevel=3)
 
 
 @contextmanager
-def _device(device):
+def _select_device(device):
     device, before = torch.device(device), STATE.current
     if device.type != "cuda":
         raise ValueError(f"Expected a cuda device, but got: {device}")
@@ -300,74 +331,74 @@ def _device(device):
         STATE.current = before
 
 
-def _numbered(method):
-    """`Tensor.to` with the number of the present device, for which it would ask the driver."""
+def _with_device_index(method):
+    """Wrap `Tensor.to` so that it resolves `cuda` to the current device without the driver."""
 
-    def number(value):
-        present = isinstance(value, str | torch.device) and str(value) == "cuda"
-        return torch.device("cuda", STATE.current) if present else value
+    def add_index(value):
+        is_unindexed = isinstance(value, str | torch.device) and str(value) == "cuda"
+        return torch.device("cuda", STATE.current) if is_unindexed else value
 
-    def called(self, *args, **kwargs):
-        return method(self, *map(number, args), **{k: number(v) for k, v in kwargs.items()})
+    def wrapper(self, *args, **kwargs):
+        return method(self, *map(add_index, args), **{k: add_index(v) for k, v in kwargs.items()})
 
-    return called
+    return wrapper
 
 
-def _by_way_of_the_cpu(make):
-    """`torch.tensor` and the like, which ask the driver before any mode sees them."""
+def _create_via_cpu(factory):
+    """Wrap a factory such as `torch.tensor`, which calls the driver before any dispatch mode."""
 
-    def made(data, *args, device=None, **kwargs):
-        if isinstance(data, Cuda) or device is None or torch.device(device).type != "cuda":
-            return make(data, *args, device=device, **kwargs)
-        return make(data, *args, device="cpu", **kwargs).to(device)
+    def wrapper(data, *args, device=None, **kwargs):
+        if isinstance(data, CudaTensor) or device is None or torch.device(device).type != "cuda":
+            return factory(data, *args, device=device, **kwargs)
+        return factory(data, *args, device="cpu", **kwargs).to(device)
 
-    return made
+    return wrapper
 
 
 def _without_half_precision(autocast):
-    """`torch.autocast` that leaves CUDA's operations as they are."""
+    """Wrap `torch.autocast` so that it has no effect on CUDA."""
     return lambda kind, *a, **k: nullcontext() if kind == "cuda" else autocast(kind, *a, **k)
 
 
-def _in_mode(run):
-    """`Thread.run` whose operations are seen too."""
+def _with_simulation(run):
+    """Wrap `Thread.run` so that new threads also use the simulation."""
 
-    def watched(self):
-        with Mode():
+    def wrapper(self):
+        with SimulationMode():
             run(self)
 
-    return watched
+    return wrapper
 
 
-def _driver():
-    """The functions of `torch.cuda` that ask it."""
+def _make_driver_stubs():
+    """Return replacements for the `torch.cuda` functions that need a driver, by name."""
 
-    def nothing(*args, **kwargs):
+    def no_op(*args, **kwargs):
         return None
 
-    stream = SimpleNamespace(wait_stream=nothing, is_capturing=lambda: STATE.graph is not None)
-    facts = SimpleNamespace(name="simulated", major=8, minor=0, total_memory=MEMORY)
+    stream = SimpleNamespace(wait_stream=no_op, is_capturing=lambda: STATE.graph is not None)
+    properties = SimpleNamespace(name="simulated", major=8, minor=0, total_memory=MEMORY_BYTES)
     return {
-        "_lazy_init": nothing,
-        "_lazy_call": nothing,
-        "manual_seed_all": nothing,
+        "_lazy_init": no_op,
+        "_lazy_call": no_op,
+        "manual_seed_all": no_op,
         "is_available": lambda: True,
         "is_initialized": lambda: True,
-        "device_count": lambda: DEVICES,
+        "device_count": lambda: NUM_DEVICES,
         "current_device": lambda: STATE.current,
-        "get_device_name": lambda device=None: facts.name,
-        "get_device_properties": lambda device=None: facts,
-        "get_device_capability": lambda device=None: (facts.major, facts.minor),
-        "mem_get_info": lambda device=None: (MEMORY, MEMORY),
+        "get_device_name": lambda device=None: properties.name,
+        "get_device_properties": lambda device=None: properties,
+        "get_device_capability": lambda device=None: (properties.major, properties.minor),
+        "mem_get_info": lambda device=None: (MEMORY_BYTES, MEMORY_BYTES),
         "max_memory_allocated": lambda device=None: 2**20,
-        "reset_peak_memory_stats": nothing,
-        "empty_cache": nothing,
-        "synchronize": lambda device=None: _wait("synchronize"),
+        "reset_peak_memory_stats": no_op,
+        "empty_cache": no_op,
+        "synchronize": lambda device=None: _record_wait("synchronize"),
         "Stream": lambda device=None: stream,
         "current_stream": lambda device=None: stream,
         "stream": lambda stream: nullcontext(),
         "is_current_stream_capturing": stream.is_capturing,
-        "device": _device,
+        "device": _select_device,
         "CUDAGraph": Graph,
         "graph": _capture,
     }
@@ -375,37 +406,37 @@ def _driver():
 
 @contextmanager
 def simulated():
-    """CUDA devices for every thread, until the end of the block."""
+    """Simulate CUDA devices in this thread and in threads started inside the block."""
     with ExitStack() as stack:
-        for name, stand_in in _driver().items():
-            stack.enter_context(patch.object(torch.cuda, name, stand_in))
-        for owner, name, stand_in in (
+        for name, stub in _make_driver_stubs().items():
+            stack.enter_context(patch.object(torch.cuda, name, stub))
+        for owner, name, stub in (
             (torch.accelerator, "current_stream", torch.cuda.current_stream),
-            (torch, "tensor", _by_way_of_the_cpu(torch.tensor)),
-            (torch, "as_tensor", _by_way_of_the_cpu(torch.as_tensor)),
+            (torch, "tensor", _create_via_cpu(torch.tensor)),
+            (torch, "as_tensor", _create_via_cpu(torch.as_tensor)),
             (torch, "Generator", Generator),
             (torch, "autocast", _without_half_precision(torch.autocast)),
-            (torch.Tensor, "to", _numbered(torch.Tensor.to)),
-            (threading.Thread, "run", _in_mode(threading.Thread.run)),
+            (torch.Tensor, "to", _with_device_index(torch.Tensor.to)),
+            (threading.Thread, "run", _with_simulation(threading.Thread.run)),
         ):
-            stack.enter_context(patch.object(owner, name, stand_in))
+            stack.enter_context(patch.object(owner, name, stub))
         torch._C._set_only_lift_cpu_tensors(True)
         stack.callback(torch._C._set_only_lift_cpu_tensors, False)
-        stack.enter_context(Mode())
+        stack.enter_context(SimulationMode())
         yield
 
 
 def install(path):
-    """Simulate the devices until this process ends, which then appends its WAITS to a file."""
+    """Simulate devices until the process exits, then append `WAITS` to `path` if it is given."""
     devices = simulated()
     devices.__enter__()
     atexit.register(devices.__exit__, None, None, None)
     if path:
-        atexit.register(_report, path)
+        atexit.register(_write_wait_report, path)
 
 
-def _report(path):
+def _write_wait_report(path):
     with open(path, "a", encoding="utf-8") as file:
         print("#", *sys.argv, file=file)
-        for (kind, place), count in WAITS.most_common():
-            print(count, kind, place, file=file)
+        for (kind, location), count in WAITS.most_common():
+            print(count, kind, location, file=file)

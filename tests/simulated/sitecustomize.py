@@ -1,14 +1,14 @@
-"""With this folder on PYTHONPATH, every process of this Python sees what this machine lacks.
+"""Enable simulations in every Python process that has this folder on PYTHONPATH.
 
-CUDA_SIM=1    simulated CUDA devices; CUDA_SIM=FILE also appends what the host waited for
-SIM=win|mac   the modules of `omni` see the gaps and rules of that system
+CUDA_SIM=1    Simulate CUDA devices. CUDA_SIM=FILE also logs host synchronizations to FILE.
+SIM=win|mac   Apply the restrictions of Windows or macOS to the `omni` modules.
 """
 
 import os
 
 if os.environ.get("SIM"):
     import systems  # noqa: F401
-if found := os.environ.get("CUDA_SIM"):
+if setting := os.environ.get("CUDA_SIM"):
     import devices
 
-    devices.install("" if found == "1" else found)
+    devices.install("" if setting == "1" else setting)

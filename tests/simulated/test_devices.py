@@ -1,4 +1,4 @@
-"""On simulated CUDA devices (`devices.py`) `omni` computes what it computes on the CPU."""
+"""Check that results on simulated CUDA devices (`devices.py`) match those on the CPU."""
 
 import shutil
 import sys
@@ -13,7 +13,7 @@ import torch
 from footage import pan
 from random_weights import make_dinov2
 from safetensors.torch import save_file
-from simulated.devices import MEMORY, WAITS, simulated
+from simulated.devices import MEMORY_BYTES, WAITS, simulated
 from torch.func import functional_call
 from torchvision.models.optical_flow import raft_large
 from tqdm import tqdm
@@ -37,10 +37,10 @@ from omni.viewer.app import Application
 
 pytestmark = pytest.mark.simulated
 
-CLOSE = 0.01
-"""Pixels by which tracks of one checkpoint may differ between devices."""
+TOLERANCE_PX = 0.01
+"""Allowed difference between devices in the tracks from one checkpoint."""
 
-SMALL = """
+SMALL_SETTINGS = """
     threads=1 flow.provider=dis flow.workers=1 flow.max_gap=2 model.grid_log2_size=12
     sampling.pairs=8 sampling.points=16 optim.steps=8 optim.evaluate_every=4
     output.grid=12 output.render_frames=1 output.render_side=16 data.resolution=0
@@ -55,7 +55,7 @@ def devices():
 
 @pytest.fixture(scope="module")
 def clip(tmp_path_factory):
-    """Six frames of 48 x 64 in which a square moves over a picture that pans."""
+    """Write six 48 x 64 frames of a square that moves over a panning background."""
     folder, frames = tmp_path_factory.mktemp("clip"), pan(6)[:, :48, :64]
     square = frames[0, 30:44, 40:54][::-1].copy()
     for t, frame in enumerate(frames):
@@ -67,7 +67,7 @@ def clip(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def weights(tmp_path_factory):
-    """Files of random weights, by network."""
+    """Write random weights files, and return them by network name."""
     folder = tmp_path_factory.mktemp("weights")
     torch.manual_seed(0)
     networks = {"dinov2": make_dinov2(), "gmflow": GMFlow()}
@@ -78,47 +78,47 @@ def weights(tmp_path_factory):
 
 @pytest.fixture(scope="module", params=["cuda", "cuda:1"])
 def run(request, clip, weights, tmp_path_factory):
-    """A run that was made on a device."""
+    """Optimize a run on a simulated device."""
     settings = [f"device={request.param}", f"descriptors.weights={weights['dinov2'].path}"]
     folder = tmp_path_factory.mktemp("run") / "run"
-    return omni.optimize(clip, folder, "cpu", [*SMALL, *settings])
+    return omni.optimize(clip, folder, "cpu", [*SMALL_SETTINGS, *settings])
 
 
 @pytest.fixture(scope="module")
 def on_cpu(run, tmp_path_factory):
-    """The same run opened on the CPU."""
+    """Open a copy of the run on the CPU."""
     return omni.load(shutil.copytree(run.folder, tmp_path_factory.mktemp("copy") / "run"), "cpu")
 
 
-def assert_same(tracks, expected):
-    np.testing.assert_allclose(tracks.tracks, expected.tracks, atol=CLOSE)
+def assert_tracks_close(tracks, expected):
+    np.testing.assert_allclose(tracks.tracks, expected.tracks, atol=TOLERANCE_PX)
     np.testing.assert_allclose(tracks.sigma, expected.sigma, rtol=0.01)
     np.testing.assert_allclose(tracks.visibility, expected.visibility, atol=0.01)
 
 
-def test_a_run_made_on_a_device_is_read_alike_on_the_cpu(run, on_cpu):
+def test_cuda_run_gives_the_same_results_on_the_cpu(run, on_cpu):
     assert run.device.type == "cuda" and on_cpu.store.descriptors is not None
-    assert_same(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))
-    assert_same(run.at(2.5), on_cpu.at(2.5))
-    assert_same(run.dense(0), on_cpu.dense(0))
-    for picture, expected in zip(
+    assert_tracks_close(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))
+    assert_tracks_close(run.at(2.5), on_cpu.at(2.5))
+    assert_tracks_close(run.dense(0), on_cpu.dense(0))
+    for image, expected in zip(
         run.predictor.field_predictor.render(1),
         on_cpu.predictor.field_predictor.render(1),
         strict=True,
     ):
-        np.testing.assert_allclose(picture, expected, atol=1e-3)
+        np.testing.assert_allclose(image, expected, atol=1e-3)
 
 
-def test_the_page_answers_alike(run, on_cpu):
+def test_viewer_on_cuda_returns_the_cpu_tracks(run, on_cpu):
     client = Client(Application(run.folder.parent))
-    answer = client.get("/query?run=run&points=0,20,30;3,24,40.5").data.partition(b"\n")[2]
-    table = np.frombuffer(answer, "<f4").reshape(2, -1, 8)
+    payload = client.get("/query?run=run&points=0,20,30;3,24,40.5").data.partition(b"\n")[2]
+    table = np.frombuffer(payload, "<f4").reshape(2, -1, 8)
     expected = on_cpu.tracks(np.array([[0, 20, 30], [3, 24, 40.5]]))
-    np.testing.assert_allclose(table[..., :2], expected.tracks, atol=CLOSE)
+    np.testing.assert_allclose(table[..., :2], expected.tracks, atol=TOLERANCE_PX)
 
 
-def test_a_fit_goes_on_on_another_device(small_store, small_config, tmp_path):
-    """What a checkpoint holds is measured alike everywhere; only the draws are others."""
+def test_training_resumes_on_another_device(small_store, small_config, tmp_path):
+    """A checkpoint has the same error on every device; only the random samples differ."""
     config = replace(small_config, optim=replace(small_config.optim, steps=9, evaluate_every=3))
     errors = []
     for step, device in enumerate(("cpu", "cuda", "cuda:1", "cpu")):
@@ -139,67 +139,70 @@ def test_a_fit_goes_on_on_another_device(small_store, small_config, tmp_path):
 @pytest.mark.parametrize(
     "settings", [["cpu"], ["default"], ["omnimotion", "model.grid_log2_size=12"]]
 )
-def test_a_step_of_the_fit_is_captured_and_waits_for_nothing(
-    small_store, settings, device, tmp_path
-):
+def test_training_step_is_captured_and_never_synchronizes(small_store, settings, device, tmp_path):
     preset, *others = settings
     config = load_config(preset, ["sampling.pairs=4", "sampling.points=8", *others])
     trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device(device))
-    assert trainer.train_step()  # in which it is captured
+    assert trainer.train_step()  # captures the graph
     before = [parameter.detach().clone() for parameter in trainer.field.bijection.parameters()]
     WAITS.clear()
     for trainer.step in range(1, 4):
         assert trainer.train_step()
     assert not WAITS
     assert isinstance(trainer.update, CapturedUpdate) and not trainer.update.capture_failed
-    moved = zip(trainer.field.bijection.parameters(), before, strict=True)
-    assert any(not torch.equal(now, then) for now, then in moved)
+    parameters = zip(trainer.field.bijection.parameters(), before, strict=True)
+    assert any(not torch.equal(new, old) for new, old in parameters)
 
 
 def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, monkeypatch, tinycudann):
     monkeypatch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
     sizes = "sampling.pairs=2 sampling.points=4 model.grid_log2_size=12 optim.steps=4".split()
     config, device = load_config("omnimotion", sizes), torch.device("cuda")
-    whole, first = (make_trainer(small_store, config, tmp_path / name, device) for name in "ab")
-    whole.run()
+    uninterrupted, first = (
+        make_trainer(small_store, config, tmp_path / name, device) for name in "ab"
+    )
+    uninterrupted.run()
     first._is_stopped = lambda: first.step == 2
     first.run()
     resumed = make_trainer(small_store, config, first.path, device)
     resumed.run()
     assert (first.step, resumed.step) == (2, 4)
-    assert all(map(torch.equal, whole.field.parameters(), resumed.field.parameters()))
+    assert all(map(torch.equal, uninterrupted.field.parameters(), resumed.field.parameters()))
 
 
-def test_without_room_on_the_device_flow_stays_on_the_disk(
+def test_flow_stays_on_the_host_if_device_memory_is_short(
     small_store, small_config, monkeypatch, tmp_path, caplog
 ):
-    room = small_store.frames.nbytes + small_store.consistency.values.nbytes
-    monkeypatch.setattr(torch.cuda, "mem_get_info", lambda device: (2 * room, MEMORY))
+    required_bytes = small_store.frames.nbytes + small_store.consistency.values.nbytes
+    monkeypatch.setattr(
+        torch.cuda, "mem_get_info", lambda device: (2 * required_bytes, MEMORY_BYTES)
+    )
     trainer = make_trainer(small_store, small_config, tmp_path / "c.pt", torch.device("cuda:1"))
     sampler = trainer.sampler
-    places = [array.device.type for array in (sampler.frames, sampler.evidence, sampler.flow)]
-    assert places == ["cuda", "cuda", "cpu"] and "cuda:1 has no room" in caplog.text
+    device_types = [array.device.type for array in (sampler.frames, sampler.evidence, sampler.flow)]
+    assert device_types == ["cuda", "cuda", "cpu"] and "cuda:1 has no room" in caplog.text
     assert trainer.train_step() and not trainer.update.capture_failed
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
-def test_networks_find_the_flow_and_descriptors_of_the_cpu(weights, clip, device, monkeypatch):
+def test_flow_and_descriptor_networks_match_the_cpu(weights, clip, device, monkeypatch):
     # The simulated device computes in single precision, as a CPU without bfloat16 does.
     monkeypatch.setattr(torch.cpu, "get_capabilities", dict, raising=False)
     frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
-    flow, expected = (GmFlow(weights["gmflow"], one).estimate(*frames) for one in (device, "cpu"))
-    np.testing.assert_allclose(flow, expected, atol=CLOSE)
-    flow, expected = (
-        load_feature_extractor(weights["dinov2"], one).extract(frames[0]) for one in (device, "cpu")
+    flow, expected = (GmFlow(weights["gmflow"], name).estimate(*frames) for name in (device, "cpu"))
+    np.testing.assert_allclose(flow, expected, atol=TOLERANCE_PX)
+    descriptors, expected = (
+        load_feature_extractor(weights["dinov2"], name).extract(frames[0])
+        for name in (device, "cpu")
     )
-    np.testing.assert_allclose(flow, expected, atol=1e-3)
+    np.testing.assert_allclose(descriptors, expected, atol=1e-3)
 
 
-def test_auto_is_mixed_flow_with_a_gpu_and_weights_and_is_kept_without(
-    weights, clip, tmp_path, caplog
-):
+def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tmp_path, caplog):
     def provider(run, *settings):
-        config = load_config("cpu", [*SMALL, "flow.provider=auto", "flow.workers=2", *settings])
+        config = load_config(
+            "cpu", [*SMALL_SETTINGS, "flow.provider=auto", "flow.workers=2", *settings]
+        )
         preprocess_video(clip, tmp_path / run, config)
         return Store.open(tmp_path / run).meta("flow")["provider"]
 
@@ -226,12 +229,11 @@ def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
         resolve_provider(FlowConfig("raft", updates=2), device).estimate_batch(pairs)
         for device in ("cuda:1", "cpu")
     )
-    np.testing.assert_allclose(flows, expected, atol=CLOSE)
+    np.testing.assert_allclose(flows, expected, atol=TOLERANCE_PX)
 
 
-class Encoding(torch.nn.Module):
-    """Stands in for tiny-cuda-nn's, which needs a real GPU: computes on the present device, and has
-    no state but `params`."""
+class FakeTcnnEncoding(torch.nn.Module):
+    """Stub for tiny-cuda-nn's encoding, which uses the current device and stores only `params`."""
 
     def __init__(self, inputs, settings):
         super().__init__()
@@ -246,11 +248,11 @@ class Encoding(torch.nn.Module):
 @pytest.fixture
 def tinycudann(monkeypatch):
     module = ModuleType("tinycudann")
-    module.__spec__, module.Encoding = ModuleSpec("tinycudann", None), Encoding
+    module.__spec__, module.Encoding = ModuleSpec("tinycudann", None), FakeTcnnEncoding
     monkeypatch.setitem(sys.modules, "tinycudann", module)
 
 
-def test_a_fit_by_tiny_cuda_nn_is_rolled_back_resumed_and_opened(
+def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(
     small_store, small_config, tmp_path, tinycudann
 ):
     config = replace(small_config, optim=replace(small_config.optim, steps=4, evaluate_every=2))
@@ -261,11 +263,11 @@ def test_a_fit_by_tiny_cuda_nn_is_rolled_back_resumed_and_opened(
     trainer._last_good_state = trainer.state()
     trainer._roll_back()
     trainer.run()
-    again = make_trainer(small_store, config, path, torch.device("cuda:1"))
-    again.run()
-    assert again.step == 4
-    encodings = [omni.load(path.parent, one).fitted[0].volume.encoding for one in ("cuda", "cpu")]
-    assert [type(one) for one in encodings] == [TcnnGridEncoding, GridEncoding]
+    resumed = make_trainer(small_store, config, path, torch.device("cuda:1"))
+    resumed.run()
+    assert resumed.step == 4
+    encodings = [omni.load(path.parent, name).fitted[0].volume.encoding for name in ("cuda", "cpu")]
+    assert [type(encoding) for encoding in encodings] == [TcnnGridEncoding, GridEncoding]
     for encoding in encodings:
         assert torch.equal(encoding.params.cpu(), trainer.field.volume.encoding.params.cpu())
 
@@ -277,7 +279,9 @@ def test_a_fit_by_tiny_cuda_nn_is_rolled_back_resumed_and_opened(
         "def Encoding(inputs, settings): raise RuntimeError('no kernel image is available')",
     ],
 )
-def test_tiny_cuda_nn_of_another_gpu_is_left_out(module, monkeypatch, tmp_path, caplog):
+def test_tiny_cuda_nn_built_for_another_gpu_falls_back_to_torch(
+    module, monkeypatch, tmp_path, caplog
+):
     (tmp_path / "tinycudann.py").write_text(module)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "tinycudann", raising=False)
@@ -286,7 +290,7 @@ def test_tiny_cuda_nn_of_another_gpu_is_left_out(module, monkeypatch, tmp_path, 
     sys.modules.pop("tinycudann", None)
 
 
-def test_the_preset_follows_the_device(tmp_path):
+def test_default_preset_depends_on_the_device(tmp_path):
     default, cpu = load_config("default"), load_config("cpu")
     for settings, preset in (
         ([], default),
@@ -298,7 +302,7 @@ def test_the_preset_follows_the_device(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("name", "sentence"),
+    ("name", "message"),
     [
         ("cuda:7", "there is no cuda:7, the last one here is cuda:1"),
         ("mps", "Apple's GPU .mps. is not used.*double precision.*device=cpu"),
@@ -306,6 +310,6 @@ def test_the_preset_follows_the_device(tmp_path):
         ("gpu", "'gpu' is not one of auto, cpu, cuda, cuda:N"),
     ],
 )
-def test_other_devices_are_refused_in_one_sentence(name, sentence):
-    with pytest.raises(OmniError, match=sentence):
+def test_unsupported_devices_are_rejected(name, message):
+    with pytest.raises(OmniError, match=message):
         choose_device(name)

@@ -1,4 +1,4 @@
-"""omni on Windows and macOS, simulated by `systems.py`: real processes, the tracks of Linux."""
+"""Run real processes on simulated Windows and macOS (`systems.py`), and compare with Linux."""
 
 import json
 import os
@@ -14,10 +14,13 @@ import pytest
 
 from tests.faults.kills import write_clip
 
-pytestmark = pytest.mark.simulated
+pytestmark = [
+    pytest.mark.simulated,
+    pytest.mark.skipif(sys.platform != "linux", reason="the simulation needs /proc"),
+]
 
 REPO = Path(__file__).resolve().parents[2]
-TINY = [
+TINY_SETTINGS = [
     f"--set={setting}"
     for setting in (
         "optim.steps=40",
@@ -35,12 +38,11 @@ TINY = [
         "output.render_frames=2",
     )
 ]
-FORBIDDEN = re.compile(r'[<>:"|?*\\]|[. ]$')
-"""In names of files on Windows."""
+INVALID_WINDOWS_NAME = re.compile(r'[<>:"|?*\\]|[. ]$')
 
 
 class System:
-    """Starts Python as it is on Linux (no name), `win` or `mac`; output goes to pipes."""
+    """Launches Python with piped output on simulated `win` or `mac`, or by default on Linux."""
 
     def __init__(self, name=""):
         self.name = name
@@ -58,7 +60,7 @@ class System:
         return subprocess.Popen(command, env=self.environment, **pipes)
 
     def run(self, *arguments):
-        """Both outputs of a command that ends well."""
+        """Run Python, assert that it succeeds, and return its stdout and stderr."""
         process = self.start(*arguments)
         output, errors = process.communicate(timeout=300)
         assert process.returncode == 0, errors
@@ -74,9 +76,9 @@ def clip(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def linux(clip):
-    """A run without any simulation."""
-    System().omni("optimize", clip, "-o", clip.parent / "run", "--config", "cpu", *TINY)
+def linux_run(clip):
+    """Create the reference run, without simulation."""
+    System().omni("optimize", clip, "-o", clip.parent / "run", "--config", "cpu", *TINY_SETTINGS)
     return clip.parent / "run"
 
 
@@ -86,10 +88,10 @@ def system(request):
 
 
 @pytest.fixture(scope="module")
-def killed(system, clip, tmp_path_factory):
-    """A run that was killed in its fit and continued at once, and what the second command said."""
+def resumed_run(system, clip, tmp_path_factory):
+    """Kill a run during optimization and resume it; return its folder, stdout and stderr."""
     run = tmp_path_factory.mktemp("日本") / "run"
-    command = ("-m", "omni.cli", "optimize", clip, "-o", run, "--config", "cpu", *TINY)
+    command = ("-m", "omni.cli", "optimize", clip, "-o", run, "--config", "cpu", *TINY_SETTINGS)
     process = system.start(*command)
     while process.poll() is None and not (run / "checkpoint.pt").exists():
         time.sleep(0.01)
@@ -99,7 +101,7 @@ def killed(system, clip, tmp_path_factory):
     return run, *system.run(*command)
 
 
-def test_the_simulation_keeps_files_that_are_mapped(tmp_path):
+def test_simulation_prevents_removing_mapped_files(tmp_path):
     code = (
         "import numpy as np, shutil, sys\n"
         "np.save(sys.argv[1] + '/a.npy', np.ones(9))\n"
@@ -112,7 +114,7 @@ def test_the_simulation_keeps_files_that_are_mapped(tmp_path):
     assert System("win").run("-c", code, tmp_path)[0] == "32\n"
 
 
-def test_a_file_that_windows_keeps_is_tried_again_and_then_named(tmp_path):
+def test_write_to_a_file_in_use_is_retried_and_then_reported(tmp_path):
     code = (
         "import pathlib, sys, threading; from omni.errors import OmniError\n"
         "from omni.runtime.files import write_atomic\n"
@@ -129,58 +131,58 @@ def test_a_file_that_windows_keeps_is_tried_again_and_then_named(tmp_path):
     assert output.startswith("b'new' cannot write") and "close the program" in output
 
 
-def test_a_killed_run_continues_at_once_to_the_tracks_of_linux(killed, linux):
-    run, output, errors = killed
+def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run):
+    run, output, errors = resumed_run
     assert "which is gone: taking over" in errors and "heartbeat" not in errors
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
     for name in ("chains.npz", "tracks.npz"):
-        assert (run / name).read_bytes() == (linux / name).read_bytes()
-    assert not [path for path in run.rglob("*") if FORBIDDEN.search(path.name)]
+        assert (run / name).read_bytes() == (linux_run / name).read_bytes()
+    assert not [path for path in run.rglob("*") if INVALID_WINDOWS_NAME.search(path.name)]
     assert not [path for path in run.rglob("*") if ".tmp" in path.name or path.name == "lock"]
     stages = json.loads((run / "report.json").read_text(encoding="utf-8"))["stages"]
     assert all(100 < stage["peak_memory_mb"] < 5000 for stage in stages.values())
 
 
-def test_a_batch_finds_its_videos_by_a_pattern_and_keeps_their_tracks(
-    system, clip, linux, tmp_path
-):
+def test_batch_expands_a_glob_and_keeps_only_tracks(system, clip, linux_run, tmp_path):
     for name in ("a", "b"):
         shutil.copytree(clip, tmp_path / "clips" / name)
-    runs, what = tmp_path / "runs", ("--command", "track", "--keep", "tracks", "--jobs", 2)
+    runs, options = tmp_path / "runs", ("--command", "track", "--keep", "tracks", "--jobs", 2)
     output, _ = system.omni(
-        "batch", tmp_path / "clips" / "*", "-o", runs, *what, "--config", "cpu", *TINY
+        "batch", tmp_path / "clips" / "*", "-o", runs, *options, "--config", "cpu", *TINY_SETTINGS
     )
     assert output == "2 videos: 2 done\n"
     for run in (runs / "clips-a", runs / "clips-b"):
-        assert (run / "chains.npz").read_bytes() == (linux / "chains.npz").read_bytes()
+        assert (run / "chains.npz").read_bytes() == (linux_run / "chains.npz").read_bytes()
         assert not (run / "store").exists()
 
 
-def test_a_run_that_a_page_shows_can_be_preprocessed_again(system, clip, killed, tmp_path):
-    run = shutil.copytree(killed[0], tmp_path / "run")
-    page = system.start("-m", "omni.cli", "view", run, "--port", 0, "--no-browser")
-    address = re.search("http://[^ ]*", page.stdout.readline())[0]
+def test_run_can_be_preprocessed_again_while_the_viewer_is_open(
+    system, clip, resumed_run, tmp_path
+):
+    run = shutil.copytree(resumed_run[0], tmp_path / "run")
+    viewer = system.start("-m", "omni.cli", "view", run, "--port", 0, "--no-browser")
+    address = re.search("http://[^ ]*", viewer.stdout.readline())[0]
 
-    def asked(what):
-        with urllib.request.urlopen(f"{address}{what}run=run", timeout=60) as answer:
-            return answer.read()
+    def fetch(endpoint):
+        with urllib.request.urlopen(f"{address}{endpoint}run=run", timeout=60) as response:
+            return response.read()
 
     try:
-        assert json.loads(asked("info?"))["frames"] == 8
-        tracks = asked("query?points=0,30,40&")
-        again = ("preprocess", clip, "-o", run, *TINY, "--set=data.resolution=48")
-        system.omni(*again)
-        assert asked("query?points=0,30,40&") != tracks, "the page shows the new flows"
+        assert json.loads(fetch("info?"))["frames"] == 8
+        tracks = fetch("query?points=0,30,40&")
+        command = ("preprocess", clip, "-o", run, *TINY_SETTINGS, "--set=data.resolution=48")
+        system.omni(*command)
+        assert fetch("query?points=0,30,40&") != tracks, "the viewer should use the new flow"
     finally:
-        page.kill()
-        page.communicate()
-    system.omni(*again)
+        viewer.kill()
+        viewer.communicate()
+    system.omni(*command)
     stages = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
-    named = {file for stage in stages.values() for file in stage["files"]}
-    assert {path.name for path in (run / "store").glob("*.npy")} == named
+    listed = {file for stage in stages.values() for file in stage["files"]}
+    assert {path.name for path in (run / "store").glob("*.npy")} == listed
 
 
-def test_every_format_is_written_and_replaces_the_file_of_before(system, killed, tmp_path):
+def test_every_export_format_overwrites_an_existing_file(system, resumed_run, tmp_path):
     code = (
         "import sys; from omni.cli import main; from omni.io.tracks.registry import FORMATS\n"
         "run, folder = sys.argv[1:]\n"
@@ -192,6 +194,6 @@ def test_every_format_is_written_and_replaces_the_file_of_before(system, killed,
         "    main(['export', run, '-o', f'{folder}/{kind}.####.exr', '--map', kind])\n"
         "main(['export', run, '-o', f'{folder}/dense.npz', '--dense', '--grid', '8'])\n"
     )
-    system.run("-c", code, killed[0], tmp_path)
+    system.run("-c", code, resumed_run[0], tmp_path)
     written = [path.name for path in tmp_path.iterdir()]
     assert len(written) == 16 + 2 * 8 + 1 and not [name for name in written if name[0] == "."]

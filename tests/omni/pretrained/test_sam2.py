@@ -1,4 +1,4 @@
-"""SAM 2 on generated frames: balls that look alike, one of which is masked."""
+"""Test SAM 2 on synthetic frames with two identical balls, one of which is masked."""
 
 import cv2
 import numpy as np
@@ -10,48 +10,49 @@ from omni.pretrained.sam2 import propagate_object_masks
 
 pytestmark = pytest.mark.slow
 
-SIZE, COUNT = (180, 240), 7
+SIZE, NUM_FRAMES = (180, 240), 7
 
 
-def ball(x, y):
+def ball_mask(x, y):
     rows, columns = np.mgrid[: SIZE[0], : SIZE[1]]
     return (rows - y) ** 2 + (columns - x) ** 2 < 18**2
 
 
 @pytest.fixture(scope="module")
-def found(weights_of_the_user):
-    """Frames and what is found in them: the first ball goes behind a post and comes out; another
-    one like it comes into the picture meanwhile. Masked in the third frame.
+def segmentation(weights_of_the_user):
+    """Return true masks and predicted logits for a ball that is masked in frame 2.
+
+    The ball passes behind a post while an identical one enters the frame.
     """
     weights = weights_of_the_user["sam2"]
     if weights is None:
         pytest.skip("needs the published weights: omni weights get sam2")
-    ground = np.random.default_rng(0).normal(110, 25, (*SIZE, 3))
-    ground = cv2.GaussianBlur(ground, (0, 0), 3)
-    own = [ball(40 + 26 * t, 60) for t in range(COUNT)]
+    background = np.random.default_rng(0).normal(110, 25, (*SIZE, 3))
+    background = cv2.GaussianBlur(background, (0, 0), 3)
+    true_masks = [ball_mask(40 + 26 * t, 60) for t in range(NUM_FRAMES)]
     frames = []
-    for t in range(COUNT):
-        frame = ground.copy()
-        frame[own[t]] = frame[ball(240 - 18 * t, 140)] = (200, 60, 40)
+    for t in range(NUM_FRAMES):
+        frame = background.copy()
+        frame[true_masks[t]] = frame[ball_mask(240 - 18 * t, 140)] = (200, 60, 40)
         frame[:, 112:132] = (60, 70, 160)
         frames.append(frame.clip(0, 255).astype(np.uint8))
-        own[t][:, 112:132] = False
-    masks = {2: own[2][None]}
-    return own, dict(
-        propagate_object_masks(weights.path, torch.device("cpu"), frames, COUNT, masks)
+        true_masks[t][:, 112:132] = False
+    masks = {2: true_masks[2][None]}
+    return true_masks, dict(
+        propagate_object_masks(weights.path, torch.device("cpu"), frames, NUM_FRAMES, masks)
     )
 
 
-def test_a_thing_is_told_from_another_of_its_kind_before_and_after_it_is_covered(found):
-    own, odds = found
-    assert list(odds) == [2, 3, 4, 5, 6, 1, 0]
-    for t, true in enumerate(own):
-        (labelled,) = (cv2.resize(each, SIZE[::-1]) > 0 for each in odds[t].astype("f4"))
-        assert (labelled & true).sum() / (labelled | true).sum() > 0.8
+def test_object_is_distinguished_from_its_twin_across_an_occlusion(segmentation):
+    true_masks, logits = segmentation
+    assert list(logits) == [2, 3, 4, 5, 6, 1, 0]
+    for t, truth in enumerate(true_masks):
+        (predicted,) = (cv2.resize(channel, SIZE[::-1]) > 0 for channel in logits[t].astype("f4"))
+        assert (predicted & truth).sum() / (predicted | truth).sum() > 0.8
 
 
 def test_damaged_weights_give_complete_advice(tmp_path):
-    frames, masks = [np.zeros((*SIZE, 3), np.uint8)], {0: ball(40, 60)[None]}
+    frames, masks = [np.zeros((*SIZE, 3), np.uint8)], {0: ball_mask(40, 60)[None]}
     with pytest.raises(OmniError, match=r"\): delete the file and run `omni weights get sam2`$"):
         list(
             propagate_object_masks(

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from omni.preprocess.consistency.sigma import (
-    LARGEST,
+    MAX_CORRECTION_FACTOR,
     cycle_residuals,
     estimate_sigma_coefficients,
     load_calibration,
@@ -16,7 +16,7 @@ SIZE = (40, 48)
 
 @pytest.fixture
 def noisy_store(write_store, tmp_path):
-    """Flows of a still scene with Gaussian errors of a given size, and the store's lines."""
+    """Return a factory for stores of a static scene whose flow has Gaussian noise."""
 
     def make(deviation, provider="dis-wide"):
         rng = np.random.default_rng(0)
@@ -31,13 +31,18 @@ def noisy_store(write_store, tmp_path):
     return make
 
 
-def test_every_gap_has_a_line_and_unknown_ones_that_of_the_nearest():
-    lines = load_calibration("dis-wide", [1, 2, 3, 32, 64])
-    assert all(floor > 0 and slope > 0 and cycle >= 0 for floor, slope, cycle in lines.values())
-    assert lines[64] == lines[32] and lines[3] in (lines[2], load_calibration("dis-wide", [4])[4])
+def test_uncalibrated_gaps_use_the_nearest_calibrated_gap():
+    coefficients = load_calibration("dis-wide", [1, 2, 3, 32, 64])
+    assert all(
+        floor > 0 and slope > 0 and cycle >= 0 for floor, slope, cycle in coefficients.values()
+    )
+    assert coefficients[64] == coefficients[32] and coefficients[3] in (
+        coefficients[2],
+        load_calibration("dis-wide", [4])[4],
+    )
 
 
-def test_a_provider_without_calibration_gets_the_numbers_of_the_fallback():
+def test_uncalibrated_provider_uses_the_fallback():
     assert load_calibration("plugin-12345678", GAPS) == load_calibration("dis-wide", GAPS)
 
 
@@ -48,15 +53,22 @@ def test_all_raft_weights_share_a_calibration_of_their_own(name):
     assert small != load_calibration("dis-wide", GAPS)
 
 
-def test_a_noisier_video_gets_a_larger_sigma_and_a_cleaner_one_a_smaller(noisy_store):
-    floors = []
+def test_sigma_increases_with_flow_noise(noisy_store):
+    mean_factors = []
     for deviation in (0.001, 0.05, 0.2):
         store = noisy_store(deviation)
-        lines = estimate_sigma_coefficients(store, store.consistency, 1.5)
-        factors = [lines[g][1] / load_calibration("dis-wide", GAPS)[g][1] for g in GAPS]
-        assert all(1 / LARGEST - 0.01 <= factor <= LARGEST + 0.01 for factor in factors)
-        floors.append(np.mean(factors))
-    assert floors[0] < 0.6 and floors[2] > 1.2 and floors[0] < floors[1] < floors[2]
+        coefficients = estimate_sigma_coefficients(store, store.consistency, 1.5)
+        factors = [coefficients[g][1] / load_calibration("dis-wide", GAPS)[g][1] for g in GAPS]
+        assert all(
+            1 / MAX_CORRECTION_FACTOR - 0.01 <= factor <= MAX_CORRECTION_FACTOR + 0.01
+            for factor in factors
+        )
+        mean_factors.append(np.mean(factors))
+    assert (
+        mean_factors[0] < 0.6
+        and mean_factors[2] > 1.2
+        and mean_factors[0] < mean_factors[1] < mean_factors[2]
+    )
 
 
 def test_cycle_residuals_are_the_disagreement_in_units_of_sigma(noisy_store):
@@ -66,7 +78,7 @@ def test_cycle_residuals_are_the_disagreement_in_units_of_sigma(noisy_store):
     for k, pair in enumerate(pairs):
         if pair[1] - pair[0] == 2:
             flow[k][:] = encode_flow(decode_flow(flow[k]) + np.float32([0.3, 0.4]))
-    lines = {g: [0.5, 0.0, 0.0] for g in GAPS}
-    residuals = cycle_residuals(store, store.consistency, 1.5, 2, lines)
+    coefficients = {g: [0.5, 0.0, 0.0] for g in GAPS}
+    residuals = cycle_residuals(store, store.consistency, 1.5, 2, coefficients)
     np.testing.assert_allclose(residuals, 0.5 / (0.5 * 3**0.5), atol=0.02)
-    assert len(cycle_residuals(store, store.consistency, 1.5, 1, lines)) == 0
+    assert len(cycle_residuals(store, store.consistency, 1.5, 1, coefficients)) == 0

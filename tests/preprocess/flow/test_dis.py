@@ -1,41 +1,39 @@
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import cv2
 import numpy as np
 import pytest
-from pictures import pale_cells, shifted, texture
+from flow_images import make_faint_cells, make_texture, translate
 
-from omni.preprocess.flow.dis import DisFlow, SearchFlow, _coarse_to_fine
+from omni.evaluation.synthetic.clip import make_clip
+from omni.preprocess.flow.dis import DisFlow, SearchFlow, _refine_coarse_to_fine
 from omni.preprocess.flow.frame import Frame
 from omni.runtime.threads import single_threaded_opencv
-
-CLIP = Path(__file__).parents[3].parent / "shared/data/synthetic/dev/stack.npz"
 
 
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
 def test_translation_is_found_to_a_tenth_of_a_pixel(provider):
-    image = texture((80, 96))
-    flow = provider.estimate(image, shifted(image, 2.5, -1.25))
+    image = make_texture((80, 96))
+    flow = provider.estimate(image, translate(image, 2.5, -1.25))
     error = np.linalg.norm(flow[15:-15, 15:-15] - np.float32([2.5, -1.25]), axis=-1)
     assert np.median(error) < 0.1
 
 
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
 def test_a_good_initial_flow_rescues_a_motion_too_large_to_search(provider):
-    image = texture((96, 128))
-    images = image, shifted(image, 40, 0)
+    image = make_texture((96, 128))
+    images = image, translate(image, 40, 0)
     flow_init = np.broadcast_to(np.float32([39, 0.5]), (96, 128, 2)).copy()
     error = [
-        np.median(np.abs(provider.estimate(*images, given)[20:-20, :70] - np.float32([40, 0])))
-        for given in (None, flow_init)
+        np.median(np.abs(provider.estimate(*images, initial)[20:-20, :70] - np.float32([40, 0])))
+        for initial in (None, flow_init)
     ]
     assert error[0] > 5 and error[1] < 0.2
 
 
 def test_a_bad_initial_flow_does_no_harm():
-    image = texture((96, 128))
-    images = image, shifted(image, 2, 0)
+    image = make_texture((96, 128))
+    images = image, translate(image, 2, 0)
     flow_init = np.full((96, 128, 2), 25, np.float32)
     flow = DisFlow().estimate(*images, flow_init)
     assert np.median(np.abs(flow[20:-20, 20:-20] - np.float32([2, 0]))) < 0.1
@@ -44,7 +42,7 @@ def test_a_bad_initial_flow_does_no_harm():
 @pytest.mark.parametrize("size", [(1, 1), (1, 50), (7, 5), (300, 2), (31, 33)])
 def test_tiny_frames_give_finite_flow_of_their_size(size):
     provider = DisFlow()
-    images = texture(size), texture(size, 1)
+    images = make_texture(size), make_texture(size, 1)
     flow = provider.estimate(*images)
     assert flow.shape == (*size, 2) and np.isfinite(flow).all()
     assert np.isfinite(provider.estimate(*images, flow)).all()
@@ -56,10 +54,10 @@ def test_constant_frames_do_not_move(values):
     assert np.abs(DisFlow().estimate(*images)).max() < 1e-3
 
 
-def test_result_depends_on_the_arguments_alone():
-    """OpenCV's DIS object keeps the initial flow of a guided search for the plain ones after it."""
-    image = texture((64, 72))
-    images = image, shifted(image, 3, 1)
+def test_result_is_independent_of_earlier_calls_and_threads():
+    """OpenCV's DIS object would reuse an initial flow in later calls."""
+    image = make_texture((64, 72))
+    images = image, translate(image, 3, 1)
     provider = DisFlow()
     expected = provider.estimate(*images)
     provider.estimate(*images, np.full((64, 72, 2), 20, np.float32))
@@ -70,11 +68,9 @@ def test_result_depends_on_the_arguments_alone():
         np.testing.assert_array_equal(result, expected)
 
 
-@pytest.mark.skipif(not CLIP.exists(), reason="needs ../shared/data/synthetic")
 def test_refinement_fills_textureless_areas_of_a_rendered_clip():
-    clip = np.load(CLIP)
-    video, valid = clip["video"][9:11], clip["flow_valid"][9]
-    truth = clip["flow_fwd"][9].astype(np.float32)
+    clip = make_clip("blocks", frames=2, size=(256, 256))
+    video, valid, truth = clip.video, clip.flow_valid[0], clip.flow_fwd[0]
     grays = [cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in video]
     search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
     search.setVariationalRefinementIterations(0)
@@ -86,30 +82,30 @@ def test_refinement_fills_textureless_areas_of_a_rendered_clip():
     assert refined.mean() < 0.2
 
 
-def test_a_frame_has_the_same_parts_in_any_order_and_leaves_its_image_alone():
-    image = texture((64, 72))
-    given, sizes = image.copy(), [(72, 64), (36, 32), (50, 45)]
+def test_frame_cache_is_order_independent_and_preserves_the_image():
+    image = make_texture((64, 72))
+    original, sizes = image.copy(), [(72, 64), (36, 32), (50, 45)]
     first, second = Frame(image), Frame(image)
-    there = {size: first.smooth(size) for size in sizes}
-    back = {size: second.smooth(size) for size in sizes[::-1]}
+    in_order = {size: first.smoothed_gray(size) for size in sizes}
+    in_reverse = {size: second.smoothed_gray(size) for size in sizes[::-1]}
     for size in sizes:
-        np.testing.assert_array_equal(there[size], back[size])
-        assert there[size].shape == size[::-1] and first.smooth(size) is there[size]
-    np.testing.assert_array_equal(image, given)
+        np.testing.assert_array_equal(in_order[size], in_reverse[size])
+        assert in_order[size].shape == size[::-1] and first.smoothed_gray(size) is in_order[size]
+    np.testing.assert_array_equal(image, original)
 
 
-def test_refinement_leaves_the_shared_parts_of_a_frame_and_the_initial_flow_alone():
-    image = texture((64, 72))
-    frames = [Frame(image), Frame(shifted(image, 2, 1))]
+def test_refinement_does_not_modify_cached_images_or_the_initial_flow():
+    image = make_texture((64, 72))
+    frames = [Frame(image), Frame(translate(image, 2, 1))]
     flow_init = np.ones((64, 72, 2), np.float32)
-    once, again = (_coarse_to_fine(frames, flow_init) for _ in range(2))
+    once, again = (_refine_coarse_to_fine(frames, flow_init) for _ in range(2))
     np.testing.assert_array_equal(once, again)
     estimate = DisFlow().estimate(image, frames[1].image, flow_init)
     assert np.isfinite(estimate).all() and (flow_init == 1).all()
 
 
-@pytest.mark.parametrize("gain", [1, 7], ids=["as filmed", "stretched with their noise"])
+@pytest.mark.parametrize("gain", [1, 7], ids=["original", "contrast stretched"])
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])
-def test_pale_cells_move_over_a_ground_whose_dust_rests(provider, gain):
-    images, where, motion = pale_cells(gain)
-    assert np.linalg.norm(provider.estimate(*images)[where] - motion, axis=1).mean() < 0.5
+def test_faint_cells_are_tracked_over_static_dust(provider, gain):
+    images, centers, motion = make_faint_cells(gain)
+    assert np.linalg.norm(provider.estimate(*images)[centers] - motion, axis=1).mean() < 0.5

@@ -14,7 +14,7 @@ from omni.pretrained.weights import Weights
 
 @pytest.fixture(scope="module")
 def weights(tmp_path_factory):
-    """A small file would do for most, but the network has one size."""
+    """Write random GMFlow weights."""
     torch.manual_seed(0)
     path = tmp_path_factory.mktemp("weights") / "gmflow.safetensors"
     save_file(GMFlow().state_dict(), path)
@@ -31,16 +31,16 @@ def frames():
     return np.random.default_rng(0).integers(0, 256, (3, 34, 50, 3), dtype=np.uint8)
 
 
-def test_flow_has_the_size_and_pixels_of_the_frames(gmflow, frames, monkeypatch):
-    """The network sees 64 x 96; a flow of one of its pixels is so many of the frames'."""
+def test_flow_is_rescaled_to_the_frame_size(gmflow, frames, monkeypatch):
+    """The network runs at 64 x 96, so its flow vectors must be converted to frame pixels."""
     network = gmflow._network
 
-    def shifted(first, second):
+    def constant_forward(first, second):
         size = 2 * len(first[0]), 2, *(8 * side for side in first[0].shape[-2:])
         assert size[2:] == (64, 96)
         return torch.tensor([9.6, 6.4]).view(2, 1, 1).expand(size)
 
-    monkeypatch.setattr(network, "forward", shifted)
+    monkeypatch.setattr(network, "forward", constant_forward)
     flow = gmflow.estimate(*frames[:2])
     assert flow.shape == (34, 50, 2) and flow.dtype == np.float32
     np.testing.assert_allclose(flow, np.broadcast_to([5.0, 3.4], flow.shape), rtol=1e-5)
@@ -50,48 +50,48 @@ def test_both_directions_come_from_one_matching(gmflow, frames, monkeypatch):
     calls, network = [], gmflow._network
     forward = type(network).forward
 
-    def counted(*arguments):
+    def counting_forward(*arguments):
         calls.append(1)
         return forward(network, *arguments)
 
-    monkeypatch.setattr(network, "forward", counted)
-    there = gmflow.estimate(frames[0], frames[1])
-    back = gmflow.estimate(frames[1], frames[0])
-    assert len(calls) == 1 and np.abs(there - back).max() > 0
+    monkeypatch.setattr(network, "forward", counting_forward)
+    forward_flow = gmflow.estimate(frames[0], frames[1])
+    backward_flow = gmflow.estimate(frames[1], frames[0])
+    assert len(calls) == 1 and np.abs(forward_flow - backward_flow).max() > 0
 
 
-def test_a_flow_does_not_depend_on_what_was_asked_before(gmflow, frames, weights):
-    """Neither on the other direction nor on the initial flow: a run may be interrupted."""
+def test_flow_is_independent_of_earlier_requests(gmflow, frames, weights):
+    """A resumed run requests flows in another order, and must get the same result."""
     gmflow.estimate(frames[1], frames[0], np.ones((34, 50, 2), np.float32))
     fresh = GmFlow(Weights(weights, "gmflow", "given")).estimate(frames[0], frames[1])
     np.testing.assert_array_equal(gmflow.estimate(frames[0], frames[1]), fresh)
 
 
-def test_a_batch_gives_what_its_pairs_give_alone(gmflow, frames):
+def test_batched_flow_matches_individual_pairs(gmflow, frames):
     pairs = [(frames[0], frames[1], None), (frames[2], frames[1], None)]
-    together = gmflow.estimate_batch(pairs)
-    for flow, pair in zip(together, pairs, strict=True):
+    batched = gmflow.estimate_batch(pairs)
+    for flow, pair in zip(batched, pairs, strict=True):
         gmflow._flows.clear()
         np.testing.assert_allclose(flow, gmflow.estimate(*pair), atol=2e-2)
 
 
 def test_out_of_memory_halves_the_batch(gmflow, frames, monkeypatch):
-    network, tries = gmflow._network, []
+    network, batch_sizes = gmflow._network, []
     forward = type(network).forward
 
-    def scarce(first, second):
-        tries.append(len(first[0]))
-        if tries[-1] > 1:
+    def limited_forward(first, second):
+        batch_sizes.append(len(first[0]))
+        if batch_sizes[-1] > 1:
             raise torch.OutOfMemoryError("CUDA out of memory")
         return forward(network, first, second)
 
-    monkeypatch.setattr(network, "forward", scarce)
-    found = gmflow.estimate_batch([(frames[0], frames[1], None), (frames[1], frames[2], None)])
-    assert tries == [2, 1, 1] and len(found) == 2
+    monkeypatch.setattr(network, "forward", limited_forward)
+    flows = gmflow.estimate_batch([(frames[0], frames[1], None), (frames[1], frames[2], None)])
+    assert batch_sizes == [2, 1, 1] and len(flows) == 2
 
 
-def test_few_flows_are_kept(gmflow, frames, monkeypatch):
-    monkeypatch.setattr(provider, "CACHED_FLOWS", 2)
+def test_flow_cache_is_bounded(gmflow, frames, monkeypatch):
+    monkeypatch.setattr(provider, "MAX_CACHED_FLOWS", 2)
     gmflow.estimate_batch([(frames[0], frames[1], None), (frames[1], frames[2], None)])
     assert len(gmflow._flows) == 2
 
@@ -106,7 +106,7 @@ def test_small_frames_are_enlarged_and_large_ones_reduced(gmflow, size, expected
 
 @pytest.mark.parametrize("content", [b"", b"no weights"])
 @pytest.mark.parametrize("suffix", [".pth", ".safetensors"])
-def test_damaged_weights_are_named(tmp_path, content, suffix):
+def test_corrupt_weights_error_names_the_file(tmp_path, content, suffix):
     path = tmp_path / f"bad{suffix}"
     path.write_bytes(content)
     with pytest.raises(OmniError, match="bad.*does not hold RAFT or GMFlow weights"):
@@ -133,7 +133,7 @@ def test_mixed_is_dis_with_gmflow(weights, frames, caplog):
     assert flow.shape == (34, 50, 2) and np.isfinite(flow).all()
 
 
-def test_finished_flow_is_kept_by_its_weights(weights, tmp_path):
+def test_stored_flow_is_reused_only_with_matching_weights(weights, tmp_path):
     config = FlowConfig("gmflow", weights=str(weights))
     name = resolve_provider(config, "cpu").name
     assert name.startswith("gmflow-") and can_reuse_flow(config, name)

@@ -7,7 +7,7 @@ from omni.preprocess.flow.pairs import composition_path, schedule_pairs
 
 
 @pytest.mark.parametrize(("kind", "gaps"), [("log", (1, 2, 4, 8, 16)), ("sparse", (1, 4, 16))])
-def test_a_schedule_holds_both_directions_of_its_gaps(kind, gaps):
+def test_schedule_contains_both_directions_of_each_gap(kind, gaps):
     pairs = schedule_pairs(20, kind, 17)
     expected = {(i, j) for i in range(20) for j in range(20) if abs(i - j) in gaps}
     assert {tuple(p) for p in pairs.tolist()} == expected
@@ -24,36 +24,36 @@ def test_exhaustive_schedule_holds_every_ordered_pair_once():
 
 
 @pytest.mark.parametrize("kind", ["log", "sparse", "exhaustive"])
-def test_the_pairs_along_a_far_one_come_before_it(kind):
+def test_composition_steps_are_scheduled_before_the_long_pair(kind):
     shots = np.array([0] * 9 + [1] * 6 + [0] * 20)
     pairs = [tuple(p) for p in schedule_pairs(len(shots), kind, 16, shots).tolist()]
-    place = {pair: k for k, pair in enumerate(pairs)}
-    for (source, target), k in place.items():
-        assert place[target, source] >= 0
-        steps = list(pairwise(composition_path(source, target, place, shots)))
+    index = {pair: k for k, pair in enumerate(pairs)}
+    for (source, target), k in index.items():
+        assert index[target, source] >= 0
+        steps = list(pairwise(composition_path(source, target, index, shots)))
         if len(steps) == 1:
             assert (shots[min(source, target) + 1 : max(source, target)] != shots[source]).all()
         else:
-            assert max(place[step] for step in steps) < k
+            assert max(index[step] for step in steps) < k
 
 
-def test_no_pair_leads_to_another_shot():
+def test_no_pair_connects_different_shots():
     shots = np.array([0] * 3 + [1] * 5 + [2] * 4)
     pairs = schedule_pairs(12, "exhaustive", 1, shots)
     assert (shots[pairs[:, 0]] == shots[pairs[:, 1]]).all()
     assert len(pairs) == 3 * 2 + 5 * 4 + 4 * 3
 
 
-def test_a_shot_that_returns_goes_on_as_if_it_had_not_been_interrupted():
+def test_resumed_shot_is_scheduled_as_if_contiguous():
     shots = np.repeat([0, 1, 0], [10, 100, 10])
     frames = np.flatnonzero(shots == 0)
     pairs = schedule_pairs(120, "log", 8, shots)
     within = pairs[shots[pairs[:, 0]] == 0]
     expected = frames[schedule_pairs(20, "log", 8)]
     assert {tuple(p) for p in within.tolist()} == {tuple(p) for p in expected.tolist()}
-    linked = {tuple(pair) for pair in pairs.tolist()}
-    assert composition_path(8, 112, linked, shots) == [8, 110, 112]
-    assert composition_path(112, 8, linked, shots) == [112, 110, 8]
+    available = {tuple(pair) for pair in pairs.tolist()}
+    assert composition_path(8, 112, available, shots) == [8, 110, 112]
+    assert composition_path(112, 8, available, shots) == [112, 110, 8]
 
 
 def test_gaps_longer_than_the_video_are_left_out():

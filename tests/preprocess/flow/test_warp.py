@@ -3,13 +3,13 @@ import numpy as np
 from omni.preprocess.flow.warp import compose, sample
 
 
-def constant(dx, dy, size=(20, 30)):
+def constant_flow(dx, dy, size=(20, 30)):
     return np.broadcast_to(np.float32([dx, dy]), (*size, 2)).copy()
 
 
 def test_translations_compose_to_their_sum():
     np.testing.assert_allclose(
-        compose(constant(2.5, -1), constant(-0.25, 3)), constant(2.25, 2), atol=1e-6
+        compose(constant_flow(2.5, -1), constant_flow(-0.25, 3)), constant_flow(2.25, 2), atol=1e-6
     )
 
 
@@ -19,18 +19,18 @@ def test_affine_flows_compose_exactly_inside_the_frame():
     second = np.dstack([0.05 * x, -0.1 * y])
     x1, y1 = x + first[..., 0], y + first[..., 1]
     expected = np.dstack([x1 * 1.05 - x, y1 * 0.9 - y])
-    lands = (x1 >= 0) & (x1 <= 29) & (y1 >= 0) & (y1 <= 19)
-    assert lands.sum() > 300
-    np.testing.assert_allclose(compose(first, second)[lands], expected[lands], atol=0.01)
+    in_frame = (x1 >= 0) & (x1 <= 29) & (y1 >= 0) & (y1 <= 19)
+    assert in_frame.sum() > 300
+    np.testing.assert_allclose(compose(first, second)[in_frame], expected[in_frame], atol=0.01)
 
 
 def test_a_point_that_leaves_is_extrapolated_with_the_border_motion():
-    second = constant(1, 0)
+    second = constant_flow(1, 0)
     second[:, -1] = 7, 0
-    composed = compose(constant(100, 0), second)
-    np.testing.assert_allclose(composed, constant(107, 0), atol=1e-5)
+    composed = compose(constant_flow(100, 0), second)
+    np.testing.assert_allclose(composed, constant_flow(107, 0), atol=1e-5)
 
 
 def test_sampling_reads_the_target_pixel():
     image = np.arange(600, dtype=np.float32).reshape(20, 30)
-    np.testing.assert_allclose(sample(image, constant(3, 2))[:18, :27], image[2:, 3:])
+    np.testing.assert_allclose(sample(image, constant_flow(3, 2))[:18, :27], image[2:, 3:])

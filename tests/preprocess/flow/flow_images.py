@@ -1,31 +1,31 @@
-"""Textures for frames of known motion."""
+"""Synthetic images with known motion."""
 
 import cv2
 import numpy as np
 
 
-def texture(size, seed=0):
-    """Smooth random colours `(h, w, 3)` uint8 that cover the whole range."""
+def make_texture(size, seed=0):
+    """Generate a smooth, random `(h, w, 3)` uint8 texture that spans the full intensity range."""
     noise = np.random.default_rng(seed).uniform(0, 255, (*size, 3)).astype(np.float32)
     smooth = cv2.GaussianBlur(noise, (0, 0), 1.5)
     return cv2.normalize(smooth, None, 0, 255, cv2.NORM_MINMAX).astype(np.uint8)
 
 
-def shifted(image, dx, dy):
+def translate(image, dx, dy):
     matrix = np.float32([[1, 0, dx], [0, 1, dy]])
     size = image.shape[1::-1]
     return cv2.warpAffine(image, matrix, size, borderMode=cv2.BORDER_REFLECT)
 
 
-def pale_cells(gain):
-    """Two pictures of cells over resting dust, the cells' rows and columns, and their motion."""
-    random, (rows, columns) = np.random.default_rng(0), np.indices((128, 128))
-    ground = cv2.GaussianBlur(110 - 150.0 * (random.random(rows.shape) < 0.002), (0, 0), 1)
-    places = np.array([(32, 32), (96, 32), (32, 96), (96, 96)])
+def make_faint_cells(gain):
+    """Return two images of cells over static dust, the cells' (rows, columns), and their motion."""
+    rng, (rows, columns) = np.random.default_rng(0), np.indices((128, 128))
+    background = cv2.GaussianBlur(110 - 150.0 * (rng.random(rows.shape) < 0.002), (0, 0), 1)
+    centers = np.array([(32, 32), (96, 32), (32, 96), (96, 96)])
     motion = np.array([(2, 0), (0, 2), (0, -2), (-2, 0)])
 
-    def picture(cells):
-        gray = ground + random.normal(0, 1, rows.shape)
+    def render(cells):
+        gray = background + rng.normal(0, 1, rows.shape)
         gray += sum(20 * np.exp(-((columns - x) ** 2 + (rows - y) ** 2) / 60) for x, y in cells)
         return (
             (110 + gain * (gray - 110))
@@ -35,4 +35,4 @@ def pale_cells(gain):
             .repeat(3, -1)
         )
 
-    return (picture(places), picture(places + motion)), (places[:, 1], places[:, 0]), motion
+    return (render(centers), render(centers + motion)), (centers[:, 1], centers[:, 0]), motion
