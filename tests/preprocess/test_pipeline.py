@@ -157,9 +157,8 @@ def count_done_items(path):
         return 0
 
 
-def test_only_affected_stages_are_recomputed(clip, tmp_path):
-    run = tmp_path / "run"
-    prepare(clip, run, make_config(), progress=False)
+def test_only_affected_stages_are_recomputed(clip, finished, tmp_path):
+    run = shutil.copytree(finished, tmp_path / "run")
 
     def modification_times():
         return {p.stem: p.stat().st_mtime_ns for p in (run / "store").iterdir()}
@@ -173,6 +172,7 @@ def test_only_affected_stages_are_recomputed(clip, tmp_path):
     assert {n for n in third if third[n] != second[n]} == {"flow", "evidence"}
 
 
+@pytest.mark.slow
 def test_draft_initializes_adjacent_flow_even_after_an_interruption(clip, tmp_path, monkeypatch):
     initial_flows, estimate, run = [], DisFlow.estimate, tmp_path / "run"
 
@@ -222,14 +222,16 @@ def test_full_run_recovers_a_small_fast_object_that_the_draft_missed(tmp_path):
     assert error(make_config(resolution=60)) < 0.5
 
 
+@pytest.mark.slow
 def test_uncropped_draft_is_not_used_for_a_cropped_run(clip, tmp_path):
-    region = replace(make_config(), data=DataConfig(resolution=40, region="30,10,48,40"))
+    region = replace(make_config(max_gap=1), data=DataConfig(resolution=40, region="30,10,48,40"))
     prepare(clip, tmp_path / "run", DRAFT, progress=False)
     prepare(clip, tmp_path / "run", region, progress=False)
     prepare(clip, tmp_path / "fresh", region, progress=False)
     assert read_files(tmp_path / "run") == read_files(tmp_path / "fresh")
 
 
+@pytest.mark.slow
 def test_new_video_replaces_all_data_in_the_run_folder(tmp_path):
     run = tmp_path / "run"
     prepare(write_clip(tmp_path / "a", 6), run, make_config(), progress=False)
@@ -239,14 +241,14 @@ def test_new_video_replaces_all_data_in_the_run_folder(tmp_path):
     assert read_files(run) == read_files(tmp_path / "fresh")
 
 
-def test_masks_are_stored_and_invalidate_flow_between_objects(clip, tmp_path):
+def test_masks_are_stored_and_invalidate_flow_between_objects(clip, finished, tmp_path):
     masks = tmp_path / "masks"
     masks.mkdir()
     label = np.zeros(SIZE, np.uint8)
     label[:, :40] = 255
     Image.fromarray(label).save(masks / "000.png")
     Image.fromarray(255 - label).save(masks / "001.png")
-    run = tmp_path / "run"
+    run = shutil.copytree(finished, tmp_path / "run")
     store = prepare(clip, run, make_config(), masks=masks, progress=False)
     assert store.masks.shape == (10, 40, 53)
     assert set(np.unique(store.masks[0])) == {0, 1}
@@ -259,6 +261,7 @@ def test_masks_are_stored_and_invalidate_flow_between_objects(clip, tmp_path):
 
 
 @pytest.mark.parametrize(("pairs", "count"), [("log", 10), ("exhaustive", 12)])
+@pytest.mark.slow
 def test_flow_by_raft_is_stored_and_needs_no_weights_once_it_is_finished(tmp_path, pairs, count):
     torch.manual_seed(0)
     weights = tmp_path / "weights.safetensors"
@@ -343,6 +346,7 @@ def dinov2(tmp_path):
 
 
 @pytest.mark.parametrize("provider", ["auto", "dinov2"])
+@pytest.mark.slow
 def test_weights_are_downloaded_only_for_unfinished_work(
     provider, clip, finished, dinov2, tmp_path, monkeypatch
 ):
@@ -378,6 +382,7 @@ def test_descriptors_are_stored_when_weights_are_available(clip, dinov2, tmp_pat
 
 
 @pytest.mark.parametrize("size", [(1, 9), (9, 1), (40, 2000)])
+@pytest.mark.slow
 def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     folder = tmp_path / "frames"
     folder.mkdir()
@@ -390,16 +395,17 @@ def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     assert np.isfinite(tracks).all()
 
 
+@pytest.mark.slow
 def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_path, monkeypatch):
-    config = replace(make_config(), descriptors=DescriptorConfig(weights=str(dinov2)))
+    config = replace(make_config(max_gap=1), descriptors=DescriptorConfig(weights=str(dinov2)))
     prepare(clip, tmp_path / "whole", config, progress=False)
     original, calls = DinoV2.extract, []
 
-    def interrupted(network, images):
+    def interrupted(extractor, image):
         calls.append(1)
         if len(calls) == 6:
             raise KeyboardInterrupt
-        return original(network, images)
+        return original(extractor, image)
 
     monkeypatch.setattr(DinoV2, "extract", interrupted)
     with pytest.raises(KeyboardInterrupt):
@@ -425,6 +431,7 @@ def test_weights_of_another_network_are_refused_before_any_work(clip, tmp_path):
 
 
 @pytest.mark.parametrize("content", [None, b"torn"])
+@pytest.mark.slow
 def test_missing_or_corrupt_flow_is_recomputed(clip, finished, tmp_path, content):
     run = shutil.copytree(finished, tmp_path / "run")
     path = run / "store" / "flow.npy"

@@ -135,6 +135,7 @@ def test_constant_and_one_pixel_frames_are_handled():
     assert find_cuts(np.full((6, 40, 3, 3), 128, np.uint8)) == []
 
 
+@pytest.mark.slow
 def test_cut_is_found_between_rendered_clips_but_not_within_them():
     shake, occlusion = (make_clip(name, 12, (64, 96)).video for name in ("shake", "bars"))
     assert find_cuts(shake) == []

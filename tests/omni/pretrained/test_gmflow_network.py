@@ -86,6 +86,7 @@ def test_flow_is_accurate_on_a_square_image(published_weights):
 
 
 @torch.no_grad()
+@pytest.mark.slow
 def test_flow_is_independent_of_other_pairs_in_the_batch():
     network, (first, second) = make_random_network(), make_frames()
     other = torch.rand(first.shape, generator=torch.Generator().manual_seed(0))
@@ -108,6 +109,7 @@ def test_swapped_images_swap_the_directions():
 
 
 @torch.no_grad()
+@pytest.mark.slow
 def test_flow_is_independent_of_the_chunk_size(monkeypatch):
     network, (first, second) = make_random_network(), make_frames((128, 192))
     features, flows = (network.encode(first), network.encode(second)), []
@@ -118,6 +120,7 @@ def test_flow_is_independent_of_the_chunk_size(monkeypatch):
 
 
 @torch.no_grad()
+@pytest.mark.slow
 def test_half_precision_does_not_round_the_flow():
     network, (first, second) = make_random_network(), make_frames()
     features = network.encode(first), network.encode(second)

@@ -219,6 +219,7 @@ def test_command_names_the_valid_networks(names, capsys):
     assert "gmflow, raft-large" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_closed_pipe_is_not_an_error():
     command = f"{sys.executable} -m omni.cli weights | head -c 1"
     piped = subprocess.run(command, shell=True, capture_output=True, text=True, check=True)

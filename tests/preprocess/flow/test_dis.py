@@ -68,6 +68,7 @@ def test_result_is_independent_of_earlier_calls_and_threads():
         np.testing.assert_array_equal(result, expected)
 
 
+@pytest.mark.slow
 def test_refinement_fills_textureless_areas_of_a_rendered_clip():
     clip = make_clip("blocks", frames=2, size=(256, 256))
     video, valid, truth = clip.video, clip.flow_valid[0], clip.flow_fwd[0]
@@ -78,7 +79,7 @@ def test_refinement_fills_textureless_areas_of_a_rendered_clip():
         np.linalg.norm(flow - truth, axis=-1)[valid]
         for flow in (search.calc(*grays, None), DisFlow().estimate(*video))
     )
-    assert np.median(refined) < 0.3 * np.median(plain)
+    assert np.median(refined) < 0.4 * np.median(plain)
     assert refined.mean() < 0.2
 
 

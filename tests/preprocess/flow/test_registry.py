@@ -42,7 +42,8 @@ def plugin(tmp_path):
     return tmp_path
 
 
-def test_plugin_provides_flow(plugin, tmp_path, monkeypatch, capsys):
+def test_plugin_provides_flow(plugin, tmp_path, monkeypatch, capsys, caplog):
+    caplog.set_level("INFO", "omni.preprocess")
     monkeypatch.syspath_prepend(plugin)
     frames = tmp_path / "frames"
     frames.mkdir()
@@ -54,7 +55,7 @@ def test_plugin_provides_flow(plugin, tmp_path, monkeypatch, capsys):
         main([*command, "--set", f"flow.provider={provider}", "--set", "threads=1"])
 
     preprocess("still")
-    assert "flow: still-1 (stillflow:make)" in capsys.readouterr().err
+    assert "flow: still-1 (stillflow:make)" in caplog.text
     known = "auto, dis, gmflow, mixed, mixed-gmflow, raft, search, broken, still"
     for provider, message in (
         ("broken", "flow provider broken (stillflow:fail) failed to load (ValueError: no license)"),

@@ -110,6 +110,7 @@ def test_each_shot_has_its_own_background():
     assert (background.zero_static_flow(45, 46, flow) == 0).mean() > 0.95
 
 
+@pytest.mark.slow
 def test_preprocessing_stores_zero_flow_on_a_static_wall(tmp_path):
     frames, discs = make_video(18, 0.9, 3, steps=12)
     (tmp_path / "frames").mkdir()
