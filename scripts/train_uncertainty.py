@@ -28,7 +28,7 @@ from omni.runtime.files import write_atomic
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
-from omni.tracking.uncertainty import ErrorModel, error_features
+from omni.tracking.uncertainty import ErrorModel, compute_error_features
 
 POSITIONS = 8000
 """that are drawn from each clip, so that all have the same weight"""
@@ -69,8 +69,8 @@ def calibrate(network: SelectionNetwork, options: argparse.Namespace) -> None:
     held_out = torch.tensor([recipe.seed % 5 == 1 for recipe in CALIBRATION])
     torch.set_num_threads(1)
     trained = (each[~held_out].flatten(0, 1) for each in (values, errors))
-    network.errors = train(*trained, network.score.in_features)
-    excess = excess_of(network.errors(values), errors)[..., :2]
+    network.error_model = train(*trained, network.score.in_features)
+    excess = excess_of(network.error_model(values), errors)[..., :2]
     for name, some in (("trained on", excess[~held_out]), ("held out", excess[held_out])):
         shares = (f"{(some < math.log(k)).float().mean():.1%} within {k} sigma" for k in SHARES)
         print(f"{name}:", ", ".join(shares))
@@ -86,10 +86,10 @@ def examples(
     queries, truth, visible = (each[:POINTS] for each in read_truth(folder))
     predictor = TrackPredictor(Store.open(folder / "run"), None, config.output.chunk)
     predictor.network = network
-    path, selected = predictor.answer(queries)
+    path, selected = predictor.predict_trajectories(queries)
     times, frames = np.arange(predictor.num_frames), np.rint(queries[:, 0]).astype(int)
     xy, scored = path.at(times), visible & (times != frames[:, None])
-    values = error_features(xy, selected.xy, selected.quality, frames, predictor.frames).numpy()
+    values = compute_error_features(xy, selected.xy, selected.quality, frames, predictor.frames).numpy()
     errors = (xy - predictor.region.to_processing(truth)).astype(np.float32)
     drawn = np.random.default_rng(0).choice(scored.sum(), POSITIONS)
     return values[scored][drawn], errors[scored][drawn]

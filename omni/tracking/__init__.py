@@ -1,11 +1,13 @@
-"""From stored flows and a field to tracks.
+"""Predict point tracks from stored optical flow and an optional fitted field.
 
-    links -> integration -> candidates -> selection -> smoothing -> uncertainty -> tracks
+`predictor.TrackPredictor` runs these steps for each query:
 
-`links` follows points along stored flows and `imported` beside another tracker's tracks,
-`integration` joins them to chains, `selection` picks the best of all track hypotheses frame by
-frame, `fusion` makes one path of them, `uncertainty` says how far off it may be, and `readout` runs
-all this for queries; `anchors` are its tracks of a coarse grid, from which `dense` answers every
-pixel of a frame. `corrections` and `pins` are what was changed by hand.
-May import everything of `omni` below it: `maths`, `system`, `config`, `store`, `field`.
+1. `chaining` chains the flows in `flow_graph`, and any `imported` tracks, through the video.
+2. `selection` picks the best candidate in each frame. Candidates come from the flow chains, the
+field (`field_predictor`) and the static scene (`reconstruction`).
+3. `fusion` and `smoothing` fit a spline to the selected positions.
+4. `uncertainty` predicts an error ellipse for each position.
+5. `corrections` and `pins` apply manual edits.
+
+`dense` tracks every pixel of a frame by interpolating a coarse grid of `anchors`.
 """

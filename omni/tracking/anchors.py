@@ -1,9 +1,9 @@
-"""Anchors: the nodes of one frame with their selected tracks, from which all its pixels start.
+"""Interpolate dense tracks from anchors, the fully tracked grid nodes of one frame.
 
-Most pixels between anchors move as one of them does, and an anchor's track was selected among all
-candidates. Where the nearest four agree nothing needs selecting.
+Most pixels move like the anchors around them. Where the four nearest anchors agree, a pixel needs
+no candidate selection of its own.
 
-Letters: A anchors, N pixels, T frames. Raster pixels of the processing resolution.
+Shapes: N pixels, T frames. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
@@ -13,70 +13,68 @@ import numpy as np
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.selection.candidates import ANCHOR, Tracked
+from omni.tracking.selection.candidates import ANCHOR, SourceTracks
 from omni.tracking.selection.network import Selection
-from omni.tracking.selection.nodes import make_node_grid, nodes_of
+from omni.tracking.selection.nodes import lookup_nodes, make_node_grid
 
-__all__ = ["Anchors", "interpolated"]
+__all__ = ["Anchors", "interpolate_anchors"]
 
-FOUR = np.stack(np.meshgrid((0, 1), (0, 1)), -1).reshape(-1, 2)
-"""Cells, x y, of the anchors at the corners of a pixel, relative to that at its upper left."""
+CORNER_OFFSETS = np.stack(np.meshgrid((0, 1), (0, 1)), -1).reshape(-1, 2)
+"""Grid offsets (x, y) of the four anchors around a pixel, relative to the top-left one."""
 
-AGREE = 2.0
-"""Pixels, at a short side of 256, from their mean within which anchors agree."""
+AGREEMENT_RADIUS_PX = 2.0
+"""Anchors agree if all are within this distance of their mean, at a 256 px short side."""
 
-UNLIKELY = 0.1
-"""Trust of all anchors around a pixel below which it is not visible, wherever it is."""
+MIN_CONFIDENCE = 0.1
+"""If all four anchors are less confident than this, the pixel is invisible and is not refined."""
 
 
 @dataclass(frozen=True)
 class Anchors:
-    """The tracks of all nodes of one frame, row by row (see `make_node_grid`).
+    """Tracks of all grid nodes of one frame, in the row-major order of `make_node_grid`.
 
     Attributes:
-        frame: their query frame.
-        selected: their smoothed positions and confidence, A points in T frames.
+        frame: Query frame of the anchors.
+        selected: Smoothed positions and confidence of each anchor in every frame.
     """
 
     frame: int
     selected: Selection
 
-    def tracked(self, index: np.ndarray, size: tuple[int, int]) -> Tracked:
-        """The tracks of some anchors, for pixels around them, in frames of `size` (h, w)."""
-        some = self.selected.subset(index)
-        return Tracked.of_selected(some.xy, some.quality, size)
+    def to_source_tracks(self, index: np.ndarray, size: tuple[int, int]) -> SourceTracks:
+        """Return the anchors at `index` as sources of candidates, for frames of `size` (h, w)."""
+        subset = self.selected.subset(index)
+        return SourceTracks.from_selection(subset.xy, subset.quality, size)
 
 
-def interpolated(
-    anchors: Anchors, xy: np.ndarray, camera: GlobalAffineMotion, links: FlowGraph
+def interpolate_anchors(
+    anchors: Anchors, xy: np.ndarray, camera: GlobalAffineMotion, flow_graph: FlowGraph
 ) -> tuple[Selection, np.ndarray]:
-    """What the four anchors around each pixel say together, and where that is enough.
-
-    Weights are bilinear, which is exact for affine motion.
+    """Interpolate the four anchors around each pixel bilinearly, which is exact for affine motion.
 
     Args:
-        anchors: of the whole frame.
-        xy: (N, 2) pixels of their frame.
-        camera: global motion, with which offsets to anchors turn and scale.
-        links: where mask labels are looked up.
+        anchors: Anchors of the query frame.
+        xy: (N, 2) pixel positions in that frame.
+        camera: Global motion, which rotates and scales the offsets from pixels to anchors.
+        flow_graph: Provides the mask labels; anchors on another object are ignored.
 
     Returns:
-        the means of N pixels in all frames, and (N, T) bool: the anchors agree, or none of them is
-        likely to be visible.
+        The interpolated tracks, and an (N, T) mask of the positions that need no refinement because
+        the anchors agree or none of them is likely to be visible.
     """
-    position = (xy / make_node_grid(links.size)[1] - 0.5)[:, None]
-    cell, frames = np.floor(position).astype(int) + FOUR, np.full(len(xy), anchors.frame)
-    index, offset, valid = nodes_of(cell, links, frames, xy)
+    position = (xy / make_node_grid(flow_graph.size)[1] - 0.5)[:, None]
+    cell, frames = np.floor(position).astype(int) + CORNER_OFFSETS, np.full(len(xy), anchors.frame)
+    index, offset, valid = lookup_nodes(cell, flow_graph, frames, xy)
     weight = valid * np.maximum(1 - np.abs(position - cell), 0).prod(-1).astype(np.float32)
     total = weight.sum(1)
     weight /= np.maximum(total, 1e-6)[:, None]
     selected = anchors.selected.subset(index)
-    moved = selected.xy.swapaxes(1, 2) - camera.propagate_offsets(offset, frames)
-    mean = np.einsum("nk,ntkd->ntd", weight, moved)
-    scale = min(links.size) / REFERENCE_SIDE_PX
-    away = np.abs(moved - mean[:, :, None]).max(-1)
-    agreed = ((away < AGREE * scale) | (weight == 0)[:, None]).all(-1)
-    enough = (agreed | (selected.confidence.max(1) < UNLIKELY)) & (total > 0)[:, None]
+    predicted = selected.xy.swapaxes(1, 2) - camera.propagate_offsets(offset, frames)
+    mean = np.einsum("nk,ntkd->ntd", weight, predicted)
+    scale = min(flow_graph.size) / REFERENCE_SIDE_PX
+    deviation = np.abs(predicted - mean[:, :, None]).max(-1)
+    agreed = ((deviation < AGREEMENT_RADIUS_PX * scale) | (weight == 0)[:, None]).all(-1)
+    resolved = (agreed | (selected.confidence.max(1) < MIN_CONFIDENCE)) & (total > 0)[:, None]
     confidence, visibility, sigma = np.einsum("nk,vnkt->vnt", weight, selected.quality)
     source = np.full((*mean.shape[:2], 2), ANCHOR, np.uint8)
-    return Selection(mean, confidence, visibility, sigma, source), enough
+    return Selection(mean, confidence, visibility, sigma, source), resolved

@@ -1,96 +1,104 @@
-"""Photo consistency of tracks with their queries: patch correlation and colour distances.
+"""Hand-crafted photometric features that compare a track with the patch around its query.
 
-Nothing here is learned. Letters: K candidates, N points, T frames, P samples per patch. Raster
-pixels of the processing resolution.
+Shapes: N points, T frames, K candidates, P samples per patch. Positions are in processing pixels,
+and color errors in 8-bit gray levels.
 """
 
 import cv2
 import numpy as np
 
 from omni.geometry.coords import inside, rotate_and_scale
-from omni.tracking.gaps import NEVER, known_around
+from omni.tracking.gaps import NO_FRAME, find_known_neighbors
 
 __all__ = [
-    "alignment",
-    "color_contrast",
-    "differences",
-    "distinctness",
-    "frame_contrast",
+    "measure_alignment",
+    "compute_color_contrast",
+    "compute_appearance_features",
+    "compute_distinctness",
+    "compute_frame_contrast",
     "compute_path_color_error",
     "sample_colors",
 ]
 
-RADIUS = 2
-"""Patches of 5 x 5 samples, one pixel apart at a short side of 256."""
+PATCH_RADIUS_SAMPLES = 2
+"""Radius of the 5 x 5 patches, whose samples are one pixel apart at a 256 px short side."""
 
-LARGEST_DIFFERENCE = 30.0
-"""Grey levels at which differences are clamped, so that occluders do not dominate the mean."""
+MAX_COLOR_ERROR = 30.0
+"""Gray levels at which color errors are clamped, so that occluders do not dominate the mean."""
 
-OUTSIDE = 20.0
-"""Grey levels by which a place outside of the picture is taken to differ."""
+OUT_OF_FRAME_COLOR_ERROR = 20.0
+"""Color error, in gray levels, assigned to positions outside the frame."""
 
-RINGS, DIRECTIONS = (4, 6, 8, 11, 16), 8
-"""Distances, at a short side of 256, and directions in which a patch is compared with others."""
+RING_RADII_PX = (4, 6, 8, 11, 16)
+"""Distances at which a patch is compared with its surroundings, at a 256 px short side."""
 
-BLOCK = 2**18
-"""Colour values that are compared at once. More leave the processor's cache; with fewer, as the
-few points of a long video have in one frame, threads wait for one another."""
+NUM_RING_DIRECTIONS = 8
+"""Number of patches compared on each ring."""
 
-FLAT = 0.6
-"""Squared grey levels per pixel that are added to the gradient of every patch."""
+VALUES_PER_BLOCK = 2**18
+"""Number of color values compared at once. Larger blocks exceed the CPU cache, and smaller ones
+make the threads contend for the interpreter lock."""
+
+GRADIENT_ENERGY_FLOOR = 0.6
+"""Added to the mean squared gradient to regularize textureless patches, in squared gray levels."""
 
 _LINE_SAMPLES = 8
 
-_GRAY = np.array([0.299, 0.587, 0.114], np.float32)
+_LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], np.float32)
 
 
-def frame_contrast(frames: np.ndarray) -> np.ndarray:
-    """Standard deviation (T,) of the pixels of each frame `(T, h, w, 3)` uint8, grey levels."""
+def compute_frame_contrast(frames: np.ndarray) -> np.ndarray:
+    """Compute the standard deviation (T,) of each uint8 frame (T, h, w, 3), in gray levels."""
     return np.array([frame[::4, ::4].std((0, 1)).max() for frame in frames])
 
 
-def differences(
+def compute_appearance_features(
     frames: np.ndarray,
     xy: np.ndarray,
     query_frames: np.ndarray,
     reliable: np.ndarray,
-    turn: np.ndarray,
+    similarity: np.ndarray,
 ) -> np.ndarray:
-    """How candidates' positions differ in colour and texture from the point.
+    """Compare the patch at each candidate position with the appearance of the point.
 
-    They are compared with the query, and with the reliable frame nearest in time: illumination and
-    pose change. Patches turn and grow with what they lie on.
+    Illumination and pose change over time, so each patch is compared both with the query and with
+    the nearest other frame in which the track is reliable.
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        xy: (N, T, K, 2) positions; the first candidate is at the query in the query frame.
-        query_frames: (N,).
-        reliable: (N, T) bool, frames in which the first candidate is reliable.
-        turn: (N, T) complex64 factors of an offset `x + iy` from the query, since its frame.
+        frames: (T, h, w, 3) uint8 video.
+        xy: (N, T, K, 2) candidate positions. The first candidate passes through the query.
+        query_frames: (N,) query frames.
+        reliable: (N, T) mask of the frames in which the first candidate is reliable.
+        similarity: (N, T) rotation and scale of the patch since the query, as a complex factor.
 
     Returns:
-        (N, T, K, 4) float32: grey levels from the query, at the centre and in the mean of a small
-        patch; the patches' correlation, which a shadow does not change; grey levels from the
-        reliable frame, in the mean of the patch.
+        (N, T, K, 4) float32 features: the center's and the patch's color error against the query,
+        the zero-normalized cross-correlation with the query, and the patch's color error against
+        the nearest reliable frame.
     """
-    count, num_frames, candidates = xy.shape[:3]
-    square = _offsets(frames, RADIUS)[::2]  # like the black squares of a chessboard
-    colors = np.empty((num_frames, count, candidates, len(square), 3), np.uint8)
-    for t, around in enumerate(rotate_and_scale(square, turn.T)):
-        colors[t] = sample_colors(frames[t], xy[:, t], around[:, None])
+    count, num_frames, num_candidates = xy.shape[:3]
+    offsets = _make_patch_offsets(frames, PATCH_RADIUS_SAMPLES)[::2]  # checkerboard subsampling
+    colors = np.empty((num_frames, count, num_candidates, len(offsets), 3), np.uint8)
+    for t, warped_offsets in enumerate(rotate_and_scale(offsets, similarity.T)):
+        colors[t] = sample_colors(frames[t], xy[:, t], warped_offsets[:, None])
     own, points = colors[:, :, :1], np.arange(count)
-    template, nearest = own[query_frames, points], _nearest_other(reliable, query_frames).T
-    texture = _texture(template)
-    result = np.empty((count, num_frames, candidates, 4), np.float32)
-    for some in np.array_split(np.arange(num_frames), min(num_frames, 1 + colors.size // BLOCK)):
+    template, nearest = (
+        own[query_frames, points],
+        _find_nearest_other_frame(reliable, query_frames).T,
+    )
+    texture = _normalize_patches(template)
+    result = np.empty((count, num_frames, num_candidates, 4), np.float32)
+    for block in np.array_split(
+        np.arange(num_frames), min(num_frames, 1 + colors.size // VALUES_PER_BLOCK)
+    ):
         from_query, from_recent = (
-            np.minimum(_color_distance(colors[some], patches), LARGEST_DIFFERENCE)
-            for patches in (template, own[nearest[some], points])
+            np.minimum(_compute_color_distance(colors[block], patches), MAX_COLOR_ERROR)
+            for patches in (template, own[nearest[block], points])
         )
-        alike = np.einsum("tnkp,nkp->tnk", _texture(colors[some]), texture)
-        centre = from_query[..., len(square) // 2]
-        values = centre, from_query.mean(-1), alike, from_recent.mean(-1)
-        result[:, some] = np.stack(values, -1).swapaxes(0, 1)
+        correlation = np.einsum("tnkp,nkp->tnk", _normalize_patches(colors[block]), texture)
+        center = from_query[..., len(offsets) // 2]
+        values = center, from_query.mean(-1), correlation, from_recent.mean(-1)
+        result[:, block] = np.stack(values, -1).swapaxes(0, 1)
     return result
 
 
@@ -101,147 +109,172 @@ def compute_path_color_error(
     xy: np.ndarray,
     query_frames: np.ndarray,
 ) -> np.ndarray:
-    """How much each of several paths of a point differs from it in colour, on the whole.
+    """Compute the mean color error along several hypothetical paths of each query.
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        paths: (N, D, M, 2) positions in frames `times` (M,).
-        times: the frames that are looked at.
-        xy: (N, 2) queries.
-        query_frames: (N,).
+        frames: (T, h, w, 3) uint8 video.
+        paths: (N, D, M, 2) positions of D paths per query, in the frames given by `times`.
+        times: (M,) indices of the frames to compare.
+        xy: (N, 2) query positions.
+        query_frames: (N,) query frames.
 
     Returns:
-        (N, D) float32 grey levels.
+        (N, D) float32 errors of 3 x 3 patches, in gray levels.
     """
-    offsets, total = _offsets(frames, 1), np.zeros(paths.shape[:2], np.float32)
-    template = _in_query_frames(frames, query_frames, xy, offsets)
+    offsets, total = _make_patch_offsets(frames, 1), np.zeros(paths.shape[:2], np.float32)
+    template = _sample_query_frames(frames, query_frames, xy, offsets)
     for index, t in enumerate(times):
-        places = paths[:, :, index].astype(np.float32)
-        distance = _color_distance(sample_colors(frames[t], places, offsets), template[:, None])
-        distance = np.minimum(distance, LARGEST_DIFFERENCE).mean(-1)
-        total += np.where(inside(places, frames.shape[1:3]), distance, OUTSIDE)
+        positions = paths[:, :, index].astype(np.float32)
+        distance = _compute_color_distance(
+            sample_colors(frames[t], positions, offsets), template[:, None]
+        )
+        distance = np.minimum(distance, MAX_COLOR_ERROR).mean(-1)
+        total += np.where(inside(positions, frames.shape[1:3]), distance, OUT_OF_FRAME_COLOR_ERROR)
     return total / len(times)
 
 
-def alignment(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -> list[np.ndarray]:
-    """How patches of 7 x 7 samples along tracks (N, T, 2) fit those in their query frames (N,).
+def measure_alignment(
+    frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray
+) -> list[np.ndarray]:
+    """Measure how well 7 x 7 patches along each track align with the query's patch.
 
-    Returns:
-        four arrays (N, T): the shift `x + iy` between both in samples; the axis of their gradient,
-        `exp(2ia)` times its coherence; its mean square; their difference in grey levels.
-
-    Source: one step of Lucas and Kanade, 1981, with the complex structure tensor of Bigun and
-    Granlund, 1987.
-    """
-    offsets, sums = _offsets(frames, 3), []
-    asked = _in_query_frames(frames, query_frames, xy[np.arange(len(xy)), query_frames], offsets)
-    template = asked.T.astype(np.float32, "C").reshape(3, 7, 7, -1)
-    for frame, places in zip(frames, xy.swapaxes(0, 1), strict=True):
-        patch = sample_colors(frame, places, offsets).T.reshape(template.shape).copy()
-        (y, x), change = np.gradient((patch + template) / 2, axis=(1, 2)), patch - template
-        even = change - change.mean((1, 2), keepdims=True)  # light may have changed
-        products = x * x, y * y, x * y, x * even, y * even, abs(change)
-        sums.append([each.mean((0, 1, 2)) for each in products])
-    xx, yy, both, right, down, unlike = np.stack(sums, -1)
-    texture, pull = xx + yy + FLAT, right + 1j * down
-    edge = (xx - yy + 2j * both) / texture
-    return [2 * (pull - edge * pull.conj()) / texture / (1 - abs(edge) ** 2), edge, texture, unlike]
-
-
-def _nearest_other(known: np.ndarray, otherwise: np.ndarray) -> np.ndarray:
-    """(N, T) for each frame the nearest other one in which (N, T) `known` is True; (N,) `otherwise`
-    where there is none.
-    """
-    times, (last, first) = np.arange(known.shape[1]), known_around(known)
-    before, after = np.full(known.shape, -NEVER), np.full(known.shape, NEVER)
-    before[:, 1:], after[:, :-1] = last[:, :-1], first[:, 1:]
-    nearest = np.where(times - before <= after - times, before, after)
-    return np.where(abs(nearest) < NEVER, nearest, otherwise[:, None])
-
-
-def _texture(colors: np.ndarray) -> np.ndarray:
-    """Zero-mean grey patches `(..., P)` of unit norm from colours `(..., P, 3)` uint8."""
-    gray = (colors.reshape(-1, 3).astype(np.float32) @ _GRAY).reshape(colors.shape[:-1])
-    gray -= gray.mean(-1, keepdims=True)
-    # Two grey levels of texture are noise: they must not be amplified to full contrast.
-    least = 2 * np.sqrt(colors.shape[-2])
-    return gray / np.maximum(np.linalg.norm(gray, axis=-1, keepdims=True), least)
-
-
-def _color_distance(colors: np.ndarray, others: np.ndarray) -> np.ndarray:
-    """Mean absolute difference `(..., P)` float32 over the channels of uint8 colours `(..., P, 3)`,
-    to whose shape the others are broadcast.
-    """
-    # Memory traffic dominates the time taken, and bytes need a quarter of that of floats.
-    both = (each.reshape(1, -1, 3) for each in np.broadcast_arrays(colors, others))
-    apart = cv2.transform(cv2.absdiff(*both).astype(np.float32), np.full((1, 3), 1 / 3))
-    return apart.reshape(colors.shape[:-1])
-
-
-def color_contrast(
-    frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray, offset: np.ndarray
-) -> np.ndarray:
-    """Colour distances in the query frame between queries and other points.
+    Takes one Lucas-Kanade step (Lucas and Kanade, 1981) with the complex structure tensor (Bigun
+    and Granlund, 1987).
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        xy: (N, 2) queries.
-        query_frames: (N,).
-        offset: (N, C, 2) from the queries to the other points.
+        frames: (T, h, w, 3) uint8 video.
+        xy: (N, T, 2) tracked positions.
+        query_frames: (N,) query frames.
 
     Returns:
-        (N, C, 2) float32 grey levels: the maximum along the line to the other point, and the value
-        at its end.
+        Four (N, T) arrays: the residual shift `x + iy` in samples, the gradient orientation
+        `exp(2ia)` times its coherence, the mean squared gradient, and the color error.
+    """
+    offsets, moments = _make_patch_offsets(frames, 3), []
+    query_patches = _sample_query_frames(
+        frames, query_frames, xy[np.arange(len(xy)), query_frames], offsets
+    )
+    template = query_patches.T.astype(np.float32, "C").reshape(3, 7, 7, -1)
+    for frame, positions in zip(frames, xy.swapaxes(0, 1), strict=True):
+        patch = sample_colors(frame, positions, offsets).T.reshape(template.shape).copy()
+        (dy, dx), change = np.gradient((patch + template) / 2, axis=(1, 2)), patch - template
+        centered = change - change.mean((1, 2), keepdims=True)  # ignore brightness changes
+        products = dx * dx, dy * dy, dx * dy, dx * centered, dy * centered, abs(change)
+        moments.append([product.mean((0, 1, 2)) for product in products])
+    xx, yy, cross, xt, yt, color_error = np.stack(moments, -1)
+    texture, mismatch = xx + yy + GRADIENT_ENERGY_FLOOR, xt + 1j * yt
+    edge = (xx - yy + 2j * cross) / texture
+    return [
+        2 * (mismatch - edge * mismatch.conj()) / texture / (1 - abs(edge) ** 2),
+        edge,
+        texture,
+        color_error,
+    ]
+
+
+def _find_nearest_other_frame(known: np.ndarray, default: np.ndarray) -> np.ndarray:
+    """Find, for each frame, the nearest other frame in which `known` (N, T) is True.
+
+    Returns (N, T) frame indices, taken from `default` (N,) where there is no such frame.
+    """
+    times, (last, first) = np.arange(known.shape[1]), find_known_neighbors(known)
+    before, after = np.full(known.shape, -NO_FRAME), np.full(known.shape, NO_FRAME)
+    before[:, 1:], after[:, :-1] = last[:, :-1], first[:, 1:]
+    nearest = np.where(times - before <= after - times, before, after)
+    return np.where(abs(nearest) < NO_FRAME, nearest, default[:, None])
+
+
+def _normalize_patches(colors: np.ndarray) -> np.ndarray:
+    """Convert uint8 color patches (..., P, 3) to zero-mean, unit-norm gray patches (..., P)."""
+    gray = (colors.reshape(-1, 3).astype(np.float32) @ _LUMA_WEIGHTS).reshape(colors.shape[:-1])
+    gray -= gray.mean(-1, keepdims=True)
+    # Variations of up to two gray levels are noise and must not be amplified to full contrast.
+    min_norm = 2 * np.sqrt(colors.shape[-2])
+    return gray / np.maximum(np.linalg.norm(gray, axis=-1, keepdims=True), min_norm)
+
+
+def _compute_color_distance(colors: np.ndarray, others: np.ndarray) -> np.ndarray:
+    """Compute the mean absolute difference (..., P) between uint8 colors (..., P, 3)."""
+    # This is memory-bound, so subtract in uint8 instead of float32.
+    pair = (array.reshape(1, -1, 3) for array in np.broadcast_arrays(colors, others))
+    distance = cv2.transform(cv2.absdiff(*pair).astype(np.float32), np.full((1, 3), 1 / 3))
+    return distance.reshape(colors.shape[:-1])
+
+
+def compute_color_contrast(
+    frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray, offset: np.ndarray
+) -> np.ndarray:
+    """Measure the color contrast between each query and C nearby points in the query frame.
+
+    Args:
+        frames: (T, h, w, 3) uint8 video.
+        xy: (N, 2) query positions.
+        query_frames: (N,) query frames.
+        offset: (N, C, 2) offsets from each query to the nearby points.
+
+    Returns:
+        (N, C, 2) float32 color differences from the query: the maximum along the line to the nearby
+        point, and the value at that point.
     """
     fraction = np.linspace(0, 1, _LINE_SAMPLES, dtype=np.float32)[:, None]
     samples = xy[:, None, None] + fraction * offset[:, :, None]
-    colors = _in_query_frames(frames, query_frames, samples, np.zeros((1, 2), np.float32))
+    colors = _sample_query_frames(frames, query_frames, samples, np.zeros((1, 2), np.float32))
     distance = np.abs(colors.astype(np.float32) - colors[:, :, :1]).mean(-1)[..., 0]
     return np.stack([distance.max(-1), distance[..., -1]], -1)
 
 
-def distinctness(frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray) -> np.ndarray:
-    """Least colour difference between a query's patch and others around it in its own frame.
+def compute_distinctness(
+    frames: np.ndarray, xy: np.ndarray, query_frames: np.ndarray
+) -> np.ndarray:
+    """Compute the smallest color difference between each query's patch and the patches around it.
 
-    Small where there is no texture or where it repeats: there flow may be wrong by any distance,
-    and look right.
+    It is small on textureless or repetitive surfaces, where wrong flow can look consistent.
 
     Args:
-        frames: (T, h, w, 3) uint8.
-        xy: (N, 2) queries.
-        query_frames: (N,).
+        frames: (T, h, w, 3) uint8 video.
+        xy: (N, 2) query positions.
+        query_frames: (N,) query frames.
 
     Returns:
-        (N,) float32 grey levels.
+        (N,) float32 differences in gray levels.
     """
-    offsets = _offsets(frames, RADIUS)
-    angle = 2 * np.pi * np.arange(DIRECTIONS) / DIRECTIONS
+    offsets = _make_patch_offsets(frames, PATCH_RADIUS_SAMPLES)
+    angle = 2 * np.pi * np.arange(NUM_RING_DIRECTIONS) / NUM_RING_DIRECTIONS
     ring = np.stack([np.cos(angle), np.sin(angle)], axis=-1)
-    around = np.multiply.outer(RINGS, ring).reshape(-1, 2) * min(frames.shape[1:3]) / 256
-    own = _in_query_frames(frames, query_frames, xy[:, None], offsets)
-    others = _in_query_frames(frames, query_frames, xy[:, None] + around, offsets)
-    return _color_distance(others, own).mean(-1).min(1)
+    ring_offsets = (
+        np.multiply.outer(RING_RADII_PX, ring).reshape(-1, 2) * min(frames.shape[1:3]) / 256
+    )
+    own = _sample_query_frames(frames, query_frames, xy[:, None], offsets)
+    others = _sample_query_frames(frames, query_frames, xy[:, None] + ring_offsets, offsets)
+    return _compute_color_distance(others, own).mean(-1).min(1)
 
 
-def _in_query_frames(
+def _sample_query_frames(
     frames: np.ndarray, query_frames: np.ndarray, xy: np.ndarray, offsets: np.ndarray
 ) -> np.ndarray:
-    """As `sample_colors`, of points `(N, ..., 2)` that lie each in its own one of frames (N,)."""
+    """Sample patches (N, ..., P, 3) around positions (N, ..., 2), each in its own query frame."""
     colors = np.empty((*xy.shape[:-1], len(offsets), 3), np.uint8)
     for t in np.unique(query_frames):
         colors[query_frames == t] = sample_colors(frames[t], xy[query_frames == t], offsets)
     return colors
 
 
-def _offsets(frames: np.ndarray, radius: int) -> np.ndarray:
-    """Samples `(P, 2)` of a patch relative to its centre, a pixel apart at a short side of 256."""
+def _make_patch_offsets(frames: np.ndarray, radius: int) -> np.ndarray:
+    """Return the (P, 2) offsets of a square patch, one pixel apart at a 256 px short side."""
     ticks = np.arange(-radius, radius + 1, dtype=np.float32) * min(frames.shape[1:3]) / 256
     return np.stack(np.meshgrid(ticks, ticks), -1).reshape(-1, 2)
 
 
 def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
-    """Bilinear colours `(..., P, 3)` uint8 of patches around points `(..., 2)`, whose offsets are
-    `(P, 2)`, or `(..., P, 2)` where each has its own.
+    """Sample patches bilinearly, replicating the image border.
+
+    Args:
+        image: (h, w, 3) uint8 image.
+        xy: (..., 2) patch centers.
+        offsets: (P, 2) sample offsets, or (..., P, 2) if they differ between patches.
+
+    Returns:
+        (..., P, 3) uint8 colors.
     """
     image = np.ascontiguousarray(image)
     x, y = (
@@ -250,7 +283,7 @@ def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.
     )
     shape, x, y = x.shape, x.reshape(-1, x.shape[-1]), y.reshape(-1, x.shape[-1])
     colors = np.empty((*x.shape, 3), np.uint8)
-    # OpenCV refuses maps of no rows and of more than 2^15.
+    # cv2.remap rejects empty maps and maps with 2^15 rows or more.
     for start in range(0, len(x), 16384):
         rows = slice(start, start + 16384)
         colors[rows] = cv2.remap(

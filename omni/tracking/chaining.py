@@ -1,15 +1,14 @@
-"""Trajectories before any learning: Gaussian integration of flows along chains.
+"""Chain optical flow over several frame gaps into tracks with Gaussian uncertainty.
 
-A point's state in a frame is a Gaussian: mean position, one standard deviation, and a level of
-cycle consistency. Every stored flow into a frame gives a candidate, one link after a known state;
-candidates that agree are fused with the exact weights for correlated estimates. A sweep forward
-and one backward in time start at the query; a recovery sweep from each end of the video then finds
-points again that reappear from behind an occluder.
+A point's state in a frame is a mean position, an isotropic standard deviation and a level of cycle
+consistency. Each stored flow into that frame extends a known state by one link and yields a
+candidate. Candidates that agree are fused as correlated estimates. Two sweeps run outward from the
+query; two more run back from the ends of the video to recover points after an occlusion.
 
-Letters: K candidates, N points, T frames. Raster pixels of the processing resolution.
+Shapes: K candidates, N points, T frames. Positions are in processing pixels.
 
-Source: "Probabilistic Integration for Robust and Accurate Point Tracking" (ProTracker), with the
-published correlation rule, which can be worse than its best source, replaced by the exact one.
+Source: "ProTracker: Probabilistic Integration for Robust and Accurate Point Tracking". Its fusion
+rule can be worse than the best input, so generalized least squares is used instead.
 """
 
 from collections.abc import Callable
@@ -21,52 +20,64 @@ import numpy as np
 from omni.geometry.coords import inside, length
 from omni.runtime.progress import no_progress
 from omni.storage.store import UNKNOWN_LABEL
-from omni.tracking.flow_graph import FlowGraph, Followed
+from omni.tracking.flow_graph import FlowGraph, FlowLinks
 from omni.tracking.imported import ImportedTracks
 
-__all__ = ["Chains", "fuse", "integrate"]
+__all__ = ["Chains", "fuse_estimates", "chain_flows"]
 
-LOST, UNVERIFIED, LOOSE, STRICT = 0, 1, 2, 3
-"""Levels of cycle consistency of a chain. LOST: there is no chain. UNVERIFIED: an adjacent link is
-not cycle consistent, so that the point may have moved to another surface. LOOSE and STRICT: the
-forward-backward error of every link lies within the loose and within the strict tolerance."""
+LOST = 0
+"""Consistency level: no chain reaches this frame."""
 
-STRICT_ERROR = 0.4
-LOOSE_ERROR, LOOSE_SHARE = 3.0, 0.03
-"""Tolerances of cycle consistency: largest forward-backward error of a link in pixels. The loose
-one also grows with the length of the flow, by LOOSE_SHARE. The strict one must not: it is what
-detects points that slide onto the other surface at a motion border."""
+UNVERIFIED = 1
+"""Consistency level: a link between adjacent frames failed the cycle test, so the point may have
+moved to another surface."""
 
-CORRELATION = 0.75
+LOOSE = 2
+"""Consistency level: every link is within the loose tolerance."""
+
+STRICT = 3
+"""Consistency level: every link is within the strict tolerance."""
+
+STRICT_TOLERANCE_PX = 0.4
+"""Maximum forward-backward error of a strict link. It must not grow with the flow magnitude,
+because it detects points that slide across a motion boundary."""
+
+LOOSE_TOLERANCE_PX = 3.0
+"""Maximum forward-backward error of a loose link with small motion."""
+
+LOOSE_TOLERANCE_FRACTION = 0.03
+"""Maximum forward-backward error of a loose link with large motion, relative to that motion."""
+
+CANDIDATE_CORRELATION = 0.75
 """Correlation of candidates' errors: they share frames, texture and the same smoothness prior."""
 
-DRIFT = 0.5
-"""Correlation of a link's error with the chain's so far: drift has a direction, so that the error
-of many short links exceeds the sum of their variances."""
+DRIFT_CORRELATION = 0.5
+"""Correlation between a link's error and the accumulated error. Drift is directional, so the
+variance of a chain exceeds the sum of its links' variances."""
 
-LARGEST_STRETCH = 1.5
-"""Largest factor by which a link's Jacobian scales the error so far; a larger one means that the
-stencil crosses a motion border."""
+MAX_STRETCH = 1.5
+"""Maximum factor by which a link's Jacobian amplifies the accumulated error. Larger values only
+arise where the finite differences cross a motion boundary."""
 
-GATE = 2.5
+GATE_SIGMAS = 2.5
 """Candidates further from the best than this many joint standard deviations are not fused."""
 
 SWEEPS = (1, 1), (-1, -1), (1, -1), (-1, 1)
-"""The side of the query and the direction in time of each sweep: away from it, then back."""
+"""(side of the query, direction in time) of each sweep: first outward, then back."""
 
 
 @dataclass
 class Chains:
-    """Gaussian states of N points in T frames, and the evidence behind them.
+    """Gaussian states of N points in T frames, with statistics of the links that produced them.
 
     Attributes:
-        xy: (T, N, 2) mean, pixels; all others are (T, N).
-        sigma: standard deviation, pixels; inf where lost.
-        level: uint8 level of cycle consistency.
-        error: forward-backward error of the best link, pixels.
-        num_fused: uint8 number of candidates fused.
-        occluded: share of the links from strict states whose double cycle detects an occlusion.
-        stretch: largest stretch of the best links along the chain; high at motion borders.
+        xy: (T, N, 2) mean positions.
+        sigma: (T, N) standard deviations in pixels; inf where the point is lost.
+        level: (T, N) uint8 consistency levels, from `LOST` to `STRICT`.
+        error: (T, N) forward-backward error of the best link, in pixels.
+        num_fused: (T, N) uint8 number of fused candidates.
+        occluded: (T, N) fraction of the links from strict states that detect an occlusion.
+        stretch: (T, N) largest `FlowLinks.stretch` along the chain; high at motion boundaries.
     """
 
     xy: np.ndarray
@@ -78,14 +89,14 @@ class Chains:
     stretch: np.ndarray
 
     def split(self, count: int) -> tuple[Self, Self]:
-        """The states of the first `count` points, and those of the others."""
+        """Split into the chains of the first `count` points and those of the remaining points."""
         parts = (slice(count), slice(count, None))
         first, others = (type(self)(*(v[:, part] for v in vars(self).values())) for part in parts)
         return first, others
 
     @classmethod
     def start(cls, num_frames: int, frames: np.ndarray, xy: np.ndarray) -> Self:
-        """All states lost except those of the queries: `frames` (N,), positions `xy` (N, 2)."""
+        """Create chains that are lost everywhere except at `xy` (N, 2) in `frames` (N,)."""
         shape = (num_frames, len(xy))
         chains = cls(
             xy=np.broadcast_to(xy, (*shape, 2)).astype(np.float32),
@@ -101,88 +112,93 @@ class Chains:
         return chains
 
 
-def integrate(
-    links: FlowGraph,
+def chain_flows(
+    flow_graph: FlowGraph,
     frames: np.ndarray,
     xy: np.ndarray,
     imported: ImportedTracks | None = None,
-    share_done: Callable[[float], None] = no_progress,
+    report_fraction: Callable[[float], None] = no_progress,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
 
-    Memory is the result's plus a few arrays of N points per gap.
-
     Args:
-        links: the stored flows.
-        frames: (N,) query frame of each point.
-        xy: (N, 2) query positions, pixels of the processing resolution.
-        imported: another tracker's tracks, if any.
-        share_done: is told each further share of the work (see `omni.runtime.progress.fractional_progress`).
+        flow_graph: The stored flows.
+        frames: (N,) query frames.
+        xy: (N, 2) query positions in processing pixels.
+        imported: Another tracker's tracks, which add one candidate per frame.
+        report_fraction: Called with the fraction of the work finished since the previous call.
 
     Returns:
-        States of the N points in all T frames.
+        The states of all points in all frames.
     """
-    chains = Chains.start(links.num_frames, frames, xy)
-    labels, outside = links.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
-    sweep = _Integration(chains, links, imported, frames, labels, np.zeros(len(xy), bool), outside)
-    moves = [(side, step, t) for side, step in SWEEPS for t in range(links.num_frames)[::step]]
-    # Frames on whose side no query lies take no time, and must not count as work.
-    moves = [(side, step, t) for side, step, t in moves if ((t - frames) * side > 0).any()]
-    for side, step, target in moves:
-        wanted = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
-        sweep.advance(target, step, np.flatnonzero(wanted))
-        links.release()
-        share_done(1 / len(moves))
+    chains = Chains.start(flow_graph.num_frames, frames, xy)
+    labels, outside = flow_graph.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
+    builder = _ChainBuilder(
+        chains, flow_graph, imported, frames, labels, np.zeros(len(xy), bool), outside
+    )
+    schedule = [
+        (side, step, t) for side, step in SWEEPS for t in range(flow_graph.num_frames)[::step]
+    ]
+    # Drop the steps that concern no query, so that they do not count as progress.
+    schedule = [(side, step, t) for side, step, t in schedule if ((t - frames) * side > 0).any()]
+    for side, step, target in schedule:
+        pending = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
+        builder.advance(target, step, np.flatnonzero(pending))
+        flow_graph.release()
+        report_fraction(1 / len(schedule))
     return chains
 
 
 @dataclass
-class _Integration:
-    """The states under way and the sources of candidates.
+class _ChainBuilder:
+    """Working state of `chain_flows`.
 
     Attributes:
-        chains: states, updated in place.
-        links: the stored flows.
-        imported: another tracker's tracks, None without.
+        chains: States of the points, updated in place.
+        flow_graph: The stored flows.
+        imported: Another tracker's tracks, or None.
         frames: (N,) query frames.
         labels: (N,) mask label of each query, which its track must keep.
-        covered: (N,) bool, points that most flows into some frame found occluded there.
-        outside: (T, N) bool, from where adjacent flow leads a strict chain out of the picture, on
-            its way from the query, until the point is found again.
+        was_occluded: (N,) mask of the points that most links found occluded in some frame.
+        outside: (T, N) mask of the frames between a strict chain's exit from the image and its
+            recovery.
     """
 
     chains: Chains
-    links: FlowGraph
+    flow_graph: FlowGraph
     imported: ImportedTracks | None
     frames: np.ndarray
     labels: np.ndarray
-    covered: np.ndarray
+    was_occluded: np.ndarray
     outside: np.ndarray
 
     def advance(self, target: int, step: int, rows: np.ndarray) -> None:
-        """Fuse all candidates for points `rows` in frame `target`; adopt where the level rises."""
-        chains, links = self.chains, self.links
+        """Fuse the candidates of points `rows` in frame `target`, sweeping in direction `step`.
+
+        A state is replaced only if its consistency level improves.
+        """
+        chains, flow_graph = self.chains, self.flow_graph
         chains.occluded[target, rows] = 0
-        sources = [target - step * gap for gap in links.gaps]
-        sources = [source for source in sources if links.has_pair(source, target)]
+        sources = [target - step * gap for gap in flow_graph.gaps]
+        sources = [source for source in sources if flow_graph.has_pair(source, target)]
         if not len(rows) or not (sources or self.imported):
             return
-        found = [self._after_flows(sources, target, rows)] if sources else []
+        candidates = [self._extend_chains(sources, target, rows)] if sources else []
         if self.imported is not None:
             frames = self.frames[rows]
-            told = self.imported.follow(frames, chains.xy[frames, rows], target)
-            xy, sigma, seen = (each[None] for each in told)
-            level = np.where(np.isfinite(sigma), np.where(seen, STRICT, LOOSE), LOST)
-            found.append((xy, sigma, level, sigma, np.ones_like(sigma)))
-        xy, sigma, level, error, stretch = map(np.concatenate, zip(*found, strict=True))
-        # No link leads out of the frame, or to another masked object.
-        label, expected = links.lookup_labels(target, xy), self.labels[rows]
+            estimate = self.imported.advect(frames, chains.xy[frames, rows], target)
+            xy, sigma, visible = (array[None] for array in estimate)
+            level = np.where(np.isfinite(sigma), np.where(visible, STRICT, LOOSE), LOST)
+            candidates.append((xy, sigma, level, sigma, np.ones_like(sigma)))
+        xy, sigma, level, error, stretch = map(np.concatenate, zip(*candidates, strict=True))
+        # Discard links that end on another masked object or outside the frame.
+        label, expected = flow_graph.lookup_labels(target, xy), self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
-        level *= inside(xy, links.size)
-        self.covered[rows] |= chains.occluded[target, rows] > 0.5
-        chosen = elected(xy, sigma, level, self.covered[rows])
-        best_level = np.where(chosen, level, LOST).max(0)
-        mean, deviation, num_fused, best = fuse(xy, np.where(chosen, sigma, np.inf))
+        level *= inside(xy, flow_graph.size)
+        self.was_occluded[rows] |= chains.occluded[target, rows] > 0.5
+        inliers = vote_inliers(xy, sigma, level, self.was_occluded[rows])
+        best_level = np.where(inliers, level, LOST).max(0)
+        mean, deviation, num_fused, best = fuse_estimates(xy, np.where(inliers, sigma, np.inf))
         better = best_level > chains.level[target, rows]
         updated, best_link = rows[better], (best[better], np.flatnonzero(better))
         chains.xy[target, updated] = mean[better]
@@ -192,122 +208,136 @@ class _Integration:
         chains.num_fused[target, updated] = num_fused[better]
         chains.stretch[target, updated] = stretch[best_link]
 
-    def _after_flows(self, sources: list[int], target: int, rows: np.ndarray) -> tuple:
-        """Position (K, n, 2), sigma, level, forward-backward error and stretch (K, n) of points
-        `rows` after one more link from each of K frames; notes how many find them occluded.
+    def _extend_chains(self, sources: list[int], target: int, rows: np.ndarray) -> tuple:
+        """Extend the chains of points `rows` from each of K source frames to frame `target`.
+
+        Also records the fraction of links that detect an occlusion in `chains.occluded`.
+
+        Returns:
+            (K, N, 2) positions, and the (K, N) sigma, level, forward-backward error and stretch.
         """
         chains, states = self.chains, np.ix_(np.array(sources), rows)
-        start, highest = chains.xy[states], chains.level[states]
-        link = self.links.into(sources, target, start)
-        loose = np.maximum(LOOSE_ERROR, LOOSE_SHARE * length(link.xy - start))
-        # A longer flow that is not cycle consistent may end anywhere.
-        otherwise = np.where(np.abs(states[0] - target) == 1, UNVERIFIED, LOST)
-        level = np.where(link.error < loose, LOOSE, otherwise)
-        level[link.error < STRICT_ERROR] = STRICT
-        level = np.minimum(level, highest).astype(np.uint8)
-        level[self._false_returns(sources[0], target, rows, link, level > LOST)] = LOST
-        before = chains.sigma[states] * np.clip(link.stretch, 1, LARGEST_STRETCH)
-        sigma = np.sqrt(before**2 + link.sigma**2 + 2 * DRIFT * before * link.sigma)
-        stretch, strict = np.maximum(link.stretch, chains.stretch[states]), highest == STRICT
+        start, source_level = chains.xy[states], chains.level[states]
+        link = self.flow_graph.advect_from_many(sources, target, start)
+        tolerance = np.maximum(
+            LOOSE_TOLERANCE_PX, LOOSE_TOLERANCE_FRACTION * length(link.xy - start)
+        )
+        # Inconsistent flow over a longer gap can end anywhere, so only adjacent flow is kept.
+        fallback_level = np.where(np.abs(states[0] - target) == 1, UNVERIFIED, LOST)
+        level = np.where(link.error < tolerance, LOOSE, fallback_level)
+        level[link.error < STRICT_TOLERANCE_PX] = STRICT
+        level = np.minimum(level, source_level).astype(np.uint8)
+        level[self._find_false_reentries(sources[0], target, rows, link, level > LOST)] = LOST
+        prior_sigma = chains.sigma[states] * np.clip(link.stretch, 1, MAX_STRETCH)
+        sigma = np.sqrt(
+            prior_sigma**2 + link.sigma**2 + 2 * DRIFT_CORRELATION * prior_sigma * link.sigma
+        )
+        stretch, strict = np.maximum(link.stretch, chains.stretch[states]), source_level == STRICT
         chains.occluded[target, rows] = (link.occluded & strict).sum(0) / strict.sum(0).clip(1)
         return link.xy, sigma, level, link.error, stretch
 
-    def _false_returns(
-        self, nearest: int, target: int, rows: np.ndarray, link: Followed, usable: np.ndarray
+    def _find_false_reentries(
+        self, nearest: int, target: int, rows: np.ndarray, link: FlowLinks, usable: np.ndarray
     ) -> np.ndarray:
-        """Links (K, n) bool that wrongly bring back points which have left; notes where they have.
+        """Find links that wrongly bring back points that have left the image; update `outside`.
 
-        The far flow of a thing that leaves has no right place to end. It often takes the motion of
-        the background, both ways, and closes its cycle. So a point comes back by a strict link
-        only, and not to a place that adjacent flows show to have been in the picture all the while.
+        Long-range flow of a departing object has no valid target. It often takes on the
+        background's motion in both directions and passes the cycle test. A point may therefore
+        re-enter only by a strict link, and not at a position that adjacent flow shows to have been
+        inside the image all along.
 
         Args:
-            nearest: frame from which the first of the links come.
-            target: frame to which all lead.
-            rows: (n,) points.
-            link: of these, from K frames.
-            usable: (K, n) bool, the links that are worth following back.
+            nearest: Source frame of the first link.
+            target: Target frame of all links.
+            rows: (N,) indices of the points.
+            link: Links of these points from K source frames.
+            usable: (K, N) mask of the links that have not been discarded yet.
+
+        Returns:
+            (K, N) mask of the links to discard.
         """
-        outside, size, step = self.outside, self.links.size, target - nearest
+        outside, size, step = self.outside, self.flow_graph.size, target - nearest
         outward = abs(step) == 1 and (target - self.frames[rows[0]]) * step > 0
         if outward:
             level = self.chains.level[nearest, rows]
-            # What is loose may have moved onto a thing that passed over it, and left with that.
+            # A loose chain may have been dragged out of the image by a passing occluder.
             leaves = (level == STRICT) & ~inside(link.xy[0], size)
             outside[target, rows] = leaves | (outside[nearest, rows] & (level == LOST))
-        false = outside[target, rows] & (link.error >= STRICT_ERROR)
-        k, n = np.nonzero(outward & outside[target, rows] & usable & ~false)
+        spurious = outside[target, rows] & (link.error >= STRICT_TOLERANCE_PX)
+        k, n = np.nonzero(outward & outside[target, rows] & usable & ~spurious)
         xy, frame = link.xy[k, n], target
         while len(k):
-            # Nearer to the border, the flow that led out may be the one that erred.
-            within = inside(xy - LOOSE_ERROR, size) & inside(xy + LOOSE_ERROR, size)
+            # Near the border, the error may instead be in the flow that left the image.
+            within = inside(xy - LOOSE_TOLERANCE_PX, size) & inside(xy + LOOSE_TOLERANCE_PX, size)
             has_just_left = ~outside[frame - step, rows[n]]
-            false[k, n] = within & has_just_left
-            k, n, xy = (each[within & ~has_just_left] for each in (k, n, xy))
-            xy, frame = self.links.advect(frame, frame - step, xy)[0], frame - step
-        return false
+            spurious[k, n] = within & has_just_left
+            k, n, xy = (array[within & ~has_just_left] for array in (k, n, xy))
+            xy, frame = self.flow_graph.advect(frame, frame - step, xy)[0], frame - step
+        return spurious
 
 
-def elected(
-    xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, covered: np.ndarray
+def vote_inliers(
+    xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occluded: np.ndarray
 ) -> np.ndarray:
-    """The candidates that are fused: the most consistent ones; where these are strict, only those
-    of the largest group that agrees.
+    """Choose which candidates to fuse.
 
-    What repeats, as the bars of a fence do, is found one period away over a long gap, and looks as
-    consistent as can be. Flows over shorter gaps outvote it. Where nothing is strict they may have
-    slipped themselves, and there is no vote.
+    On repetitive texture such as a fence, long-range flow can be off by one period and still be
+    cycle consistent. If any candidate is strict, the largest group of agreeing candidates therefore
+    wins. Otherwise the short-range flows may have slipped too, and there is no vote. Of the
+    remaining candidates, only those with the highest consistency level are kept.
 
     Args:
-        xy: (K, N, 2) candidates.
+        xy: (K, N, 2) candidate positions.
         sigma: (K, N) standard deviations.
-        level: (K, N) of cycle consistency.
-        covered: (N,) bool, points that something has hidden: what is loose may lie on that, and
-            does not vote.
+        level: (K, N) consistency levels.
+        was_occluded: (N,) mask of the points that have been occluded. Their loose candidates may
+            lie on the occluder and do not vote.
 
     Returns:
-        (K, N) bool.
+        (K, N) mask of the candidates to fuse.
     """
     highest = level.max(0)
-    voting = level >= np.where(covered, STRICT, LOOSE)
-    agree = length(xy[:, None] - xy) <= GATE * np.hypot(sigma[:, None], sigma)
+    voting = level >= np.where(was_occluded, STRICT, LOOSE)
+    agree = length(xy[:, None] - xy) <= GATE_SIGMAS * np.hypot(sigma[:, None], sigma)
     agree &= voting[:, None] & voting
     votes = agree.sum(1)
     leading = np.where(votes == votes.max(0), level, LOST)
-    first = np.where(leading == leading.max(0), sigma, np.inf).argmin(0)
-    group = agree[first, :, np.arange(xy.shape[1])].T | (highest < STRICT)
-    # Never across levels: a loose estimate may already lie on the occluder.
+    winner = np.where(leading == leading.max(0), sigma, np.inf).argmin(0)
+    group = agree[winner, :, np.arange(xy.shape[1])].T | (highest < STRICT)
+    # Never mix levels: a loose estimate may already lie on the occluder.
     return group & (level > LOST) & (level == np.where(group, level, LOST).max(0))
 
 
-def fuse(
-    xy: np.ndarray, sigma: np.ndarray, correlation: float = CORRELATION
+def fuse_estimates(
+    xy: np.ndarray, sigma: np.ndarray, correlation: float = CANDIDATE_CORRELATION
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Best linear unbiased fusion of equally correlated estimates that agree with the best one.
+    """Compute the best linear unbiased estimate from equally correlated candidates.
 
-    With `C = D[(1-p) I + p 11^T] D`, `a = 1/s`, `S1 = sum a`, `S2 = sum a^2`,
-    `b = p / (1 + (K-1) p)`: weights `a_k (a_k - b S1)`, variance `(1-p) / (S2 - b S1^2)`.
-    Candidates whose exact weight would be negative are left out, which keeps the variance at most
-    that of the best candidate.
+    With correlation p, `a = 1 / sigma` and `b = p / (1 + (K - 1) p)`, the weights are `a_k (a_k - b
+    sum(a))` and the variance is `(1 - p) / (sum(a^2) - b sum(a)^2)`. Candidates that are far from
+    the best one or would get a negative weight are excluded. The variance never exceeds that of the
+    best candidate.
 
     Args:
-        xy: (K, N, 2) candidates.
-        sigma: (K, N) standard deviations; inf for candidates that do not exist.
-        correlation: p between any two candidates.
+        xy: (K, N, 2) candidate positions.
+        sigma: (K, N) standard deviations; inf marks a missing candidate.
+        correlation: Correlation between the errors of any two candidates.
 
     Returns:
-        (N, 2) mean, (N,) sigma, (N,) number of candidates fused, (N,) index of the best; where no
-        candidate exists the first one's position with sigma inf.
+        The (N, 2) mean, (N,) sigma, (N,) number of fused candidates and (N,) index of the best
+        candidate. A point without candidates gets the first position and an infinite sigma.
     """
     points = np.arange(xy.shape[1])
     best = sigma.argmin(0)
-    top, top_sigma = xy[best, points], sigma[best, points]
-    distance = length(xy - top)
+    best_xy, best_sigma = xy[best, points], sigma[best, points]
+    distance = length(xy - best_xy)
     finite = np.isfinite(sigma)
-    safe = np.where(finite, np.maximum(sigma, 1e-3), 1.0)
-    used = finite & (distance <= GATE * np.hypot(safe, np.where(finite, top_sigma, 0)))
+    safe_sigma = np.where(finite, np.maximum(sigma, 1e-3), 1.0)
+    used = finite & (
+        distance <= GATE_SIGMAS * np.hypot(safe_sigma, np.where(finite, best_sigma, 0))
+    )
     for _ in range(len(xy)):
-        a = used / safe
+        a = used / safe_sigma
         count = np.maximum(used.sum(0), 1)
         b = correlation / (1 + (count - 1) * correlation)
         weight = a * (a - b * a.sum(0))
@@ -319,10 +349,10 @@ def fuse(
     variance = (1 - correlation) / np.maximum((a**2).sum(0) - b * a.sum(0) ** 2, 1e-12)
     exists = finite.any(0) & (total > 0)
     mean = (weight[..., None] * xy).sum(0) / np.where(exists, total, 1)[:, None]
-    deviation = np.minimum(np.sqrt(variance), top_sigma)
+    deviation = np.minimum(np.sqrt(variance), best_sigma)
     return (
-        np.where(exists[:, None], mean, top).astype(np.float32),
-        np.where(exists, deviation, top_sigma).astype(np.float32),
+        np.where(exists[:, None], mean, best_xy).astype(np.float32),
+        np.where(exists, deviation, best_sigma).astype(np.float32),
         used.sum(0).astype(np.uint8),
         best,
     )

@@ -1,9 +1,9 @@
-"""Corrections made by hand, which hold for all tracks that are read out.
+"""Apply manual corrections to predicted tracks.
 
-An edit belongs to a query `(t, y, x)`, whose track it corrects. A pin says where the point is in
-another frame: see `pins`.
+An edit identifies its track by the query (t, y, x). A pin gives the point's true position in
+another frame; see `omni.tracking.pins`.
 
-Letters: N points, T times. Positions are pixels of the original video.
+Shapes: N points, T times, S keypoints. Positions are in original pixels.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,40 +17,49 @@ from scipy.ndimage import gaussian_filter1d
 from omni.core.region import Region
 from omni.geometry.coords import length
 from omni.io.tracks.api import Tracks
-from omni.tracking.pins import HELPED, Pinned, lead
+from omni.tracking.pins import PIN_INFLUENCE_FRAMES, PinnedTrack, propagate_pin
 
-__all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "is_same"]
+__all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "match_query"]
 
-SAME = 0.5
-"""Pixels between two queries that are the same."""
+QUERY_TOLERANCE_PX = 0.5
+"""Distance below which two queries in the same frame identify the same track."""
 
 Query = tuple[float, float, float]
-"""t, y, x"""
+"""A point (t, y, x)."""
 
-Kind = Literal["pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"]
-EDIT_KINDS: tuple[Kind, ...] = get_args(Kind)
+EditKind = Literal[
+    "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
+]
+EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
 
-Through = Callable[[np.ndarray, np.ndarray], Pinned]
-"""The track through places `(S, 3)`, the first its query, at times `(T,)`."""
+PinSolver = Callable[[np.ndarray, np.ndarray], PinnedTrack]
+"""Computes the track through keypoints (S, 3), the first of which is the query, at times (T,)."""
 
 
 @dataclass(frozen=True)
 class Edit:
-    """One correction.
+    """One manual correction.
+
+    The kinds of edit are:
+
+    - `pin`: the point is at (`x`, `y`) in frame `first`.
+    - `hide`, `show`: the point is invisible or visible from frame `first` to `last`.
+    - `split`: the track ends before frame `first`, and a new one starts there at (`x`, `y`).
+    - `reject`: the whole track is wrong.
+    - `name`, `group`, `color`: the track is labeled with `text`.
+    - `paint`, `mask`: the image file named `text` belongs to frame `first`.
 
     Attributes:
-        kind: `pin`: the point is at `x`, `y` in frame `first`. `hide`, `show`: it is hidden, or
-            visible, from frame `first` to `last`. `split`: from frame `first` on, where the track
-            is at `x`, `y`, it follows another point. `reject`: the track is wrong throughout.
-            `name`, `group`, `color`: the track has this `text`. `paint`, `mask`: `text` is the name
-            of a picture that belongs on frame `first`.
-        query: t, y, x of the track.
-        first, last: frames.
-        x, y: pixels of the video.
-        text: see `kind`.
+        kind: Kind of edit.
+        query: Query (t, y, x) of the edited track.
+        first: Index of the edited frame, or of the first one in a range.
+        last: Index of the last frame in a range, inclusive.
+        x: Horizontal position in original pixels.
+        y: Vertical position in original pixels.
+        text: Label or file name.
     """
 
-    kind: Kind
+    kind: EditKind
     query: Query = (0.0, 0.0, 0.0)
     first: int = 0
     last: int = 0
@@ -60,19 +69,19 @@ class Edit:
 
     @property
     def target(self) -> Query:
-        """t, y, x that the edit names besides its query."""
+        """Position (t, y, x) of a pin or split."""
         return float(self.first), self.y, self.x
 
     def __str__(self) -> str:
-        """As `omni edit` takes and lists it; positions are t,y,x.
+        """Format the edit as `omni edit` lists it, with positions as t,y,x.
 
         >>> str(Edit("hide", (0, 35, 55), 3, 8))
         'hide 0,35,55 from 3 to 8'
         """
-        query, place = (",".join(f"{v:g}" for v in each) for each in (self.query, self.target))
+        query, target = (",".join(f"{v:g}" for v in point) for point in (self.query, self.target))
         match self.kind:
             case "pin" | "split":
-                return f"{self.kind} {query} at {place}"
+                return f"{self.kind} {query} at {target}"
             case "hide" | "show":
                 return f"{self.kind} {query} from {self.first} to {self.last}"
             case "paint" | "mask":
@@ -82,113 +91,116 @@ class Edit:
 
 @dataclass(frozen=True)
 class Corrections:
-    """The corrections of a run, ready to be applied to its tracks.
+    """A sequence of edits that can be applied to tracks.
 
     Attributes:
-        edits: in the order in which they were made.
-        read: the pinned tracks that were read out last, by their places and times. A dense export
-            asks again for every part of the picture, and `replace` hands them on to other edits.
+        edits: Edits in chronological order.
+        cache: Most recently computed pinned tracks, keyed by their keypoints and times. It avoids
+            recomputing them for every band of a dense export and after unrelated edits.
     """
 
     edits: Sequence[Edit] = ()
-    read: dict[tuple[bytes, bytes], Pinned] = field(default_factory=dict)
+    cache: dict[tuple[bytes, bytes], PinnedTrack] = field(default_factory=dict)
 
-    def apply(self, tracks: Tracks, through: Through, region: Region, frames: np.ndarray) -> Tracks:
-        """The same tracks as corrected. Those rejected are hidden in every frame.
+    def apply(
+        self, tracks: Tracks, solver: PinSolver, region: Region, frames: np.ndarray
+    ) -> Tracks:
+        """Return corrected tracks without modifying the input; rejected ones become invisible.
 
         Args:
-            tracks: as read out, at every frame at least: corrections depend on the whole track.
-            through: reads out those that are pinned.
-            region: the part of the video that is processed.
-            frames: (T, h, w, 3) uint8 of that part.
+            tracks: Uncorrected tracks, which must include every frame.
+            solver: Function that computes a track through its pins.
+            region: Processed region of the video.
+            frames: (T, h, w, 3) uint8 frames of that region.
         """
         if not self.edits:
             return tracks
-        found, corrected = self.pinned(tracks.timeline.times, through), deepcopy(tracks)
-        for pinned in found.values():
-            lead(corrected, pinned, region, frames)
-        for query, pinned in found.items():
+        pinned_tracks, corrected = self.solve_pins(tracks.timeline.times, solver), deepcopy(tracks)
+        for pinned in pinned_tracks.values():
+            propagate_pin(corrected, pinned, region, frames)
+        for query, pinned in pinned_tracks.items():
             for name, values in corrected.arrays.items():
-                values[is_same(tracks.query_points, query)] = pinned.right.arrays[name]
+                values[match_query(tracks.query_points, query)] = pinned.corrected.arrays[name]
         for edit in self.edits:
-            _show(corrected, edit)
+            _apply_visibility_edit(corrected, edit)
         return corrected
 
-    def pinned(self, times: np.ndarray, through: Through) -> dict[Query, Pinned]:
-        """Every pinned track by its query, at times (T,) in frames."""
-        found, before = dict[Query, Pinned](), self.read.copy()
-        self.read.clear()
-        for query, places in self._places().items():
-            key = places.tobytes(), times.tobytes()
-            found[query] = self.read[key] = before.get(key) or through(places, times)
-        return found
+    def solve_pins(self, times: np.ndarray, solver: PinSolver) -> dict[Query, PinnedTrack]:
+        """Compute every pinned track at times (T,), keyed by its query."""
+        pinned, previous = dict[Query, PinnedTrack](), self.cache.copy()
+        self.cache.clear()
+        for query, keypoints in self._group_pins().items():
+            key = keypoints.tobytes(), times.tobytes()
+            pinned[query] = self.cache[key] = previous.get(key) or solver(keypoints, times)
+        return pinned
 
     def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
-        """(N,) bool, which of the queries (N, 3) have a track that was rejected."""
-        wrong = [is_same(query_points, e.query) for e in self.edits if e.kind == "reject"]
-        return np.any([np.zeros(len(query_points), bool), *wrong], axis=0)
+        """Return an (N,) mask of the queries (N, 3) whose tracks were rejected."""
+        matches = [match_query(query_points, e.query) for e in self.edits if e.kind == "reject"]
+        return np.any([np.zeros(len(query_points), bool), *matches], axis=0)
 
     def update_queries(self, query_points: np.ndarray) -> np.ndarray:
-        """The queries (N, 3) without those rejected, and with those of the points that their tracks
-        follow from a split on.
-        """
+        """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
         points = np.asarray(query_points, np.float32)
         for edit in self.edits:
-            new = edit.kind == "split" and not is_same(points, edit.target).any()
-            if new and is_same(points, edit.query).any():
+            is_new = edit.kind == "split" and not match_query(points, edit.target).any()
+            if is_new and match_query(points, edit.query).any():
                 points = np.concatenate([points, np.array([edit.target], np.float32)])
         return points[~self.is_rejected(points)]
 
-    def get_labels(self, kind: Kind, query_points: np.ndarray) -> list[str]:
-        """The `name`, `group` or `color` of queries (N, 3), empty where none was given."""
+    def get_labels(self, kind: EditKind, query_points: np.ndarray) -> list[str]:
+        """Return the name, group or color of each query (N, 3), or "" where none was set."""
         texts = np.full(len(query_points), "", object)
         for edit in self.edits:
             if edit.kind == kind:
-                texts[is_same(query_points, edit.query)] = edit.text
+                texts[match_query(query_points, edit.query)] = edit.text
         return list(texts)
 
-    def _places(self) -> dict[Query, np.ndarray]:
-        """Where (S, 3) each pinned point is, by its query, which pins may name up to rounding.
+    def _group_pins(self) -> dict[Query, np.ndarray]:
+        """Collect the keypoints (S, 3) of each pinned track, keyed by its query.
 
-        Of two pins in a frame the later one holds. One in the query's own frame takes its place.
+        The last pin in a frame wins, and a pin in the query frame replaces the query.
         """
         pins = [edit for edit in self.edits if edit.kind == "pin"]
-        queries, found = np.array([pin.query for pin in pins]), dict[Query, dict[int, Query]]()
+        queries, groups = np.array([pin.query for pin in pins]), dict[Query, dict[int, Query]]()
         for pin in pins:
-            query = pins[int(is_same(queries, pin.query).argmax())].query
-            found.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
-        return {query: np.array([*at.values()], np.float32) for query, at in found.items()}
+            query = pins[int(match_query(queries, pin.query).argmax())].query
+            groups.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
+        return {
+            query: np.array([*by_frame.values()], np.float32) for query, by_frame in groups.items()
+        }
 
 
 def compute_review_priority(tracks: Tracks) -> np.ndarray:
-    """(N, T) how much a pin in each frame is expected to help; 0 where one has been placed.
+    """Estimate how much a pin would help in each frame of each track.
 
-    That is the probability that the point is seen and its position wrong, in this frame and around
-    it, as a pin helps the frames beside it, too.
+    Returns:
+        (N, T) probability that the point is visible but mislocated, smoothed over time because a
+        pin also helps nearby frames. It is 0 in frames that are already pinned.
     """
-    wrong = (tracks.visibility - tracks.confidence).clip(0)
-    return gaussian_filter1d(wrong, HELPED, axis=1, mode="constant") * (wrong > 0)
+    mislocated = (tracks.visibility - tracks.confidence).clip(0)
+    return gaussian_filter1d(mislocated, PIN_INFLUENCE_FRAMES, axis=1, mode="constant") * (
+        mislocated > 0
+    )
 
 
-def is_same(queries: np.ndarray, query: Query) -> np.ndarray:
-    """(N,) bool, whether queries (N, 3) are another one, up to rounding."""
-    apart = length(queries[:, 1:] - np.array(query[1:], np.float32))
-    return (np.abs(queries[:, 0] - query[0]) < 0.5) & (apart < SAME)
+def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
+    """Return an (N,) mask of the `queries` (N, 3) that equal `query` up to rounding."""
+    distance = length(queries[:, 1:] - np.array(query[1:], np.float32))
+    return (np.abs(queries[:, 0] - query[0]) < 0.5) & (distance < QUERY_TOLERANCE_PX)
 
 
-def _show(tracks: Tracks, edit: Edit) -> None:
-    """Hide or show what an edit says, in place."""
-    moments, own = tracks.timeline.times, is_same(tracks.query_points, edit.query)[:, None]
+def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
+    """Apply a hide, show, split or reject edit in place; ignore other kinds."""
+    times, edited = tracks.timeline.times, match_query(tracks.query_points, edit.query)[:, None]
     match edit.kind:
         case "hide" | "show":
-            where = own & (moments >= edit.first) & (moments <= edit.last)
+            mask = edited & (times >= edit.first) & (times <= edit.last)
         case "split":
-            later = is_same(tracks.query_points, edit.target)[:, None]
-            where = np.where(moments < edit.first, later, own)
+            split_off = match_query(tracks.query_points, edit.target)[:, None]
+            mask = np.where(times < edit.first, split_off, edited)
         case "reject":
-            where = own[:, 0]
+            mask = edited[:, 0]
         case _:
             return
-    tracks.visible[where] = tracks.visibility[where] = tracks.confidence[where] = (
-        edit.kind == "show"
-    )
+    tracks.visible[mask] = tracks.visibility[mask] = tracks.confidence[mask] = edit.kind == "show"

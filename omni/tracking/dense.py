@@ -1,6 +1,6 @@
-"""All pixels of a frame: their anchors, kept in a folder, and their trajectories in a file.
+"""Track all pixels of a frame: cache its anchors on disk and stream the tracks to a file.
 
-Letters: R rows of C anchors, T frames or times, H' x W' grid points.
+Shapes: R x C anchors, H' x W' grid points, T frames or times.
 """
 
 import shutil
@@ -25,27 +25,29 @@ from omni.tracking.selection.nodes import make_node_grid
 
 __all__ = ["open_anchor_stage", "track_anchors", "write_dense"]
 
-AT_ONCE = 4096
-"""Anchors that are answered, and marked as finished, together."""
+ANCHORS_PER_BATCH = 4096
+"""Number of anchors tracked between two saves."""
 
-ENTRY = sum(np.dtype(kind).itemsize for kind in (ARRAY_DTYPES["tracks"], *ARRAY_DTYPES.values()))
-"""Bytes of one point at one time in the file; `tracks` counts twice, for x and y."""
+BYTES_PER_POSITION = sum(
+    np.dtype(kind).itemsize for kind in (ARRAY_DTYPES["tracks"], *ARRAY_DTYPES.values())
+)
+"""File size of one point at one time; `tracks` counts twice, for x and y."""
 
 
 def open_anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:
-    """The file of anchors in a folder, with what an earlier call has finished.
+    """Open or create the resumable cache of one frame's anchors.
 
-    It holds `(R, C, T, 7)` x, y, confidence, visibility, sigma and the two sources of `Selection`, and
-    is finished row by row.
+    Its (R, C, T, 7) array is filled row by row with the fields of `Selection`: x, y, confidence,
+    visibility, sigma and two sources.
 
     Args:
-        folder: of one frame's anchors.
-        key: hash of what they are computed from.
-        size: (h, w) processing size.
-        num_frames: T.
+        folder: Folder for this frame's anchors.
+        key: Hash of the inputs and settings. Rows saved under another key are discarded.
+        size: Processing size (h, w).
+        num_frames: Number of frames in the video.
 
     Raises:
-        OSError: it cannot be written.
+        OSError: The folder is not writable.
     """
     rows, columns = make_node_grid(size)[0].shape[:2]
     return Stage(folder, key, {"anchors": ((rows, columns, num_frames, 7), np.float32)}, rows)
@@ -54,27 +56,27 @@ def open_anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames:
 def track_anchors(
     predictor: TrackPredictor, frame: int, stage: Stage, progress: Progress = no_progress
 ) -> Anchors:
-    """Answer the anchors of a frame among all their candidates, but for those already finished.
+    """Track the anchors of a frame, skipping the rows that are already cached.
 
     Args:
-        predictor: of the run, without anchors.
-        frame: whose pixels will be asked for.
-        stage: of `open_anchor_stage`.
-        progress: counts the anchors.
+        predictor: Track predictor without anchors.
+        frame: Index of the query frame.
+        stage: Cache returned by `open_anchor_stage`.
+        progress: Called with the number of newly finished anchors.
     """
     grid, _ = make_node_grid(predictor.size)
     columns, values = grid.shape[1], stage.arrays["anchors"]
-    # A checksum shows that a row is what was written, not that it was ours to write.
+    # A crafted file can have valid checksums, so check the values too.
     stage.done &= np.isfinite(values).all((1, 2, 3))
     progress(columns * int(stage.done.sum()))
     try:
         missing = np.flatnonzero(~stage.done)
-        for start in range(0, len(missing), max(1, AT_ONCE // columns)):
-            rows = missing[start : start + max(1, AT_ONCE // columns)]
+        for start in range(0, len(missing), max(1, ANCHORS_PER_BATCH // columns)):
+            rows = missing[start : start + max(1, ANCHORS_PER_BATCH // columns)]
             queries = predictor.region.make_queries(frame, grid[rows].reshape(-1, 2))
-            found = predictor.select(queries, progress)
-            every = np.dstack([found.xy, *found.quality, found.source])
-            values[rows] = every.reshape(values[rows].shape)
+            batch = predictor.select(queries, progress)
+            packed = np.dstack([batch.xy, *batch.quality, batch.source])
+            values[rows] = packed.reshape(values[rows].shape)
             for row in rows.tolist():
                 stage.mark_done(row)
     finally:
@@ -94,21 +96,21 @@ def write_dense(
     stride: int,
     times: np.ndarray | None = None,
 ) -> None:
-    """Write every grid point's track as (H', W', T, ...) arrays.
+    """Write the tracks of a pixel grid to an `.npz` file of (H', W', T, ...) arrays.
 
-    Bands of rows are appended to temporary files in `.NAME.partial` beside `path`, which are then
-    packed: never through a memory map, whose pages count as memory, and which kills the process
-    when the disk is full.
+    Bands of rows are appended to temporary files in `.NAME.partial` next to `path` and then packed.
+    A memory map is avoided because its pages count as used memory and a full disk would kill the
+    process.
 
     Args:
-        predictor: of the run.
-        path: `.npz` to write, replaced when complete.
-        frame: frame of the grid.
-        stride: of the grid, original pixels.
-        times: times in frames of the trajectories; None: every frame.
+        predictor: Track predictor.
+        path: Output file, replaced only once it is complete.
+        frame: Query time of the grid, in frames.
+        stride: Grid spacing in original pixels.
+        times: (T,) times in frames. Defaults to every frame.
 
     Raises:
-        OmniError: the disk is too small, or another process writes the same file.
+        OmniError: The file cannot be written, the disk is full, or another process is writing it.
     """
     rows = len(pixel_centers(predictor.region.extent, stride))
     points = predictor.region.grid_queries(frame, stride).reshape(rows, -1, 3)
@@ -122,34 +124,35 @@ def write_dense(
     except OSError as error:
         raise make_write_error(path, error) from None
     finally:
-        with suppress(OSError):  # another export's folder is not empty
+        with suppress(OSError):  # not empty if another export is using it
             folder.rmdir()
 
 
-def _require_space(path: Path, entries: int) -> None:
-    # Twice: the plain arrays, and the archive packed from them.
-    needed, free = 2 * ENTRY * entries, shutil.disk_usage(path.parent).free
+def _require_space(path: Path, num_positions: int) -> None:
+    """Raise `OmniError` if the disk has no room for an export of `num_positions` positions."""
+    # The temporary arrays and the packed archive exist at the same time.
+    needed, free = 2 * BYTES_PER_POSITION * num_positions, shutil.disk_usage(path.parent).free
     if free < needed:
         raise OmniError(
             f"{path} needs {needed / 1e9:.1f} GB while it is written, but only {free / 1e9:.1f} GB "
-            "are free there: free some, raise --grid, or choose another folder with -o"
+            "are free there: free disk space, increase --grid, or choose another folder with -o"
         )
 
 
 def _write_bands(
     predictor: TrackPredictor, points: np.ndarray, times: np.ndarray | None, path: Path
 ) -> None:
-    """The tracks of a grid of queries (H', W', 3) as an uncompressed `.npz`."""
+    """Track a grid of queries (H', W', 3) band by band and write an uncompressed `.npz`."""
     with ExitStack() as stack, zipfile.ZipFile(path, "w") as archive:
         files = {name: stack.enter_context(TemporaryFile(dir=path.parent)) for name in ARRAY_DTYPES}
-        band = max(1, predictor.chunk // points.shape[1])
+        band_rows = max(1, predictor.chunk // points.shape[1])
         with progress_bar("export", len(points), unit="rows") as bar:
-            for some in np.split(points, range(band, len(points), band)):
-                part = predictor.tracks(some.reshape(-1, 3), times).to_arrays()
+            for band in np.split(points, range(band_rows, len(points), band_rows)):
+                arrays = predictor.tracks(band.reshape(-1, 3), times).to_arrays()
                 for name, file in files.items():
-                    file.write(part[name].tobytes())
-                bar.update(len(some))
-        for name, values in (part | {"query_points": points}).items():
+                    file.write(arrays[name].tobytes())
+                bar.update(len(band))
+        for name, values in (arrays | {"query_points": points}).items():
             with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
                 if name in files:
                     shape = (*points.shape[:2], *values.shape[1:])

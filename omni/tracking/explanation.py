@@ -1,6 +1,6 @@
-"""Why a track is where it is: what it followed in each frame, and why it was called hidden.
+"""Per-frame report of where a track's positions came from and why the point is not visible.
 
-Letters: T frames.
+Shapes: T frames.
 """
 
 from collections import Counter
@@ -13,31 +13,30 @@ from omni.geometry.coords import length
 from omni.io.tracks.api import Tracks
 from omni.tracking.selection.candidates import SOURCES
 
-__all__ = ["FOLLOWED", "LED", "Explanation"]
+__all__ = ["TRACK_SOURCES", "PINNED_NEIGHBOR", "Explanation"]
 
-FOLLOWED = (*SOURCES, "re-detected")
-"""What a track can follow: the sources of candidates (see `omni.tracking.selection`), and the place
-where it was found again by its looks."""
+TRACK_SOURCES = (*SOURCES, "re-detected")
+"""Names of the values of `Selection.source`: the candidate sources, then re-detection."""
 
-LED = "pinned neighbour"
-"""What a track follows where the pin of another one has moved it."""
+PINNED_NEIGHBOR = "pinned neighbor"
+"""Source name for positions that were moved by the pin of a nearby track."""
 
-JUMP = 0.04
-"""Change of velocity that is a jump, short sides of the picture a frame."""
+JUMP_THRESHOLD_FRACTION = 0.04
+"""Change in per-frame displacement that counts as a jump, as a fraction of the short side."""
 
-HEAD = "frames", "followed", "second", "visible", "placed", "sigma", ""
+TABLE_HEADER = "frames", "source", "runner-up", "visibility", "confidence", "sigma", "notes"
 
 
 @dataclass(frozen=True)
 class Explanation:
-    """One track and how it came about.
+    """One track and the decisions behind it. Printing it gives a table.
 
     Attributes:
-        track: of one point, in every frame.
-        followed: (T,) what it went along with: one of FOLLOWED, LED, or what `Pinned.led` says.
-        second: (T,) of FOLLOWED, what would have been next.
-        hidden: (T,) why it is called hidden; empty where it is visible.
-        pins: (T,) bool, frames in which it was placed by hand.
+        track: Track of one point in every frame.
+        source: (T,) name of the source of each position, such as "flow chain" or "field".
+        runner_up: (T,) name of the second-best source.
+        invisible_reason: (T,) reason why the point is not visible; empty where it is visible.
+        pins: (T,) mask of the frames in which the point was pinned.
     """
 
     track: Tracks
@@ -48,14 +47,16 @@ class Explanation:
 
     @property
     def jumps(self) -> np.ndarray:
-        """(T,) bool, whether the point jumps on its way to a frame."""
+        """(T,) mask of the frames in which the velocity changes abruptly."""
         velocity = np.diff(self.track.tracks[0], axis=0, prepend=self.track.tracks[0, :1])
         change = length(np.diff(velocity, axis=0, prepend=velocity[:1]))
-        return change > JUMP * min(self.track.size)
+        return change > JUMP_THRESHOLD_FRACTION * min(self.track.size)
 
-    def select_key_frames(self, most: int) -> list[int]:
-        """At most so many frames that matter, in order: the query's, pins, jumps and the frame
-        before each, and then where confidence changes most together with what is followed.
+    def select_key_frames(self, max_frames: int) -> list[int]:
+        """Return the sorted indices of at most `max_frames` informative frames.
+
+        In order of priority, these are the query frame, pins, both sides of each jump, and the
+        changes of source or visibility with the largest change in confidence.
         """
         query = round(float(self.track.query_points[0, 0]))
         ranked = [query, *np.flatnonzero(self.pins)]
@@ -66,29 +67,29 @@ class Explanation:
         )
         change = np.where(changed, np.abs(np.diff(self.track.confidence[0])), 0)
         ranked += [t + 1 for t in np.argsort(-change) if change[t] > 0]
-        return sorted(list(dict.fromkeys(map(int, ranked)))[:most])
+        return sorted(list(dict.fromkeys(map(int, ranked)))[:max_frames])
 
     def __str__(self) -> str:
-        """A table with a line for all frames in a row that have the same story."""
+        """Format a table with one row per range of frames that share a source and notes."""
         track, numbers = self.track, self.track.timeline.numbers
-        rows, notes = [HEAD], map(self._note, range(len(numbers)))
-        stories = zip(self.source, notes, strict=True)
-        for (followed, note), part in groupby(enumerate(stories), lambda each: each[1]):
-            frames = [t for t, _ in part]
+        rows, notes = [TABLE_HEADER], map(self._format_notes, range(len(numbers)))
+        states = zip(self.source, notes, strict=True)
+        for (source, note), group in groupby(enumerate(states), lambda item: item[1]):
+            frames = [t for t, _ in group]
             first, last = (f"{numbers[t]:g}" for t in (frames[0], frames[-1]))
-            second = Counter(self.runner_up[frames].tolist()).most_common(1)[0][0]
-            shares = (
-                f"{100 * v[0, frames].mean():.0f} %" for v in (track.visibility, track.confidence)
+            runner_up = Counter(self.runner_up[frames].tolist()).most_common(1)[0][0]
+            percentages = (
+                f"{100 * v[0, frames].mean():.0f}%" for v in (track.visibility, track.confidence)
             )
             sigma = f"{track.sigma[0, frames].mean():.2f} px"
             span = first if first == last else f"{first}-{last}"
-            rows.append((span, followed, second, *shares, sigma, note))
+            rows.append((span, source, runner_up, *percentages, sigma, note))
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = [zip(row, widths, strict=True) for row in rows]
         return "\n".join("  ".join(f"{text:{n}}" for text, n in line).rstrip() for line in lines)
 
-    def _note(self, t: int) -> str:
-        """What is to be said of a frame besides what the track follows there."""
+    def _format_notes(self, t: int) -> str:
+        """Describe any pin, jump or reason for invisibility in frame `t`."""
         notes = "pin" * bool(self.pins[t]), "jump" * bool(self.jumps[t])
-        hidden = f"hidden: {self.invisible_reason[t]}" if self.invisible_reason[t] else ""
-        return ", ".join(filter(None, (*notes, hidden)))
+        reason = f"not visible: {self.invisible_reason[t]}" if self.invisible_reason[t] else ""
+        return ", ".join(filter(None, (*notes, reason)))

@@ -1,10 +1,9 @@
-"""The fitted field alone: where points are at other times, and pictures of it.
+"""Evaluate a fitted field: map points between times, and render color and depth.
 
-Letters: N points, T times, M of them.
+Shapes: N points, T times.
 """
 
-import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 
 import numpy as np
@@ -19,37 +18,33 @@ from omni.geometry.coords import (
     pixel_centers,
     processing_size,
 )
-from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import Progress, no_progress
 from omni.storage.store import Store
+from omni.tracking.chunking import AdaptiveChunker
 from omni.tracking.fusion import FieldEstimate
 
 __all__ = ["FieldPredictor"]
 
-log = logging.getLogger(__name__)
 
-SMALLEST_CHUNK = 16
-
-SAME_POINT = 6.0
-"""Pixels at a short side of 256 from the query, to which the surface seen where the field takes a
-point must lead back: else another surface hides the point there."""
+CYCLE_THRESHOLD_PX = 6.0
+"""Cycle error above which a point counts as occluded by another surface, at a 256 px short side."""
 
 
 class FieldPredictor:
-    """Positions and pictures of a field.
+    """Maps points and renders images with a fitted field.
 
     Args:
-        store: finished preprocessing, for the sizes of the video.
-        field: fitted, on its device; without one neither `follow` nor `render` can be called.
-        chunk: points or rays processed at once.
+        store: Preprocessed video that the field was fitted to.
+        field: Fitted field, on the device to compute on.
+        chunk: Number of rays to process at once.
     """
 
-    def __init__(self, store: Store, field: Field | None, chunk: int):
-        self.field, self.chunk = field, chunk
+    def __init__(self, store: Store, field: Field, chunk: int):
+        self.field = field
         self.region, self.timeline = store.region, store.timeline
-        self.size, self.video_size = store.size, store.video_size
-        self.num_frames, self.frames = store.num_frames, store.frames
-        self.device = torch.device("cpu") if field is None else next(field.parameters()).device
+        self.size, self.num_frames = store.size, store.num_frames
+        self.device = next(field.parameters()).device
+        self.chunker = AdaptiveChunker(chunk, self.device)
 
     @torch.no_grad()
     def predict(
@@ -66,84 +61,71 @@ class FieldPredictor:
             progress: Called with the number of finished queries.
         """
         values = np.empty((len(query_points), len(times), 4), np.float32)
-        for index in _same_time(query_points[:, 0], max(1, self.chunk // 4)):
-            values[index] = self._follow(query_points[index], times)
+        for index in _group_by_time(query_points[:, 0], max(1, self.chunker.size // 4)):
+            values[index] = self._map_queries(query_points[index], times)
             progress(len(index))
         return FieldEstimate(values[..., :2].copy(), values[..., 2], values[..., 3])
 
     @torch.no_grad()
     def render(self, time: float, short_side: int = 0) -> tuple[np.ndarray, np.ndarray]:
-        """Colour `(h', w', 3)` in [0, 1] and depth `(h', w')` of the field at one time in frames.
+        """Render the field at one time.
 
         Args:
-            time: in frames, any real value.
-            short_side: bound of the image's size; 0 renders at the processing resolution.
+            time: Time in frames, which may be fractional.
+            short_side: Maximum short side of the images in pixels; 0 uses the processing
+                resolution.
+
+        Returns:
+            (h, w, 3) color in [0, 1] and (h, w) depth.
         """
-        assert self.field is not None
-        field = self.field
         size = processing_size(self.size, min(short_side, *self.size))
         xy = normalize(torch.from_numpy(pixel_centers(size)), size).reshape(-1, 2).to(self.device)
-        moment = torch.tensor([float(time)], device=self.device)
+        times = torch.tensor([float(time)], device=self.device)
         color, depth = torch.empty(len(xy), 3), torch.empty(len(xy))
 
         def render_rays(rows: slice) -> None:
-            rays = field.cast(moment, xy[None, rows])
+            rays = self.field.cast(times, xy[None, rows])
             color[rows] = rays.composite_color()[0].cpu()
             depth[rows] = rays.composite_depth()[0].cpu()
 
-        self._in_chunks(len(xy), render_rays)
+        self.chunker.run(len(xy), render_rays)
         return color.view(*size, 3).numpy(), depth.view(size).numpy()
 
-    def _follow(self, points: np.ndarray, times: np.ndarray) -> np.ndarray:
+    def _map_queries(self, points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return x, y, visibility and cycle error (n, T, 4) of queries that share their time."""
-        assert self.field is not None
         start = torch.from_numpy(self.region.query_positions(points)).to(self.device)
-        moment = torch.tensor([float(points[0, 0])], device=self.device)
-        rays = self.field.cast(moment, normalize(start, self.size)[None])
-        moments = torch.as_tensor(times, dtype=torch.float32, device=self.device)
-        near = SAME_POINT * min(self.size) / REFERENCE_SIDE_PX
+        query_time = torch.tensor([float(points[0, 0])], device=self.device)
+        rays = self.field.cast(query_time, normalize(start, self.size)[None])
+        target_times = torch.as_tensor(times, dtype=torch.float32, device=self.device)
+        threshold = CYCLE_THRESHOLD_PX * min(self.size) / REFERENCE_SIDE_PX
         parts = []
-        for part in moments.split(max(1, self.chunk // len(start))):
-            arrived, _ = self.field.map_rays(_repeated(rays, len(part)), part)
-            seen = self.field.cast(part, arrived[..., :2])
-            back, _ = self.field.map_rays(seen, moment.expand_as(part))
-            away = (denormalize(back[..., :2], self.size) - start).norm(dim=-1)
-            pixels = denormalize(arrived[..., :2], self.size)
+        for batch in target_times.split(max(1, self.chunker.size // len(start))):
+            mapped, _ = self.field.map_rays(_expand_rays(rays, len(batch)), batch)
+            target_rays = self.field.cast(batch, mapped[..., :2])
+            returned, _ = self.field.map_rays(target_rays, query_time.expand_as(batch))
+            cycle_error = (denormalize(returned[..., :2], self.size) - start).norm(dim=-1)
+            pixels = denormalize(mapped[..., :2], self.size)
             if self.field.surface is None:
-                margin = self.field.render.occlusion_margin + seen.step
-                visibility = seen.transmittance_at(arrived[..., 2] - margin)
+                margin = self.field.render.occlusion_margin + target_rays.step
+                visibility = target_rays.transmittance_at(mapped[..., 2] - margin)
             else:
-                visibility = torch.sigmoid(4 * (1 - away / near))
+                visibility = torch.sigmoid(4 * (1 - cycle_error / threshold))
             visibility = visibility * inside(pixels, self.size)
-            parts.append(torch.dstack([pixels, visibility, away]).transpose(0, 1).cpu().numpy())
+            parts.append(
+                torch.dstack([pixels, visibility, cycle_error]).transpose(0, 1).cpu().numpy()
+            )
         return np.concatenate(parts, axis=1)
 
-    def _in_chunks(self, total: int, work: Callable[[slice], None]) -> None:
-        """Call `work(rows)` for all rows; when out of memory, halve the chunk and continue."""
-        start = 0
-        while start < total:
-            try:
-                work(slice(start, min(start + self.chunk, total)))
-                start += self.chunk
-                continue
-            except Exception as error:
-                if not is_out_of_memory(error) or self.chunk <= SMALLEST_CHUNK:
-                    raise
-            self.chunk //= 2
-            if self.device.type == "cuda":
-                torch.cuda.empty_cache()
-            log.warning("out of memory: going on in chunks of %d points", self.chunk)
 
-
-def _repeated(rays: Rays, count: int) -> Rays:
-    """One group of rays as `count` groups, which share memory."""
+def _expand_rays(rays: Rays, count: int) -> Rays:
+    """Broadcast one group of rays to `count` groups without copying."""
     arrays = {name: getattr(rays, name) for name in ("canonical", "depth", "weight", "color")}
     repeated = {name: value.expand(count, *value.shape[1:]) for name, value in arrays.items()}
     return replace(rays, **repeated)
 
 
-def _same_time(times: np.ndarray, limit: int) -> Iterator[np.ndarray]:
-    """Indices of queries that share a time, at most `limit` at once."""
+def _group_by_time(times: np.ndarray, limit: int) -> Iterator[np.ndarray]:
+    """Yield the indices of queries that share a time, at most `limit` at once."""
     for time in np.unique(times):
         index = np.flatnonzero(times == time)
         yield from np.split(index, range(limit, len(index), limit))

@@ -1,7 +1,9 @@
-"""Stored flows as links between frames: follow points from one frame to another.
+"""The stored optical flows as a graph whose nodes are frames.
 
-Raster pixels of the processing resolution. The forward-backward error of a link is computed at the
-point itself, which is more exact than a look-up in a stored error map. Letters: n points.
+A link moves a point along one flow. Its forward-backward error is evaluated at the point itself,
+which is more accurate than a lookup in the stored error map.
+
+Shapes: N points, K source frames, T frames. Positions are in processing pixels.
 """
 
 from collections.abc import Sequence
@@ -21,34 +23,41 @@ from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["FlowGraph", "sample_flow"]
 
-STENCIL = 1.5
-"""Half width in pixels over which a flow's Jacobian is measured: wider than its rounding."""
+JACOBIAN_STEP_PX = 1.5
+"""Half-width of the central differences of the flow, wide enough to suppress quantization noise."""
 
-RELIABLE, LEAST_SHARE, SAMPLED = 1.5, 1 / 6, 4
-"""Forward-backward error in pixels, and the share of pixels below it, from which two frames are
-connected by their flow; every SAMPLED-th row and column is looked at."""
+RELIABLE_ERROR_PX = 1.5
+"""Forward-backward error below which a pixel's flow is reliable."""
 
-SETTLED = 4
-"""Frames from which a group of connected ones is long."""
+MIN_RELIABLE_FRACTION = 1 / 6
+"""Fraction of reliable pixels above which a flow connects its two frames."""
 
-SPREAD = 8.0
-"""Sum of squared forward-backward errors by which the certainty of composed flows falls, pixels."""
+RELIABILITY_STRIDE_PX = 4
+"""Spacing of the pixels sampled to estimate the reliable fraction."""
 
-_STENCIL = STENCIL * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)[:, None, None]
+MIN_COMPONENT_FRAMES = 4
+"""Connected components with fewer frames are interruptions that longer flows may bridge."""
+
+CONFIDENCE_DECAY_PX2 = 8.0
+"""Sum of squared forward-backward errors at which a composed flow's confidence falls to 1/e."""
+
+_STENCIL = (
+    JACOBIAN_STEP_PX
+    * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)[:, None, None]
+)
 _IDENTITY = np.eye(2, dtype=np.float32)[:, None, None]
 
 
-class Followed(NamedTuple):
-    """Points after one link each.
+class FlowLinks(NamedTuple):
+    """Result of moving N points from each of K source frames into one target frame.
 
     Attributes:
-        xy: (K, n, 2) where they arrive, pixels; all others are (K, n).
-        error: forward-backward error, pixels.
-        sigma: standard deviation of the link, pixels, by its gap and that error.
-        stretch: rms factor by which the flow's Jacobian J scales an error. `|J| / sqrt(2)`
-            (Frobenius) keeps the trace of `J S J^T` for an isotropic covariance S: the scalar
-            approximation of its propagation. 1 for rotations, high at motion borders.
-        occluded: bool, the double cycle detects that they are occluded there.
+        xy: (K, N, 2) positions in the target frame.
+        error: (K, N) forward-backward errors in pixels.
+        sigma: (K, N) standard deviations in pixels, predicted from the frame gap and the error.
+        stretch: (K, N) RMS factor by which the Jacobian J scales an isotropic error, `|J|_F /
+            sqrt(2)`. It is 1 for rotations and high at motion boundaries.
+        occluded: (K, N) mask of the points that the double-cycle test finds occluded in the target.
     """
 
     xy: np.ndarray
@@ -59,23 +68,27 @@ class Followed(NamedTuple):
 
 
 class FlowGraph:
-    """The flows of a store by frame pair.
+    """Access to a store's flows by frame pair.
 
     Args:
-        store: finished preprocessing.
-        frames: consecutive ones, which are counted from 0 as if there were no others.
+        store: Preprocessed frames and flows.
+        frames: Range of consecutive frames to use, renumbered from 0. Defaults to all frames.
 
     Attributes:
-        size: (h, w) processing size.
-        num_frames: T.
-        gaps: stored distances between frames, ascending.
-        release: frees the memory of what was read (see `Store.release`).
+        size: Processing size (h, w).
+        num_frames: Number of frames.
+        gaps: Frame gaps of the stored flows, in ascending order.
+        release: Function that frees the memory of the flows read so far; see `Store.release`.
     """
 
     def __init__(self, store: Store, frames: slice = slice(None)):
         self._flow, self.release = store.flow, store.release
         self._shots, pairs = store.shots[frames], store.pairs - (frames.start or 0)
-        self.size, self.num_frames, self._evidence = store.size, len(self._shots), store.consistency
+        self.size, self.num_frames, self._consistency = (
+            store.size,
+            len(self._shots),
+            store.consistency,
+        )
         within = np.flatnonzero(((pairs >= 0) & (pairs < self.num_frames)).all(1)).tolist()
         self._index = {tuple(pairs[k].tolist()): k for k in within}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
@@ -83,172 +96,187 @@ class FlowGraph:
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
 
     def has_pair(self, source: int, target: int) -> bool:
-        """Whether the store has the flow and its reverse, for the forward-backward error."""
+        """Return whether the flow between two frames is stored in both directions."""
         return (source, target) in self._index and (target, source) in self._index
 
     def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
-        """Forward and backward flow of a stored pair, each as `sample_flow` takes it."""
+        """Return the forward and backward flow of a stored pair, in the format of `sample_flow`."""
         forward, backward = self._index[source, target], self._index[target, source]
         return self._flow[forward], self._flow[backward]
 
     def advect(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Positions in frame `target` of points `(n, 2)` of frame `source`.
+        """Move points (N, 2) along the stored flow from frame `source` to frame `target`.
 
         Returns:
-            positions `(n, 2)` and forward-backward errors `(n,)` in pixels.
+            (N, 2) positions in the target frame and (N,) forward-backward errors in pixels.
         """
         forward, backward = self.load_pair(source, target)
-        motion = sample_flow(forward, xy, self._spacing(forward))
-        arrived = xy + motion
-        returned = motion + sample_flow(backward, arrived, self._spacing(backward))
-        return arrived, length(returned)
+        motion = sample_flow(forward, xy, self._get_spacing(forward))
+        target_xy = xy + motion
+        cycle = motion + sample_flow(backward, target_xy, self._get_spacing(backward))
+        return target_xy, length(cycle)
 
     def compose(
         self, source: int, target: int, xy: np.ndarray, longest: int | None = None
     ) -> tuple[np.ndarray, np.ndarray]:
-        """As `follow` between any two frames, by flows one after the other, the longest first.
+        """Move points between any two frames by composing stored flows, longest gap first.
 
         Args:
-            source: frame of the points.
-            target: the other one.
-            xy: (n, 2) raster pixels.
-            longest: gap in frames that a flow may have; None: any.
+            source: Index of the frame that contains the points.
+            target: Index of the frame to move them to.
+            xy: (N, 2) positions in the source frame.
+            longest: Longest frame gap to use. Defaults to no limit.
 
         Returns:
-            positions `(n, 2)` in frame `target` and their certainty `(n,)` from 0 to 1; 0 where a
-            cut lies between.
+            (N, 2) positions in the target frame and their (N,) confidence in [0, 1]. The confidence
+            is 0 if no flows connect the frames, as across a cut.
         """
-        xy, squared = xy.astype(np.float32), np.zeros(len(xy), np.float32)
+        xy, squared_error = xy.astype(np.float32), np.zeros(len(xy), np.float32)
         step = 1 if target > source else -1
         while source != target:
-            most = min(longest or self.num_frames, abs(target - source))
-            ahead = [source + step * gap for gap in self.gaps if gap <= most]
+            max_gap = min(longest or self.num_frames, abs(target - source))
+            ahead = [source + step * gap for gap in self.gaps if gap <= max_gap]
             stored = [frame for frame in ahead if self.has_pair(source, frame)]
             if not stored:
                 return xy, np.zeros(len(xy), np.float32)
             xy, error = self.advect(source, stored[-1], xy)
-            squared, source = squared + error**2, stored[-1]
-        return xy, np.exp(-squared / SPREAD)
+            squared_error, source = squared_error + error**2, stored[-1]
+        return xy, np.exp(-squared_error / CONFIDENCE_DECAY_PX2)
 
-    def into(self, sources: Sequence[int], target: int, xy: np.ndarray) -> Followed:
-        """Follow points `(K, n, 2)` of K frames, whose flows to `target` are stored, all at once.
+    def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
+        """Move points (K, N, 2) from K source frames into frame `target` in one vectorized pass.
 
-        A sweep over a long video has few points in each of many frames: its time depends on the
-        number of operations more than on their size.
+        All pairs must be stored. Batching matters in long videos, where each step has few points
+        and the per-call overhead dominates.
         """
-        forth = np.array([[self._index[source, target]] for source in sources])
-        back = np.array([[self._index[target, source]] for source in sources])
-        motion, *around = self._sampled(forth, xy + _STENCIL)
-        arrived = xy + motion
-        error = length(motion + self._sampled(back, arrived))
-        right, down, left, up = around
-        slopes = np.stack([right - left, down - up]) / np.float32(2 * STENCIL) + _IDENTITY
-        stretch = length(np.moveaxis(length(slopes), 0, -1)) / np.float32(np.sqrt(2))
-        start, (_, width), spacing = self._evidence.locate(forth)
+        forward = np.array([[self._index[source, target]] for source in sources])
+        backward = np.array([[self._index[target, source]] for source in sources])
+        motion, *stencil = self._sample_pairs(forward, xy + _STENCIL)
+        target_xy = xy + motion
+        error = length(motion + self._sample_pairs(backward, target_xy))
+        right, down, left, up = stencil
+        jacobian = (
+            np.stack([right - left, down - up]) / np.float32(2 * JACOBIAN_STEP_PX) + _IDENTITY
+        )
+        stretch = length(np.moveaxis(length(jacobian), 0, -1)) / np.float32(np.sqrt(2))
+        start, (_, width), spacing = self._consistency.locate(forward)
         row, column = self.locate_pixels(xy)
-        code = self._evidence.values[start + row // spacing * width + column // spacing]
-        lines = np.array([self._sigma[abs(target - source)] for source in sources], np.float32)
-        sigma = lines[:, :1] + lines[:, 1:] * error
-        return Followed(arrived, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
+        code = self._consistency.values[start + row // spacing * width + column // spacing]
+        coefficients = np.array(
+            [self._sigma[abs(target - source)] for source in sources], np.float32
+        )
+        sigma = coefficients[:, :1] + coefficients[:, 1:] * error
+        return FlowLinks(target_xy, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
 
-    def _sampled(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """The flows number `pairs` (K, 1) at points `(..., K, n, 2)`."""
-        return _bilinear(self._flow.values, xy, *self._flow.locate(pairs))
+    def _sample_pairs(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Sample the flows with indices `pairs` (K, 1) at positions (..., K, N, 2)."""
+        return _sample_bilinear(self._flow.values, xy, *self._flow.locate(pairs))
 
-    def connected(self, skipped: np.ndarray) -> np.ndarray:
-        """Groups `(T,)` of frames between which points can be followed, as numbers.
+    def find_components(self, skipped: np.ndarray) -> np.ndarray:
+        """Group the frames into components within which points can be tracked.
 
-        Flow that does not lead forth and back for a sixth of the pixels was guessed for the others:
-        motion is too fast, or a texture repeats. A normal video is one group. Longer flow leads
-        over frames that show little, as in a fade or a flash, over another shot, and over a few
-        frames between long groups, as when somebody passes close to the camera; but not from each
-        frame to the next but one, which may look the same where a texture repeats.
+        Adjacent frames are connected if enough of their flow is cycle consistent, so a typical
+        video is one component. Longer flows can bridge skipped frames, other shots and brief
+        interruptions, such as a person passing the lens. They do not connect isolated frames, which
+        may only look alike because of a repetitive texture.
 
         Args:
-            skipped: (T,) bool, frames that show little.
+            skipped: (T,) mask of low-contrast frames, as in a fade or flash.
+
+        Returns:
+            (T,) integer component labels.
         """
-        groups = np.cumsum([not self._is_followed(t - 1, t) for t in range(self.num_frames)])
+        labels = np.cumsum([not self._is_reliable(t - 1, t) for t in range(self.num_frames)])
         for _ in range(2):
             for shot in np.unique(self._shots):
-                shown = np.flatnonzero(~skipped & (self._shots == shot)).tolist()
-                for first, second in pairwise(shown):
-                    if second > first + 1 and self._leads_over(first, second):
-                        groups[groups == groups[second]] = groups[first]
-            skipped = skipped | (np.bincount(groups)[groups] < SETTLED)
+                frames = np.flatnonzero(~skipped & (self._shots == shot)).tolist()
+                for first, second in pairwise(frames):
+                    if second > first + 1 and self._is_bridged(first, second):
+                        labels[labels == labels[second]] = labels[first]
+            skipped = skipped | (np.bincount(labels)[labels] < MIN_COMPONENT_FRAMES)
         self.release()
-        return groups
+        return labels
 
-    def _spacing(self, field: np.ndarray) -> int:
-        """Pixels between the rows and columns of the map of a pair."""
+    def _get_spacing(self, field: np.ndarray) -> int:
+        """Return the pixel spacing of a stored flow or consistency map."""
         return 1 if field.shape[:2] == self.size else COARSE_SPACING_PX
 
-    def _leads_over(self, first: int, second: int) -> bool:
-        """Whether a flow leads from `first` or before to `second` or after."""
+    def _is_bridged(self, first: int, second: int) -> bool:
+        """Return whether a reliable flow spans the frames from `first` to `second`."""
         return any(
-            self._is_followed(target - gap, target)
+            self._is_reliable(target - gap, target)
             for gap in self.gaps
             for target in range(second, min(first + gap, self.num_frames - 1) + 1)
         )
 
-    def _is_followed(self, source: int, target: int) -> bool:
+    def _is_reliable(self, source: int, target: int) -> bool:
+        """Return whether a pair is stored and enough of its pixels are cycle consistent."""
         if not self.has_pair(source, target):
             return False
-        code = self._evidence[self._index[source, target]]
-        stride = SAMPLED // self._spacing(code)
-        checked = unpack_consistency(code[::stride, ::stride])
-        return bool((checked.valid & (checked.error < RELIABLE)).mean() > LEAST_SHARE)
+        code = self._consistency[self._index[source, target]]
+        stride = RELIABILITY_STRIDE_PX // self._get_spacing(code)
+        consistency = unpack_consistency(code[::stride, ::stride])
+        return bool(
+            (consistency.valid & (consistency.error < RELIABLE_ERROR_PX)).mean()
+            > MIN_RELIABLE_FRACTION
+        )
 
     def lookup_labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Mask labels `(...)` uint8 at points `(..., 2)` of one frame, or each of its own;
-        UNKNOWN everywhere without masks.
+        """Look up the uint8 mask labels at positions (..., 2); `UNKNOWN_LABEL` without masks.
+
+        `frames` is one frame index, or an array of indices that broadcasts against the positions.
         """
         if self._masks is None:
             return np.full(xy.shape[:-1], UNKNOWN_LABEL, np.uint8)
         return np.asarray(self._masks[(frames, *self.locate_pixels(xy))])
 
     def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Rows and columns `(...)` of the pixels where points `(..., 2)` lie, or of the nearest."""
+        """Return the row and column indices of positions (..., 2), clamped to the frame."""
         height, width = self.size
         column, row = np.moveaxis(np.clip(xy, 0, (width - 1, height - 1)).astype(np.int64), -1, 0)
         return row, column
 
 
 def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarray:
-    """Bilinear flow at points, reading the 4 neighbours alone, so that memory maps stay on disk.
+    """Sample a flow bilinearly, reading only the needed pixels of a memory-mapped array.
 
     Args:
-        flow: (h, w, 2) int16 (see `decode_flow`) or float32 pixels.
-        xy: (N, 2) raster pixels; beyond the outermost pixel centres the border value holds.
-        spacing: pixels between the rows and columns of the flow.
+        flow: (h, w, 2) flow, either encoded as int16 (see `decode_flow`) or in float32 pixels.
+        xy: (N, 2) positions. The border is replicated beyond the outermost pixel centers.
+        spacing: Distance in pixels between adjacent samples of `flow`.
 
     Returns:
-        (N, 2) float32 pixels.
+        (N, 2) float32 displacements in pixels.
     """
     values = np.ascontiguousarray(flow).reshape(-1, 2)
-    return _bilinear(values, xy, np.array(0), np.array(flow.shape[:2]), np.array(spacing))
+    return _sample_bilinear(values, xy, np.array(0), np.array(flow.shape[:2]), np.array(spacing))
 
 
-def _bilinear(
+def _sample_bilinear(
     values: np.ndarray, xy: np.ndarray, start: np.ndarray, shape: np.ndarray, spacing: np.ndarray
 ) -> np.ndarray:
-    """As `sample_flow`, of flows among `values` (P, 2) that lie where `PairMaps.located` says."""
+    """Sample flows that are concatenated in `values` (P, 2) at positions (..., 2).
+
+    `start`, `shape` and `spacing` give the layout of each flow, as returned by `PairMaps.locate`.
+    """
     width, (last_row, last_column) = shape[1], (shape - 1).astype(np.float32)
     x, y = ((xy[..., axis] - 0.5).astype(np.float32) / np.float32(spacing) for axis in (0, 1))
     x, y = np.minimum(np.maximum(x, 0), last_column), np.minimum(np.maximum(y, 0), last_row)
-    # In the last column and row what follows them has no weight, whatever it is.
+    # Reads past the last row or column are harmless because their weight is zero.
     column, row = np.floor(x), np.floor(y)
     right, down = x - column, y - row
     index = start + row.astype(np.int64) * width + column.astype(np.int64)
     # One pixel is one machine word: gathering words is several times faster than gathering rows.
     packed = values.view(np.int32 if values.dtype == np.int16 else np.int64)[:, 0]
 
-    def gather(at: np.ndarray) -> np.ndarray:
-        """As complex numbers, of which both axes are weighted in one pass."""
-        return as_complex(packed.take(at, mode="clip")[..., None].view(values.dtype))
+    def gather(offset: np.ndarray) -> np.ndarray:
+        """Read flow vectors as complex numbers, so that x and y are weighted in one pass."""
+        return as_complex(packed.take(offset, mode="clip")[..., None].view(values.dtype))
 
     upper, lower = (
-        gather(at) * (1 - right) + gather(at + 1) * right for at in (index, index + width)
+        gather(offset) * (1 - right) + gather(offset + 1) * right
+        for offset in (index, index + width)
     )
-    found = (upper * (1 - down) + lower * down)[..., None].view(np.float32)
-    # Decoding is a division by a power of two: it may as well come last.
-    return decode_flow(found) if values.dtype == np.int16 else found
+    flow = (upper * (1 - down) + lower * down)[..., None].view(np.float32)
+    # Decoding divides by a power of two, so it commutes exactly with interpolation.
+    return decode_flow(flow) if values.dtype == np.int16 else flow

@@ -1,11 +1,10 @@
-"""Paths: one trajectory per point through positions found frame by frame.
+"""Turn per-frame position estimates into complete trajectories.
 
-A chain is exact to a fraction of a pixel while every link is cycle consistent, and detects where it
-is lost. Its gaps are bridged, by the field where there is one, shifted to meet the chain at both
-ends; before the first and after the last known frame the UNVERIFIED chain extends it. Positions
-selected are joined by a curve.
+A flow chain has subpixel accuracy while its links are cycle consistent, and it detects when it is
+lost. Its gaps are bridged by the field's track, shifted to meet the chain at both ends, or linearly
+if there is no field.
 
-Letters: N points, T frames, M times. Raster pixels of the processing resolution.
+Shapes: N points, T frames. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
@@ -15,13 +14,13 @@ import numpy as np
 from omni.core.records import ArrayRecord
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import UNVERIFIED, Chains
-from omni.tracking.gaps import NEVER, known_around
-from omni.tracking.smoothing import Trajectories, fit_curves
+from omni.tracking.gaps import NO_FRAME, find_known_neighbors
+from omni.tracking.smoothing import Trajectories, fit_splines
 
-__all__ = ["FieldEstimate", "bridge", "bridged_path", "smoothed_path"]
+__all__ = ["FieldEstimate", "bridge_gaps", "complete_chains", "smooth_positions"]
 
-SMALLEST_SIGMA = 0.3
-"""Least standard deviation that a position is weighted with, pixels."""
+SIGMA_FLOOR_PX = 0.3
+"""Added in quadrature to each position's standard deviation, which bounds its weight."""
 
 QUERY_WEIGHT = 100.0
 """Weight of the query itself: its position is given, not measured."""
@@ -43,87 +42,88 @@ class FieldEstimate(ArrayRecord):
     cycle_error: np.ndarray
 
 
-def bridged_path(
+def complete_chains(
     chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
 ) -> np.ndarray:
-    """Positions `(N, T, 2)` of chains in every frame, processing pixels.
-
-    Gaps are bridged in the stabilised plane, from which the camera's shake, which is real and fast,
-    has been removed.
+    """Fill the gaps of flow chains, in stabilized coordinates so that camera shake is preserved.
 
     Args:
-        chains: integrated flows of N points.
-        camera: global motion of the frames.
-        field: the field's estimate; None without a field.
+        chains: Flow chains of N points.
+        camera: Global motion of the video.
+        field: Tracks predicted by the field, which guide the interpolation, or None.
+
+    Returns:
+        (N, T, 2) positions in every frame.
     """
     level = chains.level.T
     measured = camera.stabilize(chains.xy.transpose(1, 0, 2))
-    over = None if field is None else camera.stabilize(field.xy)
-    xy = bridge(measured, (level > UNVERIFIED) | _extension(level), over)
+    guide = None if field is None else camera.stabilize(field.xy)
+    xy = bridge_gaps(measured, (level > UNVERIFIED) | _find_unverified_ends(level), guide)
     return camera.restore(xy, np.arange(xy.shape[1]))
 
 
-def smoothed_path(
+def smooth_positions(
     xy: np.ndarray,
     sigma: np.ndarray,
     frames: np.ndarray,
     query: np.ndarray,
     camera: GlobalAffineMotion,
+    smoothing: float,
     timestamps: np.ndarray | None = None,
 ) -> Trajectories:
-    """One smooth trajectory per point through positions estimated frame by frame.
+    """Fit one smooth trajectory per point to its per-frame position estimates.
 
-    Weights are inverse standard deviations, not variances: errors of consecutive frames are
-    correlated, and a run of uncertain positions is still more accurate than a spline through
+    The weights are inverse standard deviations, not inverse variances. Errors in consecutive frames
+    are correlated, and a run of uncertain positions is still more accurate than a spline through
     reliable ones far away in time.
 
     Args:
-        xy: (N, T, 2) positions, processing pixels.
-        sigma: (N, T) their standard deviations, pixels.
+        xy: (N, T, 2) estimated positions.
+        sigma: (N, T) standard deviations of the estimates, in pixels.
         frames: (N,) query frames.
         query: (N, 2) query positions, which are exact.
-        camera: global motion.
+        camera: Global motion of the video.
+        smoothing: Weight of the acceleration penalty.
         timestamps: (T,) recording times in any unit; None for evenly spaced frames.
     """
-    queried, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SMALLEST_SIGMA, sigma)
+    query_index, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SIGMA_FLOOR_PX, sigma)
     xy = xy.copy()
-    xy[queried], weight[queried] = query, QUERY_WEIGHT
-    return fit_curves(xy, weight, camera, timestamps)
+    xy[query_index], weight[query_index] = query, QUERY_WEIGHT
+    return fit_splines(xy, weight, camera, smoothing, timestamps)
 
 
-def bridge(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.ndarray:
-    """Positions in every frame: the chain's where it is known, bridged in between.
+def bridge_gaps(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.ndarray:
+    """Interpolate a chain's positions in the frames where it is unknown.
 
-    Without a field the bridge is a straight line in time; with one it is the field's path plus
-    the interpolated difference of chain and field. Before the first and after the last known
-    frame the difference is held.
+    With a field, the chain's offset from the field's track is interpolated linearly; without one,
+    the position itself is. Before the first and after the last known frame, it stays constant.
 
     Args:
         xy: (N, T, 2) chain positions.
-        known: (N, T) bool, frames whose chain position is used.
-        field: (N, T, 2) positions of the field, or None.
+        known: (N, T) mask of the positions to keep.
+        field: (N, T, 2) positions predicted by the field, or None.
 
     Returns:
         (N, T, 2) float32 positions.
     """
-    over = 0 if field is None else field
-    bridged = over + _interpolated(xy - over, known)
+    guide = 0 if field is None else field
+    bridged = guide + _interpolate_gaps(xy - guide, known)
     return np.where(known[..., None], xy, bridged).astype(np.float32)
 
 
-def _extension(level: np.ndarray) -> np.ndarray:
-    """`(N, T)` bool: UNVERIFIED states before the first or after the last known frame.
+def _find_unverified_ends(level: np.ndarray) -> np.ndarray:
+    """Return an (N, T) mask of unverified states before the first or after the last verified one.
 
-    Between known frames a bridge is more accurate: there an unverified chain follows the occluder.
+    Between verified states, interpolation is better: an unverified chain moves with the occluder.
     """
-    before, after = known_around(level > UNVERIFIED)
-    return (level == UNVERIFIED) & ((before < 0) | (after == NEVER))
+    before, after = find_known_neighbors(level > UNVERIFIED)
+    return (level == UNVERIFIED) & ((before < 0) | (after == NO_FRAME))
 
 
-def _interpolated(values: np.ndarray, known: np.ndarray) -> np.ndarray:
-    """Linear interpolation in time `(N, T, 2)` between known entries, held at the ends."""
-    times, (before, after) = np.arange(known.shape[1]), known_around(known)
-    first, last = np.where(before < 0, after, before), np.where(after == NEVER, before, after)
-    share = (times - first) / np.maximum(last - first, 1)
+def _interpolate_gaps(values: np.ndarray, known: np.ndarray) -> np.ndarray:
+    """Interpolate values (N, T, 2) linearly between known frames, holding the end values."""
+    times, (before, after) = np.arange(known.shape[1]), find_known_neighbors(known)
+    first, last = np.where(before < 0, after, before), np.where(after == NO_FRAME, before, after)
+    fraction = (times - first) / np.maximum(last - first, 1)
     rows = np.arange(len(known))[:, None]
-    return values[rows, first] + share[..., None] * (values[rows, last] - values[rows, first])
+    return values[rows, first] + fraction[..., None] * (values[rows, last] - values[rows, first])

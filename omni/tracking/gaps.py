@@ -1,39 +1,39 @@
-"""Frames in which a track is known, and the gaps between them.
+"""Locate the gaps between the frames in which a track is known.
 
-Letters: N points, T frames.
+Shapes: N points, T frames.
 """
 
 import numpy as np
 
-__all__ = ["NEVER", "frames_away", "known_around"]
+__all__ = ["NO_FRAME", "count_frames_to_known", "find_known_neighbors"]
 
-NEVER = 10**6
-"""Number of a frame after all others, and with a minus of one before them."""
+NO_FRAME = 10**6
+"""Sentinel index after all frames; its negative lies before all frames."""
 
 
-def known_around(known: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The last known frame until each one, and the first from each one on.
+def find_known_neighbors(known: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Find the nearest known frame at or before, and at or after, each frame.
 
     Args:
-        known: (N, T) bool.
+        known: (N, T) mask of the known frames.
 
     Returns:
-        (N, T) frames each; -NEVER and NEVER where there is none.
+        Two (N, T) arrays of frame indices, with `-NO_FRAME` and `NO_FRAME` where there is none.
 
     >>> [frames.tolist() for frames in known_around(np.array([[False, True, False]]))]
     [[[-1000000, 1, 1]], [[1, 1, 1000000]]]
     """
     times = np.arange(known.shape[1])
-    before = np.maximum.accumulate(np.where(known, times, -NEVER), axis=1)
-    after = np.minimum.accumulate(np.where(known, times, NEVER)[:, ::-1], axis=1)[:, ::-1]
+    before = np.maximum.accumulate(np.where(known, times, -NO_FRAME), axis=1)
+    after = np.minimum.accumulate(np.where(known, times, NO_FRAME)[:, ::-1], axis=1)[:, ::-1]
     return before, after
 
 
-def frames_away(known: np.ndarray) -> np.ndarray:
-    """Frames `(N, T)` from each entry of `(N, T)` bool to the nearest True one of its row.
+def count_frames_to_known(known: np.ndarray) -> np.ndarray:
+    """Count the frames from each entry of an (N, T) mask to the nearest True entry in its row.
 
     >>> frames_away(np.array([[True, False, False, True]])).tolist()
     [[0, 1, 1, 0]]
     """
-    times, (before, after) = np.arange(known.shape[1]), known_around(known)
+    times, (before, after) = np.arange(known.shape[1]), find_known_neighbors(known)
     return np.minimum(times - before, after - times)

@@ -1,8 +1,8 @@
-"""Another tracker's tracks over the same frames, and the motion that they imply beside them.
+"""Use another tracker's tracks to predict the motion of nearby points.
 
-A point moves with the tracks around it, provided that they agree on the motion.
+A point moves with the imported tracks around it, provided that they agree on one affine motion.
 
-Letters: n points, m imported tracks, k neighbours. Raster pixels of the processing resolution.
+Shapes: N points, M imported tracks, K neighbors, T frames. Positions are in processing pixels.
 """
 
 import numpy as np
@@ -12,128 +12,136 @@ from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["ImportedTracks", "transfer"]
+__all__ = ["ImportedTracks", "transfer_motion"]
 
-NEIGHBOURS = 6
-REACH = 24.0
-"""Tracks farther from a point than this do not count, pixels at a short side of 256."""
+NUM_NEIGHBORS = 6
+"""Number of nearest tracks to which a local motion is fitted."""
 
-BESIDE = 3.0
-"""Pixels up to which an imported track tells whether a point is seen."""
+SEARCH_RADIUS_PX = 24.0
+"""Distance beyond which a track is ignored, at a 256 px short side."""
 
-FEWEST = 3
-"""Least number of inliers."""
+VISIBILITY_RADIUS_PX = 3.0
+"""Distance within which a point takes on the visibility of the nearest track."""
 
-INLIER_RESIDUAL = 1.5
+MIN_INLIERS = 3
+"""Minimum number of inliers of a local motion."""
+
+INLIER_THRESHOLD_PX = 1.5
 """Residual in pixels up to which a track is an inlier of the local motion."""
 
-INLIER_SHARE = 0.6
-"""Least share of inliers among the tracks within reach: below, a motion border runs through."""
+MIN_INLIER_FRACTION = 0.6
+"""Minimum fraction of inliers among the nearby tracks. Fewer indicate a motion boundary."""
 
-LARGEST_GRADIENT = 0.7
-"""Largest gradient of the local motion: beyond, the tracks lie on two surfaces."""
+MAX_MOTION_GRADIENT = 0.7
+"""Maximum norm of the displacement gradient. Larger values indicate tracks on two surfaces."""
 
-ITERATIONS = 3
+NUM_ITERATIONS = 3
+"""Rounds of fitting and outlier rejection."""
 
 
 class ImportedTracks:
-    """Another tracker's tracks, as they are used: m tracks in T frames.
+    """Another tracker's tracks, converted to processing pixels.
 
     Args:
-        tracks: of the same frames; those without a sigma have one of one original pixel.
-        store: finished preprocessing.
+        tracks: Tracks on the run's frames. A missing sigma defaults to one original pixel.
+        store: Preprocessed video, which defines the coordinate conversion.
 
     Attributes:
-        xy: (m, T, 2) float32, finite.
-        sigma: (m, T) float32 standard deviations.
-        seen: (m, T) bool, where they are predicted visible.
+        xy: (M, T, 2) finite float32 positions.
+        sigma: (M, T) float32 standard deviations.
+        visible: (M, T) mask of the visible positions.
     """
 
     def __init__(self, tracks: Tracks, store: Store):
-        self._reach = REACH * min(store.size) / REFERENCE_SIDE_PX
+        self._radius = SEARCH_RADIUS_PX * min(store.size) / REFERENCE_SIDE_PX
         self.xy = np.nan_to_num(store.region.to_processing(tracks.tracks)).astype(np.float32)
-        self.seen = tracks.visible & np.isfinite(tracks.tracks).all(-1)
+        self.visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
         sigma = np.where(np.isfinite(tracks.sigma), tracks.sigma, 1.0) * store.region.scale
         self.sigma = sigma.astype(np.float32)
 
-    def follow(
+    def advect(
         self, frames: np.ndarray, xy: np.ndarray, target: int
     ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Positions in frame `target` of points `(n, 2)` of `frames` `(n,)`.
+        """Move points `xy` (N, 2) from their `frames` (N,) to frame `target`.
 
         Returns:
-            positions `(n, 2)`, standard deviations `(n,)`, inf where there is no estimate, and
-            `(n,)` bool, whether a track beside the point is seen there; those farther away tell
-            where it is, but not whether something hides it.
+            (N, 2) positions, (N,) standard deviations that are inf where there is no estimate, and
+            an (N,) mask of the points that a very close track confirms to be visible.
         """
-        arrived, sigma = xy.astype(np.float32).copy(), np.full(len(xy), np.inf, np.float32)
-        seen = np.zeros(len(xy), bool)
+        target_xy, sigma = xy.astype(np.float32).copy(), np.full(len(xy), np.inf, np.float32)
+        visible = np.zeros(len(xy), bool)
         for frame in np.unique(frames).tolist():
-            rows, here = np.flatnonzero(frames == frame), self.seen[:, frame]
-            if not here.any():
+            rows, in_source = np.flatnonzero(frames == frame), self.visible[:, frame]
+            if not in_source.any():
                 continue
-            both = here & self.seen[:, target]
-            ends = self.xy[both, frame], self.xy[both, target]
-            deviation = np.hypot(self.sigma[both, frame], self.sigma[both, target])
-            arrived[rows], sigma[rows] = transfer(xy[rows], *ends, deviation, self._reach)
-            away, nearest = cKDTree(self.xy[here, frame]).query(xy[rows])
-            beside, shown = away < BESIDE, both[here][nearest]
-            seen[rows] = beside & shown
-            sigma[rows[beside & ~shown]] = np.inf
-        return arrived, sigma, seen
+            in_both = in_source & self.visible[:, target]
+            ends = self.xy[in_both, frame], self.xy[in_both, target]
+            deviation = np.hypot(self.sigma[in_both, frame], self.sigma[in_both, target])
+            target_xy[rows], sigma[rows] = transfer_motion(xy[rows], *ends, deviation, self._radius)
+            distance, nearest = cKDTree(self.xy[in_source, frame]).query(xy[rows])
+            is_close, nearest_visible = distance < VISIBILITY_RADIUS_PX, in_both[in_source][nearest]
+            visible[rows] = is_close & nearest_visible
+            sigma[rows[is_close & ~nearest_visible]] = np.inf
+        return target_xy, sigma, visible
 
 
-def transfer(
+def transfer_motion(
     xy: np.ndarray,
     source: np.ndarray,
     target: np.ndarray,
     sigma: np.ndarray,
-    reach: float,
+    radius: float,
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Move points with the tracks around them: a local affine map, robust and regularised.
+    """Move each point by a robust, regularized affine fit to the tracks around it.
 
     Args:
-        xy: (n, 2) points.
-        source: (m, 2) positions of the tracks in the frame of the points.
-        target: (m, 2) the same in the other frame.
-        sigma: (m,) their standard deviations, pixels.
-        reach: pixels within which a track counts.
+        xy: (N, 2) positions of the points in the source frame.
+        source: (M, 2) positions of the tracks in the source frame.
+        target: (M, 2) positions of the tracks in the target frame.
+        sigma: (M,) standard deviations of the tracks, in pixels.
+        radius: Distance in pixels beyond which a track is ignored.
 
     Returns:
-        (n, 2) float32 positions and (n,) float32 standard deviations: the inliers' residual plus
-        their sigma, growing with the distance to the nearest; inf where there are too few.
+        (N, 2) float32 positions and (N,) float32 standard deviations. The latter grow with the
+        fit's residual and the distance to the nearest inlier, and are inf where the fit fails.
     """
-    arrived, deviation = xy.astype(np.float32), np.full(len(xy), np.inf, np.float32)
-    if len(source) < FEWEST or len(xy) == 0:
-        return arrived, deviation
-    nearest = cKDTree(source).query(xy, min(NEIGHBOURS, len(source)))
+    target_xy, deviation = xy.astype(np.float32), np.full(len(xy), np.inf, np.float32)
+    if len(source) < MIN_INLIERS or len(xy) == 0:
+        return target_xy, deviation
+    nearest = cKDTree(source).query(xy, min(NUM_NEIGHBORS, len(source)))
     distance, index = (np.asarray(value) for value in nearest)
-    near = distance < reach
+    near = distance < radius
     offset, motion = source[index] - xy[:, None], target[index] - source[index]
     weight = near.astype(np.float64)
-    for _ in range(ITERATIONS):
-        _, _, residual = _local_motion(offset / reach, motion, weight)
-        weight = near * (residual < np.maximum(INLIER_RESIDUAL, np.median(residual, 1)[:, None]))
-    inlier = near & (residual < INLIER_RESIDUAL)
-    # Falls off so fast that a track at the point itself dominates.
-    weight = inlier / (0.01 + (distance / reach) ** 2)
-    shift, gradient, residual = _local_motion(offset / reach, motion, weight)
+    for _ in range(NUM_ITERATIONS):
+        _, _, residual = _fit_local_motion(offset / radius, motion, weight)
+        weight = near * (
+            residual < np.maximum(INLIER_THRESHOLD_PX, np.median(residual, 1)[:, None])
+        )
+    inlier = near & (residual < INLIER_THRESHOLD_PX)
+    # The weight falls off quickly, so that a track at the point itself dominates.
+    weight = inlier / (0.01 + (distance / radius) ** 2)
+    shift, gradient, residual = _fit_local_motion(offset / radius, motion, weight)
     count = inlier.sum(1)
-    found = (count >= FEWEST) & (count >= INLIER_SHARE * near.sum(1))
-    found &= gradient < LARGEST_GRADIENT * reach
+    valid = (count >= MIN_INLIERS) & (count >= MIN_INLIER_FRACTION * near.sum(1))
+    valid &= gradient < MAX_MOTION_GRADIENT * radius
     scatter = np.sqrt((inlier * residual**2).sum(1) / np.maximum(count, 1))
     closest = np.where(inlier, distance, np.inf).min(1)
-    # Neighbours are sorted by distance: the first inlier is the nearest.
+    # Neighbors are sorted by distance: the first inlier is the nearest.
     nearest_sigma = sigma[index[np.arange(len(xy)), inlier.argmax(1)]]
-    total = scatter + nearest_sigma * (1 + np.where(found, closest, 0) / reach)
-    return arrived + shift.astype(np.float32), np.where(found, total, deviation).astype(np.float32)
+    total = scatter + nearest_sigma * (1 + np.where(valid, closest, 0) / radius)
+    return target_xy + shift.astype(np.float32), np.where(valid, total, deviation).astype(
+        np.float32
+    )
 
 
-def _local_motion(
+def _fit_local_motion(
     offset: np.ndarray, motion: np.ndarray, weight: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Displacement `(n, 2)` at offset zero of weighted affine fits, norm `(n,)` of their linear
-    part, and residuals `(n, k)`.
+    """Fit weighted affine models to the displacements (N, K, 2) of tracks at offsets (N, K, 2).
+
+    Returns:
+        The (N, 2) displacement at offset zero, (N,) norm of the linear part, and (N, K) residuals.
     """
     design = np.concatenate([np.ones((*offset.shape[:2], 1)), offset], axis=-1)
     weighted = (weight[..., None] * design).swapaxes(1, 2)

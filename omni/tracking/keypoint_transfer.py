@@ -1,18 +1,20 @@
-"""Named points of a thing, found in pictures of another one of the same kind by their looks.
+"""Transfer named keypoints to another object of the same kind by matching descriptors.
 
-Each point has a descriptor. Many parts look alike, such as four legs, so that points are placed
-together: by the affine map of their layout under which they look most alike, found by random
-sampling (RANSAC, Fischler and Bolles, 1981), and then each near its place there.
+Many parts look alike, such as the four legs of an animal, so the keypoints are matched jointly.
+RANSAC (Fischler and Bolles, 1981) finds the affine transform of their layout with the highest
+descriptor similarity. Each keypoint is then refined near its transformed position.
 
-Letters: N points, C channels, r x c patches, M maps that are tried. Positions are raster pixels.
+Shapes: N keypoints, C channels, r x c patches, M layout hypotheses. Positions are in pixels.
 """
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Annotated, Literal, Self
 
 import numpy as np
+import torch
+import torch.nn.functional as F
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from omni.errors import OmniError
 from omni.geometry.coords import length
@@ -20,39 +22,72 @@ from omni.runtime.files import read_json, write_atomic
 
 __all__ = ["KeypointMatch", "KeypointSet", "sample_descriptors"]
 
-VERSION = 1
+MAX_NAME_LENGTH = 100
+"""Number of characters at which names read from a file are truncated."""
 
-TRIALS = 3000
-"""M."""
+NUM_RANSAC_TRIALS = 3000
+"""Number of affine transforms sampled."""
 
-LIKELIEST = 5
-"""Patches that look most like a point, from which maps are drawn."""
+MATCHES_PER_KEYPOINT = 5
+"""Number of most similar patches from which a keypoint's match is sampled."""
 
-LARGEST, SMALLEST, FLATTEST = 3.0, 0.33, 2.5
-"""Bounds of the two scales of a map, and of their ratio: the same thing, seen from elsewhere."""
+MAX_SCALE = 3.0
+"""Largest singular value of a plausible transform."""
 
-FEWEST = 3
-"""Points that a layout needs."""
+MIN_SCALE = 0.33
+"""Smallest singular value of a plausible transform."""
 
-CONTRAST = 0.05
-"""Difference in cosine similarity by which a patch is e times as likely."""
+MAX_ANISOTROPY = 2.5
+"""Largest ratio between the singular values of a plausible transform."""
 
-NEAR = 0.12
-"""Standard deviation of a point from its place in the layout, as a share of the layout's size."""
+MIN_KEYPOINTS = 3
+"""Number of keypoints that determine an affine transform."""
 
-SAME, UNIQUE = 0.2, 0.7
-"""Share of the layout's size within which a place is the same, and share of all that looks like a
-point which must lie there."""
+SIMILARITY_TEMPERATURE = 0.05
+"""Softmax temperature of the cosine similarities."""
+
+LAYOUT_SIGMA_FRACTION = 0.12
+"""Standard deviation of a keypoint around its layout position, relative to the layout's size."""
+
+MATCH_RADIUS_FRACTION = 0.2
+"""Radius within which patches belong to the same match, relative to the layout's size."""
+
+MIN_MATCH_PROBABILITY = 0.7
+"""A match is ambiguous if less than this softmax mass lies within the match radius."""
+
+
+class _KeypointRecord(BaseModel):
+    """One keypoint in a JSON file."""
+
+    model_config = ConfigDict(allow_inf_nan=False)
+
+    name: str
+    x: float = Field(ge=-1e9, le=1e9)
+    y: float = Field(ge=-1e9, le=1e9)
+    descriptor: list[Annotated[float, Field(ge=-1e9, le=1e9)]] = Field(min_length=1)
+
+
+class _KeypointFile(BaseModel):
+    """Schema of the JSON file written by `omni points save`."""
+
+    version: Literal[1]
+    points: list[_KeypointRecord] = Field(min_length=1)
+
+    @model_validator(mode="after")
+    def _check_descriptor_lengths(self) -> Self:
+        if len({len(point.descriptor) for point in self.points}) > 1:
+            raise ValueError("the descriptors differ in length")
+        return self
 
 
 @dataclass(frozen=True)
 class KeypointMatch:
-    """A set of points in a picture.
+    """Keypoints located in an image.
 
     Attributes:
         xy: (N, 2) positions.
-        likeness: (N,) cosine similarity of what lies there.
-        ambiguous: (N,) bool, whether other places look about as much like it.
+        similarity: (N,) cosine similarity between each keypoint's descriptor and its match.
+        ambiguous: (N,) mask of the keypoints that match other positions about equally well.
     """
 
     xy: np.ndarray
@@ -62,12 +97,12 @@ class KeypointMatch:
 
 @dataclass(frozen=True)
 class KeypointSet:
-    """Named points of a thing, and what lies around them.
+    """Named keypoints of an object, with their layout and appearance.
 
     Attributes:
-        names: N of them.
-        xy: (N, 2) their layout in one picture.
-        looks: (N, C) descriptors of unit length.
+        names: Name of each keypoint.
+        xy: (N, 2) positions in one reference image.
+        descriptors: (N, C) unit-length descriptors.
     """
 
     names: tuple[str, ...]
@@ -77,110 +112,129 @@ class KeypointSet:
     def find(
         self, descriptors: np.ndarray, box: tuple[float, float, float, float]
     ) -> KeypointMatch:
-        """Where the points are in a picture.
+        """Locate the keypoints in an image.
 
         Args:
-            descriptors: (C, r, c) of its patches.
-            box: left, top, right and bottom of what they describe.
+            descriptors: (C, r, c) patch descriptors of the image.
+            box: Area (left, top, right, bottom) that the patches cover, in pixels.
 
         Raises:
-            OmniError: there are too few points, or they were described in another way.
+            OmniError: There are too few keypoints, or their descriptors come from another network.
         """
-        if len(self.names) < FEWEST:
-            raise OmniError(f"there are {len(self.names)} named points: a layout needs {FEWEST}")
+        if len(self.names) < MIN_KEYPOINTS:
+            raise OmniError(
+                f"matching needs at least {MIN_KEYPOINTS} named points, got {len(self.names)}: "
+                "name more tracks with `omni edit --name` and run `omni points save` again"
+            )
         if self.descriptors.shape[1] != len(descriptors):
-            raise OmniError("the points were described by another network: omni points save again")
+            raise OmniError(
+                f"the saved points have descriptors with {self.descriptors.shape[1]} channels, but "
+                f"this run's have {len(descriptors)}: use the same descriptors.provider for both "
+                "runs and run `omni points save` again"
+            )
         count, (rows, columns) = len(self.xy), descriptors.shape[1:]
         corner = np.array(box[:2], np.float64)
         patch = (np.array(box[2:]) - corner) / (columns, rows)
         flat = descriptors.reshape(len(descriptors), -1).astype(np.float32)
         flat = flat / np.maximum(np.linalg.norm(flat, axis=0), 1e-6)
-        alike = self.descriptors @ flat
+        similarity = self.descriptors @ flat
         cells = np.stack(np.meshgrid(np.arange(columns), np.arange(rows)), -1).reshape(-1, 2)
-        places = (cells + 0.5) * patch + corner
+        centers = (cells + 0.5) * patch + corner
         size = float(np.linalg.norm(np.ptp(self.xy, axis=0)))
 
-        expected = self._mapped(alike, places)
+        expected = self._sample_layouts(similarity, centers)
         cell = np.floor((expected - corner) / patch).astype(int)
         inside = ((cell >= 0) & (cell < (columns, rows))).all(-1)
         column, row = np.moveaxis(cell.clip(0, (columns - 1, rows - 1)), -1, 0)
-        support = np.where(inside, alike[np.arange(count), row * columns + column], 0).mean(1)
+        support = np.where(inside, similarity[np.arange(count), row * columns + column], 0).mean(1)
         expected = expected[support.argmax()]
 
-        away = length(places - expected[:, None]) / (NEAR * size)
-        odds = alike / CONTRAST - 0.5 * away**2
-        weight = np.exp(odds - odds.max(1, keepdims=True))
+        distance = length(centers - expected[:, None]) / (LAYOUT_SIGMA_FRACTION * size)
+        logits = similarity / SIMILARITY_TEMPERATURE - 0.5 * distance**2
+        weight = np.exp(logits - logits.max(1, keepdims=True))
         weight /= weight.sum(1, keepdims=True)
-        xy = weight @ places
-        near = length(places - xy[:, None]) < SAME * size
-        # The layout may be wrong: this is by looks alone.
-        free = np.exp((alike - alike.max(1, keepdims=True)) / CONTRAST)
-        share = (free * near).sum(1) / free.sum(1)
-        return KeypointMatch(xy, (weight * alike).sum(1), share < UNIQUE)
+        xy = weight @ centers
+        near = length(centers - xy[:, None]) < MATCH_RADIUS_FRACTION * size
+        # The layout may be wrong, so ambiguity is judged by appearance alone.
+        likelihood = np.exp(
+            (similarity - similarity.max(1, keepdims=True)) / SIMILARITY_TEMPERATURE
+        )
+        probability = (likelihood * near).sum(1) / likelihood.sum(1)
+        return KeypointMatch(xy, (weight * similarity).sum(1), probability < MIN_MATCH_PROBABILITY)
 
-    def _mapped(self, alike: np.ndarray, places: np.ndarray) -> np.ndarray:
-        """Layouts (M, N, 2) under maps that take three points to patches that look like them."""
-        random, count = np.random.default_rng(0), len(self.xy)
-        likely = np.argsort(-alike, axis=1)[:, :LIKELIEST]
-        three = random.random((TRIALS, count)).argsort(1)[:, :FEWEST]
-        chosen = likely[three, random.integers(likely.shape[1], size=three.shape)]
+    def _sample_layouts(self, similarity: np.ndarray, centers: np.ndarray) -> np.ndarray:
+        """Sample affine layouts (M, N, 2), each mapping three random keypoints to similar
+        patches.
+        """
+        rng, count = np.random.default_rng(0), len(self.xy)
+        top_patches = np.argsort(-similarity, axis=1)[:, :MATCHES_PER_KEYPOINT]
+        triplets = rng.random((NUM_RANSAC_TRIALS, count)).argsort(1)[:, :MIN_KEYPOINTS]
+        chosen = top_patches[triplets, rng.integers(top_patches.shape[1], size=triplets.shape)]
         layout = np.column_stack([self.xy, np.ones(count)])
-        source = layout[three]
-        flat = np.abs(np.linalg.det(source)) < 1e-2 * np.ptp(self.xy, axis=0).max() ** 2
-        source[flat] = np.eye(3)
-        maps = np.linalg.solve(source, places[chosen])
-        large, small = np.linalg.svd(maps[:, :2], compute_uv=False).T
-        plausible = (large < LARGEST) & (small > SMALLEST) & (large < FLATTEST * small) & ~flat
-        # Where no map is: the layout as it is, in the middle of what looks alike.
-        middle = np.median(places[likely[:, 0]], axis=0) - self.xy.mean(0)
-        return np.concatenate([layout @ maps[plausible], (self.xy + middle)[None]])
+        source = layout[triplets]
+        collinear = np.abs(np.linalg.det(source)) < 1e-2 * np.ptp(self.xy, axis=0).max() ** 2
+        source[collinear] = np.eye(3)
+        transforms = np.linalg.solve(source, centers[chosen])
+        large, small = np.linalg.svd(transforms[:, :2], compute_uv=False).T
+        plausible = (
+            (large < MAX_SCALE)
+            & (small > MIN_SCALE)
+            & (large < MAX_ANISOTROPY * small)
+            & ~collinear
+        )
+        # Always include a pure translation, in case no sampled transform is plausible.
+        shift = np.median(centers[top_patches[:, 0]], axis=0) - self.xy.mean(0)
+        return np.concatenate([layout @ transforms[plausible], (self.xy + shift)[None]])
 
     def save(self, path: Path) -> None:
-        """Write a JSON file that any other run can be asked with.
+        """Write the keypoints to a JSON file, for matching in other runs.
 
         Raises:
-            OmniError: it cannot be written.
+            OmniError: The file cannot be written.
         """
         rows = zip(self.names, self.xy.tolist(), self.descriptors.round(4).tolist(), strict=True)
-        points = [{"name": n, "x": x, "y": y, "looks": looks} for n, (x, y), looks in rows]
-        write_atomic(path, json.dumps({"version": VERSION, "points": points}).encode())
+        points = [
+            _KeypointRecord(name=name, x=x, y=y, descriptor=descriptor)
+            for name, (x, y), descriptor in rows
+        ]
+        write_atomic(path, _KeypointFile(version=1, points=points).model_dump_json().encode())
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read what `save` has written.
+        """Read a file written by `save`.
 
         Raises:
-            OmniError: it is no such file.
+            OmniError: The file is missing or invalid.
         """
-        found = read_json(path)
         try:
-            if found["version"] != VERSION:
-                raise ValueError
-            points = found["points"]
-            names = tuple(str(point["name"])[:100] for point in points)
-            xy = np.array([[point["x"], point["y"]] for point in points], np.float64)
-            looks = np.array([point["looks"] for point in points], np.float32)
-            if xy.shape != (len(names), 2) or looks.ndim != 2 or not np.isfinite(xy).all():
-                raise ValueError
-        except (KeyError, TypeError, ValueError, OverflowError):
-            raise OmniError(f"{path} is no set of points: omni points save makes one") from None
-        return cls(names, xy, looks)
+            points = _KeypointFile.model_validate(read_json(path)).points
+        except ValidationError:
+            raise OmniError(
+                f"{path} is missing or is not a valid keypoint file: create one with "
+                "`omni points save`"
+            ) from None
+        return cls(
+            tuple(point.name[:MAX_NAME_LENGTH] for point in points),
+            np.array([[point.x, point.y] for point in points], np.float64),
+            np.array([point.descriptor for point in points], np.float32),
+        )
 
 
 def sample_descriptors(
     descriptors: np.ndarray, box: tuple[float, float, float, float], xy: np.ndarray
 ) -> np.ndarray:
-    """Descriptors (N, C) of unit length at positions (N, 2), bilinear between patches (C, r, c)."""
-    rows, columns = descriptors.shape[1:]
+    """Sample patch descriptors bilinearly, replicating the border.
+
+    Args:
+        descriptors: (C, r, c) patch descriptors.
+        box: Area (left, top, right, bottom) that the patches cover, in pixels.
+        xy: (N, 2) positions in pixels.
+
+    Returns:
+        (N, C) unit-length float32 descriptors.
+    """
     left, top, right, bottom = box
-    place = (xy - (left, top)) / (right - left, bottom - top) * (columns, rows) - 0.5
-    x, y = place.clip(0, (columns - 1, rows - 1)).T
-    x0, y0 = (np.minimum(v.astype(int), most - 2).clip(0) for v, most in ((x, columns), (y, rows)))
-    x1, y1 = np.minimum(x0 + 1, columns - 1), np.minimum(y0 + 1, rows - 1)
-    values = descriptors.astype(np.float32)
-    upper = values[:, y0, x0] * (1 - x + x0) + values[:, y0, x1] * (x - x0)
-    lower = values[:, y1, x0] * (1 - x + x0) + values[:, y1, x1] * (x - x0)
-    found = (upper * (1 - y + y0) + lower * (y - y0)).T
-    return (found / np.maximum(np.linalg.norm(found, axis=1, keepdims=True), 1e-6)).astype(
-        np.float32
-    )
+    grid = torch.from_numpy(2 * (xy - (left, top)) / (right - left, bottom - top) - 1).float()
+    features = torch.from_numpy(descriptors.astype(np.float32))[None]
+    sampled = F.grid_sample(features, grid[None, None], padding_mode="border", align_corners=False)
+    return F.normalize(sampled[0, :, 0].T, dim=1, eps=1e-6).numpy()

@@ -1,14 +1,15 @@
-"""A track through places that were given by hand, and the tracks and warps that it leads.
+"""Correct a track with manual pins, and propagate the correction to nearby tracks and warps.
 
-Tracks are read out from every place, and from points around it. From one place to the next the
-point moves as they do, above all as those that are trusted and lead from the one to the other. So
-the pin of a point on a rod without texture tells that it moves with what the rod is fixed to.
+The query and the pins of a track are its keypoints. Tracks are started from each keypoint and from
+supporters, points around it. Between two keypoints, the corrected track averages their motion,
+favoring confident tracks that connect the two. A pinned point on a textureless rod can thus move
+with the object that holds the rod.
 
-Source: H. Grabner et al., "Tracking the Invisible: Learning Where the Object Might Be", 2010
-(supporters); G. Grisetti et al., "A Tutorial on Graph-Based SLAM", 2010 (closing a loop).
+Sources: H. Grabner et al., "Tracking the Invisible: Learning Where the Object Might Be", 2010
+(supporters); G. Grisetti et al., "A Tutorial on Graph-Based SLAM", 2010 (loop closure).
 
-Letters: S places, K tracks from and around them, N other tracks, T times. Positions are pixels of
-the original video; the picture is the region that is processed.
+Shapes: S keypoints, K tracks from keypoints and supporters, N other points, T times. Positions are
+in original pixels unless noted. `_FRACTION` constants are relative to the region's short side.
 """
 
 from collections.abc import Callable, Collection
@@ -22,279 +23,403 @@ from omni.core.region import Region
 from omni.geometry.coords import REFERENCE_SIDE_PX, length
 from omni.geometry.splines import piecewise_linear
 from omni.io.tracks.api import Tracks
-from omni.tracking.appearance import color_contrast
-from omni.tracking.reconstruction import Structure
+from omni.tracking.appearance import compute_color_contrast
+from omni.tracking.reconstruction import Reconstruction
 from omni.tracking.selection.candidates import CAMERA, SOURCES
 
-__all__ = ["HELPED", "ControlPoints", "Pinned", "at_rest", "joined", "lead", "supported"]
+__all__ = [
+    "PIN_INFLUENCE_FRAMES",
+    "ControlPoints",
+    "PinnedTrack",
+    "snap_to_static_scene",
+    "join_at_pins",
+    "propagate_pin",
+    "track_with_supporters",
+]
 
-SUPPORTERS, AROUND = 16, 0.25
-"""Points that are followed around each place, and the distance of the farthest, short sides of the
-picture. They lie on a spiral, most densely near the place."""
+NUM_SUPPORTERS = 16
+"""Number of supporters per keypoint. They lie on a spiral that is densest near the keypoint."""
+
+SUPPORTER_RADIUS_FRACTION = 0.25
+"""Distance from a keypoint to its farthest supporter."""
 
 GOLDEN_ANGLE = np.pi * (3 - np.sqrt(5))
 
-AWAY = 10.0
-"""Pixels, at a short side of 256, beside the point at which a track's steps count half."""
+SUPPORTER_HALF_WEIGHT_PX = 10.0
+"""Distance from the point at which a supporter's weight halves, at a 256 px short side."""
 
-REFUTED = 16.0
-"""Pixels, at a short side of 256, by which the point's own tracks, and most others, must miss
-before any other counts: the wall behind a pendulum leads to the same place a period later, too."""
+MIN_CLOSURE_ERROR_PX = 16.0
+"""Supporters are used only if the point's own tracks and most others miss the next keypoint by more
+than this, at a 256 px short side. Otherwise a pendulum that is pinned one period later would stick
+to the wall behind it."""
 
-LEAST_VARIANCE, LEAST_TRUST = 1e-3, 0.01
-"""The variance of a step of a track grows with the odds that it is wrong; these keep it positive
-and finite."""
+STEP_VARIANCE_FLOOR = 1e-3
+"""Keeps the variance of a step, which grows with the odds that it is wrong, positive."""
 
-BY_CHANCE = 5.0
-"""Grey levels by which a pinned point may look less like itself where it would rest, less one for
-each pixel, at a short side of 256, by which that misses what is known of it."""
+CONFIDENCE_FLOOR = 0.01
+"""Keeps the odds that a step is wrong finite."""
 
-TRUSTED, NEARBY = 0.9, 3
-"""Trust from which the position of such a point counts as known, and frames from where it was
-placed up to which it does."""
+MAX_STATIC_COST = 5.0
+"""Cost below which a pinned point counts as static. The cost is the static path's additional color
+error in gray levels, plus its position error in pixels at a 256 px short side."""
 
-BESIDE, REACH = 0.02, 0.04
-"""Standard deviations of the distance over which a pinned track leads others, and over which it
-leads warps, short sides of the picture."""
+RELIABLE_CONFIDENCE = 0.9
+"""Confidence above which a position is used to test the static path."""
 
-ALIKE, BEGINNING = 0.004, 10
-"""Difference in motion up to which two tracks are alike, short sides of the picture, in as many
-frames before and after the query's."""
+RELIABLE_WINDOW_FRAMES = 3
+"""Maximum time from a keypoint at which a position is used to test the static path."""
 
-LEADING = 0.25
-"""Least confidence, weighted by nearness, with which a pinned track leads another: one that has left the
-picture has no confidence at all, and would follow any pin, however far away."""
+NEIGHBOR_SIGMA_FRACTION = 0.02
+"""Standard deviation of the Gaussian falloff of a pin's influence on other tracks."""
 
-EDGE = 20.0
-"""Grey levels on the way between two points from which they may lie on two things. One at the
-border of a thing is often lost to what lies beside it, whose own tracks are right."""
+WARP_SIGMA_FRACTION = 0.04
+"""Standard deviation of the Gaussian falloff of a pin's influence on warps."""
 
-OFF = 0.016
-"""Distance up to which a track is as well off as if it were led, short sides of the picture."""
+SAME_MOTION_FRACTION = 0.004
+"""Largest difference in displacement at which two tracks count as moving together."""
 
-CROSSING = 5
-"""Frames that two tracks must spend together to make one mistake, and that one must be doubted."""
+MOTION_WINDOW_FRAMES = 10
+"""Frames before and after the query over which the motion of two tracks is compared."""
 
-HELPED = 4.0
-"""Frames on either side that a pin helps: standard deviation."""
+MIN_PROPAGATION_WEIGHT = 0.25
+"""Minimum distance-weighted confidence with which a pinned track can move another. Without it, an
+out-of-frame track, whose confidence is zero, would be moved by any pin at any distance."""
 
-UNMOVED = 0.5
-"""Pixels up to which pins have left the motion between two frames as it was."""
+EDGE_GRAY_LEVELS = 20.0
+"""Contrast between two points above which they may lie on different objects. A point on a
+silhouette often drifts onto the background, whose own tracks must not be corrected."""
+
+MIN_CORRECTION_FRACTION = 0.016
+"""Smallest correction that is propagated to another track."""
+
+PERSISTENCE_FRAMES = 5
+"""Frames for which a track must share the pinned track's error, or have low confidence, before it
+is corrected."""
+
+PIN_INFLUENCE_FRAMES = 4.0
+"""Standard deviation of the temporal influence of a pin."""
+
+MIN_MOTION_CHANGE_PX = 0.5
+"""Smallest change in the displacement between two frames for which a warp is corrected."""
 
 
 @dataclass(frozen=True)
-class Pinned:
-    """One track before and after it was pinned, each as `Tracks` of one point.
+class PinnedTrack:
+    """The track of one point before and after pinning.
 
     Attributes:
-        wrong: without the pins.
-        right: through all of them.
-        places: (S, 3) t, y, x: its query, then the pins.
-        part: (T,) the place whose track tells how sure it is, and whether it is seen.
-        led: (T,) what `right` follows instead of that track: the camera's motion, where the point
-            rests, or its supporters; else empty.
+        original: The track without pins.
+        corrected: The track through all pins.
+        keypoints: (S, 3) positions (t, y, x) of the query, then of the pins.
+        keypoint_index: (T,) index of the keypoint whose track provides confidence and visibility.
+        source_override: (T,) "supporters" or "camera motion" where these determine the position
+            instead of that keypoint's track; empty elsewhere.
     """
 
-    wrong: Tracks
-    right: Tracks
-    places: np.ndarray
-    part: np.ndarray
-    led: np.ndarray
+    original: Tracks
+    corrected: Tracks
+    keypoints: np.ndarray
+    keypoint_index: np.ndarray
+    source_override: np.ndarray
 
 
-def supported(places: np.ndarray, ask: Callable[[np.ndarray], Tracks], region: Region) -> Tracks:
-    """K tracks: those that `ask` reads out from places (S, 3) t, y, x, and then, if they miss one
-    another so widely that others may count, those of points around them.
+def track_with_supporters(
+    keypoints: np.ndarray, track: Callable[[np.ndarray], Tracks], region: Region
+) -> Tracks:
+    """Track the keypoints, and also supporters if the keypoints' tracks miss each other.
+
+    Args:
+        keypoints: (S, 3) positions (t, y, x) of the query and its pins.
+        track: Function that predicts uncorrected tracks for an array of queries.
+        region: Processed region of the video. Supporters outside it are dropped.
+
+    Returns:
+        K tracks, of which the first S start at the keypoints.
     """
-    own, turns, short = ask(places), np.arange(1, 1 + SUPPORTERS), min(region.extent)
-    at = own.timeline.times.searchsorted(places[:, 0].round())
-    if length(own.tracks[:, at] - places[:, :0:-1]).max() < REFUTED * short / REFERENCE_SIDE_PX:
+    own, steps, short_side = track(keypoints), np.arange(1, 1 + NUM_SUPPORTERS), min(region.extent)
+    time_index = own.timeline.times.searchsorted(keypoints[:, 0].round())
+    if (
+        length(own.tracks[:, time_index] - keypoints[:, :0:-1]).max()
+        < MIN_CLOSURE_ERROR_PX * short_side / REFERENCE_SIDE_PX
+    ):
         return own
-    spiral = AROUND * short * turns / SUPPORTERS * np.exp(1j * GOLDEN_ANGLE * turns)
-    around = (places[:, None] + np.c_[0 * turns, spiral.imag, spiral.real]).reshape(-1, 3)
-    return ask(np.vstack([places, around[region.contains(around[:, :0:-1])]], dtype=np.float32))
+    spiral = (
+        SUPPORTER_RADIUS_FRACTION
+        * short_side
+        * steps
+        / NUM_SUPPORTERS
+        * np.exp(1j * GOLDEN_ANGLE * steps)
+    )
+    supporters = (keypoints[:, None] + np.c_[0 * steps, spiral.imag, spiral.real]).reshape(-1, 3)
+    return track(
+        np.vstack([keypoints, supporters[region.contains(supporters[:, :0:-1])]], dtype=np.float32)
+    )
 
 
-def joined(found: Tracks, count: int, region: Region) -> Pinned:
-    """One track through the queries of the first `count` of K tracks.
+def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTrack:
+    """Merge tracks into one that passes through all keypoints.
 
-    From one place to the next its steps are the mean of theirs by inverse variance. By what these
-    would miss is spread over them by their variance, as the error of a closed loop of poses is.
+    Between consecutive keypoints, each step is the inverse-variance mean of the tracks' steps. The
+    remaining error is distributed in proportion to the steps' variances, as in loop closure.
+
+    Args:
+        tracks: Result of `track_with_supporters`.
+        num_keypoints: Number of leading tracks whose queries are keypoints.
+        region: Processed region of the video.
     """
-    places, moments = found.query_points[:count], found.timeline.times
-    order, at = np.argsort(places[:, 0]), moments.searchsorted(places[:, 0].round())
-    odds = (1 - found.confidence) / (found.confidence + LEAST_TRUST)
-    variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + LEAST_VARIANCE) * np.diff(moments)
-    path, part = found.tracks[order[0]].copy(), np.full(len(moments), order[0])
-    outweighed = np.zeros(len(moments), bool)
-    for both in np.c_[order[:-1], order[1:]]:
-        (start, end), xy = at[both], found.tracks[both, at[both]]
-        offset = (xy - found.tracks[:, at[both]]) * (REFERENCE_SIDE_PX / min(region.extent))
-        weight = (_support(offset, both)[:, None] / variance[:, start:end])[..., None]
-        steps = (weight * np.diff(found.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
-        spread = 1 / weight.sum(0)
-        steps += (xy[1] - xy[0] - steps.sum(0)) * spread / spread.sum()
-        path[start:], part[start:] = found.tracks[both[1], start:], both[1]
+    keypoints, times = tracks.query_points[:num_keypoints], tracks.timeline.times
+    order, time_index = np.argsort(keypoints[:, 0]), times.searchsorted(keypoints[:, 0].round())
+    odds = (1 - tracks.confidence) / (tracks.confidence + CONFIDENCE_FLOOR)
+    variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + STEP_VARIANCE_FLOOR) * np.diff(times)
+    path, keypoint_index = tracks.tracks[order[0]].copy(), np.full(len(times), order[0])
+    uses_supporters = np.zeros(len(times), bool)
+    for pair in np.c_[order[:-1], order[1:]]:
+        (start, end), xy = time_index[pair], tracks.tracks[pair, time_index[pair]]
+        offset = (xy - tracks.tracks[:, time_index[pair]]) * (
+            REFERENCE_SIDE_PX / min(region.extent)
+        )
+        weight = (_weight_supporters(offset, pair)[:, None] / variance[:, start:end])[..., None]
+        steps = (weight * np.diff(tracks.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
+        step_variance = 1 / weight.sum(0)
+        steps += (xy[1] - xy[0] - steps.sum(0)) * step_variance / step_variance.sum()
+        path[start:], keypoint_index[start:] = tracks.tracks[pair[1], start:], pair[1]
         path[start:end] = xy[0] + steps.cumsum(0) - steps
-        part[start:end] = both[odds[both, start:end].argmin(0)]
-        outweighed[start + 1 : end] = (weight[both].sum(0) * spread)[:-1, 0] < 0.5
-    right = {name: each[part, np.arange(len(part))][None] for name, each in found.arrays.items()}
-    wrong, led = found.subset(slice(0, 1)), np.where(outweighed, "supporters", "")
-    return Pinned(wrong, _along(replace(wrong, **right), path, region), places, part, led)
+        keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
+        uses_supporters[start + 1 : end] = (weight[pair].sum(0) * step_variance)[:-1, 0] < 0.5
+    corrected = {
+        name: array[keypoint_index, np.arange(len(keypoint_index))][None]
+        for name, array in tracks.arrays.items()
+    }
+    original, override = tracks.subset(slice(0, 1)), np.where(uses_supporters, "supporters", "")
+    return PinnedTrack(
+        original,
+        _replace_positions(replace(original, **corrected), path, region),
+        keypoints,
+        keypoint_index,
+        override,
+    )
 
 
-def _support(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
-    """Weights (K,) of tracks from which two places are so far (K, 2, 2), pixels at a short side of
-    256; `own` (2,) are those that start there. They fall with the square of what a track misses,
-    and faster for one beside the point, which may meet both by chance.
+def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
+    """Weight tracks by how well their displacement matches that between two keypoints.
+
+    Weights fall with the squared closure error, and faster for distant supporters, which may match
+    by chance.
+
+    Args:
+        offset: (K, 2, 2) offsets from each track to both keypoints, at a 256 px short side.
+        own: (2,) indices of the tracks that start at the keypoints.
+
+    Returns:
+        (K,) unnormalized weights.
     """
-    missed = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
-    needed = min(missed[own].min(), np.median(missed)) > REFUTED
-    counts = needed | np.isin(np.arange(len(offset)), own)
-    return counts / (missed**2 * (1 + length(offset).min(1) / AWAY * missed**3))
+    closure_error = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
+    needed = min(closure_error[own].min(), np.median(closure_error)) > MIN_CLOSURE_ERROR_PX
+    used = needed | np.isin(np.arange(len(offset)), own)
+    return used / (
+        closure_error**2 * (1 + length(offset).min(1) / SUPPORTER_HALF_WEIGHT_PX * closure_error**3)
+    )
 
 
-def at_rest(pinned: Pinned, structure: Structure, region: Region) -> Pinned:
-    """The same with the motion of the scene, if the point seems to rest in it.
+def snap_to_static_scene(
+    pinned: PinnedTrack, reconstruction: Reconstruction, region: Region
+) -> PinnedTrack:
+    """Replace a pinned track by its reprojection if the point appears to be static.
 
-    A track that meets its pins by itself, to a pixel at a short side of 256, stays as it is: a slow
-    thing may look as if it rested.
+    The track is left unchanged if it already met its pins to within one pixel at a 256 px short
+    side, because a slowly moving object can look static.
     """
-    right, moments = pinned.right, pinned.right.timeline.times
-    frames, at = np.arange(len(structure.cameras)), np.rint(pinned.places[:, 0]).astype(int)
-    every, xy = np.searchsorted(moments, frames), region.query_positions(pinned.places)
-    own, path = (region.to_processing(each.tracks[0, every]) for each in (pinned.wrong, right))
-    if length(own[at] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE_PX:
+    corrected, times = pinned.corrected, pinned.corrected.timeline.times
+    frames, key_frames = (
+        np.arange(len(reconstruction.cameras)),
+        np.rint(pinned.keypoints[:, 0]).astype(int),
+    )
+    frame_index, xy = np.searchsorted(times, frames), region.query_positions(pinned.keypoints)
+    original, path = (
+        region.to_processing(track.tracks[0, frame_index]) for track in (pinned.original, corrected)
+    )
+    if length(original[key_frames] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE_PX:
         return pinned
-    found = resting_path(structure, path, right.confidence[0, every], at, xy)
-    if found is None:
+    static_path = fit_static_path(
+        reconstruction, path, corrected.confidence[0, frame_index], key_frames, xy
+    )
+    if static_path is None:
         return pinned
-    right = _along(right, region.to_original(piecewise_linear(moments, frames, found)), region)
-    return replace(pinned, right=right, led=np.full(len(moments), SOURCES[CAMERA]))
+    corrected = _replace_positions(
+        corrected, region.to_original(piecewise_linear(times, frames, static_path)), region
+    )
+    return replace(pinned, right=corrected, led=np.full(len(times), SOURCES[CAMERA]))
 
 
-def resting_path(
-    structure: Structure,
+def fit_static_path(
+    reconstruction: Reconstruction,
     path: np.ndarray,
     confidence: np.ndarray,
     frames: np.ndarray,
     xy: np.ndarray,
 ) -> np.ndarray | None:
-    """The path (T, 2) through some places of a point that rests; None if it seems to move.
+    """Triangulate a point from its keypoints and test whether it belongs to the static scene.
 
-    Two places tell how deep a resting point lies. It counts as one if it then looks almost as
-    much like itself as on another path, and is where it is known to be.
+    The test passes if the reprojection is close to the reliable positions and its color error is
+    not much higher than that of the alternative path.
 
     Args:
-        structure: of the scene, in whose processing pixels all positions are.
-        path: (T, 2) the other path.
-        confidence: (T,) probability that it is right.
-        frames: (S,) of the places, the query's first.
-        xy: (S, 2) the places.
+        reconstruction: Reconstruction of the static scene.
+        path: (T, 2) alternative path in processing pixels.
+        confidence: (T,) confidence of that path.
+        frames: (S,) frames of the keypoints, starting with the query.
+        xy: (S, 2) keypoint positions in processing pixels.
+
+    Returns:
+        The (T, 2) static path through the keypoints, or None if the point appears to move.
     """
     times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
-    known[0, frames], scale = True, min(structure.size) / REFERENCE_SIDE_PX
-    # A place counts in full, also in a pause.
-    even = replace(structure, weights=structure.weights > 0)
-    resting = even.resting(path[None], known, np.zeros(known.shape), frames[:1])[0, :, 0]
-    missed = xy - resting[frames]
-    resting += piecewise_linear(times, np.sort(frames), missed[np.argsort(frames)])
-    near = (np.abs(times[:, None] - frames).min(1) <= NEARBY) & (confidence > TRUSTED)
-    near[frames] = True
-    away = (length(missed).max() + length(resting - path)[near].mean()) / scale
-    both = np.stack([resting, path])[None].repeat(len(xy), 0)
-    still, moving = structure.unlike(both, xy, frames).mean(0)
-    return resting if still - moving + away < BY_CHANCE else None
-
-
-def _along(track: Tracks, path: np.ndarray, region: Region) -> Tracks:
-    """One track with other positions (T, 2); it is hidden where these are outside the picture."""
-    seen = {
-        n: track.arrays[n] * region.contains(path) for n in ("visible", "visibility", "confidence")
-    }
-    return replace(track, tracks=path[None].astype(np.float32), **seen)
-
-
-def lead(tracks: Tracks, pinned: Pinned, region: Region, frames: np.ndarray) -> None:
-    """Move tracks along with one that was pinned in frames (T, h, w, 3) uint8, in place.
-
-    It leads those that begin beside it, with no edge between, and move like it at first, wherever
-    it is trusted more than they are. Near its pins they are trusted less if they make its mistake.
-    """
-    short, wrong, right = min(region.extent), pinned.wrong.tracks[0], pinned.right.tracks[0]
-    away, frame = np.abs(tracks.timeline.times - pinned.places[:, :1]), pinned.places[:1, 0].round()
-    start, early = tracks.timeline.times.searchsorted(frame[0]), away[0] <= BEGINNING
-    offset = tracks.tracks[:, start] - right[start]
-    weight = np.exp(-0.5 * (length(offset) / (BESIDE * short)) ** 2)
-    rows = np.flatnonzero(weight > LEADING)
-    xy, offset, weight = tracks.tracks[rows], offset[rows, None], weight[rows, None]
-    apart, here = (
-        length(xy - offset - wrong) / (ALIKE * short),
-        region.to_processing(right[[start]]),
+    known[0, frames], scale = True, min(reconstruction.size) / REFERENCE_SIDE_PX
+    # Keypoints get full weight even while the camera pauses.
+    unweighted = replace(reconstruction, weights=reconstruction.weights > 0)
+    static = unweighted.static_hypotheses(path[None], known, np.zeros(known.shape), frames[:1])[
+        0, :, 0
+    ]
+    residual = xy - static[frames]
+    static += piecewise_linear(times, np.sort(frames), residual[np.argsort(frames)])
+    near = (np.abs(times[:, None] - frames).min(1) <= RELIABLE_WINDOW_FRAMES) & (
+        confidence > RELIABLE_CONFIDENCE
     )
-    edge = color_contrast(frames, here, frame.astype(int), region.scale * offset.swapaxes(0, 1))
-    weight *= (apart[:, early].max(1, keepdims=True) < 1) & (edge[0, :, :1] < EDGE)
-    # While both rest they may as well belong to two things, of which one goes later.
-    weight *= length(wrong[early] - wrong[start]).max() > ALIKE * short
-    apart = maximum_filter1d(apart, CROSSING, axis=1)
-    mistaken = weight * np.exp(-0.5 * (apart**2 + (away.min(0) / HELPED) ** 2))
-    own = maximum_filter1d(tracks.confidence[rows], CROSSING, axis=1)
-    leads = weight * pinned.right.confidence > np.maximum(own * (1 - mistaken), LEADING)
-    leads &= length(xy - offset - right) > OFF * short
-    tracks.tracks[rows] = np.where(leads[..., None], right + offset, xy)
+    near[frames] = True
+    position_error = (length(residual).max() + length(static - path)[near].mean()) / scale
+    paths = np.stack([static, path])[None].repeat(len(xy), 0)
+    static_error, moving_error = reconstruction.compute_color_error(paths, xy, frames).mean(0)
+    return static if static_error - moving_error + position_error < MAX_STATIC_COST else None
+
+
+def _replace_positions(track: Tracks, path: np.ndarray, region: Region) -> Tracks:
+    """Return a single track with new positions (T, 2), invisible where they leave the region."""
+    masked = {
+        name: track.arrays[name] * region.contains(path)
+        for name in ("visible", "visibility", "confidence")
+    }
+    return replace(track, tracks=path[None].astype(np.float32), **masked)
+
+
+def propagate_pin(tracks: Tracks, pinned: PinnedTrack, region: Region, frames: np.ndarray) -> None:
+    """Move nearby tracks along with a pinned track, in place.
+
+    A track qualifies if it starts near the pinned one, with no edge between them, and initially
+    moves like it. It is moved wherever the pinned track is more confident. Near a pin, its own
+    confidence is discounted if it makes the error that the pin corrected.
+
+    Args:
+        tracks: Tracks to modify.
+        pinned: Pinned track at the same times.
+        region: Processed region of the video.
+        frames: (T, h, w, 3) uint8 frames of that region.
+    """
+    short_side, original, corrected = (
+        min(region.extent),
+        pinned.original.tracks[0],
+        pinned.corrected.tracks[0],
+    )
+    time_to_keypoint, frame = (
+        np.abs(tracks.timeline.times - pinned.keypoints[:, :1]),
+        pinned.keypoints[:1, 0].round(),
+    )
+    start, near_query = (
+        tracks.timeline.times.searchsorted(frame[0]),
+        time_to_keypoint[0] <= MOTION_WINDOW_FRAMES,
+    )
+    offset = tracks.tracks[:, start] - corrected[start]
+    weight = np.exp(-0.5 * (length(offset) / (NEIGHBOR_SIGMA_FRACTION * short_side)) ** 2)
+    rows = np.flatnonzero(weight > MIN_PROPAGATION_WEIGHT)
+    xy, offset, weight = tracks.tracks[rows], offset[rows, None], weight[rows, None]
+    deviation, query_xy = (
+        length(xy - offset - original) / (SAME_MOTION_FRACTION * short_side),
+        region.to_processing(corrected[[start]]),
+    )
+    edge = compute_color_contrast(
+        frames, query_xy, frame.astype(int), region.scale * offset.swapaxes(0, 1)
+    )
+    weight *= (deviation[:, near_query].max(1, keepdims=True) < 1) & (
+        edge[0, :, :1] < EDGE_GRAY_LEVELS
+    )
+    # Two stationary points may belong to different objects, so require some common motion.
+    weight *= (
+        length(original[near_query] - original[start]).max() > SAME_MOTION_FRACTION * short_side
+    )
+    deviation = maximum_filter1d(deviation, PERSISTENCE_FRAMES, axis=1)
+    shares_error = weight * np.exp(
+        -0.5 * (deviation**2 + (time_to_keypoint.min(0) / PIN_INFLUENCE_FRAMES) ** 2)
+    )
+    confidence = maximum_filter1d(tracks.confidence[rows], PERSISTENCE_FRAMES, axis=1)
+    moved = weight * pinned.corrected.confidence > np.maximum(
+        confidence * (1 - shares_error), MIN_PROPAGATION_WEIGHT
+    )
+    moved &= length(xy - offset - corrected) > MIN_CORRECTION_FRACTION * short_side
+    tracks.tracks[rows] = np.where(moved[..., None], corrected + offset, xy)
 
 
 @dataclass(frozen=True)
 class ControlPoints:
-    """P points that were pinned: warps between frames lead through them, and through their
-    surroundings, as in S. Schaefer et al., "Image deformation using moving least squares", 2006.
+    """P pinned tracks that constrain the warps between frames in their neighborhood.
+
+    Source: S. Schaefer et al., "Image Deformation Using Moving Least Squares", 2006.
 
     Attributes:
-        xy: (P, T, 2) in every frame.
-        mistaken: (P, T, 2) where they were before the pins.
-        visible: (P, T) bool.
-        reach: distance over which their weight falls (Gaussian), pixels.
+        xy: (P, T, 2) corrected positions in processing pixels.
+        original_xy: (P, T, 2) positions before pinning.
+        visible: (P, T) visibility flags.
+        sigma: Standard deviation of each point's Gaussian influence, in processing pixels.
     """
 
     xy: np.ndarray
-    mistaken: np.ndarray
+    original_xy: np.ndarray
     visible: np.ndarray
-    reach: float
+    sigma: float
 
     @classmethod
-    def of(cls, pinned: Collection[Pinned], region: Region, frames: int) -> Self:
-        """Those of tracks in so many frames, processing pixels."""
-        both = np.array([(one.right.tracks, one.wrong.tracks) for one in pinned], np.float32)
-        xy, mistaken = region.to_processing(both.reshape(-1, 2, frames, 2)).swapaxes(0, 1)
-        visible = np.array([one.right.visible for one in pinned], bool).reshape(-1, frames)
-        return cls(xy, mistaken, visible, REACH * min(region.size))
+    def from_pinned(cls, pinned: Collection[PinnedTrack], region: Region, num_frames: int) -> Self:
+        """Create control points from pinned tracks that have one position per frame."""
+        positions = np.array(
+            [(track.corrected.tracks, track.original.tracks) for track in pinned], np.float32
+        )
+        xy, original_xy = region.to_processing(positions.reshape(-1, 2, num_frames, 2)).swapaxes(
+            0, 1
+        )
+        visible = np.array([track.corrected.visible for track in pinned], bool).reshape(
+            -1, num_frames
+        )
+        return cls(xy, original_xy, visible, WARP_SIGMA_FRACTION * min(region.size))
 
     def correct(
-        self, target: int, source: int, points: np.ndarray, there: np.ndarray
+        self, target: int, source: int, points: np.ndarray, warped: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Correct where a warp takes points `(N, 2)` of one frame in another one.
+        """Correct a warp from frame `target` to frame `source` near the control points.
 
         Args:
-            target: frame of the points.
-            source: the other one.
-            points: their positions.
-            there: (N, 2) as the warp has them in the source.
+            target: Index of the frame that contains `points`.
+            source: Index of the frame that they are warped to.
+            points: (N, 2) positions in the target frame, in processing pixels.
+            warped: (N, 2) uncorrected positions in the source frame.
 
         Returns:
-            positions (N, 2) in the source, and (N,) what is known of them: 1, they are seen there;
-            -1, they are not; 0, nothing.
+            (N, 2) corrected positions and an (N,) score of their visibility in the source frame: 1
+            for visible, -1 for not visible, and 0 for unknown.
         """
-        found, known = there.copy(), np.zeros(len(points), np.float32)
-        for xy, mistaken, visible in zip(self.xy, self.mistaken, self.visible, strict=True):
+        corrected, visibility = warped.copy(), np.zeros(len(points), np.float32)
+        for xy, original_xy, visible in zip(self.xy, self.original_xy, self.visible, strict=True):
             motion = xy[source] - xy[target]
-            if length(mistaken[source] - mistaken[target] - motion) < UNMOVED:
-                continue  # the warp may well be right, and knows how the surface turns
-            near = self._weight(points, xy[target])
-            # What is taken for the point elsewhere is another one.
-            taken = self._weight(there, xy[source]) * (1 - near)
-            found += near[:, None] * (points + motion - there)
-            known = (1 - near - taken) * known + near * visible[[source, target]].all() - taken
-        return found, known
+            if length(original_xy[source] - original_xy[target] - motion) < MIN_MOTION_CHANGE_PX:
+                continue  # keep the warp, which also models local rotation
+            near = self._compute_weight(points, xy[target])
+            # A distant pixel that the warp maps onto the control point is a false match.
+            mismatched = self._compute_weight(warped, xy[source]) * (1 - near)
+            corrected += near[:, None] * (points + motion - warped)
+            visibility = (
+                (1 - near - mismatched) * visibility
+                + near * visible[[source, target]].all()
+                - mismatched
+            )
+        return corrected, visibility
 
-    def _weight(self, points: np.ndarray, centre: np.ndarray) -> np.ndarray:
-        return np.exp(-0.5 * (length(points - centre) / self.reach) ** 2)
+    def _compute_weight(self, points: np.ndarray, center: np.ndarray) -> np.ndarray:
+        """Compute the Gaussian influence (N,) of a control point at `center` on `points` (N, 2)."""
+        return np.exp(-0.5 * (length(points - center) / self.sigma) ** 2)

@@ -1,19 +1,19 @@
-"""Where everything that rests is in every frame: structure from motion.
+"""Reconstruct the static scene by projective structure from motion.
 
-From a moving camera, what rests is seen at places that depend on its depth. So the camera's motion
-is found once, from chains of flows all over the picture, and then a point needs little more than a
-depth: that which its own chain tells where it can be trusted, or that of what lies beside it. This
-leads behind occluders, and does not drift.
+The camera motion is estimated once, from flow chains across the whole image. A static point then
+needs only a depth, which is triangulated from its own chain or taken from nearby points. Its
+reprojection continues behind occluders and does not drift.
 
-The model is projective, so that neither the focal length nor zooms need to be known. Frame t shows
-a point `X = (x, y, 1, p)` at `P_t X`: x and y are its place in a plane, and the parallax p is 0 for
-what moves as that plane does.
+The model is projective, so focal length and zoom need not be known. Frame t shows the point `X =
+(x, y, 1, p)` at `P_t X`, where (x, y) lies on a reference plane and p is the parallax relative to
+that plane.
 
 Source: R. Hartley and A. Zisserman, "Multiple View Geometry in Computer Vision", 2004: plane plus
 parallax (13.3) and bundle adjustment (A6.3).
 
-Letters: N points, T frames, D depths. Positions are raster pixels of the processing resolution;
-places are short sides of the picture from its middle.
+Shapes: N points, T frames, D depth hypotheses. Positions are in processing pixels. Normalized
+coordinates have their origin at the image center and the short side as their unit. `_PX` constants
+apply at a 256 px short side.
 """
 
 from dataclasses import dataclass
@@ -30,113 +30,149 @@ from omni.geometry.frame_weights import sample_weighted_frames
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 from omni.tracking.appearance import compute_path_color_error
-from omni.tracking.chaining import STRICT, integrate
+from omni.tracking.chaining import STRICT, chain_flows
 from omni.tracking.flow_graph import FlowGraph
 
-__all__ = ["Structure", "Structures"]
+__all__ = ["Reconstruction", "ReconstructionCache"]
 
-VERSION = 3
-"""Raised when other structures are found than before, for those that runs keep."""
+CACHE_VERSION = 3
+"""Increment this when the results change, to invalidate the reconstructions cached in runs."""
 
-POINTS, POSITIONS, BETWEEN = 1500, 10**6, 24
-"""Most points by which the camera's motion is found, most positions of them, and most frames
-between those in which they begin."""
+MAX_POINTS = 1500
+"""Maximum number of flow chains in a reconstruction."""
 
-SECTION, SECTION_STEP = 96, 32
-"""Frames of a section of a long shot, and from one section to the next; pauses do not count."""
+MAX_OBSERVATIONS = 10**6
+"""Maximum number of chains times frames."""
 
-KEYFRAMES = 24
-"""Frames whose cameras are found together with the points; others follow from the points."""
+SEED_INTERVAL_FRAMES = 24
+"""Maximum interval between the frames in which chains start."""
 
-ROUNDS, ROUNDS_OF_ONE = 12, 10
-"""Steps in which all is found, and in which one point or one camera is."""
+SECTION_FRAMES = 96
+"""Length of a section of a long shot, not counting camera pauses."""
 
-OUTLIERS = 16.0, 1.0
-"""Pixels, at a short side of 256, from which a position counts little, in the first and in the last
-step: it lies on something that moves, or was lost."""
+SECTION_STEP_FRAMES = 32
+"""Interval between the centers of consecutive sections."""
 
-LEAST_SIGMA, QUERY_SIGMA = 0.3, 0.1
-"""Pixels, at a short side of 256: no chain is more certain, and how exact a query is."""
+NUM_KEYFRAMES = 24
+"""Number of cameras optimized jointly with the points. The others are resectioned afterward."""
 
-CALM = 0.1
-"""Precision with which a parallax is expected to be that of the surroundings; all of them together
-have a standard deviation of 1."""
+BUNDLE_ITERATIONS = 12
+"""Gauss-Newton iterations of bundle adjustment."""
 
-FARTHEST, LEAST_DEPTH = 20.0, 0.05
-"""Largest parallax, and least depth of a point before a camera; in the plane it is about 1."""
+REFINEMENT_ITERATIONS = 10
+"""Gauss-Newton iterations for triangulating a point or resectioning a camera."""
 
-PLANE = 0.85
-"""Share of positions that a plane explains, up to a pixel at a short side of 256, from which on the
-scene counts as one: the camera rests or only turns, or all is far away."""
+ROBUST_SCALE_RANGE_PX = 16.0, 1.0
+"""Scale of the robust loss in the first and last iteration. It rejects moving and lost points."""
 
-DAMPING = 3e-3
-"""Share of the slopes' squares that holds the cameras: their scale is free."""
+MIN_CHAIN_SIGMA_PX = 0.3
+"""Lower bound on the standard deviation of a chain position."""
 
-BESIDE, LOOKED_AT, TRIED = 16, 16, 3
-"""Points whose depths are compared, frames in which they are, and how many depths are kept."""
+QUERY_SIGMA_PX = 0.1
+"""Standard deviation of a query position."""
 
-SAME, TAKEN = 1.0, 1e4
-"""Pixels, at a short side of 256, up to which paths count as one, and grey levels that it costs one
-to be the same as another."""
+PARALLAX_PRIOR_PRECISION = 0.1
+"""Precision of the Gaussian prior on a point's parallax. Parallaxes are scaled to unit variance."""
 
-ASTRAY, FAR = 8.0, 2.0
-"""Grey levels that it costs a depth to lead away from the point's own chain, and pixels, at a short
-side of 256, at which it does."""
+MAX_PARALLAX = 20.0
+"""Largest absolute parallax."""
+
+MIN_DEPTH = 0.05
+"""Smallest projective depth in front of a camera. The reference plane is at about 1."""
+
+PLANAR_INLIER_FRACTION = 0.85
+"""The scene counts as planar if homographies explain this fraction of the observations to within
+one pixel, as with a static or rotating camera or a distant scene."""
+
+CAMERA_DAMPING = 3e-3
+"""Damping of camera updates, relative to the mean diagonal of their normal equations. It is needed
+because the scale of a projective camera is unconstrained."""
+
+NUM_DEPTH_NEIGHBORS = 16
+"""Number of nearest reconstructed points whose depths are tried for a query."""
+
+NUM_COMPARED_FRAMES = 16
+"""Number of frames in which the color error of a hypothesis is measured."""
+
+NUM_NEIGHBOR_HYPOTHESES = 3
+"""Number of neighbors' depths that are kept."""
+
+DUPLICATE_DISTANCE_PX = 1.0
+"""Mean distance below which two hypotheses are duplicates."""
+
+DUPLICATE_PENALTY = 1e4
+"""Penalty, in gray levels, for duplicating a hypothesis that is already kept."""
+
+CHAIN_DEVIATION_WEIGHT = 8.0
+"""Maximum penalty, in gray levels, for a hypothesis that deviates from the flow chain."""
+
+CHAIN_DEVIATION_CAP_PX = 2.0
+"""Deviation from the flow chain at which the penalty saturates."""
 
 
-class Structures:
-    """The structures of a video, each found on first use and then kept in its store.
+class ReconstructionCache:
+    """Reconstructions of a video, computed on first use and cached in its store.
 
-    Each shot has one. That of a long shot has few points and keyframes for any one view, so around
-    a query that of a section takes its place.
+    Each shot has one reconstruction. In a long shot it has few points and keyframes for any one
+    view, so a reconstruction of the section around a query takes precedence there.
 
     Args:
-        store: finished preprocessing.
-        motion: of the picture on the whole, with which the search begins.
+        store: Preprocessed frames and flows.
+        motion: Global affine motion, which initializes the cameras.
+        affine_only: Whether to skip structure from motion and keep the initial cameras.
     """
 
-    def __init__(self, store: Store, motion: GlobalAffineMotion):
+    def __init__(self, store: Store, motion: GlobalAffineMotion, affine_only: bool = False):
         self.shots, self.motion = store.shots, motion
-        # A cached method would refer back to this object, and keep the store's files open.
-        self._loaded = cache(partial(_structure, store, motion))
+        # A cached method would form a reference cycle and keep the store's files open.
+        self._load = cache(partial(_load_or_reconstruct, store, motion, affine_only))
 
-    def of(self, frames: np.ndarray) -> np.ndarray:
-        """(2, N) objects: those of the shots of frames (N,), and those of their sections."""
-        return np.array([[self.around(t, most) for t in frames] for most in (np.inf, SECTION)])
+    def get_for_frames(self, frames: np.ndarray) -> np.ndarray:
+        """Return a (2, N) array with the shot's and the section's reconstruction of each frame."""
+        return np.array(
+            [[self.get(t, limit) for t in frames] for limit in (np.inf, SECTION_FRAMES)]
+        )
 
-    def around(self, frame: int, most: float = np.inf) -> "Structure":
-        """That of a frame's shot, or of `most` frames of it around this one."""
+    def get(self, frame: int, max_frames: float = np.inf) -> "Reconstruction":
+        """Return the reconstruction of a frame's shot, or of about `max_frames` around the
+        frame.
+        """
         shot = np.flatnonzero(self.shots == self.shots[frame])
-        passed = self.motion.weights[shot].cumsum()
-        if passed[-1] > most + SECTION_STEP:
-            middle = SECTION_STEP * round(passed[shot.searchsorted(frame)] / SECTION_STEP)
-            shot = shot[np.abs(passed - middle) <= most / 2]
-        return self._loaded(int(shot[0]), int(shot[-1]) + 1)
+        elapsed = self.motion.weights[shot].cumsum()
+        if elapsed[-1] > max_frames + SECTION_STEP_FRAMES:
+            middle = SECTION_STEP_FRAMES * round(
+                elapsed[shot.searchsorted(frame)] / SECTION_STEP_FRAMES
+            )
+            shot = shot[np.abs(elapsed - middle) <= max_frames / 2]
+        return self._load(int(shot[0]), int(shot[-1]) + 1)
 
-    def resting(
+    def static_hypotheses(
         self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
-        """As `Structure.resting`, of queries in any frames."""
-        paths = np.empty((*known.shape, 1 + TRIED, 2), np.float32)
-        shot, section = self.of(frames)
-        # Shots fill all frames; sections come after them, and replace their own.
-        for one in dict.fromkeys([*shot, *section]):
-            rows, times = (shot == one) | (section == one), (one.weights > 0) | (one in shot)
-            found = one.resting(*(v[rows] for v in (xy, known, sigma, frames)))
-            paths[np.ix_(rows, times)] = found[:, times]
+        """Call `Reconstruction.static_hypotheses` on the shot and section of each query."""
+        paths = np.empty((*known.shape, 1 + NUM_NEIGHBOR_HYPOTHESES, 2), np.float32)
+        shot, section = self.get_for_frames(frames)
+        # Shots come first and fill all frames; sections then overwrite the frames they cover.
+        for scene in dict.fromkeys([*shot, *section]):
+            rows, times = (
+                (shot == scene) | (section == scene),
+                (scene.weights > 0) | (scene in shot),
+            )
+            hypotheses = scene.static_hypotheses(*(v[rows] for v in (xy, known, sigma, frames)))
+            paths[np.ix_(rows, times)] = hypotheses[:, times]
         return paths
 
 
 @dataclass(frozen=True, eq=False)
-class Structure:
-    """A resting scene, and how the camera moved.
+class Reconstruction:
+    """A sparse static scene and the cameras that observe it.
 
     Attributes:
-        cameras: (T, 3, 4) float64.
-        points: (N, 4) float64.
-        size: (h, w) of the frames.
-        video: (T, h, w, 3) uint8.
-        weights: (T,) of the frames: small where the camera rests, 0 for those it does not cover.
+        cameras: (T, 3, 4) float64 projections to normalized coordinates.
+        points: (N, 4) float64 points (x, y, 1, parallax).
+        size: Processing size (h, w).
+        video: (T, h, w, 3) uint8 frames.
+        weights: (T,) frame weights: small while the camera pauses, 0 outside the reconstruction.
     """
 
     cameras: np.ndarray
@@ -145,292 +181,379 @@ class Structure:
     video: np.ndarray
     weights: np.ndarray
 
-    def resting(
+    def static_hypotheses(
         self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
-        """Where points are if they rest: as deep as their own chains tell, and as deep as those
-        points beside them with which they look most alike all the way.
+        """Reproject each query into all frames, assuming that it belongs to the static scene.
+
+        The first depth hypothesis is triangulated from the query's flow chain. The others take
+        their parallax from nearby reconstructed points.
 
         Args:
-            xy: (N, T, 2) positions of their chains.
-            known: (N, T) bool, where these can be trusted.
-            sigma: (N, T) their standard deviations, pixels at a short side of 256.
+            xy: (N, T, 2) positions of the flow chains.
+            known: (N, T) mask of the reliable positions.
+            sigma: (N, T) standard deviations in pixels at a 256 px short side.
             frames: (N,) query frames.
 
         Returns:
-            (N, T, 1 + TRIED, 2) float32 positions.
+            (N, T, 1 + NUM_NEIGHBOR_HYPOTHESES, 2) float32 positions.
         """
-        rows, observed = np.arange(len(xy)), _places(xy, self.size)
-        query, weight = observed[rows, frames], _weight(known, sigma) * self.weights
-        weight[rows, frames] = 1 / QUERY_SIGMA**2
-        parallax = self._beside(query, frames)
-        points = self._seen_at(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
-        expected = points[:, 3].copy()
-        for outlier in np.geomspace(*OUTLIERS, ROUNDS_OF_ONE):
-            misses = _Misses.of(points, self.cameras, observed, weight, outlier)
-            slopes = misses.slopes_by_points(self.cameras)
-            normal, right = misses.of_points(slopes, points[:, 3] - expected)
-            points = _moved(points, np.linalg.solve(normal, right[..., None])[..., 0])
+        rows, observed = np.arange(len(xy)), _to_normalized(xy, self.size)
+        query, weight = observed[rows, frames], _compute_weights(known, sigma) * self.weights
+        weight[rows, frames] = 1 / QUERY_SIGMA_PX**2
+        parallax = self._gather_neighbor_parallax(query, frames)
+        points = self._unproject(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
+        prior = points[:, 3].copy()
+        for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
+            residuals = _Residuals.compute(points, self.cameras, observed, weight, robust_scale)
+            jacobian = residuals.point_jacobian(self.cameras)
+            normal, rhs = residuals.point_normal_equations(jacobian, points[:, 3] - prior)
+            points = _update_points(points, np.linalg.solve(normal, rhs[..., None])[..., 0])
         depths = np.concatenate([points[:, 3:], parallax], 1)
-        paths = _pixels(_seen(self.cameras, self._seen_at(query, frames, depths)), self.size)
-        # Behind the camera, or nearly, a point has no place: it is anywhere outside of the picture.
+        paths = _to_pixels(
+            _project(self.cameras, self._unproject(query, frames, depths)), self.size
+        )
+        # Projections diverge near and behind the camera, so clamp them to outside the image.
         extent = np.array(self.size[::-1])
         paths = paths.clip(-extent, 2 * extent).astype(np.float32)
-        kept = self._likeliest(paths, xy, known * self.weights, frames)
+        kept = self._rank_hypotheses(paths, xy, known * self.weights, frames)
         return paths[rows[:, None], kept].swapaxes(1, 2)
 
-    def _beside(self, query: np.ndarray, frames: np.ndarray) -> np.ndarray:
-        """The parallax (N, D) of the points nearest to queries (N, 2) in their frames."""
-        parallax = np.empty((len(query), BESIDE))
+    def _gather_neighbor_parallax(self, query: np.ndarray, frames: np.ndarray) -> np.ndarray:
+        """Return the parallax (N, D) of the points nearest to each normalized query (N, 2)."""
+        parallax = np.empty((len(query), NUM_DEPTH_NEIGHBORS))
         for t in np.unique(frames):
-            rows, places = frames == t, _seen(self.cameras[t : t + 1], self.points)[:, 0]
-            parallax[rows] = self.points[cKDTree(places).query(query[rows], BESIDE)[1], 3]
+            rows, projected = frames == t, _project(self.cameras[t : t + 1], self.points)[:, 0]
+            parallax[rows] = self.points[
+                cKDTree(projected).query(query[rows], NUM_DEPTH_NEIGHBORS)[1], 3
+            ]
         return parallax
 
-    def _seen_at(self, query: np.ndarray, frames: np.ndarray, parallax: np.ndarray) -> np.ndarray:
-        """The points (N, D, 4) that are seen at queries (N, 2) and have a parallax (N, D)."""
-        plane = np.linalg.inv(self.cameras[frames, :, :3])
-        place = np.einsum("nij,nj->ni", plane, np.insert(query, 2, 1, axis=1))[:, None]
-        shift = np.einsum("nij,nj->ni", plane, self.cameras[frames, :, 3])[:, None]
+    def _unproject(self, query: np.ndarray, frames: np.ndarray, parallax: np.ndarray) -> np.ndarray:
+        """Lift normalized queries (N, 2) to scene points (N, D, 4) with a given parallax (N, D)."""
+        to_plane = np.linalg.inv(self.cameras[frames, :, :3])
+        on_plane = np.einsum("nij,nj->ni", to_plane, np.insert(query, 2, 1, axis=1))[:, None]
+        shift = np.einsum("nij,nj->ni", to_plane, self.cameras[frames, :, 3])[:, None]
         shift = shift * parallax[..., None]
-        points = place * ((1 + shift[..., 2:]) / place[..., 2:]) - shift
+        points = on_plane * ((1 + shift[..., 2:]) / on_plane[..., 2:]) - shift
         return np.concatenate([points, parallax[..., None]], -1)
 
-    def _likeliest(
+    def _rank_hypotheses(
         self, paths: np.ndarray, xy: np.ndarray, known: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
-        """Which (N, 1 + TRIED) of the paths (N, D, T, 2) to keep: the first, and then those that
-        look most like the point all the way and keep to its own chain (N, T, 2) where that is
-        `known` (weights), each apart from those before it.
+        """Choose the paths with the lowest color error and deviation from the flow chain.
+
+        The first path is always kept, and near-duplicates are suppressed.
+
+        Args:
+            paths: (N, D, T, 2) reprojections of the depth hypotheses.
+            xy: (N, T, 2) positions of the flow chains.
+            known: (N, T) weights of those positions.
+            frames: (N,) query frames.
+
+        Returns:
+            (N, 1 + NUM_NEIGHBOR_HYPOTHESES) indices of the chosen paths.
         """
-        looks = self.unlike(paths, xy[np.arange(len(xy)), frames], frames)
-        away = length(paths - xy[:, None]) * (REFERENCE_SIDE_PX / min(self.size)) / FAR
-        astray = (np.minimum(away, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
-        rows, kept, cost = np.arange(len(xy)), list[np.ndarray](), looks + ASTRAY * astray
+        color_error = self.compute_color_error(paths, xy[np.arange(len(xy)), frames], frames)
+        deviation = (
+            length(paths - xy[:, None])
+            * (REFERENCE_SIDE_PX / min(self.size))
+            / CHAIN_DEVIATION_CAP_PX
+        )
+        mean_deviation = (np.minimum(deviation, 1) * known[:, None]).sum(-1) / known.sum(1)[:, None]
+        rows, kept, cost = (
+            np.arange(len(xy)),
+            list[np.ndarray](),
+            color_error + CHAIN_DEVIATION_WEIGHT * mean_deviation,
+        )
         cost[:, 0] = -1
-        for _ in range(1 + TRIED):
+        for _ in range(1 + NUM_NEIGHBOR_HYPOTHESES):
             kept.append(np.argmin(cost, axis=1))
-            apart = length(paths - paths[rows, kept[-1]][:, None]).mean(-1)
-            cost += TAKEN * (apart < SAME * min(self.size) / REFERENCE_SIDE_PX)
+            distance = length(paths - paths[rows, kept[-1]][:, None]).mean(-1)
+            cost += DUPLICATE_PENALTY * (
+                distance < DUPLICATE_DISTANCE_PX * min(self.size) / REFERENCE_SIDE_PX
+            )
         return np.stack(kept, 1)
 
-    def unlike(self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray) -> np.ndarray:
-        """How much paths (N, D, T, 2) differ in colour from queries (N, 2), all over the video."""
-        times = sample_weighted_frames(self.weights, LOOKED_AT)
+    def compute_color_error(
+        self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray
+    ) -> np.ndarray:
+        """Compute the mean color error (N, D) of paths (N, D, T, 2) against queries (N, 2)."""
+        times = sample_weighted_frames(self.weights, NUM_COMPARED_FRAMES)
         return compute_path_color_error(self.video, paths[:, :, times], times, xy, frames)
 
 
 @dataclass(frozen=True)
-class _Misses:
-    """By how much N points miss in T frames what was observed, each in units of its deviation.
+class _Residuals:
+    """Robustly weighted reprojection errors of N points in T frames.
 
     Attributes:
-        seen: (N, T, 2) where the cameras see them.
-        factor: (N, T, 1) root of the robust weight, over the depth before the camera.
-        value: (N, T, 2) the weighted misses.
+        projected: (N, T, 2) projections in normalized coordinates.
+        factor: (N, T, 1) square root of the weight, divided by the projective depth.
+        value: (N, T, 2) weighted residuals.
     """
 
-    seen: np.ndarray
+    projected: np.ndarray
     factor: np.ndarray
     value: np.ndarray
 
     @classmethod
-    def of(
+    def compute(
         cls,
         points: np.ndarray,
         cameras: np.ndarray,
         observed: np.ndarray,
         weight: np.ndarray,
-        outlier: float,
+        robust_scale: float,
     ) -> Self:
-        """Those of points (N, 4) before cameras (T, 3, 4), from observed places (N, T, 2).
+        """Compute reprojection errors with Geman-McClure weights.
 
-        Source: the weights of Geman and McClure.
+        Args:
+            points: (N, 4) scene points.
+            cameras: (T, 3, 4) projection matrices.
+            observed: (N, T, 2) observations in normalized coordinates.
+            weight: (N, T) inverse variances of the observations.
+            robust_scale: Scale of the robust loss, in pixels at a 256 px short side.
         """
-        places = _projected(cameras, points)
-        seen = places[..., :2] / places[..., 2:]
-        away = length(observed - seen) * REFERENCE_SIDE_PX / outlier
-        root = (np.sqrt(weight) * REFERENCE_SIDE_PX / (1 + away**2))[..., None]
-        return cls(seen, root / places[..., 2:], root * (observed - seen))
+        homogeneous = _project_homogeneous(cameras, points)
+        projected = homogeneous[..., :2] / homogeneous[..., 2:]
+        error = length(observed - projected) * REFERENCE_SIDE_PX / robust_scale
+        sqrt_weight = (np.sqrt(weight) * REFERENCE_SIDE_PX / (1 + error**2))[..., None]
+        return cls(
+            projected, sqrt_weight / homogeneous[..., 2:], sqrt_weight * (observed - projected)
+        )
 
-    def slopes_by_points(self, cameras: np.ndarray) -> np.ndarray:
-        """Derivatives (N, T, 2, 3) of places by x, y and the parallax."""
+    def point_jacobian(self, cameras: np.ndarray) -> np.ndarray:
+        """Compute the weighted Jacobian (N, T, 2, 3) with respect to x, y and parallax."""
         free = [0, 1, 3]
-        slopes = cameras[:, :2, free] - self.seen[..., None] * cameras[:, 2:, free]
-        return slopes * self.factor[..., None]
+        jacobian = cameras[:, :2, free] - self.projected[..., None] * cameras[:, 2:, free]
+        return jacobian * self.factor[..., None]
 
-    def slopes_by_cameras(self, points: np.ndarray) -> np.ndarray:
-        """Derivatives (N, T, 2, 12) of places by the cameras' elements."""
-        slopes, row = np.zeros((*self.seen.shape, 12)), points[:, None] * self.factor
-        slopes[..., 0, :4] = slopes[..., 1, 4:8] = row
-        slopes[..., 8:] = -self.seen[..., None] * row[..., None, :]
-        return slopes
+    def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
+        """Compute the weighted Jacobian (N, T, 2, 12) with respect to the camera matrix."""
+        jacobian, row = np.zeros((*self.projected.shape, 12)), points[:, None] * self.factor
+        jacobian[..., 0, :4] = jacobian[..., 1, 4:8] = row
+        jacobian[..., 8:] = -self.projected[..., None] * row[..., None, :]
+        return jacobian
 
-    def of_points(self, slopes: np.ndarray, excess: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Normal equations (N, 3, 3) and (N, 3) of points, from the slopes by them, whose parallax
-        exceeds by (N,) what is expected of it.
+    def point_normal_equations(
+        self, jacobian: np.ndarray, prior_residual: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Build each point's normal matrix (N, 3, 3) and right-hand side (N, 3).
+
+        `prior_residual` (N,) is the current parallax minus its prior mean.
         """
-        slopes = slopes.reshape(len(self.seen), -1, 3).transpose(0, 2, 1)
-        normal = slopes @ slopes.transpose(0, 2, 1) + np.diag([1e-6, 1e-6, CALM])
-        right = (slopes @ self.value.reshape(len(self.seen), -1, 1))[..., 0]
-        right[:, 2] -= CALM * excess
-        return normal, right
+        jacobian = jacobian.reshape(len(self.projected), -1, 3).transpose(0, 2, 1)
+        normal = jacobian @ jacobian.transpose(0, 2, 1) + np.diag(
+            [1e-6, 1e-6, PARALLAX_PRIOR_PRECISION]
+        )
+        rhs = (jacobian @ self.value.reshape(len(self.projected), -1, 1))[..., 0]
+        rhs[:, 2] -= PARALLAX_PRIOR_PRECISION * prior_residual
+        return normal, rhs
 
-    def of_cameras(self, slopes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Normal equations (T, 12, 12) and (T, 12) of cameras, from the slopes by them."""
-        slopes = slopes.transpose(1, 3, 0, 2).reshape(slopes.shape[1], 12, -1)
-        normal = slopes @ slopes.transpose(0, 2, 1)
-        damping = DAMPING * np.trace(normal, axis1=1, axis2=2) / 12 + 1e-3
-        values = self.value.transpose(1, 0, 2).reshape(len(slopes), -1, 1)
-        return normal + damping[:, None, None] * np.eye(12), (slopes @ values)[..., 0]
+    def camera_normal_equations(self, jacobian: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Build each camera's damped normal matrix (T, 12, 12) and right-hand side (T, 12)."""
+        jacobian = jacobian.transpose(1, 3, 0, 2).reshape(jacobian.shape[1], 12, -1)
+        normal = jacobian @ jacobian.transpose(0, 2, 1)
+        damping = CAMERA_DAMPING * np.trace(normal, axis1=1, axis2=2) / 12 + 1e-3
+        values = self.value.transpose(1, 0, 2).reshape(len(jacobian), -1, 1)
+        return normal + damping[:, None, None] * np.eye(12), (jacobian @ values)[..., 0]
 
 
-def _structure(store: Store, motion: GlobalAffineMotion, first: int, end: int) -> Structure:
-    """That of the frames from `first` to before `end` that belong to the first one's shot."""
+def _load_or_reconstruct(
+    store: Store, motion: GlobalAffineMotion, affine_only: bool, first: int, end: int
+) -> Reconstruction:
+    """Return the reconstruction of the frames in [first, end) that belong to `first`'s shot."""
     span, times = slice(first, end), np.arange(store.num_frames)
     nearest = times.clip(first, end - 1)
     weights = motion.weights * (store.shots == store.shots[first]) * (nearest == times)
     weights /= weights.max()
 
-    def find() -> tuple[np.ndarray, np.ndarray]:
-        observed, weight = _observed(FlowGraph(store, span), weights[span])
-        return _explained(observed, weight, motion.subset(span), weights[span])
+    def compute() -> tuple[np.ndarray, np.ndarray]:
+        observed, weight = _collect_observations(FlowGraph(store, span), weights[span])
+        return _reconstruct(observed, weight, motion.subset(span), weights[span])
 
-    shapes = {"cameras": (end - first, 3, 4), "points": (-1, 4)}
-    cameras, points = store.load_or_compute(f"structure-{first}-{end}", VERSION, shapes, find)
-    return Structure(cameras[nearest - first], points, store.size, store.frames, weights)
-
-
-def _observed(links: FlowGraph, of_frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Places (N, T, 2) and weights (N, T) of chains all over frames that have weights (T,)."""
-    starts = sample_weighted_frames(of_frames, 2 + int(of_frames.sum() / BETWEEN))
-    each = min(POINTS, POSITIONS // links.num_frames) / len(starts)
-    grid = pixel_centers(links.size, int(np.ceil(np.sqrt(np.prod(links.size) / each))))
-    grid = grid.reshape(-1, 2)
-    chains = integrate(links, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
-    weight = _weight(
-        chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE_PX / min(links.size))
-    )
-    return _places(chains.xy.transpose(1, 0, 2), links.size), weight
+    if affine_only:
+        # These cameras have no parallax, so the points only serve as placeholders.
+        cameras = _make_affine_cameras(motion.subset(span))
+        points = np.tile([0.0, 0.0, 1.0, 0.0], (NUM_DEPTH_NEIGHBORS, 1))
+    else:
+        name, shapes = (
+            f"structure-{first}-{end}",
+            {"cameras": (end - first, 3, 4), "points": (-1, 4)},
+        )
+        cameras, points = store.load_or_compute(name, CACHE_VERSION, shapes, compute)
+    return Reconstruction(cameras[nearest - first], points, store.size, store.frames, weights)
 
 
-def _explained(
-    observed: np.ndarray, weight: np.ndarray, motion: GlobalAffineMotion, of_frames: np.ndarray
+def _collect_observations(
+    flow_graph: FlowGraph, frame_weights: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Cameras (T, 3, 4) and points (N, 4) that explain the places observed (N, T, 2).
+    """Chain grids of points; return their normalized positions (N, T, 2) and weights (N, T)."""
+    starts = sample_weighted_frames(
+        frame_weights, 2 + int(frame_weights.sum() / SEED_INTERVAL_FRAMES)
+    )
+    points_per_frame = min(MAX_POINTS, MAX_OBSERVATIONS // flow_graph.num_frames) / len(starts)
+    grid = pixel_centers(
+        flow_graph.size, int(np.ceil(np.sqrt(np.prod(flow_graph.size) / points_per_frame)))
+    )
+    grid = grid.reshape(-1, 2)
+    chains = chain_flows(flow_graph, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
+    weight = _compute_weights(
+        chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE_PX / min(flow_graph.size))
+    )
+    return _to_normalized(chains.xy.transpose(1, 0, 2), flow_graph.size), weight
 
-    A thing that moves before a resting ground looks like parallax, too. So there is none unless a
-    plane leaves much unexplained. To begin with, what the motion of the picture on the whole leaves
-    is a direction in each frame times the parallax of each point.
+
+def _make_affine_cameras(motion: GlobalAffineMotion) -> np.ndarray:
+    """Convert global affine motion to (T, 3, 4) cameras without parallax."""
+    count, size = len(motion.maps), motion.size
+    corners = _to_pixels(np.array([[0.0, 0], [1, 0], [0, 1]])[:, None].repeat(count, 1), size)
+    origin, right, down = _to_normalized(motion.restore(corners, np.arange(count)), size)
+    cameras = np.zeros((count, 3, 4))
+    cameras[:, :2, :3] = np.stack([right - origin, down - origin, origin], -1)
+    cameras[:, 2, 2] = 1
+    return cameras
+
+
+def _reconstruct(
+    observed: np.ndarray, weight: np.ndarray, motion: GlobalAffineMotion, frame_weights: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Estimate cameras (T, 3, 4) and points (N, 4) from normalized observations (N, T, 2).
+
+    An object that moves in front of a static background also looks like parallax, so a planar model
+    is preferred unless it fits poorly. Parallax is initialized by a rank-1 factorization of the
+    residuals of the global affine motion.
     """
     count, size, known = observed.shape[1], motion.size, weight > 0
-    corners = _pixels(np.array([[0.0, 0], [1, 0], [0, 1]])[:, None].repeat(count, 1), size)
-    origin, right, down = _places(motion.restore(corners, np.arange(count)), size)
-    cameras, points = np.zeros((count, 3, 4)), np.zeros((len(observed), 4))
-    cameras[:, :2, :3] = np.stack([right - origin, down - origin, origin], -1)
-    cameras[:, 2, 2] = points[:, 2] = 1
-    plane = _places(motion.stabilize(_pixels(observed, size)), size)
+    cameras, points = _make_affine_cameras(motion), np.zeros((len(observed), 4))
+    points[:, 2] = 1
+    plane = _to_normalized(motion.stabilize(_to_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
-    keys = sample_weighted_frames(of_frames, KEYFRAMES)
-    flat = _adjusted(points, cameras, observed, weight, keys)
-    explained = length(observed - _seen(*flat)) * REFERENCE_SIDE_PX < 1
-    if np.average(explained, weights=known * of_frames) > PLANE:
-        return flat
-    left = np.where(known[..., None], observed - _seen(cameras, points), 0).reshape(len(points), -1)
-    left *= np.minimum(1, 0.1 / np.maximum(length(left), 1e-9))[:, None]  # some may be lost
-    parallax, values, directions = np.linalg.svd(left, full_matrices=False)
+    keyframes = sample_weighted_frames(frame_weights, NUM_KEYFRAMES)
+    planar = _bundle_adjust(points, cameras, observed, weight, keyframes)
+    inliers = length(observed - _project(*planar)) * REFERENCE_SIDE_PX < 1
+    if np.average(inliers, weights=known * frame_weights) > PLANAR_INLIER_FRACTION:
+        return planar
+    residual = np.where(known[..., None], observed - _project(cameras, points), 0).reshape(
+        len(points), -1
+    )
+    # Limit the influence of lost chains.
+    residual *= np.minimum(1, 0.1 / np.maximum(length(residual), 1e-9))[:, None]
+    parallax, values, directions = np.linalg.svd(residual, full_matrices=False)
     points[:, 3], cameras[:, :2, 3] = parallax[:, 0] * values[0], directions[0].reshape(count, 2)
-    return _adjusted(points, cameras, observed, weight, keys)
+    return _bundle_adjust(points, cameras, observed, weight, keyframes)
 
 
-def _adjusted(
+def _bundle_adjust(
     points: np.ndarray,
     cameras: np.ndarray,
     observed: np.ndarray,
     weight: np.ndarray,
-    keys: np.ndarray,
+    keyframes: np.ndarray,
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Cameras (T, 3, 4) and points (N, 4), adjusted to the places observed (N, T, 2).
+    """Refine cameras (T, 3, 4) and points (N, 4) to fit normalized observations (N, T, 2).
 
-    That is done for the keyframes `keys` alone; the cameras of other frames follow from the points.
+    Only the keyframes are optimized jointly with the points. The other cameras are interpolated and
+    then refined with the points fixed.
     """
-    cameras, some = cameras.copy(), cameras[keys]
-    for outlier in np.geomspace(*OUTLIERS, ROUNDS):
-        spread = np.append(np.ones(3), max(float(np.std(points[:, 3])), 1e-9))
-        points, some = points / spread, some * spread
-        misses = _Misses.of(points, some, observed[:, keys], weight[:, keys], outlier)
-        points, some = _together(points, some, misses)
-    cameras[keys] = some
-    others = np.setdiff1d(np.arange(len(cameras)), keys)
-    for start in range(0, len(others), KEYFRAMES):
-        part = others[start : start + KEYFRAMES]
-        after = np.searchsorted(keys, part)
-        share = ((part - keys[after - 1]) / (keys[after] - keys[after - 1]))[:, None, None]
-        some = (1 - share) * cameras[keys[after - 1]] + share * cameras[keys[after]]
-        for outlier in np.geomspace(*OUTLIERS, ROUNDS_OF_ONE):
-            misses = _Misses.of(points, some, observed[:, part], weight[:, part], outlier)
-            normal, right = misses.of_cameras(misses.slopes_by_cameras(points))
-            some = _scaled(some, np.linalg.solve(normal, right[..., None]))
-        cameras[part] = some
+    cameras, active = cameras.copy(), cameras[keyframes]
+    for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
+        scale = np.append(np.ones(3), max(float(np.std(points[:, 3])), 1e-9))
+        points, active = points / scale, active * scale
+        residuals = _Residuals.compute(
+            points, active, observed[:, keyframes], weight[:, keyframes], robust_scale
+        )
+        points, active = _schur_step(points, active, residuals)
+    cameras[keyframes] = active
+    others = np.setdiff1d(np.arange(len(cameras)), keyframes)
+    for start in range(0, len(others), NUM_KEYFRAMES):
+        batch = others[start : start + NUM_KEYFRAMES]
+        after = np.searchsorted(keyframes, batch)
+        fraction = ((batch - keyframes[after - 1]) / (keyframes[after] - keyframes[after - 1]))[
+            :, None, None
+        ]
+        active = (1 - fraction) * cameras[keyframes[after - 1]] + fraction * cameras[
+            keyframes[after]
+        ]
+        for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
+            residuals = _Residuals.compute(
+                points, active, observed[:, batch], weight[:, batch], robust_scale
+            )
+            normal, rhs = residuals.camera_normal_equations(residuals.camera_jacobian(points))
+            active = _update_cameras(active, np.linalg.solve(normal, rhs[..., None]))
+        cameras[batch] = active
     return cameras, points
 
 
-def _together(
-    points: np.ndarray, cameras: np.ndarray, misses: _Misses
+def _schur_step(
+    points: np.ndarray, cameras: np.ndarray, residuals: _Residuals
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Points (N, 4) and cameras (T, 3, 4) after one step of Gauss and Newton for both: the points
-    are eliminated first (Schur complement), which leaves few equations.
+    """Take one joint Gauss-Newton step on points (N, 4) and cameras (T, 3, 4).
+
+    The Schur complement eliminates the points, which leaves a small system for the cameras.
     """
-    by_points, by_cameras = misses.slopes_by_points(cameras), misses.slopes_by_cameras(points)
-    normal, right = misses.of_points(by_points, points[:, 3])
-    blocks, wanted = misses.of_cameras(by_cameras)
-    both = np.stack([(by_cameras * by_points[..., [k]]).sum(2) for k in range(3)], -1)
-    both = both.reshape(len(points), wanted.size, 3)
-    share = both @ np.linalg.inv(normal)
-    # The last bits of these sums depend on the number of threads, which torch lets us set, and on
-    # some processors on the alignment of the memory, which is always the same for its own tensors.
-    first, second = (torch.tensor(np.concatenate(each, 1)) for each in (share, both))
-    left = torch.tensor(wanted.ravel() - (share @ right[..., None]).sum(0)[:, 0])
+    point_jacobian, camera_jacobian = (
+        residuals.point_jacobian(cameras),
+        residuals.camera_jacobian(points),
+    )
+    point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, 3])
+    camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
+    coupling = np.stack([(camera_jacobian * point_jacobian[..., [k]]).sum(2) for k in range(3)], -1)
+    coupling = coupling.reshape(len(points), camera_rhs.size, 3)
+    gain = coupling @ np.linalg.inv(point_normal)
+    # Rounding depends on the thread count and on memory alignment. Torch controls both, which makes
+    # the result bitwise reproducible.
+    gain_matrix, coupling_matrix = (
+        torch.tensor(np.concatenate(blocks, 1)) for blocks in (gain, coupling)
+    )
+    reduced_rhs = torch.tensor(camera_rhs.ravel() - (gain @ point_rhs[..., None]).sum(0)[:, 0])
     with torch_threads(1):
-        reduced = torch.block_diag(*torch.from_numpy(blocks)) - first @ second.T
-        step = torch.linalg.solve(reduced, left).numpy()
-    points = _moved(points, np.linalg.solve(normal, (right - step @ both)[..., None])[..., 0])
-    return points, _scaled(cameras, step)
+        reduced = (
+            torch.block_diag(*torch.from_numpy(camera_normal)) - gain_matrix @ coupling_matrix.T
+        )
+        step = torch.linalg.solve(reduced, reduced_rhs).numpy()
+    points = _update_points(
+        points, np.linalg.solve(point_normal, (point_rhs - step @ coupling)[..., None])[..., 0]
+    )
+    return points, _update_cameras(cameras, step)
 
 
-def _moved(points: np.ndarray, step: np.ndarray) -> np.ndarray:
-    """Points (N, 4) after a step (N, 3) of x, y and the parallax."""
+def _update_points(points: np.ndarray, step: np.ndarray) -> np.ndarray:
+    """Add a step (N, 3) in x, y and parallax to points (N, 4)."""
     x, y, parallax = (points[:, [0, 1, 3]] + step).T
-    return np.stack([x, y, points[:, 2], parallax.clip(-FARTHEST, FARTHEST)], -1)
+    return np.stack([x, y, points[:, 2], parallax.clip(-MAX_PARALLAX, MAX_PARALLAX)], -1)
 
 
-def _scaled(cameras: np.ndarray, step: np.ndarray) -> np.ndarray:
-    """Cameras (T, 3, 4) after a step, at their usual scale."""
+def _update_cameras(cameras: np.ndarray, step: np.ndarray) -> np.ndarray:
+    """Add a step to cameras (T, 3, 4) and normalize their scale."""
     cameras = cameras + step.reshape(cameras.shape)
     return cameras * (np.sqrt(3) / np.linalg.norm(cameras, axis=(1, 2), keepdims=True))
 
 
-def _weight(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:
-    return known / np.maximum(sigma, LEAST_SIGMA) ** 2
+def _compute_weights(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:
+    """Return inverse variances, or 0 where a position is not known."""
+    return known / np.maximum(sigma, MIN_CHAIN_SIGMA_PX) ** 2
 
 
-def _projected(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
-    """Homogeneous places (..., T, 3) of points (..., 4)."""
-    places = (points @ cameras.reshape(-1, 4).T).reshape(*points.shape[:-1], len(cameras), 3)
-    places[..., 2] = np.maximum(places[..., 2], LEAST_DEPTH)
-    return places
+def _project_homogeneous(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
+    """Project points (..., 4) to homogeneous coordinates (..., T, 3) with positive depth."""
+    homogeneous = (points @ cameras.reshape(-1, 4).T).reshape(*points.shape[:-1], len(cameras), 3)
+    homogeneous[..., 2] = np.maximum(homogeneous[..., 2], MIN_DEPTH)
+    return homogeneous
 
 
-def _seen(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
-    """Places (..., T, 2) of points (..., 4)."""
-    places = _projected(cameras, points)
-    return places[..., :2] / places[..., 2:]
+def _project(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
+    """Project points (..., 4) to normalized coordinates (..., T, 2)."""
+    homogeneous = _project_homogeneous(cameras, points)
+    return homogeneous[..., :2] / homogeneous[..., 2:]
 
 
-def _places(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """Positions (..., 2) as short sides from the middle."""
+def _to_normalized(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Convert pixels (..., 2) to offsets from the image center in units of the short side."""
     return (xy.astype(np.float64) - np.divide(size[::-1], 2)) / min(size)
 
 
-def _pixels(places: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    return places * min(size) + np.divide(size[::-1], 2)
+def _to_pixels(normalized: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Convert normalized coordinates (..., 2) back to pixels."""
+    return normalized * min(size) + np.divide(size[::-1], 2)

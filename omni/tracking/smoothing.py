@@ -1,10 +1,9 @@
-"""A robust cubic B-spline per track: removes jitter, bridges gaps, defined at any real time.
+"""Fit a robust cubic B-spline to each track, to remove jitter and interpolate between frames.
 
-It has a control point per frame: fewer lose fast turns. All tracks share the knots, so each needs
-one banded factorisation, done for all tracks at once, in time that grows with the length of the
-video and no faster.
+There is one control point per frame, because fewer would lose fast turns. All tracks are solved as
+one banded system, in time linear in the video's length.
 
-Letters: N tracks, T frames, C control points, M times, D diagonals.
+Shapes: N tracks, T frames, C = T + 2 control points, M times, D diagonals.
 """
 
 from dataclasses import dataclass
@@ -18,93 +17,105 @@ from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import length
 from omni.geometry.splines import bspline_weights
 
-__all__ = ["Trajectories", "fit_curves"]
+__all__ = ["Trajectories", "fit_splines"]
 
-ROUGHNESS = 0.2
-"""Weight of the second differences of control points, squared where they are small."""
+ACCELERATION_HUBER_PX = 0.3
+"""Second difference above which the penalty is linear. Real turns are sharp and rare, whereas
+jitter is small and frequent."""
 
-TURN = 0.3
-"""Pixels beyond which a second difference counts linearly: real turns are sharp and rare, jitter is
-small and everywhere."""
+RESIDUAL_HUBER_SIGMAS = 1.5
+"""Residual, in standard deviations, above which the data term is linear."""
 
-HUBER = 1.5
-"""Residuals beyond this many standard deviations count linearly."""
+NUM_ITERATIONS = 5
+"""Iterations of reweighted least squares."""
 
-ITERATIONS = 5
+BASIS_STENCIL = np.array([1, 4, 1]) / 6
+"""Weights of three consecutive control points at the frame of the middle one."""
 
-BASIS = np.array([1, 4, 1]) / 6
-"""Weights of three consecutive control points at the frame in their middle."""
-
-SECOND = np.array([1, -2, 1])
-"""Weights of their second difference."""
+SECOND_DIFFERENCE = np.array([1, -2, 1])
+"""Weights of the second difference of three consecutive control points."""
 
 
 @dataclass(frozen=True)
 class Trajectories:
-    """Trajectories of N points: cubic B-splines in the stabilised plane, and the camera's motion.
+    """Continuous trajectories, represented as cubic B-splines in stabilized coordinates.
 
     Attributes:
-        control: (N, C, 2) control points, one per frame.
-        camera: global motion, whose shake is real and must not be smoothed.
+        control: (N, C, 2) control points.
+        camera: Global motion, which is added back on evaluation so that camera shake is not
+            smoothed.
     """
 
     control: np.ndarray
     camera: GlobalAffineMotion
 
     def at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, M, 2)` in processing pixels at `(M,)` real times in frames."""
+        """Evaluate all trajectories at times (M,) in frames; return (N, M, 2) processing pixels."""
         index, weight = self._weights(times)
         parts = (self.control[:, index[:, k]] * weight[:, k, None] for k in range(4))
         return self.camera.restore(sum(parts).astype(np.float32), times)
 
-    def each_at(self, times: np.ndarray) -> np.ndarray:
-        """Positions `(N, 2)` in processing pixels, every point at its own one of `(N,)` times."""
+    def at_per_point(self, times: np.ndarray) -> np.ndarray:
+        """Evaluate each trajectory at its own time (N,); return (N, 2) processing pixels."""
         index, weight = self._weights(times)
-        some = self.control[np.arange(len(times))[:, None], index]
-        stabilised = np.einsum("nk,nkd->nd", weight, some).astype(np.float32)
-        return self.camera.restore(stabilised[None], times)[0]
+        control = self.control[np.arange(len(times))[:, None], index]
+        stabilized = np.einsum("nk,nkd->nd", weight, control).astype(np.float32)
+        return self.camera.restore(stabilized[None], times)[0]
 
     def _weights(self, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        moments = torch.as_tensor(np.asarray(times, np.float64))
-        index, weight = bspline_weights(moments, 1, self.control.shape[1])
+        """Return the indices and weights (M, 4) of the control points that affect each time."""
+        tensor = torch.as_tensor(np.asarray(times, np.float64))
+        index, weight = bspline_weights(tensor, 1, self.control.shape[1])
         return index.numpy(), weight.numpy()
 
 
-def fit_curves(
+def fit_splines(
     xy: np.ndarray,
     weight: np.ndarray,
     camera: GlobalAffineMotion,
+    smoothing: float,
     timestamps: np.ndarray | None = None,
 ) -> Trajectories:
-    """Robust in data and roughness: `min sum_t w_t rho(|B_t c - x_t|) + r sum_i rho(|D2_i c|)`.
+    """Fit splines with Huber penalties on both the residuals and the accelerations.
 
-    Huber's rho, in units of `1 / sqrt(weight)` and of `TURN`, by iteratively reweighted least
-    squares.
+    Minimizes `sum_t w_t rho(|B_t c - x_t|) + smoothing * sum_i rho(|D2_i c|)` over the control
+    points c by iteratively reweighted least squares.
+
+    Sources: P-splines (Eilers and Marx, 1996); l1 trend filtering (Kim et al., 2009).
 
     Args:
-        xy: (N, T, 2) measured positions, processing pixels.
-        weight: (N, T) inverse variances, positive.
-        camera: global motion, in whose stabilised plane the curves are smooth.
+        xy: (N, T, 2) measured positions in processing pixels.
+        weight: (N, T) positive inverse variances.
+        camera: Global motion, which is removed before smoothing.
+        smoothing: Positive weight of the acceleration penalty.
         timestamps: (T,) recording times in any unit; None for evenly spaced frames.
 
-    Source: P-splines, Eilers and Marx 1996; Huber 1964; linear far out, the penalty of l1 trend
-    filtering, Kim et al. 2009.
+    Returns:
+        The fitted trajectories. A track with any non-finite input is NaN throughout.
     """
-    # All are solved together, so a track that holds no numbers must be kept from the others.
+    # All tracks are solved together, so a NaN in one must not spread to the others.
     frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
     xy, weight = np.where(finite, camera.stabilize(xy), 0), np.where(finite[..., 0], weight, 1)
-    robust, straight = np.ones_like(weight), np.ones_like(weight)
-    second = _roughness_stencil(timestamps)
-    for _ in range(ITERATIONS):
-        w = (weight * robust).astype(np.float64)
-        right, measured = np.zeros((len(xy), frames + 2, 2)), w[..., None] * xy
-        for k, share in enumerate(BASIS):
-            right[:, k : k + frames] += share * measured
-        control = _solve(_bands(w, BASIS) + ROUGHNESS * _bands(straight, second), right)
-        residual = length(_applied(BASIS, control) - xy)
-        robust = np.minimum(1, HUBER / np.maximum(residual * np.sqrt(weight), 1e-9))
-        straight = np.minimum(
-            1, TURN / np.maximum(length(_applied(second[..., None], control)), 1e-9)
+    data_weight, penalty_weight = np.ones_like(weight), np.ones_like(weight)
+    stencil = _roughness_stencil(timestamps)
+    for _ in range(NUM_ITERATIONS):
+        w = (weight * data_weight).astype(np.float64)
+        rhs, measured = np.zeros((len(xy), frames + 2, 2)), w[..., None] * xy
+        for k, coefficient in enumerate(BASIS_STENCIL):
+            rhs[:, k : k + frames] += coefficient * measured
+        control = _solve_banded(
+            _build_normal_bands(w, BASIS_STENCIL)
+            + smoothing * _build_normal_bands(penalty_weight, stencil),
+            rhs,
+        )
+        residual = length(_apply_stencil(BASIS_STENCIL, control) - xy)
+        data_weight = np.minimum(
+            1, RESIDUAL_HUBER_SIGMAS / np.maximum(residual * np.sqrt(weight), 1e-9)
+        )
+        penalty_weight = np.minimum(
+            1,
+            ACCELERATION_HUBER_PX
+            / np.maximum(length(_apply_stencil(stencil[..., None], control)), 1e-9),
         )
     return Trajectories(np.where(finite, control, np.nan), camera)
 
@@ -112,43 +123,44 @@ def fit_curves(
 def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
     """Return second-difference weights, (3,) or (3, T), that vanish at constant velocity.
 
-    With SECOND, the longer step across a dropped frame would be smoothed as if it were jitter.
+    With uniform weights, the longer step across a dropped frame would be smoothed like jitter.
     """
     intervals = np.diff([] if timestamps is None else timestamps)
     if np.allclose(intervals, intervals[:1]) or not (intervals > 0).all():
-        return SECOND
+        return SECOND_DIFFERENCE
     # Differences of the control points of the spline that interpolates the timestamps.
     steps = spline_filter1d(np.pad(intervals, 1, mode="edge"))
     stencil = np.stack([steps[1:], -steps[1:] - steps[:-1], steps[:-1]])
-    return stencil * np.linalg.norm(SECOND) / np.linalg.norm(stencil, axis=0)
+    return stencil * np.linalg.norm(SECOND_DIFFERENCE) / np.linalg.norm(stencil, axis=0)
 
 
-def _applied(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:
-    """`(N, T, 2)`: a stencil applied to every three consecutive control points `(N, T + 2, 2)`."""
+def _apply_stencil(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:
+    """Apply a three-tap stencil along control points (N, T + 2, 2), giving (N, T, 2)."""
     frames = control.shape[1] - 2
-    return sum(share * control[:, k : k + frames] for k, share in enumerate(stencil))
+    return sum(coefficient * control[:, k : k + frames] for k, coefficient in enumerate(stencil))
 
 
-def _bands(weight: np.ndarray, stencil: np.ndarray) -> np.ndarray:
-    """Main and upper diagonals `(N, T + 2, 3)` of `sum_t w_t s_t s_t^T`, weights `(N, T)`, where
-    s_t is the stencil at the control points from t.
+def _build_normal_bands(weight: np.ndarray, stencil: np.ndarray) -> np.ndarray:
+    """Build the main and upper diagonals (N, T + 2, 3) of `sum_t w_t s_t s_t^T`.
+
+    Here w is `weight` (N, T), and s_t is the stencil placed at control points t to t + 2.
     """
     count, frames = weight.shape
     bands = np.zeros((count, frames + 2, len(stencil)))
-    for k, share in enumerate(stencil):
+    for k, coefficient in enumerate(stencil):
         for d, other in enumerate(stencil[k:]):
-            bands[:, k : k + frames, d] += share * other * weight
+            bands[:, k : k + frames, d] += coefficient * other * weight
     return bands
 
 
-def _solve(bands: np.ndarray, right: np.ndarray) -> np.ndarray:
-    """Solve N banded positive definite systems at once.
+def _solve_banded(bands: np.ndarray, rhs: np.ndarray) -> np.ndarray:
+    """Solve N banded positive definite systems `A x = rhs` at once.
 
     Args:
-        bands: (N, C, D), entry d of row i is A[i, i + d].
-        right: (N, C, 2).
+        bands: (N, C, D) diagonals, where entry (i, d) is `A[i, i + d]`.
+        rhs: (N, C, 2) right-hand sides.
     """
-    # No entry reaches from one system to the next, so together they are one with the same bands.
-    together = bands.reshape(-1, bands.shape[2]).T
-    found = solveh_banded(together, right.reshape(-1, 2), lower=True, check_finite=False)
-    return found.reshape(right.shape)
+    # The systems are independent, so stacking them gives one system with the same bandwidth.
+    stacked = bands.reshape(-1, bands.shape[2]).T
+    solution = solveh_banded(stacked, rhs.reshape(-1, 2), lower=True, check_finite=False)
+    return solution.reshape(rhs.shape)

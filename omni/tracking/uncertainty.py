@@ -1,14 +1,14 @@
-"""The error ellipse of every position of a finished track.
+"""Predict an error ellipse for every position of a smoothed track.
 
-The selection's sigma tells good positions from bad ones, but it is judged before they are averaged
-and smoothed, and it has no direction. Points slide along edges and lag along their motion. So a
-last small network corrects it by how the finished track moves and what it lies on.
+The selection network's sigma is isotropic and is predicted before averaging and smoothing. Real
+errors are directional: points slide along edges and lag behind their motion. A small network
+refines sigma from the final track's motion and the local texture.
 
-An axis at the angle a is the complex number `exp(2ia)`, the same for both of its directions. The
-network sees only the lengths of such numbers, and the ellipse is a weighted sum of them: it turns
-with the picture, and has no liking for x or y. Trained by `scripts/train_uncertainty.py`.
+An axis at angle a is encoded as the complex number `exp(2ia)`, which is the same for opposite
+directions. The network sees only the magnitudes of these numbers and outputs a weighted sum of
+them, so the ellipse rotates with the image. It is trained by `scripts/train_uncertainty.py`.
 
-Letters: N points, T frames. Lengths in features are pixels at a short side of 256.
+Shapes: N points, T frames. Lengths in features are in pixels at a 256 px short side.
 """
 
 import numpy as np
@@ -17,81 +17,109 @@ from scipy.ndimage import uniform_filter1d
 from torch import Tensor, nn
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex
-from omni.tracking.appearance import alignment
+from omni.tracking.appearance import measure_alignment
 
-__all__ = ["LEAST_SIGMA", "ErrorModel", "error_features"]
+__all__ = ["MIN_SIGMA_PX", "ErrorModel", "compute_error_features"]
 
-LEAST_SIGMA = 0.002
-"""Pixels: that of a query, and of what rests in frames without any noise."""
+MIN_SIGMA_PX = 0.002
+"""Smallest standard deviation, reached at the query and for static points in noise-free video."""
 
-SCALARS, AXES = 33, 18
-"""Features that have no direction, and those that have one."""
+NUM_SCALARS = 33
+"""Number of rotation-invariant features."""
 
-SHORTEST, LONGEST = 0.01, 50.0
-"""Pixels below which a vector has no direction, and beyond which its length tells no more."""
+NUM_AXES = 18
+"""Number of oriented features, each with a real and an imaginary part."""
 
-REACH = 1.0
-"""Pixels of the selection's sigma beyond which its size is hardly corrected. A small patch tells
-little of larger errors, and what generated clips teach of them is too hopeful for real ones."""
+MIN_LENGTH_PX = 0.01
+"""Length below which the direction of a vector is faded out."""
 
-WINDOW = 33
-"""Frames around each one over which features are averaged."""
+MAX_MAGNITUDE = 50.0
+"""Value at which lengths, frame gaps and color errors are clamped."""
+
+CORRECTION_RANGE_PX = 1.0
+"""Input sigma above which the size correction fades out. A small patch says little about larger
+errors, and corrections learned from synthetic clips would be too optimistic for real video."""
+
+WINDOW_FRAMES = 33
+"""Length of the moving average of the features."""
 
 
-def error_features(
-    xy: np.ndarray, raw: np.ndarray, told: np.ndarray, frames: np.ndarray, video: np.ndarray
+def compute_error_features(
+    xy: np.ndarray, raw: np.ndarray, quality: np.ndarray, frames: np.ndarray, video: np.ndarray
 ) -> Tensor:
-    """What tells of errors: in each frame, in the mean since the query, and in that around it.
+    """Compute the input of `ErrorModel`.
+
+    Each feature appears three times: per frame, averaged since the query, and as a moving average.
 
     Args:
-        xy: (N, T, 2) finished tracks, processing pixels.
-        raw: (N, T, 2) the positions selected, before smoothing.
-        told: (3, N, T) their `Selection.quality`.
+        xy: (N, T, 2) smoothed tracks in processing pixels.
+        raw: (N, T, 2) selected positions before smoothing.
+        quality: (3, N, T) confidence, visibility and sigma; see `Selection.quality`.
         frames: (N,) query frames.
-        video: (T, h, w, 3) uint8.
+        video: (T, h, w, 3) uint8 frames.
 
     Returns:
-        (N, T, SCALARS + 2 AXES) float32, first of all the logarithm of the selection's sigma.
+        (N, T, NUM_SCALARS + 2 * NUM_AXES) float32 features. The first is the log of the input
+        sigma.
     """
     scale, query = min(video.shape[1:3]) / REFERENCE_SIDE_PX, (np.arange(len(xy)), frames, None)
     gap = (np.arange(xy.shape[1]) - frames[:, None]).astype(np.float32)
-    step, edge, texture, unlike = alignment(video, xy, frames)
-    speed = np.gradient(xy, axis=1)
-    motion = np.stack([xy - raw, speed, np.gradient(speed, axis=1), xy - xy[query]]) / scale
-    vectors = np.stack([*as_complex(motion), step])
-    axes = np.stack([*(vectors**2 / (abs(vectors) ** 2 + SHORTEST**2)), edge])
-    # What is added keeps logarithms finite; the weights were trained with these very numbers.
-    sizes = np.minimum([*(1 - told[:2]), *abs(vectors), abs(gap) + 1, unlike + 0.2], LONGEST)
-    values = np.vstack([np.log([told[2] / scale, texture, *(sizes + 0.005)]), axes.real, axes.imag])
-    # Sums since the query leave out its own frame, both ways.
-    until = values.cumsum(-1)
-    passed = np.where(gap > 0, until - values[:, *query], until - values)
-    since = (passed - passed[:, *query]) / np.where(gap == 0, 1, gap)
-    weight = (told[0] + 0.02) * (gap != 0)
-    around = uniform_filter1d(values * weight, WINDOW) / uniform_filter1d(weight, WINDOW)
-    return torch.from_numpy(np.stack([values, since, around], 1)).flatten(0, 1).movedim(0, -1)
+    shift, edge, texture, color_error = measure_alignment(video, xy, frames)
+    velocity = np.gradient(xy, axis=1)
+    motion = np.stack([xy - raw, velocity, np.gradient(velocity, axis=1), xy - xy[query]]) / scale
+    vectors = np.stack([*as_complex(motion), shift])
+    axes = np.stack([*(vectors**2 / (abs(vectors) ** 2 + MIN_LENGTH_PX**2)), edge])
+    # The offsets keep the logarithms finite. Changing them requires retraining.
+    magnitudes = np.minimum(
+        [*(1 - quality[:2]), *abs(vectors), abs(gap) + 1, color_error + 0.2], MAX_MAGNITUDE
+    )
+    values = np.vstack(
+        [np.log([quality[2] / scale, texture, *(magnitudes + 0.005)]), axes.real, axes.imag]
+    )
+    # In both directions, the sums exclude the query frame.
+    cumulative = values.cumsum(-1)
+    sums = np.where(gap > 0, cumulative - values[:, *query], cumulative - values)
+    mean_since_query = (sums - sums[:, *query]) / np.where(gap == 0, 1, gap)
+    weight = (quality[0] + 0.02) * (gap != 0)
+    moving_mean = uniform_filter1d(values * weight, WINDOW_FRAMES) / uniform_filter1d(
+        weight, WINDOW_FRAMES
+    )
+    return (
+        torch.from_numpy(np.stack([values, mean_since_query, moving_mean], 1))
+        .flatten(0, 1)
+        .movedim(0, -1)
+    )
 
 
 class ErrorModel(nn.Sequential):
-    """Ellipses from `error_features`, by two hidden layers of `width` units."""
+    """MLP with two hidden layers of `width` units that predicts error ellipses."""
 
     def __init__(self, width: int):
         super().__init__(
-            nn.BatchNorm1d(SCALARS + AXES, momentum=None, affine=False),
-            *(nn.Linear(SCALARS + AXES, width), nn.SiLU(), nn.Linear(width, width), nn.SiLU()),
-            nn.Linear(width, 1 + AXES),
+            nn.BatchNorm1d(NUM_SCALARS + NUM_AXES, momentum=None, affine=False),
+            *(
+                nn.Linear(NUM_SCALARS + NUM_AXES, width),
+                nn.SiLU(),
+                nn.Linear(width, width),
+                nn.SiLU(),
+            ),
+            nn.Linear(width, 1 + NUM_AXES),
         )
 
     def forward(self, input: Tensor) -> Tensor:
-        """Sigma, aspect and correlation `(..., 3)` of features `(..., SCALARS + 2 AXES)`; see
-        `omni.geometry.covariance`. Sigma is in pixels at a short side of 256.
+        """Map the output of `compute_error_features` to (..., 3) sigma, aspect and correlation.
+
+        Sigma is in pixels at a 256 px short side; see `omni.geometry.covariance`.
         """
-        scalars, real, imaginary = input.flatten(0, -2).split([SCALARS, AXES, AXES], 1)
-        found = super().forward(torch.cat([scalars, torch.hypot(real, imaginary)], 1))
-        a, b = ((found[:, 1:] * part).mean(1) for part in (real, imaginary))
+        scalars, real, imaginary = input.flatten(0, -2).split([NUM_SCALARS, NUM_AXES, NUM_AXES], 1)
+        output = super().forward(torch.cat([scalars, torch.hypot(real, imaginary)], 1))
+        a, b = ((output[:, 1:] * part).mean(1) for part in (real, imaginary))
         # The covariance is proportional to [[c + a, b], [b, c - a]], whose determinant is 1.
         c = (1 + a * a + b * b).sqrt()
-        told = scalars[:, 0].exp()
-        sigma = told * (found[:, 0] / (1 + (told / REACH) ** 2)).exp() + LEAST_SIGMA
+        input_sigma = scalars[:, 0].exp()
+        sigma = (
+            input_sigma * (output[:, 0] / (1 + (input_sigma / CORRECTION_RANGE_PX) ** 2)).exp()
+            + MIN_SIGMA_PX
+        )
         ellipses = sigma, ((c + a) / (c - a)).sqrt(), b / (1 + b * b).sqrt()
         return torch.stack(ellipses, 1).unflatten(0, input.shape[:-1])

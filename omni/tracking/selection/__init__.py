@@ -1,7 +1,5 @@
-"""Selection among all track hypotheses of a point, frame by frame.
+"""Select the best of several track hypotheses for each point and frame.
 
-`nodes` says which tracks around a point may take it along, `candidates` gathers all hypotheses,
-`features` describes them, `network` selects, and `redetection` finds lost points again. May import
-what `omni.tracking` may, and of it what lies below: `appearance`, `links`, `integration`,
-`fusion`, `structure` and `uncertainty`.
+`nodes` finds the grid nodes whose motion a point may share, `candidates` gathers the hypotheses,
+`features` encodes them, `network` scores them, and `redetection` recovers lost points.
 """

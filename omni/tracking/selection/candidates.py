@@ -1,12 +1,10 @@
-"""Track hypotheses for every point: K candidates with a position in every frame.
+"""Gather K track hypotheses per point, each with a position in every frame.
 
-Whatever is at hand is a candidate, and `omni.tracking.selection.network` selects among them frame
-by frame. The first is always the point's own chain of flows. Before a fit there is no field; the
-tracks around a point are chains of the nodes there, or, where those have been selected before, as
-for every pixel of a frame, the anchors' tracks.
+The first candidate is always the point's own flow chain. The others come from the field, the static
+scene and the tracks of nearby grid nodes. `omni.tracking.selection.network` selects among them.
 
-Letters: N points, T frames, K candidates, C neighbours, U tracks of nodes, E items of evidence.
-Raster pixels of the processing resolution.
+Shapes: N points, T frames, K candidates, C neighbors, U source tracks, E track features. Positions
+are in processing pixels. `_PX` constants apply at a 256 px short side.
 """
 
 from dataclasses import dataclass
@@ -19,81 +17,95 @@ from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex, rotate_and_scale
 from omni.geometry.frame_weights import frame_weights, weighted_time_offsets
 from omni.tracking.chaining import LOOSE, STRICT, UNVERIFIED, Chains
-from omni.tracking.fusion import FieldEstimate, bridged_path
-from omni.tracking.gaps import frames_away
-from omni.tracking.reconstruction import Structures
-from omni.tracking.selection.nodes import Neighbours
+from omni.tracking.fusion import FieldEstimate, complete_chains
+from omni.tracking.gaps import count_frames_to_known
+from omni.tracking.reconstruction import ReconstructionCache
+from omni.tracking.selection.nodes import Neighbors
 
 __all__ = [
     "ANCHOR",
     "CAMERA",
-    "EVIDENCE",
+    "TRACK_FEATURES",
     "NODE",
     "OWN",
     "SOURCES",
     "Candidates",
-    "Tracked",
+    "SourceTracks",
     "gather_candidates",
 ]
 
-SOURCES = ("flow chain", "field", "camera motion", "static", "neighbour", "anchor")
-"""What a candidate comes from: the point's own chain; the fitted field; the camera's motion, as of
-a resting background; nothing that moves, as bars, logos and dirt on the lens; the chain of a node
-near the point; the selected track of such a node."""
+SOURCES = ("flow chain", "field", "camera motion", "static", "neighbor", "anchor")
+"""Names of the candidate sources: the point's own chain; the fitted field; the reprojected static
+scene; a fixed image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
 
-OWN, FIELD, CAMERA, STILL, NODE, ANCHOR = range(len(SOURCES))
+OWN, FIELD, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
 
-EVIDENCE = (
-    "trusted visible followed log_sigma log_error log_away occluded log_stretch num_fused"
-).split()
-"""What is known of a candidate in a frame, each from 0 or in logarithms: whether its point is there
-and seen; whether it is seen; whether any flow leads there; standard deviation and cycle error;
-frames to the nearest trusted one; share of flows that found it hidden; largest stretch along the
-chain; flows that agreed."""
+TRACK_FEATURES = (
+    "reliable",  # the point is visible and accurately located
+    "visible",
+    "reached",  # some flow chain reaches this frame
+    "log_sigma",
+    "log_error",  # forward-backward error
+    "log_gap",  # frames to the nearest reliable one
+    "occluded",  # fraction of the flows that detect an occlusion
+    "log_stretch",  # largest stretch along the chain
+    "num_fused",  # number of agreeing flows, scaled to [0, 1]
+)
+"""Per-frame features that a candidate inherits from its source track, in order."""
 
-APART, ALIKE, ALIKE_SHARE = 2.0, 1.0, 0.1
-"""Pixels, at a short side of 256, that two nodes must be apart to tell how their surface has
-turned, and by which the offset between them may differ from that, more by a share of its length."""
+MIN_BASELINE_PX = 2.0
+"""Minimum distance between two nodes that are used to estimate rotation and scale."""
 
-HORIZON = 110
-"""Frames before and after the query by which a candidate is judged on the whole: the length of the
-longest training clips. After hundreds of frames good candidates have drifted, too."""
+INLIER_TOLERANCE_PX = 1.0
+"""Residual up to which a pair of nodes agrees with a similarity transform."""
 
-FAR = 20.0
-"""Pixels, at a short side of 256, at which errors are clamped; also those of a lost chain."""
+INLIER_TOLERANCE_FRACTION = 0.1
+"""Additional tolerance, relative to the distance between the two nodes."""
+
+HORIZON_FRAMES = 110
+"""Frames on each side of the query that enter a candidate's temporal averages. This is the length
+of the longest training clips; over hundreds of frames, even good candidates drift."""
+
+MAX_DISTANCE_PX = 20.0
+"""Value at which distance features are clamped, which is also the error of a lost chain."""
 
 
 @dataclass
-class Tracked(ArrayRecord):
-    """Tracks whose points may take others along.
+class SourceTracks(ArrayRecord):
+    """Complete tracks from which candidates are derived.
 
     Attributes:
         xy: (U, T, 2) positions.
-        evidence: (U, T, E) float32, see EVIDENCE. Lengths are measured at a short side of 256
-            pixels, so that they do not depend on the size.
+        features: (U, T, E) float32 values of `TRACK_FEATURES`, with lengths at a 256 px short side.
     """
 
     xy: np.ndarray
-    evidence: np.ndarray
+    features: np.ndarray
 
     @classmethod
-    def of_chains(
+    def from_chains(
         cls, chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
     ) -> Self:
-        """Chains of flows, whose gaps are bridged; the arguments are those of `bridged_path`."""
+        """Create source tracks from flow chains, filling their gaps with `complete_chains`."""
         level, scale = chains.level.T, REFERENCE_SIDE_PX / min(camera.size)
         strict, known = level == STRICT, level >= LOOSE
         sigma, error = _log_length(
             np.where(known, [chains.sigma.T, chains.error.T], np.inf) * scale
         )
-        values = strict, known, level >= UNVERIFIED, sigma, error, _log_away(strict)
-        links = chains.occluded, np.log(chains.stretch.clip(1, 8)), chains.num_fused.clip(0, 6) / 6
-        evidence = np.stack([*values, *(each.T for each in links)], -1, dtype=np.float32)
-        return cls(bridged_path(chains, camera, field), evidence)
+        values = strict, known, level >= UNVERIFIED, sigma, error, _log_gap(strict)
+        link_statistics = (
+            chains.occluded,
+            np.log(chains.stretch.clip(1, 8)),
+            chains.num_fused.clip(0, 6) / 6,
+        )
+        features = np.stack(
+            [*values, *(array.T for array in link_statistics)], -1, dtype=np.float32
+        )
+        return cls(complete_chains(chains, camera, field), features)
 
     @classmethod
-    def of_selected(cls, xy: np.ndarray, quality: np.ndarray, size: tuple[int, int]) -> Self:
-        """Tracks (U, T, 2) and their `Selection.quality`, in frames of `size` (h, w)."""
+    def from_selection(cls, xy: np.ndarray, quality: np.ndarray, size: tuple[int, int]) -> Self:
+        """Create source tracks from the `xy` and `quality` of a `Selection` at `size` (h, w)."""
         confidence, visibility, sigma = quality
         error = _log_length(sigma * (REFERENCE_SIDE_PX / min(size)))
         values = (
@@ -102,7 +114,7 @@ class Tracked(ArrayRecord):
             1,
             error,
             error,
-            _log_away(confidence > 0.5),
+            _log_gap(confidence > 0.5),
             1 - visibility,
             0,
             0,
@@ -112,132 +124,141 @@ class Tracked(ArrayRecord):
 
 @dataclass
 class Candidates:
-    """K track hypotheses of N points in T frames.
+    """K track hypotheses for each of N points in T frames.
 
     Attributes:
         xy: (N, T, K, 2) positions.
-        evidence: (N, T, K, E), see EVIDENCE.
-        source: (K,) of SOURCES, by number.
-        valid: (N, K) bool; False where there is no such candidate.
-        offset: (N, K, 2) from the point to the node in the query frame, 0 without one.
-        contrast: (N, K, 2) grey levels between the two, see `Neighbours`.
-        turn: (N, T) complex64; what lies around the point has turned and grown by this factor since
-            the query, beyond what the camera's motion does.
-        weights: (N, T) of the frames, small in pauses, 0 beyond HORIZON and in other shots.
+        features: (N, T, K, E) values of `TRACK_FEATURES`.
+        source: (K,) indices into `SOURCES`.
+        valid: (N, K) mask of the candidates that exist.
+        offset: (N, K, 2) offset from the query to the candidate's node; 0 for other sources.
+        contrast: (N, K, 2) color contrast between the query and that node; see `Neighbors`.
+        similarity: (N, T) local rotation and scale since the query, relative to the global motion,
+            as a complex64 factor.
+        weights: (N, T) frame weights: small in pauses, 0 beyond `HORIZON_FRAMES` and in other
+            shots.
         frames: (N,) query frames.
-        scale: short side of the frames in units of 256 pixels.
+        scale: Short side of the frames divided by 256.
     """
 
     xy: np.ndarray
-    evidence: np.ndarray
+    features: np.ndarray
     source: np.ndarray
     valid: np.ndarray
     offset: np.ndarray
     contrast: np.ndarray
-    turn: np.ndarray
+    similarity: np.ndarray
     weights: np.ndarray
     frames: np.ndarray
     scale: float
 
 
 def gather_candidates(
-    own: Tracked,
+    own: SourceTracks,
     field: FieldEstimate | None,
-    nodes: Tracked,
+    nodes: SourceTracks,
     source: int,
-    around: Neighbours,
+    neighbors: Neighbors,
     frames: np.ndarray,
-    structures: Structures,
+    reconstructions: ReconstructionCache,
 ) -> Candidates:
-    """All candidates of N points.
+    """Assemble the candidates of N points.
 
     Args:
-        own: the points' own chains, positions everywhere.
-        field: the field's estimate; None without a field.
-        nodes: tracks of the nodes around the points, which `around.index` counts.
-        source: NODE, or ANCHOR where nodes' tracks were selected; then these are all candidates
-            but for the points' own chains.
-        around: the neighbours.
+        own: The points' own flow chains.
+        field: Tracks predicted by the field, or None.
+        nodes: Tracks of the grid nodes that `neighbors.index` refers to.
+        source: `NODE` if these are flow chains, or `ANCHOR` if they are final tracks. Anchors
+            already incorporate the field and the static scene, so those candidates are omitted.
+        neighbors: Nodes around each point.
         frames: (N,) query frames.
-        structures: of the video: where points are if they rest, and the camera's motion, with which
-            the offset to a neighbour turns and scales.
+        reconstructions: Static scene and global motion of the video.
     """
-    camera, shots = structures.motion, structures.shots
+    camera, shots = reconstructions.motion, reconstructions.shots
     count, scale = len(frames), min(camera.size) / REFERENCE_SIDE_PX
-    alone = [(OWN, own.xy, own.evidence)]
+    direct = [(OWN, own.xy, own.features)]
     if source == NODE:
-        unknown = np.zeros_like(own.evidence)
-        unknown[..., 3:5] = np.log(FAR + 0.1)
-        trusted, sigma = own.evidence[..., 0] > 0, np.exp(own.evidence[..., 3])
-        resting = np.moveaxis(structures.resting(own.xy, trusted, sigma, frames), 2, 0)
-        still = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
-        alone += [(STILL, still, unknown), *((CAMERA, path, unknown) for path in resting)]
+        unknown = np.zeros_like(own.features)
+        unknown[..., 3:5] = np.log(MAX_DISTANCE_PX + 0.1)
+        reliable, sigma = own.features[..., 0] > 0, np.exp(own.features[..., 3])
+        reprojected = np.moveaxis(
+            reconstructions.static_hypotheses(own.xy, reliable, sigma, frames), 2, 0
+        )
+        fixed = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
+        direct += [(STATIC, fixed, unknown), *((CAMERA, path, unknown) for path in reprojected)]
         if field is not None:
-            seen = unknown.copy()
-            seen[..., 1] = field.visibility
-            alone.append((FIELD, field.xy, seen))
-    sources, xy, evidence = zip(*alone, strict=True)
-    places, about = (values[around.index].swapaxes(1, 2) for values in (nodes.xy, nodes.evidence))
-    offset = camera.propagate_offsets(around.offset, frames)
-    known = (about[..., 1] > 0.5) & around.valid[:, None]
-    turn = common_turn(places, known, offset, scale)
-    every = np.concatenate(
-        [np.stack(xy, 2), places - rotate_and_scale(offset, turn)], 2, dtype=np.float32
+            field_features = unknown.copy()
+            field_features[..., 1] = field.visibility
+            direct.append((FIELD, field.xy, field_features))
+    sources, xy, features = zip(*direct, strict=True)
+    node_xy, node_features = (
+        values[neighbors.index].swapaxes(1, 2) for values in (nodes.xy, nodes.features)
     )
-    weights = frame_weights(every, camera.size) * (shots == shots[frames, None])
-    nothing = np.zeros((count, len(alone), 2), np.float32)
+    offset = camera.propagate_offsets(neighbors.offset, frames)
+    known = (node_features[..., 1] > 0.5) & neighbors.valid[:, None]
+    similarity = estimate_local_similarity(node_xy, known, offset, scale)
+    all_xy = np.concatenate(
+        [np.stack(xy, 2), node_xy - rotate_and_scale(offset, similarity)], 2, dtype=np.float32
+    )
+    weights = frame_weights(all_xy, camera.size) * (shots == shots[frames, None])
+    zeros = np.zeros((count, len(direct), 2), np.float32)
     return Candidates(
-        xy=every,
-        evidence=np.concatenate([np.stack(evidence, 2), about], 2),
-        source=np.array(sources + (source,) * places.shape[2]),
-        valid=np.concatenate([np.ones((count, len(alone)), bool), around.valid], 1),
-        offset=np.concatenate([nothing, around.offset], 1),
-        contrast=np.concatenate([nothing, around.contrast], 1),
-        turn=turn,
-        weights=weights * (np.abs(weighted_time_offsets(weights, frames)) <= HORIZON),
+        xy=all_xy,
+        features=np.concatenate([np.stack(features, 2), node_features], 2),
+        source=np.array(sources + (source,) * node_xy.shape[2]),
+        valid=np.concatenate([np.ones((count, len(direct)), bool), neighbors.valid], 1),
+        offset=np.concatenate([zeros, neighbors.offset], 1),
+        contrast=np.concatenate([zeros, neighbors.contrast], 1),
+        similarity=similarity,
+        weights=weights * (np.abs(weighted_time_offsets(weights, frames)) <= HORIZON_FRAMES),
         frames=frames,
         scale=scale,
     )
 
 
-def common_turn(xy: np.ndarray, known: np.ndarray, offset: np.ndarray, scale: float) -> np.ndarray:
-    """The similarity on which most pairs of nodes agree, as a factor of offsets `x + iy`.
+def estimate_local_similarity(
+    xy: np.ndarray, known: np.ndarray, offset: np.ndarray, scale: float
+) -> np.ndarray:
+    """Estimate the rotation and scale of the surface around each point from pairs of nodes.
 
-    That is the median over pairs (Theil and Sen's estimator), or 1 where more of them agree with
-    the camera's motion, and where most agree on nothing, as at the border of a thing.
+    Takes the median over all pairs (Theil-Sen). Falls back to 1 if the global motion fits as many
+    pairs or no majority agrees, as at an object boundary.
 
     Args:
-        xy: (N, T, C, 2) positions of nodes.
-        known: (N, T, C) bool, where they are known.
-        offset: (N, T, C, 2) from the point to them, as the camera's motion alone would have it.
-        scale: short side in units of 256 pixels.
+        xy: (N, T, C, 2) node positions.
+        known: (N, T, C) mask of the usable positions.
+        offset: (N, T, C, 2) offsets from the point to the nodes under the global motion alone.
+        scale: Short side of the frames divided by 256.
 
     Returns:
-        (N, T) complex64.
+        (N, T) complex64 factors that multiply offsets `x + iy`.
     """
     first, second = np.triu_indices(xy.shape[2], 1)
-    place, expected = (as_complex(values) for values in (xy, offset))
-    apart = expected[..., first] - expected[..., second]
-    usable = known[..., first] & known[..., second] & (np.abs(apart) > APART * scale)
-    found, count = place[..., first] - place[..., second], usable.sum(-1)
-    # Real and imaginary parts have a median each.
-    turn = (found / np.where(usable, apart, 1))[..., None].view(np.float32)
-    ordered = np.sort(np.where(usable[..., None], turn, np.inf), axis=2)
+    position, expected = (as_complex(values) for values in (xy, offset))
+    baseline = expected[..., first] - expected[..., second]
+    usable = known[..., first] & known[..., second] & (np.abs(baseline) > MIN_BASELINE_PX * scale)
+    observed, count = position[..., first] - position[..., second], usable.sum(-1)
+    # Take separate medians of the real and imaginary parts.
+    ratio = (observed / np.where(usable, baseline, 1))[..., None].view(np.float32)
+    ordered = np.sort(np.where(usable[..., None], ratio, np.inf), axis=2)
     middle = np.maximum(count - 1, 0)[..., None, None] // 2
     median = np.take_along_axis(ordered, middle, axis=2).view(np.complex64)[..., 0]
     median = np.where(count[..., None] > 0, median, 1)
-    near = ALIKE * scale + ALIKE_SHARE * np.abs(apart)
-    with_camera, with_median = (
-        (usable & (np.abs(found - one * apart) < near)).sum(-1) for one in (1, median)
+    tolerance = INLIER_TOLERANCE_PX * scale + INLIER_TOLERANCE_FRACTION * np.abs(baseline)
+    camera_votes, median_votes = (
+        (usable & (np.abs(observed - factor * baseline) < tolerance)).sum(-1)
+        for factor in (1, median)
     )
-    most = np.maximum(count, len(first) / 2) / 2
-    agreed = (with_median > with_camera) & (with_median > most)
+    majority = np.maximum(count, len(first) / 2) / 2
+    agreed = (median_votes > camera_votes) & (median_votes > majority)
     return np.where(agreed, median[..., 0], 1).astype(np.complex64)
 
 
 def _log_length(pixels: np.ndarray) -> np.ndarray:
-    return np.log(np.minimum(pixels, FAR) + 0.1)
+    """Encode a distance in pixels as a bounded logarithm."""
+    return np.log(np.minimum(pixels, MAX_DISTANCE_PX) + 0.1)
 
 
-def _log_away(trusted: np.ndarray) -> np.ndarray:
-    return np.log1p(np.minimum(frames_away(trusted), 30))
+def _log_gap(reliable: np.ndarray) -> np.ndarray:
+    """Encode the time to the nearest reliable frame as a bounded logarithm."""
+    return np.log1p(np.minimum(count_frames_to_known(reliable), 30))

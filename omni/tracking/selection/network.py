@@ -1,19 +1,15 @@
-"""The selection network: it scores all candidates of a point in every frame.
+"""The network that scores a point's candidates in every frame.
 
-Its input are the features of each candidate (see `omni.tracking.selection.features`). Every
-candidate is encoded by the same layers. Then it hears the others: codes are averaged over the
-candidates at nearby positions, each with a weight that the network gives it, and how much of that
-weight lies near is the support for a position. Then it sees the other frames of its track, above
-all those between the query and this one. At last it is scored in view of all. For the position
-selected the network predicts P(visible), the confidence P(visible and within 6 px), and log sigma. The
-scores are of single frames; `omni.tracking.fusion.smoothed_path` joins the positions selected to
-tracks.
+A shared encoder embeds each candidate's features. The embedding is then combined with those of
+candidates at nearby positions, and with those of the same candidate in other frames. Finally, each
+candidate is scored in the context of all others. For the selected position, the network also
+predicts the visibility, the confidence P(visible and error < 6 px), and log sigma.
 
-All this is invariant to the order of candidates but for the first, the point's own chain, and so
-any number of them is possible. The weights are data, `network.safetensors` beside this file,
-trained on generated clips by `scripts/train_selection.py`.
+The network accepts any number of candidates in any order, as long as the point's own chain comes
+first. Its weights, `network.safetensors`, are trained on synthetic clips by
+`scripts/train_selection.py`.
 
-Letters: N points, T frames, K candidates, F features, H width, C channels, R pooling radii.
+Shapes: N points, T frames, K candidates, F features, C message channels, R pooling radii.
 """
 
 import math
@@ -29,40 +25,39 @@ from safetensors.torch import load_file
 from scipy.ndimage import median_filter
 from torch import Tensor, nn
 
+from omni.config import TrackingConfig
 from omni.core.records import ArrayRecord
 from omni.geometry.coords import length
 from omni.geometry.robust import gaussian
 from omni.tracking.selection.candidates import OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 
-__all__ = ["SELECTOR_WEIGHTS_PATH", "Selection", "SelectionNetwork", "trained_network"]
+__all__ = ["SELECTOR_WEIGHTS_PATH", "Selection", "SelectionNetwork", "load_default_network"]
 
-AVERAGING_RADIUS = 4.0
-"""Pixels, at a short side of 256, within which candidates are averaged with the best one: the mean
-of two different tracks lies on neither of them."""
+AVERAGING_RADIUS_PX = 4.0
+"""Radius within which candidates are averaged with the best one, at a 256 px short side. The mean
+of two distinct tracks would lie on neither."""
 
-POOL_RADII = (1.0, 3.0, 10.0)
-"""Standard deviations of the Gaussian windows of pooling, pixels at a short side of 256."""
+POOLING_SIGMAS_PX = (1.0, 3.0, 10.0)
+"""Standard deviations of the Gaussian pooling windows, at a 256 px short side."""
 
-TRUST_THRESHOLD = 0.3
-"""Least P(visible and within 6 px) of a point called visible. For AJ J / (1 + J) is best, 0.4 at a
-Jaccard index J of 0.67; below it even surfaces of real rooms are less often called hidden."""
+MEDIAN_WINDOW_FRAMES = 3
+"""Length of the median filter that suppresses single-frame flicker of the visibility flag."""
 
-SURE = 0.8
-"""P(visible) above which a point is called visible wherever it is: sigma says how exact that is."""
+CPU_BATCH_POSITIONS = 2**9
+"""Points times frames per batch on a CPU, small enough to fit in its cache."""
 
-FLICKER = 3
-"""Frames of the median filter on both: no flag changes for a single frame."""
+GPU_BATCH_POSITIONS = 2**15
+"""Points times frames per batch on a GPU, large enough to amortize about fifty kernel launches."""
 
-ROWS, ROWS_OF_GPU = 2**9, 2**15
-"""Points times frames that go through the network at once: a CPU's cache holds few, and a GPU
-launches some fifty operations for each batch."""
+MESSAGE_CHANNELS = 16
+"""Width of the messages passed between candidates and between frames."""
 
-CHANNELS = 16
-"""C, in which candidates tell each other, and other frames, what they found."""
+KERNEL_SIZE = 5
+"""Number of taps of the temporal convolutions."""
 
-WINDOW, SPACINGS = 5, (1, 4)
-"""Frames that one convolution along time reads, and the frames between them."""
+DILATIONS = (1, 4)
+"""Dilation of each temporal convolution, in frames."""
 
 SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
 
@@ -72,11 +67,12 @@ class Selection(ArrayRecord):
     """The selected positions of N points in T frames and their predicted confidence.
 
     Attributes:
-        xy: (N, T, 2) float32 processing pixels.
+        xy: (N, T, 2) float32 positions in processing pixels.
         confidence: (N, T) probability that the point is visible and the position within 6 px.
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
-        source: (N, T, 2) uint8 numbers of the best and the second best candidate's SOURCES.
+        source: (N, T, 2) uint8 indices into `SOURCES` of the best and second-best candidates.
+            `len(SOURCES)` marks a re-detected position.
     """
 
     xy: np.ndarray
@@ -87,179 +83,215 @@ class Selection(ArrayRecord):
 
     @property
     def quality(self) -> np.ndarray:
-        """(3, N, T) confidence, visibility and sigma."""
+        """Confidence, visibility and sigma, stacked into a (3, N, T) array."""
         return np.stack([self.confidence, self.visibility, self.sigma])
 
-    @property
-    def visible(self) -> np.ndarray:
-        """(N, T) bool, as users see it: the median over three frames of confidence exceeds
-        TRUST_THRESHOLD, or that of visibility SURE.
-        """
-        both = np.stack([self.confidence, self.visibility])
-        confidence, visibility = median_filter(both, (1, 1, FLICKER), mode="nearest")
-        return (confidence > TRUST_THRESHOLD) | (visibility > SURE)
+    def is_visible(self, settings: TrackingConfig) -> np.ndarray:
+        """Return (N, T) flags: median-filtered confidence or visibility exceeds its threshold.
 
-    def update(self, rows: np.ndarray, where: np.ndarray, other: "Selection") -> None:
-        """Take over what another selection of some points, `rows` (n,), says `where` (n, T)."""
-        point, frame = np.nonzero(where)
+        For a Jaccard index J, the optimal confidence threshold is J / (1 + J), or 0.4 at J = 0.67.
+        The default is lower, so that textureless surfaces are less often flagged as occluded.
+        """
+        scores = np.stack([self.confidence, self.visibility])
+        confidence, visibility = median_filter(scores, (1, 1, MEDIAN_WINDOW_FRAMES), mode="nearest")
+        return (confidence > settings.confidence_threshold) | (
+            visibility > settings.visibility_threshold
+        )
+
+    def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
+        """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is
+        set.
+        """
+        point, frame = np.nonzero(mask)
         for name, values in vars(self).items():
             values[rows[point], frame] = getattr(other, name)[point, frame]
 
 
 class SelectionNetwork(nn.Module):
-    """Scores candidates from their features, their neighbours' and those of other frames.
+    """Scores candidates from their own features, nearby candidates and other frames.
 
-    A track that has left its surface stays wrong. So the code of a candidate in a frame is combined
-    with its survival there: as the transmittance along a ray, it is `exp(-sum b)` of breaks b >= 0
-    that are found in the frames from the query to this one.
+    A track that has left its surface stays wrong. The network therefore predicts a non-negative
+    hazard per frame and uses the survival `exp(-sum(hazard))` since the query as a feature.
 
     Args:
-        count: F.
-        width: H.
+        num_features: Number of input features per candidate.
+        width: Width of the hidden layers.
 
     Attributes:
-        errors: judges the finished tracks. It is trained on those of these very weights, and so it
-            is kept with them.
+        error_model: Predicts the error ellipses of the final tracks. It is calibrated for these
+            particular weights and is stored with them.
     """
 
     mean: Tensor
     std: Tensor
 
-    def __init__(self, count: int, width: int):
+    def __init__(self, num_features: int, width: int):
         super().__init__()
-        self.register_buffer("mean", torch.zeros(count))
-        self.register_buffer("std", torch.ones(count))
-        self.encode = nn.Sequential(
-            nn.Linear(count, width), nn.SiLU(), nn.Linear(width, width), nn.SiLU()
+        self.register_buffer("mean", torch.zeros(num_features))
+        self.register_buffer("std", torch.ones(num_features))
+        self.encoder = nn.Sequential(
+            nn.Linear(num_features, width), nn.SiLU(), nn.Linear(width, width), nn.SiLU()
         )
-        self.tell, self.weigh = nn.Linear(width, CHANNELS), nn.Linear(width, 1)
-        self.hear = nn.Linear(len(POOL_RADII) * (CHANNELS + 1), width)
-        self.reduce, self.breaks = nn.Linear(width, CHANNELS), nn.Linear(width, CHANNELS)
-        self.around = nn.ModuleList(
-            nn.Conv1d(CHANNELS, CHANNELS, WINDOW, padding=WINDOW // 2 * spacing, dilation=spacing)
-            for spacing in SPACINGS
+        self.message_proj, self.message_gate = (
+            nn.Linear(width, MESSAGE_CHANNELS),
+            nn.Linear(width, 1),
         )
-        self.recall = nn.Linear((2 + len(SPACINGS)) * CHANNELS, width)
+        self.neighbor_proj = nn.Linear(len(POOLING_SIGMAS_PX) * (MESSAGE_CHANNELS + 1), width)
+        self.track_proj, self.hazard_proj = (
+            nn.Linear(width, MESSAGE_CHANNELS),
+            nn.Linear(width, MESSAGE_CHANNELS),
+        )
+        self.temporal_convs = nn.ModuleList(
+            nn.Conv1d(
+                MESSAGE_CHANNELS,
+                MESSAGE_CHANNELS,
+                KERNEL_SIZE,
+                padding=KERNEL_SIZE // 2 * dilation,
+                dilation=dilation,
+            )
+            for dilation in DILATIONS
+        )
+        self.temporal_proj = nn.Linear((2 + len(DILATIONS)) * MESSAGE_CHANNELS, width)
         self.score_self, self.score_context = nn.Linear(width, width), nn.Linear(3 * width, width)
         self.score = nn.Linear(width, 1)
         self.head = nn.Sequential(nn.Linear(4 * width, width), nn.SiLU(), nn.Linear(width, 3))
-        self.errors = ErrorModel(width)
+        self.error_model = ErrorModel(width)
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The network of a `.safetensors` file of weights, on the CPU."""
+        """Load a `.safetensors` file into a frozen network on the CPU."""
         state = load_file(path)
-        width, count = state["encode.0.weight"].shape
-        network = cls(count, width)
+        width, num_features = state["encoder.0.weight"].shape
+        network = cls(num_features, width)
         network.load_state_dict(state)
         return network.eval().requires_grad_(False)
 
     def forward(
-        self, values: Tensor, valid: Tensor, xy: Tensor, frames: Tensor, weights: Tensor
+        self, features: Tensor, valid: Tensor, xy: Tensor, frames: Tensor, weights: Tensor
     ) -> tuple[Tensor, Tensor]:
-        """Score candidates and predict the confidence of the position selected.
+        """Score the candidates and predict the quality of the selected position.
 
         Args:
-            values: (N, T, K, F) features.
-            valid: (N, K) bool; the first candidate is always valid.
-            xy: (N, T, K, 2) positions, pixels at a short side of 256, from any origin.
+            features: (N, T, K, F) candidate features.
+            valid: (N, K) mask of the candidates that exist; the first always does.
+            xy: (N, T, K, 2) positions in pixels at a 256 px short side, with any origin.
             frames: (N,) query frames.
-            weights: (N, T) of the frames, in means and sums over time.
+            weights: (N, T) frame weights for temporal sums and means.
 
         Returns:
-            (N, T, K) scores, -inf where not valid, and (N, T, 3): logits of confidence and of
-            visibility, and log sigma in pixels at a short side of 256.
+            (N, T, K) scores, which are -inf for invalid candidates, and (N, T, 3) predictions: the
+            confidence logit, the visibility logit, and log sigma at a 256 px short side.
         """
-        # Normalising the features is part of the first layer.
-        first: nn.Linear = self.encode[0]  # type: ignore[assignment]
+        # Fold the feature normalization into the first layer.
+        first: nn.Linear = self.encoder[0]  # type: ignore[assignment]
         weight = first.weight / self.std
-        code = self.encode[1:](F.linear(values, weight, first.bias - weight @ self.mean))
-        code = code + F.silu(self.hear(self._neighbourhood(code, valid, xy)))
-        code = code + F.silu(self.recall(self._other_frames(code, frames, weights)))
-        known = valid[:, None, :, None]
-        mean = (code * known).sum(2) / known.sum(2)
-        maximum = code.masked_fill(~known, -torch.inf).amax(2)
-        context = torch.cat([mean, maximum, code[:, :, OWN]], dim=-1)
-        hidden = F.silu(self.score_self(code) + self.score_context(context)[:, :, None])
+        embedding = self.encoder[1:](F.linear(features, weight, first.bias - weight @ self.mean))
+        embedding = embedding + F.silu(
+            self.neighbor_proj(self._pool_candidates(embedding, valid, xy))
+        )
+        embedding = embedding + F.silu(
+            self.temporal_proj(self._pool_frames(embedding, frames, weights))
+        )
+        mask = valid[:, None, :, None]
+        mean = (embedding * mask).sum(2) / mask.sum(2)
+        maximum = embedding.masked_fill(~mask, -torch.inf).amax(2)
+        context = torch.cat([mean, maximum, embedding[:, :, OWN]], dim=-1)
+        hidden = F.silu(self.score_self(embedding) + self.score_context(context)[:, :, None])
         score = self.score(hidden)[..., 0].masked_fill(~valid[:, None], -torch.inf)
-        selected = torch.einsum("ntk,ntkh->nth", score.softmax(-1), code)
+        selected = torch.einsum("ntk,ntkh->nth", score.softmax(-1), embedding)
         return score, self.head(torch.cat([selected, context], dim=-1))
 
     @torch.inference_mode()
-    def select(self, candidates: Candidates, values: Tensor) -> Selection:
-        """Select a position for every point and frame, by features (N, T, K, F).
+    def select(self, candidates: Candidates, features: Tensor) -> Selection:
+        """Select a position for every point and frame, given candidate features (N, T, K, F).
 
-        It is the mean, by softmax score, of the best candidate and those within AVERAGING_RADIUS.
+        The position is the softmax-weighted mean of the candidates near the best one.
         """
         xy, frames, scale = candidates.xy, candidates.frames, candidates.scale
-        at_once = max(1, (ROWS if self.mean.device.type == "cpu" else ROWS_OF_GPU) // xy.shape[1])
-        # Only differences matter, and single precision has fewer digits for them far from 0.
+        batch_size = max(
+            1,
+            (CPU_BATCH_POSITIONS if self.mean.device.type == "cpu" else GPU_BATCH_POSITIONS)
+            // xy.shape[1],
+        )
+        # Only differences matter, and centering preserves their float32 precision.
         offset = (xy - xy[:, :, [OWN]]) / np.float32(scale)
-        inputs = values, candidates.valid, offset, frames, candidates.weights
-        batches = zip(*(torch.as_tensor(each).split(at_once) for each in inputs), strict=True)
-        parts = [self(*(each.to(self.mean.device) for each in batch)) for batch in batches]
+        inputs = features, candidates.valid, offset, frames, candidates.weights
+        batches = zip(*(torch.as_tensor(array).split(batch_size) for array in inputs), strict=True)
+        parts = [self(*(array.to(self.mean.device) for array in batch)) for batch in batches]
         score, predicted = (torch.cat(part).cpu() for part in zip(*parts, strict=True))
-        # In its query frame, which is no part of the training, a point is where it was asked for.
+        # The network is not trained on the query frame, where the point's own chain is exact.
         score[np.arange(len(score)), frames, OWN] = 1e3
         source = candidates.source[score.topk(min(2, score.shape[-1]), -1).indices.numpy()]
         weight = score.softmax(-1).numpy()
         best = np.take_along_axis(xy, weight.argmax(-1)[..., None, None], axis=2)
-        weight = weight * (length(xy - best) < AVERAGING_RADIUS * scale)
+        weight = weight * (length(xy - best) < AVERAGING_RADIUS_PX * scale)
         mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
         confidence, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
         sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
         return Selection(mean, confidence, visibility, sigma, source.astype(np.uint8))
 
-    def _neighbourhood(self, code: Tensor, valid: Tensor, xy: Tensor) -> Tensor:
-        """(N, T, K, R (C + 1)): the weighted mean of what the candidates around each one tell, and
-        their share of all weight, for every radius.
-        """
-        weight = self.weigh(code)[..., 0].sigmoid() * valid[:, None]
-        told = torch.cat([F.silu(self.tell(code)), torch.ones_like(code[..., :1])], -1)
-        told = told * weight[..., None]
-        total = weight.sum(-1)[..., None, None] + 1e-3
-        x, y = (along[..., None] - along[..., None, :] for along in xy.unbind(-1))
-        squared = x.square() + y.square()
-        found = []
-        for radius in POOL_RADII:
-            near = gaussian(squared, radius) @ told
-            support = near[..., -1:]
-            found += [near[..., :-1] / (support + 1e-3), support / total]
-        return torch.cat(found, -1)
+    def _pool_candidates(self, embedding: Tensor, valid: Tensor, xy: Tensor) -> Tensor:
+        """Pool messages from nearby candidates into (N, T, K, R * (C + 1)) features.
 
-    def _other_frames(self, code: Tensor, frames: Tensor, weights: Tensor) -> Tensor:
-        """(N, T, K, (2 + spacings) C): a candidate's track around each frame, its mean, and its
-        survival until then.
+        Each radius contributes the weighted mean message and its fraction of the total weight.
         """
-        reduced, breaks = F.silu(self.reduce(code)), F.softplus(self.breaks(code))
+        weight = self.message_gate(embedding)[..., 0].sigmoid() * valid[:, None]
+        messages = torch.cat(
+            [F.silu(self.message_proj(embedding)), torch.ones_like(embedding[..., :1])], -1
+        )
+        messages = messages * weight[..., None]
+        total = weight.sum(-1)[..., None, None] + 1e-3
+        x, y = (coordinate[..., None] - coordinate[..., None, :] for coordinate in xy.unbind(-1))
+        squared_distance = x.square() + y.square()
+        outputs = []
+        for radius in POOLING_SIGMAS_PX:
+            pooled = gaussian(squared_distance, radius) @ messages
+            support = pooled[..., -1:]
+            outputs += [pooled[..., :-1] / (support + 1e-3), support / total]
+        return torch.cat(outputs, -1)
+
+    def _pool_frames(self, embedding: Tensor, frames: Tensor, weights: Tensor) -> Tensor:
+        """Pool each candidate over time into (N, T, K, (len(DILATIONS) + 2) * C) features.
+
+        These are the temporal convolutions, the mean over the track, and the survival.
+        """
+        reduced, hazard = (
+            F.silu(self.track_proj(embedding)),
+            F.softplus(self.hazard_proj(embedding)),
+        )
         tracks = reduced.permute(0, 2, 3, 1).flatten(0, 1)
-        around = torch.cat([convolve(tracks) for convolve in self.around], dim=1)
-        around = around.unflatten(0, (len(code), -1)).permute(0, 3, 1, 2)
+        local = torch.cat([convolve(tracks) for convolve in self.temporal_convs], dim=1)
+        local = local.unflatten(0, (len(embedding), -1)).permute(0, 3, 1, 2)
         weights = weights[..., None, None]
         mean = (reduced * weights).sum(1, keepdim=True) / weights.sum(1, keepdim=True)
-        return torch.cat([around, mean.expand_as(reduced), survival(breaks * weights, frames)], -1)
+        return torch.cat(
+            [local, mean.expand_as(reduced), compute_survival(hazard * weights, frames)], -1
+        )
 
 
-def survival(breaks: Tensor, frames: Tensor) -> Tensor:
-    """`exp(-sum b)` over the frames from the query's neighbour to each frame, both ways.
+def compute_survival(hazard: Tensor, frames: Tensor) -> Tensor:
+    """Compute `exp(-sum(hazard))` from the query, exclusive, to each earlier and later frame.
 
     Args:
-        breaks: (N, T, ...) b >= 0.
+        hazard: (N, T, ...) non-negative hazard per frame.
         frames: (N,) query frames.
 
     Returns:
-        as `breaks`; 1 in the query frame.
+        (N, T, ...) survival probabilities, which are 1 in the query frame.
     """
-    until = breaks.cumsum(1)
-    before = until - breaks
+    inclusive = hazard.cumsum(1)
+    exclusive = inclusive - hazard
     points = torch.arange(len(frames), device=frames.device)
-    after = torch.arange(breaks.shape[1], device=frames.device) >= frames[:, None]
-    after = after.reshape(after.shape + (1,) * (breaks.ndim - 2))
-    forth, back = until - until[points, frames][:, None], before[points, frames][:, None] - before
-    return torch.exp(-torch.where(after, forth, back).clamp(0, 60))
+    after = torch.arange(hazard.shape[1], device=frames.device) >= frames[:, None]
+    after = after.reshape(after.shape + (1,) * (hazard.ndim - 2))
+    forward, backward = (
+        inclusive - inclusive[points, frames][:, None],
+        exclusive[points, frames][:, None] - exclusive,
+    )
+    return torch.exp(-torch.where(after, forward, backward).clamp(0, 60))
 
 
 @cache
-def trained_network(device: torch.device | str = "cpu") -> SelectionNetwork:
-    """The shipped network for `candidate_features`."""
+def load_default_network(device: torch.device | str = "cpu") -> SelectionNetwork:
+    """Load the selection network that ships with the package, once per device."""
     return SelectionNetwork.load(SELECTOR_WEIGHTS_PATH).to(device)

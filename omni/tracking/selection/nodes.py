@@ -1,10 +1,10 @@
-"""Nodes: points of a coarse grid, whose tracks the points around them may share.
+"""A coarse grid of nodes whose tracks serve as candidates for the points around them.
 
-A track that slides onto another surface at a motion border is often cycle consistent and photo
-consistent all the same, while that of a point a few pixels away has stayed on the surface. Points
-close to each other share their nodes, and so the cost of their tracks.
+A track that slides across a motion boundary often remains cycle consistent and photometrically
+consistent, while a track a few pixels away stays on the right surface. Nearby points share their
+nodes, and with them the cost of tracking.
 
-Letters: N points, C neighbours. Raster pixels of the processing resolution.
+Shapes: N points, C neighbors. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
@@ -13,33 +13,40 @@ import numpy as np
 
 from omni.core.records import ArrayRecord
 from omni.geometry.coords import REFERENCE_SIDE_PX, length
-from omni.tracking.appearance import color_contrast
+from omni.tracking.appearance import compute_color_contrast
 from omni.tracking.flow_graph import FlowGraph
 
-__all__ = ["NEIGHBOURS", "Neighbours", "neighbours", "make_node_grid", "nodes_of"]
+__all__ = ["NUM_NEIGHBORS", "Neighbors", "find_neighbors", "make_node_grid", "lookup_nodes"]
 
-PITCH, SMALLEST_PITCH = 4.0, 2.0
-"""Pixels between nodes at a short side of 256, and in the smallest frames."""
+NODE_SPACING_PX = 4.0
+"""Distance between nodes at a 256 px short side."""
 
-NEIGHBOURS = 8
-"""C, of the nodes in STENCIL."""
+MIN_NODE_SPACING_PX = 2.0
+"""Smallest distance between nodes, which applies to very small frames."""
 
-STENCIL = np.stack(np.meshgrid(np.arange(-2, 3), np.arange(-2, 3)), -1).reshape(-1, 2)
-"""Cells (x, y) relative to that of the point."""
+NUM_NEIGHBORS = 8
+"""Number of nodes chosen for each point."""
 
-REACH, COLOR = 10.0, 12.0
-"""Pixels and grey levels between point and node by which they are e times less alike."""
+SEARCH_OFFSETS = np.stack(np.meshgrid(np.arange(-2, 3), np.arange(-2, 3)), -1).reshape(-1, 2)
+"""Offsets (x, y) of the 5 x 5 grid cells from which a point's neighbors are chosen."""
+
+DISTANCE_SCALE_PX = 10.0
+"""Distance that adds 1 to a node's cost, at a 256 px short side."""
+
+COLOR_SCALE_GRAY_LEVELS = 12.0
+"""Color contrast that adds 1 to a node's cost."""
 
 
 @dataclass(frozen=True)
-class Neighbours(ArrayRecord):
-    """The nodes around N points that look most like them, of each point's frame.
+class Neighbors(ArrayRecord):
+    """The nodes that are closest to each point in position and color, in its query frame.
 
     Attributes:
-        index: (N, C) numbers of the nodes, row by row of the grid.
-        offset: (N, C, 2) from the point to the node.
-        contrast: (N, C, 2) grey levels, the most on the way to the node and at the node.
-        valid: (N, C) bool; False outside the frame or on another masked object.
+        index: (N, C) row-major node indices.
+        offset: (N, C, 2) offsets from the point to the nodes.
+        contrast: (N, C, 2) color differences in gray levels: the maximum along the line to the
+            node, and the value at the node.
+        valid: (N, C) mask, False for nodes outside the frame or on another masked object.
     """
 
     index: np.ndarray
@@ -49,51 +56,62 @@ class Neighbours(ArrayRecord):
 
 
 def make_node_grid(size: tuple[int, int]) -> tuple[np.ndarray, float]:
-    """Positions `(R, C, 2)` of the nodes of a frame of `size` (h, w), and their pitch.
+    """Return the node positions (rows, columns, 2) and their spacing for a frame of `size` (h, w).
 
-    A cell cut by the border of the frame has its node within the frame.
+    The nodes of partial cells at the border are moved inside the frame.
     """
-    pitch = max(SMALLEST_PITCH, PITCH * min(size) / REFERENCE_SIDE_PX)
+    spacing = max(MIN_NODE_SPACING_PX, NODE_SPACING_PX * min(size) / REFERENCE_SIDE_PX)
     height, width = size
     x, y = (
-        np.minimum((np.arange(np.ceil(side / pitch)) + 0.5) * pitch, side - 0.5)
+        np.minimum((np.arange(np.ceil(side / spacing)) + 0.5) * spacing, side - 0.5)
         for side in (width, height)
     )
-    return np.stack(np.meshgrid(x, y), -1).astype(np.float32), pitch
+    return np.stack(np.meshgrid(x, y), -1).astype(np.float32), spacing
 
 
-def neighbours(
-    links: FlowGraph, video: np.ndarray, frames: np.ndarray, xy: np.ndarray
-) -> Neighbours:
-    """The neighbours of points.
+def find_neighbors(
+    flow_graph: FlowGraph, video: np.ndarray, frames: np.ndarray, xy: np.ndarray
+) -> Neighbors:
+    """Choose the nodes that most likely lie on the same surface as each point.
 
     Args:
-        links: where mask labels are looked up.
-        video: (T, h, w, 3) uint8.
-        frames: (N,) of the points.
-        xy: (N, 2) in those frames.
+        flow_graph: Provides the frame size and mask labels.
+        video: (T, h, w, 3) uint8 frames.
+        frames: (N,) query frames.
+        xy: (N, 2) query positions.
     """
-    cell = np.floor(xy / make_node_grid(links.size)[1]).astype(int)[:, None] + STENCIL
-    index, offset, valid = nodes_of(cell, links, frames, xy)
-    contrast = color_contrast(video, xy, frames, offset)
-    apart = (
-        length(offset) * (REFERENCE_SIDE_PX / min(links.size)) / REACH + contrast[..., 0] / COLOR
+    cell = np.floor(xy / make_node_grid(flow_graph.size)[1]).astype(int)[:, None] + SEARCH_OFFSETS
+    index, offset, valid = lookup_nodes(cell, flow_graph, frames, xy)
+    contrast = compute_color_contrast(video, xy, frames, offset)
+    cost = (
+        length(offset) * (REFERENCE_SIDE_PX / min(flow_graph.size)) / DISTANCE_SCALE_PX
+        + contrast[..., 0] / COLOR_SCALE_GRAY_LEVELS
     )
-    best = np.argsort(np.where(valid, apart, np.inf), axis=1, kind="stable")[:, :NEIGHBOURS]
+    best = np.argsort(np.where(valid, cost, np.inf), axis=1, kind="stable")[:, :NUM_NEIGHBORS]
     chosen = np.arange(len(xy))[:, None], best
-    return Neighbours(index[chosen], offset[chosen], contrast[chosen], valid[chosen])
+    return Neighbors(index[chosen], offset[chosen], contrast[chosen], valid[chosen])
 
 
-def nodes_of(
-    cell: np.ndarray, links: FlowGraph, frames: np.ndarray, xy: np.ndarray
+def lookup_nodes(
+    cell: np.ndarray, flow_graph: FlowGraph, frames: np.ndarray, xy: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """`index`, `offset` and `valid`, as `Neighbours` has them, of the nodes of cells (N, C, 2) x y.
+    """Look up the nodes of grid cells around each point.
 
-    The other arguments are those of `neighbours`.
+    Args:
+        cell: (N, C, 2) cell indices (x, y), which may lie outside the grid.
+        flow_graph: Provides the frame size and mask labels.
+        frames: (N,) query frames.
+        xy: (N, 2) query positions.
+
+    Returns:
+        The arrays `index`, `offset` and `valid` of `Neighbors`.
     """
-    grid, _ = make_node_grid(links.size)
+    grid, _ = make_node_grid(flow_graph.size)
     nearest = cell.clip(0, np.subtract(grid.shape[1::-1], 1))
     index = nearest[..., 1] * grid.shape[1] + nearest[..., 0]
-    place = grid.reshape(-1, 2)[index]
-    same = links.lookup_labels(frames[:, None], place) == links.lookup_labels(frames, xy)[:, None]
-    return index, place - xy[:, None], same & (nearest == cell).all(-1)
+    node_xy = grid.reshape(-1, 2)[index]
+    same_label = (
+        flow_graph.lookup_labels(frames[:, None], node_xy)
+        == flow_graph.lookup_labels(frames, xy)[:, None]
+    )
+    return index, node_xy - xy[:, None], same_label & (nearest == cell).all(-1)

@@ -1,16 +1,15 @@
-"""Lost points found again by what they look like.
+"""Re-detect lost points by their appearance.
 
-A chain that has slid from a leg onto the post before it stays there, and nothing in the flow brings
-it back. Yet the point still looks the same, and frames are described patch by patch (see
-`omni.preprocess.descriptors`). Where a point is, is a hidden Markov model over the patches: flow
-moves it from frame to frame, likeness to the query tells where it may be, and what was tracked
-before is evidence as far as it is trusted. The forward-backward algorithm gives the posterior of
-every frame from all frames.
+A flow chain that has slid onto an occluder stays there, but the point's descriptor can still be
+matched (see `omni.preprocess.descriptors`). Its position is modeled as a hidden Markov model over
+the patch grid. Flow defines the transitions. The likelihood combines the similarity to the query
+with the existing track, weighted by its confidence. The forward-backward algorithm gives the
+posterior in every frame.
 
-Source: L. Rabiner, "A Tutorial on Hidden Markov Models", 1989; on a grid of positions also known as
-the histogram filter (Thrun, Burgard and Fox, "Probabilistic Robotics", 2005).
+Sources: L. Rabiner, "A Tutorial on Hidden Markov Models", 1989; the histogram filter in Thrun,
+Burgard and Fox, "Probabilistic Robotics", 2005.
 
-Letters: N points, T frames, C channels, r x c patches.
+Shapes: N points, T frames, C channels, r x c patches.
 """
 
 import math
@@ -30,96 +29,107 @@ from omni.storage.codec import decode_flow
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.selection.candidates import SOURCES
-from omni.tracking.selection.network import TRUST_THRESHOLD, Selection
+from omni.tracking.selection.network import Selection
 
-__all__ = ["Redetection"]
+__all__ = ["Redetector"]
 
-HIDDEN = 0.1
-"""Probability of being visible below which it is not: what looks like a hidden point is another."""
+MAX_CONFIDENCE = 0.3
+"""Confidence below which a position is re-detected."""
 
-FOUND_AGAIN = 0.5
-"""Factor of the confidence, which was predicted for another position. Without it tracks jump there and
-back while they are called visible."""
+MIN_VISIBILITY = 0.1
+"""Visibility below which a point is not re-detected: any match of an occluded point is false."""
 
-EXACT = 1.0
-"""Patches within which a tracked position is more exact than the descriptors."""
+CONFIDENCE_FACTOR = 0.5
+"""Discount on the confidence of a re-detected position, which was predicted for the old position.
+Without it, tracks jump back and forth while flagged visible."""
 
-CONTRAST = 0.1
-"""Difference in cosine similarity to the query by which a patch is e times as likely."""
+MIN_SHIFT_PATCHES = 1.0
+"""Smallest correction that is applied. Below it, the track is more accurate than the
+descriptors."""
 
-JUMP = 3e-4
-"""Probability that a point moves to any patch, whatever flow says."""
+SIMILARITY_TEMPERATURE = 0.1
+"""Softmax temperature of the cosine similarities to the query."""
 
-STEP = 0.5
-"""Standard deviation of a motion beside the flow, patches."""
+JUMP_PROBABILITY = 3e-4
+"""Probability per frame that a point jumps to a random patch, regardless of the flow."""
 
-TRACKED = 0.7
-"""Standard deviation of a position tracked before, patches."""
+MOTION_SIGMA_PATCHES = 0.5
+"""Standard deviation of a point's motion around the flow."""
 
-NEAR = 2.0
-"""Patches around the most likely one whose mean is the position."""
+TRACK_SIGMA_PATCHES = 0.7
+"""Standard deviation of the existing track's positions."""
 
-OVERCONFIDENT = 3.0
-"""Errors in standard deviations of the posterior, which takes frames for independent evidence."""
+MODE_RADIUS_PATCHES = 2.0
+"""Radius around the posterior's mode over which the position is averaged."""
 
-KEPT = 4096
-"""Steps between adjacent frames whose motion is kept."""
+SIGMA_INFLATION = 3.0
+"""Factor on the posterior's standard deviation, which wrongly assumes independent frames."""
 
-BLOCK = 64
-"""Frames whose probabilities are kept at once; those of earlier ones are computed twice."""
+MAX_CACHED_GRIDS = 4096
+"""Number of adjacent frame pairs whose sampling grids are cached."""
 
-AT_ONCE = 2**22
-"""Patches of a block's frames and of all points together that a thread works on at once."""
+BLOCK_FRAMES = 64
+"""Number of frames whose messages are held in memory. Those of earlier blocks are recomputed."""
 
-THREAD_BYTES = 16 * AT_ONCE
-"""Memory that a thread needs."""
+MAX_STATES_PER_THREAD = 2**22
+"""Maximum number of points times frames times patches that a thread holds at once."""
+
+THREAD_BYTES = 16 * MAX_STATES_PER_THREAD
+"""Peak memory of one thread."""
 
 
 @dataclass
 class _Points:
-    """N points: where they were tracked `(N, T, 2)` and trusted `(N, T)`, and their queries' frames
-    `(N,)`, positions `(N, 2)`, descriptors `(N, C)` and mask labels `(N,)`. Positions in patches.
+    """A batch of points to re-detect, with positions in units of patches.
+
+    Attributes:
+        xy: (N, T, 2) existing tracks.
+        confidence: (N, T) confidence of those tracks.
+        frames: (N,) query frames.
+        query: (N, 2) query positions.
+        descriptors: (N, C) descriptors of the queries.
+        labels: (N,) mask labels of the queries.
     """
 
     xy: Tensor
     confidence: Tensor
     frames: np.ndarray
     query: Tensor
-    code: Tensor
+    descriptors: Tensor
     labels: Tensor
 
 
-class Redetection:
-    """Finds the points of a video again.
+class Redetector:
+    """Re-detects lost points in one video.
 
     Args:
-        store: finished preprocessing, with descriptors.
-        links: its flows.
-        device: where to compute; a GPU holds the descriptors and masks of all frames, some
-            megabyte of each.
+        store: Preprocessed video with descriptors.
+        flow_graph: The stored flows.
+        device: Device to compute on. It holds all descriptors and masks, about 1 MB per frame.
     """
 
-    def __init__(self, store: Store, links: FlowGraph, device: torch.device):
+    def __init__(self, store: Store, flow_graph: FlowGraph, device: torch.device):
         assert store.descriptors is not None
-        self._links, self._device = links, device
-        self._descriptors = self._moved(store.descriptors)
-        self._masks = None if store.masks is None else self._moved(store.masks)
+        self._flow_graph, self._device = flow_graph, device
+        self._descriptors = self._to_device(store.descriptors)
+        self._masks = None if store.masks is None else self._to_device(store.masks)
         self._grid = rows, columns = store.descriptors.shape[2:]
-        self._patch = np.array([store.size[1] / columns, store.size[0] / rows], np.float32)
+        self._patch_size = np.array([store.size[1] / columns, store.size[0] / rows], np.float32)
         self._y = torch.arange(rows, device=device)[:, None] + 0.5
         self._x = torch.arange(columns, device=device) + 0.5
-        kernel = torch.exp(-0.5 * (torch.arange(-1, 2, device=device) / STEP) ** 2)
-        self._step = kernel[:, None] * kernel / kernel.sum() ** 2
-        self._source = lru_cache(KEPT)(partial(_source, links, self._grid, device))
+        kernel = torch.exp(-0.5 * (torch.arange(-1, 2, device=device) / MOTION_SIGMA_PATCHES) ** 2)
+        self._motion_kernel = kernel[:, None] * kernel / kernel.sum() ** 2
+        self._sampling_grid = lru_cache(MAX_CACHED_GRIDS)(
+            partial(_make_sampling_grid, flow_graph, self._grid, device)
+        )
 
     def correct(self, selected: Selection, frames: np.ndarray, query: np.ndarray) -> None:
-        """Replace the positions of points that may be visible, but are not trusted enough to be
-        called so, with their sigma, confidence and source, in place.
+        """Re-detect the positions that may be visible but have low confidence.
 
         Args:
-            selected: of N points, processing pixels.
+            selected: Tracks whose position, sigma, confidence and source are updated in place.
             frames: (N,) query frames.
-            query: (N, 2) query positions.
+            query: (N, 2) query positions in processing pixels.
         """
         xy, sigma, confidence, source = (
             selected.xy,
@@ -127,151 +137,184 @@ class Redetection:
             selected.confidence,
             selected.source,
         )
-        replaced = (confidence < TRUST_THRESHOLD) & (selected.visibility > HIDDEN)
+        replaced = (confidence < MAX_CONFIDENCE) & (selected.visibility > MIN_VISIBILITY)
         points = np.flatnonzero(replaced.any(1))
         if len(points) == 0:
             return
 
-        def find(rows: slice) -> tuple[np.ndarray, np.ndarray]:
-            some = points[rows]
-            return self._find(xy[some], confidence[some], frames[some], query[some])
+        def redetect_batch(rows: slice) -> tuple[np.ndarray, np.ndarray]:
+            index = points[rows]
+            return self._redetect(xy[index], confidence[index], frames[index], query[index])
 
-        at_once = max(1, AT_ONCE // (min(xy.shape[1], BLOCK) * math.prod(self._grid)))
-        parts = run_in_slices(find, len(points), at_once, THREAD_BYTES)
-        found, deviation = (np.concatenate(each) for each in zip(*parts, strict=True))
-        replaced[points] &= length((found - xy[points]) / self._patch) > EXACT
-        xy[replaced], sigma[replaced] = found[replaced[points]], deviation[replaced[points]]
-        confidence[replaced] *= FOUND_AGAIN
+        batch_size = max(
+            1, MAX_STATES_PER_THREAD // (min(xy.shape[1], BLOCK_FRAMES) * math.prod(self._grid))
+        )
+        parts = run_in_slices(redetect_batch, len(points), batch_size, THREAD_BYTES)
+        new_xy, new_sigma = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
+        replaced[points] &= length((new_xy - xy[points]) / self._patch_size) > MIN_SHIFT_PATCHES
+        xy[replaced], sigma[replaced] = new_xy[replaced[points]], new_sigma[replaced[points]]
+        confidence[replaced] *= CONFIDENCE_FACTOR
         source[replaced, 1], source[replaced, 0] = source[replaced, 0], len(SOURCES)
 
     @torch.inference_mode()
-    def _find(
+    def _redetect(
         self, xy: np.ndarray, confidence: np.ndarray, frames: np.ndarray, query: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Positions (N, T, 2) by all evidence, and their standard deviations (N, T), pixels."""
-        code, count = self._at(frames, query), xy.shape[1]
-        labels = self._moved(self._links.lookup_labels(frames, query))
-        places = self._moved(xy / self._patch), self._moved(query / self._patch)
-        points = _Points(places[0], self._moved(confidence), frames, places[1], code, labels)
-        uniform = torch.full((len(xy), *self._grid), 1 / math.prod(self._grid), device=code.device)
-        blocks = [range(t, min(t + BLOCK, count)) for t in range(0, count, BLOCK)]
-        entries = [uniform]
+        """Run the forward-backward algorithm; return positions (N, T, 2) and sigma (N, T) in px."""
+        descriptors, count = self._sample_descriptors(frames, query), xy.shape[1]
+        labels = self._to_device(self._flow_graph.lookup_labels(frames, query))
+        positions = (
+            self._to_device(xy / self._patch_size),
+            self._to_device(query / self._patch_size),
+        )
+        points = _Points(
+            positions[0], self._to_device(confidence), frames, positions[1], descriptors, labels
+        )
+        uniform = torch.full(
+            (len(xy), *self._grid), 1 / math.prod(self._grid), device=descriptors.device
+        )
+        blocks = [range(t, min(t + BLOCK_FRAMES, count)) for t in range(0, count, BLOCK_FRAMES)]
+        checkpoints = [uniform]
         for block in blocks[:-1]:
-            evidence, onwards = self._evidence(points, block), range(block.start, block.stop + 1)
-            entries.append(self._messages(entries[-1], evidence, onwards)[block.stop])
-        located: list[tuple[Tensor, Tensor]] = []
-        back = uniform
-        for block, entry in zip(reversed(blocks), reversed(entries), strict=True):
-            evidence = self._evidence(points, block)
-            ahead = self._messages(entry, evidence, block)
-            backwards = range(block.stop - 1, block.start - 2, -1)
-            behind = self._messages(back, evidence, backwards)
-            located[:0] = [self._located(evidence[t] * ahead[t] * behind[t]) for t in block]
-            back = behind[block.start - 1]
-        found, sigma = (torch.stack(each, 1).cpu().numpy() for each in zip(*located, strict=True))
-        return found * self._patch, OVERCONFIDENT * sigma * self._patch.mean()
+            likelihoods, forward_times = (
+                self._compute_likelihoods(points, block),
+                range(block.start, block.stop + 1),
+            )
+            checkpoints.append(
+                self._pass_messages(checkpoints[-1], likelihoods, forward_times)[block.stop]
+            )
+        modes: list[tuple[Tensor, Tensor]] = []
+        incoming = uniform
+        for block, checkpoint in zip(reversed(blocks), reversed(checkpoints), strict=True):
+            likelihoods = self._compute_likelihoods(points, block)
+            forward = self._pass_messages(checkpoint, likelihoods, block)
+            backward_times = range(block.stop - 1, block.start - 2, -1)
+            backward = self._pass_messages(incoming, likelihoods, backward_times)
+            modes[:0] = [
+                self._locate_mode(likelihoods[t] * forward[t] * backward[t]) for t in block
+            ]
+            incoming = backward[block.start - 1]
+        new_xy, sigma = (
+            torch.stack(tensors, 1).cpu().numpy() for tensors in zip(*modes, strict=True)
+        )
+        return new_xy * self._patch_size, SIGMA_INFLATION * sigma * self._patch_size.mean()
 
-    def _evidence(self, points: _Points, times: range) -> dict[int, Tensor]:
-        """(N, r, c) likelihood of each patch by what each frame shows, up to a factor."""
-        evidence = {}
+    def _compute_likelihoods(self, points: _Points, times: range) -> dict[int, Tensor]:
+        """Compute the unnormalized likelihood (N, r, c) of each patch, keyed by frame."""
+        likelihoods = {}
         for t in times:
-            like = torch.einsum("nd,drc->nrc", points.code, self._described(t))
+            similarity = torch.einsum("nd,drc->nrc", points.descriptors, self._load_descriptors(t))
             confidence = points.confidence[:, t, None, None]
-            tracked = 1 + confidence * (self._around(points.xy[:, t], TRACKED) - 1)
-            evidence[t] = ((like - 1) / CONTRAST).exp() * tracked * self._possible(t, points.labels)
+            track_term = 1 + confidence * (
+                self._gaussian_density(points.xy[:, t], TRACK_SIGMA_PATCHES) - 1
+            )
+            likelihoods[t] = (
+                ((similarity - 1) / SIMILARITY_TEMPERATURE).exp()
+                * track_term
+                * self._match_labels(t, points.labels)
+            )
             queried = np.flatnonzero(points.frames == t)
             if len(queried):
-                evidence[t][queried] = self._around(points.query[queried], STEP)
-        return evidence
+                likelihoods[t][queried] = self._gaussian_density(
+                    points.query[queried], MOTION_SIGMA_PATCHES
+                )
+        return likelihoods
 
-    def _messages(
-        self, message: Tensor, evidence: dict[int, Tensor], times: range
+    def _pass_messages(
+        self, message: Tensor, likelihoods: dict[int, Tensor], times: range
     ) -> dict[int, Tensor]:
-        """(N, r, c) probability of each patch in each of `times`, which ascend or descend, by the
-        evidence of all frames before it in that order; `message` is that of the first.
+        """Propagate the first frame's `message` through `times`, forward or backward.
+
+        Returns:
+            For each frame, the (N, r, c) distribution given all frames that precede it in `times`.
         """
         uniform = 1 / math.prod(self._grid)
         messages = {times[0]: message}
-        for before, t in pairwise(times):
-            source = self._source(t, before)
-            if source is None:
+        for previous, t in pairwise(times):
+            grid = self._sampling_grid(t, previous)
+            if grid is None:
                 message = torch.full_like(message, uniform)
             else:
-                # All points move alike, as the channels of one image.
-                known = (message * evidence[before])[None]
-                moved = _filtered(F.grid_sample(known, source, align_corners=False)[0], self._step)
+                # All points share the flow, so warp them as the channels of one image.
+                belief = (message * likelihoods[previous])[None]
+                moved = _convolve(
+                    F.grid_sample(belief, grid, align_corners=False)[0], self._motion_kernel
+                )
                 total = moved.sum((1, 2), keepdim=True).clamp(min=1e-30)
-                message = (1 - JUMP) * moved / total + JUMP * uniform
+                message = (1 - JUMP_PROBABILITY) * moved / total + JUMP_PROBABILITY * uniform
             messages[t] = message
         return messages
 
-    def _located(self, posterior: Tensor) -> tuple[Tensor, Tensor]:
-        """Position (N, 2) by a posterior (N, r, c), and its standard deviation (N,), patches.
+    def _locate_mode(self, posterior: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the position (N, 2) and standard deviation (N,) of posteriors (N, r, c).
 
-        The position is the mean around the most likely place: a posterior may have several.
+        Both are in patches. A posterior can be multimodal, so only its highest mode is averaged.
         """
         posterior = posterior / posterior.sum((1, 2), keepdim=True).clamp(min=1e-30)
-        around = _filtered(posterior, torch.ones_like(self._step))
-        best = around.flatten(1).argmax(1)[:, None, None]
+        smoothed = _convolve(posterior, torch.ones_like(self._motion_kernel))
+        best = smoothed.flatten(1).argmax(1)[:, None, None]
         row, column = best // self._grid[1] + 0.5, best % self._grid[1] + 0.5
-        near = posterior * ((self._y - row) ** 2 + (self._x - column) ** 2 <= NEAR**2)
-        near = near / near.sum((1, 2), keepdim=True).clamp(min=1e-30)
-        x, y = (near * self._x).sum((1, 2)), (near * self._y).sum((1, 2))
+        window = posterior * (
+            (self._y - row) ** 2 + (self._x - column) ** 2 <= MODE_RADIUS_PATCHES**2
+        )
+        window = window / window.sum((1, 2), keepdim=True).clamp(min=1e-30)
+        x, y = (window * self._x).sum((1, 2)), (window * self._y).sum((1, 2))
         squared = (self._x - x[:, None, None]) ** 2 + (self._y - y[:, None, None]) ** 2
         return torch.stack([x, y], 1), ((posterior * squared).sum((1, 2)) / 2).sqrt()
 
-    def _around(self, xy: Tensor, sigma: float) -> Tensor:
-        """(N, r, c) density of points around positions (N, 2), relative to a uniform one."""
+    def _gaussian_density(self, xy: Tensor, sigma: float) -> Tensor:
+        """Evaluate Gaussians (N, r, c) centered at `xy` (N, 2), divided by the uniform density."""
         x, y = xy.T[..., None, None]
         density = gaussian((self._y - y) ** 2, sigma) * gaussian((self._x - x) ** 2, sigma)
         return density * (math.prod(self._grid) / (2 * math.pi * sigma**2))
 
-    def _described(self, t: int) -> Tensor:
-        """(C, r, c) descriptors of a frame."""
+    def _load_descriptors(self, t: int) -> Tensor:
+        """Return the unit-length descriptors (C, r, c) of frame `t`."""
         return F.normalize(self._descriptors[t].float(), dim=0)
 
-    def _at(self, frames: np.ndarray, xy: np.ndarray) -> Tensor:
-        """(N, C) descriptors at positions (N, 2) in frames (N,), processing pixels."""
-        places = self._moved(2 * xy / (self._patch * self._grid[::-1]) - 1).float()
-        found = torch.empty(len(xy), self._descriptors.shape[1], device=self._device)
+    def _sample_descriptors(self, frames: np.ndarray, xy: np.ndarray) -> Tensor:
+        """Sample unit-length descriptors (N, C) at processing pixels (N, 2) in frames (N,)."""
+        grid = self._to_device(2 * xy / (self._patch_size * self._grid[::-1]) - 1).float()
+        descriptors = torch.empty(len(xy), self._descriptors.shape[1], device=self._device)
         for t in np.unique(frames).tolist():
-            some = self._moved(np.flatnonzero(frames == t))
-            inputs = self._described(t)[None], places[some][None, None]
+            index = self._to_device(np.flatnonzero(frames == t))
+            inputs = self._load_descriptors(t)[None], grid[index][None, None]
             values = F.grid_sample(*inputs, padding_mode="border", align_corners=False)
-            found[some] = values[0, :, 0].T
-        return F.normalize(found, dim=1)
+            descriptors[index] = values[0, :, 0].T
+        return F.normalize(descriptors, dim=1)
 
-    def _possible(self, t: int, labels: Tensor) -> Tensor | float:
-        """(N, r, c) 1 for patches that show some of the object with each point's label, else 0."""
+    def _match_labels(self, t: int, labels: Tensor) -> Tensor | float:
+        """Return (N, r, c) weights: 1 where a patch overlaps the point's mask label, else 0."""
         if self._masks is None:
             return 1.0
-        mask, wanted = self._masks[t], labels[:, None, None]
-        shown = (mask == wanted) | (mask == UNKNOWN_LABEL) | (wanted == UNKNOWN_LABEL)
-        return F.adaptive_max_pool2d(shown.float(), self._grid)
+        mask, label = self._masks[t], labels[:, None, None]
+        matches = (mask == label) | (mask == UNKNOWN_LABEL) | (label == UNKNOWN_LABEL)
+        return F.adaptive_max_pool2d(matches.float(), self._grid)
 
-    def _moved(self, array: np.ndarray) -> Tensor:
-        """An array on the device; on a CPU the same memory."""
+    def _to_device(self, array: np.ndarray) -> Tensor:
+        """Convert an array to a tensor on the device, without copying on the CPU."""
         return torch.from_numpy(array).to(self._device)
 
 
-def _source(
-    links: FlowGraph, grid: tuple[int, int], device: torch.device, t: int, before: int
+def _make_sampling_grid(
+    flow_graph: FlowGraph, grid: tuple[int, int], device: torch.device, t: int, previous: int
 ) -> Tensor | None:
-    """Where the patches (r, c) of a frame were in an adjacent one, by flow, as `grid_sample` asks;
-    None where no flow is stored, as across a cut.
+    """Build the `grid_sample` grid that warps patches from the adjacent frame `previous` to `t`.
+
+    Returns None if no flow is stored for the pair, as across a cut.
     """
-    if not links.has_pair(t, before):
+    if not flow_graph.has_pair(t, previous):
         return None
-    flow = torch.from_numpy(decode_flow(links.load_pair(t, before)[0]))
-    links.release()
+    flow = torch.from_numpy(decode_flow(flow_graph.load_pair(t, previous)[0]))
+    flow_graph.release()
     motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0), grid).movedim(0, -1).numpy()
-    source = normalize(pixel_centers(grid) + rescale(motion, links.size, grid), grid)
+    source = normalize(pixel_centers(grid) + rescale(motion, flow_graph.size, grid), grid)
     return torch.from_numpy(source[None]).to(device, torch.float32)
 
 
-def _filtered(maps: Tensor, kernel: Tensor) -> Tensor:
-    """Maps (N, r, c) convolved with a kernel (3, 3), zero outside."""
-    # As the channels of one image it takes a quarter of the time of N images.
+def _convolve(maps: Tensor, kernel: Tensor) -> Tensor:
+    """Convolve maps (N, r, c) with a 3 x 3 kernel, using zero padding."""
+    # A depthwise convolution is four times as fast as a batch of N images.
     count = len(maps)
     weight = kernel.expand(count, 1, 3, 3)
     return F.conv2d(maps[None], weight, padding=1, groups=count)[0]

@@ -4,7 +4,7 @@ import pytest
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import normalize, pixel_centers
 from omni.storage.store import UNKNOWN_LABEL
-from omni.tracking.anchors import Anchors, interpolated
+from omni.tracking.anchors import Anchors, interpolate_anchors
 from omni.tracking.selection.network import Selection
 from omni.tracking.selection.nodes import make_node_grid
 
@@ -62,7 +62,7 @@ PIXELS = pixel_centers(SIZE)[32:224:20, 32:352:3].reshape(-1, 2)
 
 
 def test_the_mean_of_four_anchors_is_exact_for_affine_motion_of_an_object():
-    selection, enough = interpolated(anchors_of(turned), PIXELS, camera_of(still), Links(False))
+    selection, enough = interpolate_anchors(anchors_of(turned), PIXELS, camera_of(still), Links(False))
     assert enough.all()
     np.testing.assert_allclose(selection.xy, turned(PIXELS, np.arange(FRAMES)), atol=1e-3)
     np.testing.assert_allclose(selection.visibility, 0.8, atol=1e-6)
@@ -75,7 +75,7 @@ def apart(xy, frames):
 
 
 def test_anchors_on_both_sides_of_a_motion_border_are_not_enough():
-    _, enough = interpolated(anchors_of(apart), PIXELS, camera_of(still), Links(False))
+    _, enough = interpolate_anchors(anchors_of(apart), PIXELS, camera_of(still), Links(False))
     border = np.abs(PIXELS[:, 0] - 192) < PITCH / 2
     assert border.any() and not enough[border][:, 3:].any() and enough[border][:, FRAME].all()
     assert enough[np.abs(PIXELS[:, 0] - 192) > 2 * PITCH].all()
@@ -83,12 +83,12 @@ def test_anchors_on_both_sides_of_a_motion_border_are_not_enough():
 
 def test_where_no_anchor_is_likely_to_be_visible_their_mean_is_enough():
     anchors = anchors_of(apart, confidence=0.05)
-    assert interpolated(anchors, PIXELS, camera_of(still), Links(False))[1].all()
+    assert interpolate_anchors(anchors, PIXELS, camera_of(still), Links(False))[1].all()
 
 
 @pytest.mark.parametrize("labelled", [False, True])
 def test_anchors_on_another_masked_object_do_not_count(labelled):
-    found = interpolated(anchors_of(apart), PIXELS, camera_of(still), Links(labelled))
+    found = interpolate_anchors(anchors_of(apart), PIXELS, camera_of(still), Links(labelled))
     selection, enough = found
     error = np.linalg.norm(selection.xy - apart(PIXELS, np.arange(FRAMES)), axis=-1)
     assert (error.max() < 1e-3 and enough.all()) == labelled

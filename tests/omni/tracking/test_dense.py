@@ -16,7 +16,7 @@ FRAME = 2
 @pytest.fixture
 def predictor(fitted, monkeypatch):
     """Answers its anchors row by row, on one thread: two round differently, by 1e-5 pixels."""
-    monkeypatch.setattr("omni.tracking.dense.AT_ONCE", 1)
+    monkeypatch.setattr("omni.tracking.dense.ANCHORS_PER_BATCH", 1)
     gc.collect()  # what earlier tests left open would else give its threads back in between
     with torch_threads(1):
         yield TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
@@ -122,7 +122,7 @@ def test_one_time_is_answered_as_among_all(dense, pixels, time):
 
 
 def test_chunks_and_threads_do_not_change_results(dense, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.predictor.SCORED", 600)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 600)
     monkeypatch.setattr(dense, "chunk", 700)
     monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
     with torch_threads(3):

@@ -8,11 +8,11 @@ from omni.tracking.chaining import (
     LOOSE,
     LOST,
     STRICT,
-    STRICT_ERROR,
+    STRICT_TOLERANCE_PX,
     UNVERIFIED,
     Chains,
-    fuse,
-    integrate,
+    fuse_estimates,
+    chain_flows,
 )
 from omni.tracking.flow_graph import FlowGraph
 
@@ -87,7 +87,7 @@ def solved(sigma, correlation):
 def test_two_independent_sources_are_weighted_by_inverse_variance():
     xy = np.array([[[10, 20]], [[10.5, 19]]], np.float32)
     sigma = np.array([[0.5], [1.0]], np.float32)
-    mean, deviation, num_fused, best = fuse(xy, sigma, correlation=0.0)
+    mean, deviation, num_fused, best = fuse_estimates(xy, sigma, correlation=0.0)
     np.testing.assert_allclose(mean, [[10.1, 19.8]], rtol=1e-6)
     np.testing.assert_allclose(deviation, [0.2**0.5], rtol=1e-6)
     assert num_fused == 2 and best == 0
@@ -100,7 +100,7 @@ def test_correlated_sources_get_the_weights_of_generalised_least_squares(correla
     # So similar that no exact weight is negative, so near that none is an outlier.
     sigma = rng.uniform(1, 1 + 0.1 * (1 - correlation), (count, 50)).astype(np.float32)
     xy = rng.uniform(-0.5, 0.5, (count, 50, 2)).astype(np.float32) + 30
-    mean, deviation, num_fused, _ = fuse(xy, sigma, correlation)
+    mean, deviation, num_fused, _ = fuse_estimates(xy, sigma, correlation)
     for n in range(50):
         weight, expected = solved(sigma[:, n].astype(float), correlation)
         assert (weight > 0).all()
@@ -118,7 +118,7 @@ def test_fusion_is_never_worse_than_the_best_source_and_ignores_missing_ones(cor
     sigma[missing] = np.inf
     xy = rng.uniform(0, 3, (*shape, 2)).astype(np.float32)
     xy[missing] = 1e7
-    mean, deviation, num_fused, best = fuse(xy, sigma, correlation)
+    mean, deviation, num_fused, best = fuse_estimates(xy, sigma, correlation)
     lowest, exists = sigma.min(0), ~missing.all(0)
     assert (deviation <= lowest * (1 + 1e-6)).all() and (deviation[exists] > 0).all()
     assert ((mean[exists] >= 0) & (mean[exists] <= 3)).all(), "a convex mix of those that exist"
@@ -133,7 +133,7 @@ def test_a_source_whose_exact_weight_would_be_negative_is_left_out():
     xy = np.array([[[5, 5]], [[6, 5]]], np.float32)
     sigma = np.array([[1], [10]], np.float32)
     assert solved(sigma[:, 0], 0.5)[0].min() < 0
-    mean, deviation, num_fused, _ = fuse(xy, sigma, correlation=0.5)
+    mean, deviation, num_fused, _ = fuse_estimates(xy, sigma, correlation=0.5)
     assert np.array_equal(mean, [[5, 5]]) and deviation == 1 and num_fused == 1
 
 
@@ -143,8 +143,8 @@ def test_an_outlier_is_gated_and_the_rest_is_fused_as_without_it():
     sigma = rng.uniform(0.5, 0.6, (4, 30)).astype(np.float32)
     far, poor = xy[:1] + np.float32([9, -9]), sigma[:1] + np.float32(0.3)
     both = np.concatenate([far, xy]), np.concatenate([poor, sigma])
-    mean, deviation, num_fused, _ = fuse(*both, correlation=0.2)
-    expected = fuse(xy, sigma, correlation=0.2)
+    mean, deviation, num_fused, _ = fuse_estimates(*both, correlation=0.2)
+    expected = fuse_estimates(xy, sigma, correlation=0.2)
     np.testing.assert_allclose(mean, expected[0], rtol=1e-6)
     np.testing.assert_allclose(deviation, expected[1], rtol=1e-6)
     assert (num_fused == 4).all()
@@ -154,7 +154,7 @@ def test_the_order_of_sources_does_not_matter():
     rng = np.random.default_rng(7)
     xy = rng.uniform(0, 3, (5, 300, 2)).astype(np.float32)
     sigma = rng.uniform(0.2, 3, (5, 300)).astype(np.float32)
-    forward, backward = fuse(xy, sigma), fuse(xy[::-1], sigma[::-1])
+    forward, backward = fuse_estimates(xy, sigma), fuse_estimates(xy[::-1], sigma[::-1])
     for a, b in zip(forward[:3], backward[:3], strict=True):
         np.testing.assert_allclose(a, b, rtol=1e-4)
 
@@ -162,7 +162,7 @@ def test_the_order_of_sources_does_not_matter():
 def test_a_certain_source_is_taken_as_it_is():
     """The query itself, sigma 0."""
     xy = np.array([[[5, 5]], [[6, 5]]], np.float32)
-    mean, deviation, _, _ = fuse(xy, np.array([[0], [0.7]], np.float32))
+    mean, deviation, _, _ = fuse_estimates(xy, np.array([[0], [0.7]], np.float32))
     np.testing.assert_allclose(mean, [[5, 5]], atol=1e-4)
     assert deviation == 0
 
@@ -180,7 +180,7 @@ def test_at_the_start_every_state_but_the_queries_is_lost():
 def test_queries_in_any_frame_are_followed_to_both_ends(small_links, scene, frame):
     xy = anywhere(scene, 400)
     xy = xy[away_from_borders(scene, xy, frame)]
-    chains = integrate(small_links, np.full(len(xy), frame), xy)
+    chains = chain_flows(small_links, np.full(len(xy), frame), xy)
     tracks, occluded = truth(scene, xy, frame)
     distance = np.linalg.norm(chains.xy - tracks, axis=-1)
     inner = ((tracks > 1) & (tracks < np.array(scene.size)[::-1] - 1)).all(-1)
@@ -211,7 +211,7 @@ def test_a_point_comes_back_from_behind_an_occluder_as_itself(
     links_of, passing, occluded_for_a_while
 ):
     xy, tracks, occluded = occluded_for_a_while
-    chains = integrate(links_of(passing, log_pairs(16, 8)), np.zeros(len(xy), int), xy)
+    chains = chain_flows(links_of(passing, log_pairs(16, 8)), np.zeros(len(xy), int), xy)
     distance = np.linalg.norm(chains.xy - tracks, axis=-1)
     assert len(xy) > 20 and occluded.sum(0).max() <= 7
     deep = occluded & [away_from_borders(passing, at, t, 0.5) for t, at in enumerate(tracks)]
@@ -231,7 +231,7 @@ def test_without_links_across_the_occlusion_it_is_not_found_again(
     links_of, passing, occluded_for_a_while
 ):
     xy, _, _ = occluded_for_a_while
-    chains = integrate(links_of(passing, log_pairs(16, 2)), np.zeros(len(xy), int), xy)
+    chains = chain_flows(links_of(passing, log_pairs(16, 2)), np.zeros(len(xy), int), xy)
     assert not (chains.level[-1] == STRICT).any()
 
 
@@ -241,7 +241,7 @@ def test_one_link_to_the_end_of_the_video_recovers_the_frames_before_it_too(
     """Adjacent flows and one from the first frame to the last but one."""
     xy, tracks, occluded = occluded_for_a_while
     links = links_of(passing, [*log_pairs(16, 1), (0, 14), (14, 0)])
-    chains = integrate(links, np.zeros(len(xy), int), xy)
+    chains = chain_flows(links, np.zeros(len(xy), int), xy)
     last = 15 - occluded[::-1].argmax(0)
     back = np.arange(16)[:, None] >= last + 2
     distance = np.linalg.norm(chains.xy - tracks, axis=-1)
@@ -251,19 +251,19 @@ def test_one_link_to_the_end_of_the_video_recovers_the_frames_before_it_too(
 
 def test_a_strict_candidate_is_not_mixed_with_a_loose_one(write_store, tmp_path):
     """Two links in a row are just within the strict tolerance; the direct one is not."""
-    size, xy, little = (16, 16), np.array([[5, 8]], np.float32), STRICT_ERROR / 8
-    just, not_quite = STRICT_ERROR - little, STRICT_ERROR + little
+    size, xy, little = (16, 16), np.array([[5, 8]], np.float32), STRICT_TOLERANCE_PX / 8
+    just, not_quite = STRICT_TOLERANCE_PX - little, STRICT_TOLERANCE_PX + little
     motion = {(0, 1): 2.0, (1, 0): just - 2, (1, 2): 2.0, (2, 1): just - 2}
     motion |= {(0, 2): 5.0, (2, 0): not_quite - 5}
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in motion.items()}
     frames = np.zeros((3, *size, 3), np.uint8)
     links = FlowGraph(write_store(tmp_path, frames, list(motion), flows))
-    chains = integrate(links, np.zeros(1, int), xy)
+    chains = chain_flows(links, np.zeros(1, int), xy)
     assert (chains.level[:, 0] == STRICT).all()
     np.testing.assert_allclose(chains.xy[2], [[9, 8]], atol=1e-3)
 
 
-@pytest.mark.parametrize(("slack", "frames"), [(0, 9), (2 * STRICT_ERROR, 5)])
+@pytest.mark.parametrize(("slack", "frames"), [(0, 9), (2 * STRICT_TOLERANCE_PX, 5)])
 def test_what_repeats_is_not_taken_for_its_neighbour(slack, frames, write_store, tmp_path):
     """Flow over 4 frames leads to the next of many bars, and back as exactly as can be. Where the
     other flows are loose, it is outvoted as long as it starts at a strict position."""
@@ -273,7 +273,7 @@ def test_what_repeats_is_not_taken_for_its_neighbour(slack, frames, write_store,
     flows |= {(i, j): x + slack for (i, j), x in flows.items() if i > j and i - j < 4}
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in flows.items()}
     links = FlowGraph(write_store(tmp_path, np.zeros((9, *size, 3), np.uint8), pairs, flows))
-    chains = integrate(links, np.zeros(1, int), xy)
+    chains = chain_flows(links, np.zeros(1, int), xy)
     np.testing.assert_allclose(chains.xy[:frames, 0, 0], 5 + np.arange(frames), atol=1e-3)
 
 
@@ -284,7 +284,7 @@ def test_where_no_link_is_consistent_the_adjacent_flow_gives_an_unverified_state
     motion = {(0, 1): 2.0, (1, 0): -2.0, (1, 2): 3.0, (2, 1): 4.0, (2, 3): 1.0, (3, 2): -1.0}
     flows = {pair: np.full((*size, 2), (x, 0.0)) for pair, x in motion.items()}
     frames = np.zeros((4, *size, 3), np.uint8)
-    chains = integrate(
+    chains = chain_flows(
         FlowGraph(write_store(tmp_path, frames, list(motion), flows)), np.zeros(1, int), xy
     )
     assert chains.level[:, 0].tolist() == [STRICT, STRICT, UNVERIFIED, UNVERIFIED]
@@ -295,8 +295,8 @@ def test_where_no_link_is_consistent_the_adjacent_flow_gives_an_unverified_state
 @pytest.mark.parametrize("frame", [0, 15])
 def test_a_video_run_backwards_gives_the_same_tracks_backwards(links_of, passing, frame):
     xy, pairs = anywhere(passing), log_pairs(16, 8)
-    ahead = integrate(links_of(passing, pairs), np.full(200, frame), xy)
-    reversed_ = integrate(links_of(passing, pairs, reverse=True), np.full(200, 15 - frame), xy)
+    ahead = chain_flows(links_of(passing, pairs), np.full(200, frame), xy)
+    reversed_ = chain_flows(links_of(passing, pairs, reverse=True), np.full(200, 15 - frame), xy)
     for name, values in vars(ahead).items():
         assert np.array_equal(values, getattr(reversed_, name)[::-1]), name
 
@@ -304,8 +304,8 @@ def test_a_video_run_backwards_gives_the_same_tracks_backwards(links_of, passing
 def test_a_video_run_backwards_gives_the_same_strict_tracks_from_its_middle(links_of, passing):
     """Not bit for bit: the sweep back in time also uses links from frames after the query."""
     xy, pairs = anywhere(passing), log_pairs(16, 8)
-    ahead = integrate(links_of(passing, pairs), np.full(200, 7), xy)
-    reversed_ = integrate(links_of(passing, pairs, reverse=True), np.full(200, 8), xy)
+    ahead = chain_flows(links_of(passing, pairs), np.full(200, 7), xy)
+    reversed_ = chain_flows(links_of(passing, pairs, reverse=True), np.full(200, 8), xy)
     assert (ahead.level == reversed_.level[::-1]).mean() > 0.98
     strict = (ahead.level == STRICT) & (reversed_.level[::-1] == STRICT)
     apart = np.linalg.norm(ahead.xy - reversed_.xy[::-1], axis=-1)[strict]
@@ -315,10 +315,10 @@ def test_a_video_run_backwards_gives_the_same_strict_tracks_from_its_middle(link
 def test_no_point_depends_on_the_others(small_links, scene):
     xy = anywhere(scene, 60)
     frames = np.random.default_rng(8).integers(0, scene.num_frames, 60)
-    together = integrate(small_links, frames, xy)
+    together = chain_flows(small_links, frames, xy)
     some = np.random.default_rng(9).permutation(60)[:13]
     for index in (some, some[:1]):
-        part = integrate(small_links, frames[index], xy[index])
+        part = chain_flows(small_links, frames[index], xy[index])
         for name, values in vars(together).items():
             assert np.array_equal(values[:, index], getattr(part, name)), name
 
@@ -328,7 +328,7 @@ def test_beyond_a_cut_every_point_stays_lost(links_of, scene):
     pairs = [(i, j) for i, j in log_pairs(8, 4) if (i < 4) == (j < 4)]
     links, xy = links_of(whole, pairs), anywhere(whole, 50)
     frames = np.repeat([1, 6], 25)
-    chains = integrate(links, frames, xy)
+    chains = chain_flows(links, frames, xy)
     first = np.arange(8)[:, None] < 4
     beyond = first != (frames < 4)
     assert (chains.level[beyond] == LOST).all() and np.isinf(chains.sigma[beyond]).all()
@@ -342,11 +342,11 @@ def test_a_point_that_leaves_the_frame_is_lost(small_links, scene):
     tracks, _ = truth(scene, xy, 0)
     outside = tracks[:, 0, 0] > scene.size[1]
     assert outside.any() and not scene.on_square(xy, 0)
-    chains = integrate(small_links, np.zeros(1, int), xy)
+    chains = chain_flows(small_links, np.zeros(1, int), xy)
     assert (chains.level[outside, 0] == LOST).all()
 
 
-@pytest.mark.parametrize("slack", [0, 2 * STRICT_ERROR])
+@pytest.mark.parametrize("slack", [0, 2 * STRICT_TOLERANCE_PX])
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_thing_that_leaves_is_not_found_again_on_the_ground(order, slack, write_store, tmp_path):
     """It moves by 6 px a frame over resting ground, which is all that flow over 4 frames sees."""
@@ -360,11 +360,11 @@ def test_a_thing_that_leaves_is_not_found_again_on_the_ground(order, slack, writ
         else:
             flows[i, j][..., 1] = slack / 2
     links = FlowGraph(write_store(tmp_path, np.zeros((12, *size, 3), np.uint8), pairs, flows))
-    chains = integrate(links, np.array([frames[0]]), np.array([[26, 8]], np.float32))
+    chains = chain_flows(links, np.array([frames[0]]), np.array([[26, 8]], np.float32))
     assert chains.level[frames, 0].tolist() == [STRICT] * 4 + [LOST] * 8
 
 
-@pytest.mark.parametrize(("slack", "level"), [(0, STRICT), (2 * STRICT_ERROR, LOST)])
+@pytest.mark.parametrize(("slack", "level"), [(0, STRICT), (2 * STRICT_TOLERANCE_PX, LOST)])
 def test_what_a_swinging_camera_brings_back_is_found_by_a_strict_link(
     slack, level, write_store, tmp_path
 ):
@@ -372,14 +372,14 @@ def test_what_a_swinging_camera_brings_back_is_found_by_a_strict_link(
     motion = {(i, j): (swing[j] - swing[i], slack / 2 * (abs(i - j) > 1)) for i, j in pairs}
     flows = {pair: np.full((*size, 2), each, float) for pair, each in motion.items()}
     links = FlowGraph(write_store(tmp_path, np.zeros((7, *size, 3), np.uint8), pairs, flows))
-    chains = integrate(links, np.zeros(1, int), np.array([[36, 8]], np.float32))
+    chains = chain_flows(links, np.zeros(1, int), np.array([[36, 8]], np.float32))
     assert chains.level[:, 0].tolist() == [STRICT] * 3 + [LOST] * 2 + [level] * 2
     if level:
         np.testing.assert_allclose(chains.xy[5:, 0, 0], 36 + swing[5:], atol=1e-3)
 
 
 def test_no_points_give_empty_chains(small_links):
-    chains = integrate(small_links, np.zeros(0, int), np.zeros((0, 2), np.float32))
+    chains = chain_flows(small_links, np.zeros(0, int), np.zeros((0, 2), np.float32))
     assert chains.xy.shape == (6, 0, 2) and chains.level.shape == (6, 0)
 
 
@@ -393,11 +393,11 @@ def test_no_flow_puts_a_point_on_another_label(scene, write_store, tmp_path):
     with store.stage("masks", "k", {"masks": (masks.shape, np.uint8)}, 1) as stage:
         stage.arrays["masks"][:] = masks
     xy = np.array([[6.0, 20.0], [27.0, 20.0]], np.float32)
-    chains = integrate(FlowGraph(store), np.zeros(2, int), xy)
+    chains = chain_flows(FlowGraph(store), np.zeros(2, int), xy)
     assert (chains.level[:, 0] == STRICT).all()
     assert (chains.level[:3, 1] == STRICT).all() and (chains.level[3:, 1] == LOST).all()
     masks[3:, :, 16:] = 255
     store = write_store(tmp_path / "unknown", frames, pairs, {p: scene.flow(*p) for p in pairs})
     with store.stage("masks", "k", {"masks": (masks.shape, np.uint8)}, 1) as stage:
         stage.arrays["masks"][:] = masks
-    assert (integrate(FlowGraph(store), np.zeros(2, int), xy).level == STRICT).all()
+    assert (chain_flows(FlowGraph(store), np.zeros(2, int), xy).level == STRICT).all()

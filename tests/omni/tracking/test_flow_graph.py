@@ -84,7 +84,7 @@ def evidence_of(pairs, size):
 def test_sigma_grows_with_the_cycle_error_by_the_line_in_the_store(links, small_store):
     last = links.gaps[-1]
     xy = np.stack([pixel_centers(links.size).reshape(-1, 2)] * len(links.gaps)).astype(np.float32)
-    found = links.into([last - gap for gap in links.gaps], last, xy)
+    found = links.advect_from_many([last - gap for gap in links.gaps], last, xy)
     for gap, error, sigma in zip(links.gaps, found.error, found.sigma, strict=True):
         floor, slope = small_store.meta("evidence")["sigma"][str(gap)]
         assert slope > 0 and np.ptp(error) > 0.5
@@ -101,7 +101,7 @@ def test_links_from_several_frames_at_once_are_those_from_each(write_store, tmp_
     flows = {pair: rng.uniform(-6, 6, (*size, 2)).astype(np.float32) for pair in pairs}
     store = write_store(tmp_path, np.zeros((5, *size, 3), np.uint8), pairs, flows)
     xy = rng.uniform(-3, 29, (3, 500, 2)).astype(np.float32)
-    found = FlowGraph(store).into([3, 0, 2], 4, xy)
+    found = FlowGraph(store).advect_from_many([3, 0, 2], 4, xy)
 
     def motion(k, at):
         spacing, kept = store.flow.spacing[k], decode_flow(store.flow[k])
@@ -127,8 +127,8 @@ def test_a_rotation_does_not_stretch_an_error_and_a_zoom_does(write_store, tmp_p
     frames = np.zeros((3, *size, 3), np.uint8)
     links = FlowGraph(write_store(tmp_path, frames, list(flows), flows))
     points = np.random.default_rng(4).uniform(12, 28, (1, 50, 2)).astype(np.float32)
-    np.testing.assert_allclose(links.into([0], 1, points).stretch, 1, atol=0.03)
-    np.testing.assert_allclose(links.into([1], 2, points).stretch, 1.5, atol=0.03)
+    np.testing.assert_allclose(links.advect_from_many([0], 1, points).stretch, 1, atol=0.03)
+    np.testing.assert_allclose(links.advect_from_many([1], 2, points).stretch, 1.5, atol=0.03)
 
 
 @pytest.mark.parametrize("shape", [(7, 9), (1, 9), (7, 1), (1, 1), (2, 2)])
@@ -179,6 +179,6 @@ def test_frames_are_connected_over_a_few_that_show_something_else(
         hidden = 1 in gaps and set(pair) & set(unseen)
         evidence[pair].valid[:] = abs(pair[1] - pair[0]) in gaps and not hidden
     store = write_store(tmp_path, np.zeros((12, 8, 8, 3), np.uint8), pairs, flows, evidence)
-    found = FlowGraph(store).connected(np.zeros(12, bool))
+    found = FlowGraph(store).find_components(np.zeros(12, bool))
     together = [np.flatnonzero(found == group).tolist() for group in np.unique(found)]
     assert [group for group in together if len(group) > 1] == list(map(list, groups))

@@ -3,7 +3,7 @@ import pytest
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import LOST, STRICT, UNVERIFIED, Chains
-from omni.tracking.fusion import FieldEstimate, bridge, bridged_path, smoothed_path
+from omni.tracking.fusion import FieldEstimate, bridge_gaps, complete_chains, smooth_positions
 
 FRAMES = 20
 TIMES = np.arange(FRAMES)
@@ -57,13 +57,13 @@ def field_at(xy):
 def test_a_field_off_by_a_constant_or_drifting_offset_bridges_a_gap_exactly(drift):
     truth, level = path(), levels()
     field = truth + [4.0, -3.0] + drift * TIMES[:, None]
-    np.testing.assert_allclose(bridge(spoilt(truth, level), level > LOST, field), truth, atol=1e-4)
+    np.testing.assert_allclose(bridge_gaps(spoilt(truth, level), level > LOST, field), truth, atol=1e-4)
 
 
 def test_without_a_field_the_bridge_is_a_straight_line_in_time():
     level = levels()
-    np.testing.assert_allclose(bridge(spoilt(line(), level), level > LOST, None), line(), atol=1e-4)
-    curved = bridge(spoilt(path(), level), level > LOST, None)
+    np.testing.assert_allclose(bridge_gaps(spoilt(line(), level), level > LOST, None), line(), atol=1e-4)
+    curved = bridge_gaps(spoilt(path(), level), level > LOST, None)
     np.testing.assert_allclose(np.diff(curved[:, 6:14], 2, axis=1), 0, atol=1e-4)
     np.testing.assert_allclose(curved[:, [6, 13]], path()[:, [6, 13]], atol=1e-4)
 
@@ -72,10 +72,10 @@ def test_beyond_the_known_frames_position_or_offset_is_held():
     truth = path()
     level = np.full((4, FRAMES), LOST)
     level[:, 5:10] = STRICT
-    plain = bridge(spoilt(truth, level), level > LOST, None)
+    plain = bridge_gaps(spoilt(truth, level), level > LOST, None)
     np.testing.assert_allclose(plain[:, :5], np.repeat(truth[:, 5:6], 5, 1), atol=1e-4)
     np.testing.assert_allclose(plain[:, 10:], np.repeat(truth[:, 9:10], 10, 1), atol=1e-4)
-    guided = bridge(spoilt(truth, level), level > LOST, truth + [3.0, 8.0])
+    guided = bridge_gaps(spoilt(truth, level), level > LOST, truth + [3.0, 8.0])
     np.testing.assert_allclose(guided, truth, atol=1e-4)
 
 
@@ -84,13 +84,13 @@ def test_a_bridge_meets_several_gaps_of_each_track_on_their_own():
     level = np.where(np.random.default_rng(1).uniform(size=(4, FRAMES)) < 0.5, LOST, STRICT)
     level[:, 3] = STRICT
     np.testing.assert_allclose(
-        bridge(spoilt(truth, level), level > LOST, truth - 2.0), truth, atol=1e-4
+        bridge_gaps(spoilt(truth, level), level > LOST, truth - 2.0), truth, atol=1e-4
     )
     alone = [
-        bridge(spoilt(truth, level)[n : n + 1], level[n : n + 1] > LOST, None) for n in range(4)
+        bridge_gaps(spoilt(truth, level)[n : n + 1], level[n : n + 1] > LOST, None) for n in range(4)
     ]
     np.testing.assert_array_equal(
-        bridge(spoilt(truth, level), level > LOST, None), np.concatenate(alone)
+        bridge_gaps(spoilt(truth, level), level > LOST, None), np.concatenate(alone)
     )
 
 
@@ -99,16 +99,16 @@ def test_a_smoothed_path_passes_through_the_query(frame):
     rng, frames = np.random.default_rng(2), np.full(40, frame)
     noisy = path(40) + rng.normal(0, 0.4, (40, FRAMES, 2))
     query, sigma = path(40)[:, frame], np.full((40, FRAMES), 0.4)
-    curves = smoothed_path(noisy, sigma, frames, query, STILL)
-    assert np.linalg.norm(curves.each_at(frames) - query, axis=-1).max() < 0.1
+    curves = smooth_positions(noisy, sigma, frames, query, STILL)
+    assert np.linalg.norm(curves.at_per_point(frames) - query, axis=-1).max() < 0.1
     assert np.linalg.norm(noisy - path(40), axis=-1).mean() > 0.4
 
 
 def test_chains_are_bridged_along_the_field():
     truth, level, frames = path(), levels(), np.zeros(4, int)
     chains = chains_of(spoilt(truth, level), level, frames)
-    guided = bridged_path(chains, STILL, field_at(truth + [3.0, -3.0]))
-    straight = bridged_path(chains, STILL)
+    guided = complete_chains(chains, STILL, field_at(truth + [3.0, -3.0]))
+    straight = complete_chains(chains, STILL)
     error = [np.linalg.norm(xy - truth, axis=-1) for xy in (guided, straight)]
     assert error[0][:, GAP].mean() < 0.3 * error[1][:, GAP].mean()
     assert max(e[level == STRICT].max() for e in error) < 1e-3
@@ -120,9 +120,9 @@ def test_a_point_known_at_its_query_alone_stays_there_or_follows_the_field():
     level[np.arange(4), frames] = STRICT
     chains = chains_of(spoilt(truth, level), level, frames)
     query = truth[np.arange(4), frames]
-    still = bridged_path(chains, STILL)
+    still = complete_chains(chains, STILL)
     np.testing.assert_allclose(still, np.repeat(query[:, None], FRAMES, 1), atol=1e-3)
-    np.testing.assert_allclose(bridged_path(chains, STILL, field_at(truth + 5)), truth, atol=1e-3)
+    np.testing.assert_allclose(complete_chains(chains, STILL, field_at(truth + 5)), truth, atol=1e-3)
 
 
 @pytest.mark.parametrize("with_field", [False, True])
@@ -133,7 +133,7 @@ def test_an_unverified_chain_extends_a_path_but_never_bridges_a_gap(with_field):
     unverified = truth.copy()
     unverified[:, GAP] += 6
     field = field_at(np.repeat(truth[:, 5:6], FRAMES, 1)) if with_field else None
-    found = bridged_path(chains_of(unverified, level, frames), STILL, field)
+    found = complete_chains(chains_of(unverified, level, frames), STILL, field)
     error = np.linalg.norm(found - truth, axis=-1)
     assert error[:, 16:].max() < 0.3, "followed to the end"
     assert error[:, GAP].max() < 2, "bridged: there an unverified chain follows the occluder"
@@ -153,9 +153,9 @@ def test_camera_shake_is_kept_and_bridged_as_if_the_camera_stood_still(shaking):
     truth = shaking.restore(stabilised, TIMES)
     assert np.abs(np.diff(truth - stabilised, axis=1)).mean() > 2, "the camera shakes"
     chains = chains_of(spoilt(truth, level), level, frames)
-    np.testing.assert_allclose(bridged_path(chains, shaking), truth, atol=0.02)
+    np.testing.assert_allclose(complete_chains(chains, shaking), truth, atol=0.02)
     field = field_at(shaking.restore(stabilised + [0.2, -0.1], TIMES))
-    np.testing.assert_allclose(bridged_path(chains, shaking, field), truth, atol=0.02)
+    np.testing.assert_allclose(complete_chains(chains, shaking, field), truth, atol=0.02)
     np.testing.assert_allclose(shaking.stabilize(truth), stabilised, atol=1e-3)
 
 
@@ -163,6 +163,6 @@ def test_under_a_shaking_camera_too_a_smoothed_path_passes_through_the_query(sha
     frames = np.array([0, 7, 13, 19])
     truth, points = shaking.restore(path(), TIMES), np.arange(4)
     query = truth[points, frames]
-    curves = smoothed_path(truth, np.full((4, FRAMES), 0.3), frames, query, shaking)
-    np.testing.assert_allclose(curves.each_at(frames), query, atol=0.1)
+    curves = smooth_positions(truth, np.full((4, FRAMES), 0.3), frames, query, shaking)
+    np.testing.assert_allclose(curves.at_per_point(frames), query, atol=0.1)
     np.testing.assert_allclose(curves.at(TIMES)[points, frames], query, atol=0.1)

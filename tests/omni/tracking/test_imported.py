@@ -5,9 +5,9 @@ from omni.core.timeline import Timeline
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.preprocess.flow.pairs import schedule_pairs
-from omni.tracking.chaining import LOOSE, LOST, STRICT, integrate
+from omni.tracking.chaining import LOOSE, LOST, STRICT, chain_flows
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.imported import BESIDE, FEWEST, REACH, ImportedTracks, transfer
+from omni.tracking.imported import VISIBILITY_RADIUS_PX, MIN_INLIERS, SEARCH_RADIUS_PX, ImportedTracks, transfer_motion
 
 TURN = np.array([[0.9, -0.3], [0.3, 0.9]])
 
@@ -17,7 +17,7 @@ def around(count, seed=0, size=60):
 
 
 def carried(xy, source, target, reach):
-    return transfer(xy, source, target, np.full(len(source), 0.5), reach)
+    return transfer_motion(xy, source, target, np.full(len(source), 0.5), reach)
 
 
 def imported(tracks, size, visible=None):
@@ -64,7 +64,7 @@ def test_across_a_motion_border_two_motions_are_never_mixed():
     np.testing.assert_allclose(inner, border - [6, 0], atol=1e-3)
 
 
-@pytest.mark.parametrize("count", [0, 1, FEWEST - 1])
+@pytest.mark.parametrize("count", [0, 1, MIN_INLIERS - 1])
 def test_too_few_tracks_give_no_estimate(count):
     xy = around(5)
     arrived, sigma = carried(xy, around(count, 3), around(count, 4), 24.0)
@@ -72,7 +72,7 @@ def test_too_few_tracks_give_no_estimate(count):
 
 
 def test_far_away_tracks_give_no_estimate():
-    _, sigma = carried(around(5) + 500, around(100), around(100), REACH)
+    _, sigma = carried(around(5) + 500, around(100), around(100), SEARCH_RADIUS_PX)
     assert np.isinf(sigma).all()
 
 
@@ -96,8 +96,8 @@ def test_imported_tracks_continue_points_where_no_flow_is_stored(scene, cut_stor
     other = imported(2 * tracks, (2 * height, 2 * width), there)
     xy = np.array([[6.0, 6.0], [5.0, 12.0]], np.float32)
     frames = np.zeros(2, int)
-    alone = integrate(FlowGraph(cut_store), frames, xy)
-    helped = integrate(FlowGraph(cut_store), frames, xy, ImportedTracks(other, cut_store))
+    alone = chain_flows(FlowGraph(cut_store), frames, xy)
+    helped = chain_flows(FlowGraph(cut_store), frames, xy, ImportedTracks(other, cut_store))
     assert (alone.level[3:] == LOST).all() and (helped.level == STRICT).all()
     expected = np.stack([scene.move(xy, 0, t, False) for t in range(6)])
     assert np.linalg.norm(helped.xy - expected, axis=-1).max() < 0.3
@@ -116,9 +116,9 @@ def test_only_an_imported_track_beside_a_point_tells_whether_it_is_seen(write_st
         tracks = np.repeat(2 * grid[some, None], 4, axis=1)
         seen = ~(hidden[some, None] & (np.arange(4) >= 2))
         other = ImportedTracks(imported(tracks, (256, 256), seen), store)
-        return integrate(FlowGraph(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[2:]
+        return chain_flows(FlowGraph(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[2:]
 
     everywhere, nowhere = away >= 0, away < 0
     assert (levels(everywhere, nowhere) == STRICT).all()
-    assert (levels(away > BESIDE, nowhere) == LOOSE).all(), "they tell where it is"
-    assert (levels(everywhere, away < BESIDE) == LOST).all()
+    assert (levels(away > VISIBILITY_RADIUS_PX, nowhere) == LOOSE).all(), "they tell where it is"
+    assert (levels(everywhere, away < VISIBILITY_RADIUS_PX) == LOST).all()

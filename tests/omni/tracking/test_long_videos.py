@@ -67,6 +67,6 @@ def test_resting_points_of_all_sections_of_a_long_shot_move_with_the_camera(afte
     true = after_a_pan.region.to_processing(true)
     known = np.arange(MORE + FRAMES) == frames[:, None]
     structures = after_a_pan.structures
-    paths = structures.resting(true * known[..., None], known, np.ones(known.shape), frames)
+    paths = structures.static_hypotheses(true * known[..., None], known, np.ones(known.shape), frames)
     assert length(paths[:, :, 0] - true)[shown].max() < 1
     assert len(set(structures.of(frames).flat)) == 4, "the shot and three sections"

@@ -7,7 +7,7 @@ from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.tracking.corrections import Corrections, Edit, compute_review_priority
-from omni.tracking.pins import joined, supported
+from omni.tracking.pins import join_at_pins, track_with_supporters
 
 T = 21
 WHOLE = Region((256, 256), (0, 0), (256, 256), (256, 256))
@@ -18,7 +18,7 @@ def corrected(corrections, tracks, found, edge=0):
     of the frames is brighter by `edge`."""
     frames = np.zeros((T, 256, 256, 3), np.uint8)
     frames[:, :, 0] = edge
-    return corrections.apply(tracks, lambda *_: joined(found, 2, WHOLE), WHOLE, frames)
+    return corrections.apply(tracks, lambda *_: join_at_pins(found, 2, WHOLE), WHOLE, frames)
 
 
 def tracks_of(x, confidence, queries):
@@ -40,14 +40,14 @@ def pinned(first, last, *supporters):
     """The track of a point at 0 in frame 0 that is pinned to 200 in the last frame, from the tracks
     (x, confidence) that start at either place, and around the first."""
     starts = (0, 0), (T - 1, 200), *((0, x[0]) for x, _ in supporters)
-    return joined(tracks_of(*zip(first, last, *supporters, strict=True), starts), 2, WHOLE)
+    return join_at_pins(tracks_of(*zip(first, last, *supporters, strict=True), starts), 2, WHOLE)
 
 
 def test_between_two_true_positions_the_drift_of_a_lost_track_is_taken_back():
     """Both stay with the ground, while the point moves over it at a constant speed."""
     lost = np.full(T, 0.5)
     found = pinned((np.zeros(T), lost), (np.full(T, 200.0), lost))
-    np.testing.assert_allclose(found.right.tracks[0, :, 0], np.linspace(0, 200, T), atol=1e-3)
+    np.testing.assert_allclose(found.corrected.tracks[0, :, 0], np.linspace(0, 200, T), atol=1e-3)
 
 
 def test_a_track_is_kept_until_it_jumps():
@@ -57,15 +57,15 @@ def test_a_track_is_kept_until_it_jumps():
         (truth + 90 * ~early, np.where(early, 0.99, 0.1)),
         (truth - 70 * ~late, np.where(late, 0.99, 0.1)),
     )
-    np.testing.assert_allclose(found.right.tracks[0, :, 0], truth, atol=1)
-    assert found.right.confidence.min() > 0.9
+    np.testing.assert_allclose(found.corrected.tracks[0, :, 0], truth, atol=1)
+    assert found.corrected.confidence.min() > 0.9
 
 
 def test_a_doubted_track_is_hardly_bent_by_what_is_missed_where_both_are_lost():
     truth, frames = np.linspace(0, 200, T), np.arange(T)
     doubted = truth * (frames <= 5), np.where(frames <= 5, 0.3, 0)
     found = pinned(doubted, (np.full(T, 200.0), 1.0 * (frames == T - 1)))
-    np.testing.assert_allclose(found.right.tracks[0, :6, 0], truth[:6], atol=3)
+    np.testing.assert_allclose(found.corrected.tracks[0, :6, 0], truth[:6], atol=3)
 
 
 def test_a_track_that_only_crosses_the_wrong_path_is_not_led_by_the_pinned_one():
@@ -122,8 +122,8 @@ def test_a_point_moves_with_what_leads_from_its_query_to_its_pin():
     truth, sure = 200 * np.linspace(0, 1, T) ** 3, np.full(T, 0.99)
     wall, gripper = (np.full(T, 10.0), sure), (truth + 40, sure)
     found = pinned((np.zeros(T), sure), (np.full(T, 200.0), sure), wall, gripper)
-    np.testing.assert_allclose(found.right.tracks[0, :, 0], truth, atol=0.5)
-    assert found.led.tolist() == ["", *["supporters"] * (T - 2), ""]
+    np.testing.assert_allclose(found.corrected.tracks[0, :, 0], truth, atol=0.5)
+    assert found.source_override.tolist() == ["", *["supporters"] * (T - 2), ""]
 
 
 @pytest.mark.parametrize("missed", [3, 40])
@@ -134,9 +134,9 @@ def test_a_pendulum_that_is_pinned_a_period_later_does_not_stay_with_the_wall(mi
     x = [swing + drift, swing + drift - missed, *(np.full(T, at) for at in wall)]
     confidence = np.repeat([[0.95]] * 2 + [[0.99]] * len(wall), T, 1)
     starts = [(0, 100), (T - 1, 100), *((0, at) for at in wall)]
-    found = joined(tracks_of(x, confidence, starts), 2, WHOLE)
-    np.testing.assert_allclose(found.right.tracks[0, :, 0], swing, atol=0.01)
-    assert not found.led.any()
+    found = join_at_pins(tracks_of(x, confidence, starts), 2, WHOLE)
+    np.testing.assert_allclose(found.corrected.tracks[0, :, 0], swing, atol=0.01)
+    assert not found.source_override.any()
 
 
 @pytest.mark.parametrize("frames", [(9,), (9, 2), (9, 20, 0, 10, 3)])
@@ -145,18 +145,18 @@ def test_a_track_leads_through_all_places_in_any_order(frames):
     x, confidence = random.uniform(0, 256, (8, T)), random.uniform(0, 1, (8, T))
     starts = [(t, x[k, t]) for k, t in enumerate(np.resize(frames, 8))]
     confidence[np.arange(8), np.resize(frames, 8)] = 1
-    found = joined(tracks_of(x, confidence, starts), len(frames), WHOLE)
+    found = join_at_pins(tracks_of(x, confidence, starts), len(frames), WHOLE)
     for k, t in enumerate(frames):
-        assert found.right.tracks[0, t, 0] == pytest.approx(x[k, t], abs=1e-3)
-    assert found.part[list(frames)].tolist() == list(range(len(frames)))
-    assert found.part[0] == np.argmin(frames) and found.part[-1] == np.argmax(frames)
+        assert found.corrected.tracks[0, t, 0] == pytest.approx(x[k, t], abs=1e-3)
+    assert found.keypoint_index[list(frames)].tolist() == list(range(len(frames)))
+    assert found.keypoint_index[0] == np.argmin(frames) and found.keypoint_index[-1] == np.argmax(frames)
 
 
 @pytest.mark.parametrize("query, pin", [(3.5, 3), (4.5, 5)])
 def test_a_pin_holds_beside_a_query_halfway_between_two_frames(query, pin):
     x, confidence = np.repeat([[10.0], [30.0]], T, 1), np.ones((2, T))
-    found = joined(tracks_of(x, confidence, [(query, 10), (pin, 30)]), 2, WHOLE)
-    assert found.right.tracks[0, [round(query), pin], 0].tolist() == [10, 30]
+    found = join_at_pins(tracks_of(x, confidence, [(query, 10), (pin, 30)]), 2, WHOLE)
+    assert found.corrected.tracks[0, [round(query), pin], 0].tolist() == [10, 30]
 
 
 @pytest.mark.parametrize("x, farthest", [(955, 0), (990, 50)])
@@ -168,7 +168,7 @@ def test_supporters_are_asked_for_a_lost_track_alone_and_lie_in_the_region(x, fa
         return replace(found, tracks=queries[:, None, :0:-1].repeat(T, 1), query_points=queries)
 
     places = np.float32([(0, 450, 950), (7, 450, x)])
-    found = supported(places, resting, region).query_points
+    found = track_with_supporters(places, resting, region).query_points
     assert region.contains(found[:, :0:-1]).all()
     for place in places:
         away = np.linalg.norm(found[found[:, 0] == place[0]] - place, axis=1)

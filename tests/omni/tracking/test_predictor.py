@@ -115,8 +115,8 @@ def test_how_many_candidates_are_scored_at_once_does_not_change_results(
 ):
     queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    monkeypatch.setattr("omni.tracking.predictor.CHAINED", gathered)
-    monkeypatch.setattr("omni.tracking.predictor.SCORED", scored)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CHAIN_STATES", gathered)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", scored)
     parts = predictor.tracks(queries)
     np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
@@ -124,7 +124,7 @@ def test_how_many_candidates_are_scored_at_once_does_not_change_results(
 
 def test_progress_counts_points_while_a_chunk_is_under_way(predictor, scene, monkeypatch):
     """In a long video a few hundred points, which are one chunk, take minutes."""
-    monkeypatch.setattr("omni.tracking.predictor.SCORED", 1)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 1)
     queries, done = queries_in(scene, 0, True), []
     predictor.tracks(queries, progress=done.append)
     assert len(queries) > 1 and done == [1] * len(queries)

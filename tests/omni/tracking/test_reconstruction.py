@@ -10,9 +10,9 @@ from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 from omni.tracking import reconstruction as structure
-from omni.tracking.pins import resting_path
+from omni.tracking.pins import fit_static_path
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.reconstruction import Structure
+from omni.tracking.reconstruction import Reconstruction
 
 SIZE, FRAMES = (96, 128), 60
 
@@ -52,8 +52,8 @@ def structure_of(xy, known):
         GlobalAffineMotion(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE),
         np.ones(FRAMES),
     )
-    found = structure._explained(structure._places(xy, SIZE), known / 0.3**2, still, weights)
-    return Structure(*found, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
+    found = structure._reconstruct(structure._to_normalized(xy, SIZE), known / 0.3**2, still, weights)
+    return Reconstruction(*found, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
 
 
 def test_a_resting_point_is_placed_where_its_chain_is_lost(filmed, found):
@@ -61,7 +61,7 @@ def test_a_resting_point_is_placed_where_its_chain_is_lost(filmed, found):
     xy, frames = filmed[300:].copy(), np.full(100, 30)
     known = np.abs(np.arange(FRAMES) - 30)[None].repeat(100, 0) <= 6
     xy[~known] = 0
-    resting = found.resting(xy, known, np.ones(known.shape), frames)
+    resting = found.static_hypotheses(xy, known, np.ones(known.shape), frames)
     assert resting.shape == (100, FRAMES, 4, 2)
     away = np.linalg.norm(resting[:, :, 0] - filmed[300:], axis=-1)
     still = np.linalg.norm(filmed[300:] - filmed[300:, [30]], axis=-1)
@@ -79,7 +79,7 @@ def test_of_several_depths_the_one_that_looks_alike_is_taken(filmed, found):
     spots = [np.exp(-((column - x) ** 2 + (row - y) ** 2) / 8) for x, y in point[0]]
     video = (255 * np.array(spots))[..., None].repeat(3, -1).astype(np.uint8)
     known = (np.arange(FRAMES) == 30)[None]
-    resting = replace(found, video=video).resting(
+    resting = replace(found, video=video).static_hypotheses(
         point, known, np.ones(known.shape), np.array([30])
     )
     own, alike, *_ = np.linalg.norm(resting - point[:, :, None], axis=-1)[0, inside].mean(0)
@@ -96,7 +96,7 @@ def test_two_places_of_a_resting_point_tell_where_it_is_in_all_frames(filmed, fo
     def through(places):
         straight = (np.interp(np.arange(FRAMES), frames, axis) for axis in places.T)
         path = np.stack(list(straight), -1).astype(np.float32)
-        return resting_path(found, path, np.zeros(FRAMES), frames, places)
+        return fit_static_path(found, path, np.zeros(FRAMES), frames, places)
 
     for point in points:
         away = np.abs(through(point[frames]) - point)
@@ -109,7 +109,7 @@ def test_a_still_camera_leaves_everything_in_its_place():
     xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)
     known = np.ones((50, FRAMES), bool)
     scene = structure_of(xy, known)
-    resting = scene.resting(xy, known, np.ones(known.shape), np.zeros(50, int))
+    resting = scene.static_hypotheses(xy, known, np.ones(known.shape), np.zeros(50, int))
     assert np.abs(resting - xy[:, :, None]).max() < 0.05
 
 
@@ -117,16 +117,16 @@ def test_a_run_keeps_what_was_found(small_store, tmp_path):
     """It is read again as it was, and found anew where the file is damaged or of another video."""
     store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
     file = store.folder / f"structure-0-{store.num_frames}.npz"
-    first = TrackPredictor(store, None, 4096).structures.around(0)
+    first = TrackPredictor(store, None, 4096).structures.get(0)
     written = file.read_bytes()
     file.write_bytes(written[:-100])
     for _ in range(2):
-        again = TrackPredictor(store, None, 4096).structures.around(0)
+        again = TrackPredictor(store, None, 4096).structures.get(0)
         assert np.array_equal(again.cameras, first.cameras)
         assert np.array_equal(again.points, first.points)
         assert file.read_bytes() == written
     store.manifest["stages"]["flow"]["key"] = "other"
-    TrackPredictor(store, None, 4096).structures.around(0)
+    TrackPredictor(store, None, 4096).structures.get(0)
     assert file.read_bytes() != written
 
 

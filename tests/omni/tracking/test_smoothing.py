@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.tracking.smoothing import BASIS, HUBER, ROUGHNESS, TURN, _solve, fit_curves
+from omni.tracking.smoothing import BASIS_STENCIL, RESIDUAL_HUBER_SIGMAS, ROUGHNESS, ACCELERATION_HUBER_PX, _solve_banded, fit_splines
 
 FRAMES = 24
 TIMES = np.arange(FRAMES)
@@ -10,7 +10,7 @@ TIMES = np.arange(FRAMES)
 
 def fitted(xy, weight):
     """Before a camera that rests."""
-    return fit_curves(
+    return fit_splines(
         xy, weight, GlobalAffineMotion(np.tile(np.eye(2, 3), (xy.shape[1], 1, 1)), (100, 100))
     )
 
@@ -42,7 +42,7 @@ def test_the_banded_solver_agrees_with_a_dense_one(size):
     assert np.allclose(dense, np.tril(np.triu(dense, -3), 3)), "three bands on either side"
     right = rng.normal(size=(6, size, 2))
     bands, untouched = bands_of(dense), right.copy()
-    np.testing.assert_allclose(_solve(bands, right), np.linalg.solve(dense, right), rtol=1e-6)
+    np.testing.assert_allclose(_solve_banded(bands, right), np.linalg.solve(dense, right), rtol=1e-6)
     assert np.array_equal(right, untouched) and np.array_equal(bands, bands_of(dense))
 
 
@@ -50,12 +50,12 @@ def test_the_curve_solves_the_dense_normal_equations_where_nothing_is_an_outlier
     rng = np.random.default_rng(2)
     xy = line()[0]
     weight = any_weights(xy.shape[:2])
-    noise = rng.uniform(-1, 1, xy.shape) * np.minimum(0.02 * HUBER, 0.05 * TURN)
+    noise = rng.uniform(-1, 1, xy.shape) * np.minimum(0.02 * RESIDUAL_HUBER_SIGMAS, 0.05 * ACCELERATION_HUBER_PX)
     curves = fitted(xy + noise, weight)
     count = curves.control.shape[1]
     basis, second = np.zeros((FRAMES, count)), np.diff(np.eye(count), 2, axis=0)
     for t in range(FRAMES):
-        basis[t, t : t + 3] = BASIS
+        basis[t, t : t + 3] = BASIS_STENCIL
     for n, w in enumerate(weight):
         normal = basis.T @ (w[:, None] * basis) + ROUGHNESS * second.T @ second
         expected = np.linalg.solve(normal, basis.T @ (w[:, None] * (xy + noise)[n]))
@@ -146,7 +146,7 @@ def test_a_curve_and_its_slope_are_continuous_at_frames(winding):
 def test_each_at_takes_every_track_at_its_own_time(winding):
     times = np.array([0, 3.5, 7, 22.9, 23])
     expected = winding.at(times)[np.arange(5), np.arange(5)]
-    np.testing.assert_allclose(winding.each_at(times), expected, atol=1e-5)
+    np.testing.assert_allclose(winding.at_per_point(times), expected, atol=1e-5)
 
 
 def test_a_track_that_holds_no_number_leaves_the_others_as_they_are():
@@ -162,5 +162,5 @@ def test_constant_velocity_is_preserved_across_dropped_frames(dropped):
     timestamps = TIMES + dropped * (TIMES >= 12)
     xy = timestamps[None, :, None] * np.array([3.0, -1])
     camera = GlobalAffineMotion(np.tile(np.eye(2, 3), (FRAMES, 1, 1)), (100, 100))
-    curves = fit_curves(xy, np.ones((1, FRAMES)), camera, timestamps)
+    curves = fit_splines(xy, np.ones((1, FRAMES)), camera, timestamps)
     np.testing.assert_allclose(curves.at(TIMES), xy, atol=1e-4)

@@ -3,7 +3,7 @@ import torch
 
 from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.tracking.supervision import build_long_tracks, chain_grid_tracks, imported_tracks
+from omni.tracking.supervision import build_long_tracks, chain_grid_tracks, convert_to_long_tracks
 
 
 def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene):
@@ -55,7 +55,7 @@ def test_imported_tracks_are_not_visible_where_hidden_or_not_a_number(small_stor
     positions[1, 0, 1], positions[2, 0] = np.nan, np.inf
     sigma = np.full((5, 6), np.nan)
     sigma[3] = 3.0
-    tracks = imported_tracks(other_tracker(small_store, positions, visible, sigma), small_store)
+    tracks = convert_to_long_tracks(other_tracker(small_store, positions, visible, sigma), small_store)
     expected = visible.copy()
     expected[1, 0] = expected[2, 0] = False
     assert np.array_equal(tracks.visible.numpy(), expected.astype(np.float32))

@@ -18,10 +18,10 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import preprocess_video
 from omni.storage.store import Store
-from omni.tracking.appearance import alignment
+from omni.tracking.appearance import measure_alignment
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.network import trained_network
-from omni.tracking.uncertainty import AXES, SCALARS, error_features
+from omni.tracking.selection.network import load_default_network
+from omni.tracking.uncertainty import NUM_AXES, NUM_SCALARS, compute_error_features
 
 SCRIPTS = Path(__file__).resolve().parents[3] / "scripts"
 SIDE, FRAMES = 256, 9
@@ -44,14 +44,14 @@ def wandering():
 
 def ellipses(xy, raw, picture, sigma=0.3):
     told = np.float32([0.95, 0.97, sigma])[:, None, None] * np.ones(xy.shape[:2], np.float32)
-    values = error_features(xy, raw, told, QUERIED, np.stack([picture] * FRAMES))
-    return covariance(*trained_network().errors(values).movedim(-1, 0).numpy())
+    values = compute_error_features(xy, raw, told, QUERIED, np.stack([picture] * FRAMES))
+    return covariance(*load_default_network().error_model(values).movedim(-1, 0).numpy())
 
 
 def test_alignment_finds_the_shift_of_a_patch_also_in_other_light():
     texture = (0.9, 0.2), (-0.3, 0.8)
     video = np.stack([waves(*texture), waves(*texture, shift=(0.3, -0.2)) + 12])
-    step, *_ = alignment(video, np.full((1, 2, 2), 100.5, np.float32), np.array([0]))
+    step, *_ = measure_alignment(video, np.full((1, 2, 2), 100.5, np.float32), np.array([0]))
     assert step[0].tolist() == pytest.approx([0, -0.3 + 0.2j], abs=0.06)
 
 
@@ -94,8 +94,8 @@ def test_training_finds_the_covariance_of_gaussian_errors(monkeypatch):
     monkeypatch.syspath_prepend(str(SCRIPTS))
     train = runpy.run_path(str(SCRIPTS / "train_uncertainty.py"))["train"]
     torch.manual_seed(1)
-    values, angle = 0.3 * torch.randn(20000, SCALARS + 2 * AXES), 3.14 * torch.rand(20000)
-    values[:, SCALARS], values[:, SCALARS + AXES] = (2 * angle).cos(), (2 * angle).sin()
+    values, angle = 0.3 * torch.randn(20000, NUM_SCALARS + 2 * NUM_AXES), 3.14 * torch.rand(20000)
+    values[:, NUM_SCALARS], values[:, NUM_SCALARS + NUM_AXES] = (2 * angle).cos(), (2 * angle).sin()
     turn = torch.stack([angle.cos(), -angle.sin(), angle.sin(), angle.cos()], 1).view(-1, 2, 2)
     root = turn * torch.tensor([3.0, 1.0]) * values[:, 1, None, None].exp()
     model = train(values, (root @ torch.randn(20000, 2, 1))[..., 0], 16, 800)

@@ -4,18 +4,18 @@ import pytest
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import rotate_and_scale
 from omni.tracking.chaining import LOST, STRICT, Chains
-from omni.tracking.gaps import frames_away
+from omni.tracking.gaps import count_frames_to_known
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import (
-    EVIDENCE,
+    TRACK_FEATURES,
     FIELD,
     NODE,
     OWN,
-    STILL,
-    Tracked,
-    common_turn,
+    STATIC,
+    SourceTracks,
+    estimate_local_similarity,
 )
-from omni.tracking.selection.nodes import NEIGHBOURS
+from omni.tracking.selection.nodes import NUM_NEIGHBORS
 
 COUNT = 60
 
@@ -39,14 +39,14 @@ def candidates(fitted, points):
 
 def test_whatever_is_at_hand_is_a_candidate(fitted, candidates, points):
     xy, frames = points[:, :0:-1] / 2, points[:, 0].astype(int)
-    assert candidates.xy.shape == (COUNT, 6, 7 + NEIGHBOURS, 2)
+    assert candidates.xy.shape == (COUNT, 6, 7 + NUM_NEIGHBORS, 2)
     assert sorted(candidates.source[:7]) == [0, 1, 2, 2, 2, 2, 3]
     assert (candidates.source[7:] == NODE).all()
     np.testing.assert_allclose(candidates.xy[np.arange(COUNT), frames, OWN], xy, atol=1e-3)
-    still = candidates.source.tolist().index(STILL)
+    still = candidates.source.tolist().index(STATIC)
     np.testing.assert_allclose(candidates.xy[:, :, still], np.repeat(xy[:, None], 6, 1), atol=1e-5)
     ((flow, _),) = TrackPredictor(fitted.trainer.store, None, 4096).candidates(points)
-    assert FIELD not in flow.source and flow.xy.shape[2] == 6 + NEIGHBOURS
+    assert FIELD not in flow.source and flow.xy.shape[2] == 6 + NUM_NEIGHBORS
 
 
 def test_neighbours_on_the_same_surface_agree_with_the_truth(scene, candidates, points):
@@ -60,7 +60,7 @@ def test_neighbours_on_the_same_surface_agree_with_the_truth(scene, candidates, 
     )
     off = np.linalg.norm(candidates.xy[:, :, first:] - truth.reshape(COUNT, 6, 1, 2), axis=-1)
     good = (same & ~square & candidates.valid[:, first:])[:, None]
-    good = good & (candidates.evidence[:, :, first:, EVIDENCE.index("trusted")] == 1)
+    good = good & (candidates.features[:, :, first:, TRACK_FEATURES.index("trusted")] == 1)
     assert good.sum() > 700
     # The fitted camera is not exact; without it an offset of 8 pixels turns by more than this.
     assert np.median(off[good]) < 0.1 and np.quantile(off[good], 0.95) < 0.7
@@ -69,18 +69,18 @@ def test_neighbours_on_the_same_surface_agree_with_the_truth(scene, candidates, 
 @pytest.mark.parametrize("degrees", [0, 12, 100, 180])
 def test_offsets_turn_with_the_surface_and_not_with_what_is_beside_it(degrees):
     rng = np.random.default_rng(1)
-    offset = rng.uniform(-10, 10, (1, 1, NEIGHBOURS, 2)).astype(np.float32)
+    offset = rng.uniform(-10, 10, (1, 1, NUM_NEIGHBORS, 2)).astype(np.float32)
     angle = np.radians(degrees)
     rotation = 1.1 * np.array([[np.cos(angle), np.sin(angle)], [-np.sin(angle), np.cos(angle)]])
     xy = 50 + offset @ rotation + rng.normal(0, 0.1, offset.shape)
     xy[..., -2:, :] = 50 + offset[..., -2:, :]  # these lie on the ground beside it
-    known = np.ones((1, 1, NEIGHBOURS), bool)
-    turn = common_turn(xy, known, offset, 1.0)
+    known = np.ones((1, 1, NUM_NEIGHBORS), bool)
+    turn = estimate_local_similarity(xy, known, offset, 1.0)
     moved = rotate_and_scale(offset, turn)
     np.testing.assert_allclose(moved[..., :-2, :], (offset @ rotation)[..., :-2, :], atol=1.1)
-    xy[..., NEIGHBOURS // 2 :, :] = 50 + offset[..., NEIGHBOURS // 2 :, :]
-    assert abs(common_turn(xy, known, offset, 1.0) - 1) < 0.2  # at the border of the surface
-    assert common_turn(xy, ~known, offset, 1.0) == 1
+    xy[..., NUM_NEIGHBORS // 2 :, :] = 50 + offset[..., NUM_NEIGHBORS // 2 :, :]
+    assert abs(estimate_local_similarity(xy, known, offset, 1.0) - 1) < 0.2  # at the border of the surface
+    assert estimate_local_similarity(xy, ~known, offset, 1.0) == 1
 
 
 def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
@@ -91,12 +91,12 @@ def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
         chains.level[:] = level.T
         chains.sigma[:2], chains.error[:2] = 0.3 * scale, 0.1 * scale
         camera = GlobalAffineMotion(np.tile(np.eye(2, 3), (4, 1, 1)), (256 * scale, 300 * scale))
-        values.append(Tracked.of_chains(chains, camera).evidence)
+        values.append(SourceTracks.from_chains(chains, camera).features)
     np.testing.assert_allclose(values[0], values[1], rtol=1e-5)
-    assert np.isfinite(values[0]).all() and values[0].shape == (1, 4, len(EVIDENCE))
+    assert np.isfinite(values[0]).all() and values[0].shape == (1, 4, len(TRACK_FEATURES))
     assert values[0][0, :, 0].tolist() == [1, 1, 0, 0]
 
 
 def test_frames_away_counts_to_the_nearest_known_frame():
     known = np.array([[0, 0, 1, 0, 0, 0, 1, 0]], bool)
-    assert frames_away(known).tolist() == [[2, 1, 0, 1, 2, 1, 0, 1]]
+    assert count_frames_to_known(known).tolist() == [[2, 1, 0, 1, 2, 1, 0, 1]]

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.selection.nodes import NEIGHBOURS, make_node_grid, neighbours
+from omni.tracking.selection.nodes import NUM_NEIGHBORS, make_node_grid, find_neighbors
 
 
 @pytest.mark.parametrize("size, count", [((256, 256), (64, 64)), ((256, 455), (64, 114))])
@@ -30,14 +30,14 @@ def found(small_store):
     def find(xy, links=None):
         links = links or FlowGraph(small_store)
         xy = np.asarray(xy, np.float32)
-        return neighbours(links, video, np.zeros(len(xy), int), xy), xy
+        return find_neighbors(links, video, np.zeros(len(xy), int), xy), xy
 
     return find
 
 
 def test_the_neighbours_are_the_nearest_nodes_that_look_alike(found):
     around, xy = found([[15.2, 12], [16.8, 12]])
-    assert around.index.shape == (2, NEIGHBOURS) and around.valid.all()
+    assert around.index.shape == (2, NUM_NEIGHBORS) and around.valid.all()
     grid = make_node_grid((24, 32))[0].reshape(-1, 2)
     place = grid[around.index]
     np.testing.assert_allclose(place - xy[:, None], around.offset, atol=1e-5)

@@ -10,7 +10,7 @@ from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.selection import redetection
 from omni.tracking.selection.candidates import SOURCES
 from omni.tracking.selection.network import Selection
-from omni.tracking.selection.redetection import Redetection
+from omni.tracking.selection.redetection import Redetector
 
 FRAMES, ROWS, COLUMNS, PATCH = 16, 6, 20, 8
 THING = np.stack([8 * np.arange(FRAMES) + 12, np.full(FRAMES, 20)], -1).astype(np.float32)
@@ -40,7 +40,7 @@ def corrected(store, confidence, visibility, frame=0, device="cpu"):
     values = (np.full((1, FRAMES), value, np.float32) for value in (1, confidence, visibility))
     sigma, confidence, visibility = values
     confidence[:, :6] = 0.95
-    finder = Redetection(store, FlowGraph(store), torch.device(device))
+    finder = Redetector(store, FlowGraph(store), torch.device(device))
     queries = np.array([frame]), THING[[frame]]
     source = np.zeros((1, FRAMES, 2), np.uint8)
     finder.correct(Selection(xy, confidence, visibility, sigma, source), *queries)
@@ -57,7 +57,7 @@ def test_a_lost_point_is_found_where_it_looks_the_same(store, frame):
 
 def test_long_videos_give_the_same_block_by_block(store, monkeypatch):
     whole = corrected(store, 0.1, 0.6)
-    monkeypatch.setattr(redetection, "BLOCK", 5)
+    monkeypatch.setattr(redetection, "BLOCK_FRAMES", 5)
     for one, other in zip(corrected(store, 0.1, 0.6), whole, strict=True):
         np.testing.assert_allclose(one, other, atol=1e-4)
 
@@ -94,5 +94,5 @@ def test_trusted_and_hidden_points_stay(store):
 def test_nothing_is_asked_of_no_points(store):
     empty, none = np.zeros((0, FRAMES), np.float32), np.zeros((0, FRAMES, 2), np.float32)
     queries = np.zeros(0, int), np.zeros((0, 2), np.float32)
-    finder = Redetection(store, FlowGraph(store), torch.device("cpu"))
+    finder = Redetector(store, FlowGraph(store), torch.device("cpu"))
     finder.correct(Selection(none, empty, empty, empty, none.astype(np.uint8)), *queries)

@@ -11,11 +11,11 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import Candidates
 from omni.tracking.selection.network import (
-    AVERAGING_RADIUS,
+    AVERAGING_RADIUS_PX,
     Selection,
     SelectionNetwork,
-    survival,
-    trained_network,
+    compute_survival,
+    load_default_network,
 )
 
 SCRIPT = Path(__file__).resolve().parents[4] / "scripts" / "train_selection.py"
@@ -45,12 +45,12 @@ def candidates_at(xy, source=None, scale=1.0):
     none = np.zeros((len(xy), count, 2))
     return Candidates(
         xy=xy.astype(np.float32),
-        evidence=np.zeros((*xy.shape[:3], 1)),
+        features=np.zeros((*xy.shape[:3], 1)),
         source=np.zeros(count, int) if source is None else source,
         valid=np.ones((len(xy), count), bool),
         offset=none,
         contrast=none,
-        turn=np.ones(xy.shape[:2], np.complex64),
+        similarity=np.ones(xy.shape[:2], np.complex64),
         weights=np.ones(xy.shape[:2], np.float32),
         frames=QUERIED[: len(xy)],
         scale=scale,
@@ -85,12 +85,12 @@ def test_candidates_hear_those_nearby_alone(network):
     code = torch.randn(*values.shape[:3], 16, generator=torch.Generator().manual_seed(3))
     changed = code.clone()
     changed[:, :, -1] += 1
-    before, after = (network._neighbourhood(one, valid, xy) for one in (code, changed))
+    before, after = (network._pool_candidates(one, valid, xy) for one in (code, changed))
     share = slice(None, None, 17)  # of all weight, which the others' changes too
     told = [k for k in range(before.shape[-1]) if k % 17 != 16]
     torch.testing.assert_close(before[:, :, :6][..., told], after[:, :, :6][..., told])
     assert (before[:, :, 6:] != after[:, :, 6:]).any(-1).all() and share
-    moved = network._neighbourhood(code, valid, xy + 17)
+    moved = network._pool_candidates(code, valid, xy + 17)
     torch.testing.assert_close(moved, before, atol=1e-3, rtol=1e-3)
 
 
@@ -98,11 +98,11 @@ def test_candidates_hear_those_nearby_alone(network):
 def test_two_distant_groups_of_candidates_are_not_averaged(network, scale):
     """Two groups of candidates, farther from each other than AVERAGING_RADIUS."""
     groups = np.zeros((POINTS, TIMES, 8, 2))
-    groups[..., ::2, 0] = 1.5 * AVERAGING_RADIUS * scale
+    groups[..., ::2, 0] = 1.5 * AVERAGING_RADIUS_PX * scale
     groups += np.random.default_rng(0).uniform(-0.2, 0.2, groups.shape) * scale
     values = 9 * torch.randn(POINTS, TIMES, 8, FEATURES, generator=torch.Generator().manual_seed(1))
     selected = network.select(candidates_at(groups, scale=scale), values)
-    x = selected.xy[..., 0] / (1.5 * AVERAGING_RADIUS * scale)
+    x = selected.xy[..., 0] / (1.5 * AVERAGING_RADIUS_PX * scale)
     assert ((abs(x) < 0.1) | (abs(x - 1) < 0.1)).all()
     assert (x < 0.5).any() and (x > 0.5).any()
 
@@ -153,7 +153,7 @@ def test_the_shipped_network_fits_the_features(fitted):
     predictor = TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
     queries = np.array([[0, 5, 5], [2, 30.3, 40.2], [5, 47.9, 63.9], [3, 0.1, 0.1]])
     ((_, values),) = predictor.candidates(queries)
-    assert values.shape == (4, 6, 15, len(trained_network().mean))
+    assert values.shape == (4, 6, 15, len(load_default_network().mean))
     assert torch.isfinite(values).all()
 
 
@@ -238,7 +238,7 @@ def test_a_training_results_in_the_mean_of_the_weights_of_its_second_half(script
 
 def test_survival_falls_from_the_query_both_ways_by_the_breaks_between():
     breaks = torch.tensor([[0.1, 0.2, 0.4, 0.8, 1.6], [0.1, 0.2, 0.4, 0.8, 1.6]])[..., None]
-    found = -survival(breaks, torch.tensor([2, 0])).log()[..., 0]
+    found = -compute_survival(breaks, torch.tensor([2, 0])).log()[..., 0]
     expected = [[0.3, 0.2, 0, 0.8, 2.4], [0, 0.2, 0.6, 1.4, 3.0]]
     torch.testing.assert_close(found, torch.tensor(expected))
 
