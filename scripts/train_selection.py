@@ -1,18 +1,17 @@
-"""Train the candidate selection network on generated clips with exact ground truth.
+"""Train the candidate selection network on synthetic clips with exact ground truth.
 
     python scripts/train_selection.py --work runs/training
 
-Makes the clips first (`scripts/training_clips.py`), then writes the weights that
-`omni.tracking.selection` loads, `omni/tracking/selection/network.safetensors`. May be stopped at
-any moment; the same command continues. Each clip gives examples of every way in which the network
-is asked: after a fit, by flow alone, and for all pixels of a frame, from anchors that the network
-has selected itself. Clips that nothing is trained on show what it is worth. The evaluation clips
-are not used. At last the errors of its tracks are learned (`scripts/train_uncertainty.py`).
+Builds the clips (`training_clips.py`), trains the network, reports scores on held-out clips, trains
+the error model (`train_uncertainty.py`) and writes `omni/tracking/selection/network.safetensors`.
+Each clip provides examples of all three inference modes: with a fitted field, with flow alone, and
+dense tracking from anchors. No evaluation clip is used. After an interruption, the same command
+resumes.
 
-With `--start` it goes on from trained weights, and needs only a quarter of the clips with the flow
-of DIS. A third of all then have `mixed-gmflow` flow, and a fifth that of GMFlow alone.
+`--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
+clips then have `mixed-gmflow` flow, and a fifth have `gmflow`.
 
-Letters: N points, T frames, K candidates, F features.
+Shapes: N points, T frames, K candidates, F features.
 """
 
 import argparse
@@ -32,10 +31,10 @@ from torch.optim.swa_utils import AveragedModel
 from tqdm import tqdm
 from train_uncertainty import calibrate
 from training_clips import (
-    CLASSICAL,
-    HELD_OUT,
-    LEARNED,
-    POINTS,
+    DIS_CLIPS,
+    HELD_OUT_CLIPS,
+    LEARNED_FLOW_CLIPS,
+    NUM_SPARSE_QUERIES,
     add_arguments,
     make_clips,
     read_truth,
@@ -51,44 +50,56 @@ from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
 from omni.tracking.selection.nodes import make_node_grid
 
-WIDTH = 48
-ROWS = 16 * 36
-"""points times frames of a step; each point is of a clip drawn for it"""
-RATE, DECAY = 1e-3, 1e-4
-DROPPED = 0.15
-"""share of the features that are replaced by their mean, drawn for each point and step: no single
-feature is equally reliable on real clips and on generated ones"""
-ABSENT = 0.25
-"""share of the candidates that are missing, likewise"""
-WITHIN = 6.0
-"""pixels within which a visible point counts as trusted"""
+HIDDEN_WIDTH = 48
+BATCH_POSITIONS = 16 * 36
+"""Points times frames per step. Each point comes from an independently sampled clip."""
+
+LEARNING_RATE = 1e-3
+WEIGHT_DECAY = 1e-4
+FEATURE_DROPOUT = 0.15
+"""Probability of replacing a feature by its mean, per point and step. No single feature is equally
+reliable on synthetic and real video."""
+
+CANDIDATE_DROPOUT = 0.25
+"""Probability of removing a candidate, applied to half of the points."""
+
+CONFIDENCE_RADIUS_PX = 6.0
+"""Error below which a visible position is a positive example for the confidence."""
+
 QUANTILES = ((0.72, 1, 0.5), (0.94, 2, 1.0))
-"""share of errors that lie within a multiple of sigma, that multiple, and the weight of the
-quantile: errors have heavier tails than a Gaussian, whose shares would be 0.68 and 0.95"""
-SMALLEST_ERROR, LARGEST_ERROR = 0.02, 200.0
-"""pixels at which errors are clamped for sigma"""
-DISTANCES_TRAINED = (*THRESHOLDS_PX, 32)
-"""pixels; TAP-Vid's, and one more, for it matters how far off a lost point is"""
-HIDDEN = 0.2
-"""weight of positions where the point is hidden"""
-SAVED = 1000
-"""steps between checkpoints"""
+"""(quantile, multiple of sigma, loss weight) of each quantile loss. The quantiles differ from the
+Gaussian 0.68 and 0.95 because tracking errors are heavy-tailed."""
+
+MIN_ERROR_PX = 0.02
+"""Lower clamp on the errors in the sigma loss."""
+
+MAX_ERROR_PX = 200.0
+"""Upper clamp on the errors in the sigma loss."""
+
+UTILITY_THRESHOLDS_PX = (*THRESHOLDS_PX, 32)
+"""The TAP-Vid thresholds plus a larger one, so that the error of lost points matters too."""
+
+OCCLUDED_WEIGHT = 0.2
+"""Weight of occluded positions in the regret loss."""
+
+CHECKPOINT_INTERVAL_STEPS = 1000
+"""Steps between checkpoints."""
 
 
 @dataclass
 class Example(ArrayRecord):
-    """N points of one clip, or of several, whose shapes are equal.
+    """Training data of N points with equal numbers of frames and candidates.
 
     Attributes:
-        values: (N, T, K, F) features, half precision where stored.
-        valid: (N, K) bool.
-        error: (N, T, K, 2) error of each candidate, pixels at a short side of 256.
-        visible: (N, T) bool.
+        features: (N, T, K, F) candidate features, stored in half precision.
+        valid: (N, K) mask of the candidates that exist.
+        error: (N, T, K, 2) error of each candidate, in pixels at a 256 px short side.
+        visible: (N, T) ground-truth visibility.
         frames: (N,) query frames.
-        weights: (N, T) of the frames.
+        weights: (N, T) frame weights.
     """
 
-    values: Tensor
+    features: Tensor
     valid: Tensor
     error: Tensor
     visible: Tensor
@@ -97,108 +108,131 @@ class Example(ArrayRecord):
 
 
 def main() -> None:
-    """Make the clips, gather candidates, train, write."""
+    """Build the clips, train the network and save its weights."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    parser.add_argument("--start", type=Path, help="weights to go on from; default: new ones")
-    parser.add_argument("--steps", type=int, default=12000, help="new weights get a third more")
     parser.add_argument(
-        "-o", "--out", type=Path, default=SELECTOR_WEIGHTS_PATH, help="default: the shipped file"
+        "--start", type=Path, help="Weights to fine-tune (default: train from scratch)."
+    )
+    parser.add_argument(
+        "--steps",
+        type=int,
+        default=12000,
+        help="Training steps, plus a third for pretraining if --start is not given.",
+    )
+    parser.add_argument(
+        "-o",
+        "--out",
+        type=Path,
+        default=SELECTOR_WEIGHTS_PATH,
+        help="Output file (default: the shipped weights).",
     )
     options = parser.parse_args()
-    classical, held_out = CLASSICAL[::4] if options.start else CLASSICAL, len(HELD_OUT)
-    folders = make_clips([*HELD_OUT, *classical, *LEARNED], options)
-    # Its operations are so small that threads spend their time waiting for each other.
+    dis_clips, num_held_out = DIS_CLIPS[::4] if options.start else DIS_CLIPS, len(HELD_OUT_CLIPS)
+    folders = make_clips([*HELD_OUT_CLIPS, *dis_clips, *LEARNED_FLOW_CLIPS], options)
+    # The operations are too small to benefit from multithreading.
     torch.set_num_threads(1)
-    clips = gather(points_of, folders, options.workers)
-    first = options.start or options.work / "selection_of_points.safetensors"
-    if not (options.start or first.is_file()):
+    clips = load_examples(write_sparse_examples, folders, options.workers)
+    initial_weights = options.start or options.work / "selection_of_points.safetensors"
+    if not (options.start or initial_weights.is_file()):
         checkpoint = options.work / "points.pt"
-        network = train(every(clips[held_out:]), options.steps // 3, checkpoint=checkpoint)
-        save_file(network.state_dict(), first)
-    pixels = gather(partial(pixels_of, weights=first), folders, options.workers)
-    clips = [of_points | of_pixels for of_points, of_pixels in zip(clips, pixels, strict=True)]
-    checkpoint, start = options.work / "selection.pt", load_file(first)
-    network = train(every(clips[held_out:]), options.steps, start, checkpoint=checkpoint)
-    for flow in dict.fromkeys(recipe.flow for recipe in HELD_OUT):
-        examples = every([clips[k] for k, recipe in enumerate(HELD_OUT) if recipe.flow == flow])
-        for when, each in (("before", SelectionNetwork.load(first)), ("after", network)):
-            print(f"held out, {flow}, {when}:", score(each, examples))
+        network = train(
+            flatten_examples(clips[num_held_out:]), options.steps // 3, checkpoint=checkpoint
+        )
+        save_file(network.state_dict(), initial_weights)
+    dense_clips = load_examples(
+        partial(write_dense_examples, weights=initial_weights), folders, options.workers
+    )
+    clips = [sparse | dense for sparse, dense in zip(clips, dense_clips, strict=True)]
+    checkpoint, start = options.work / "selection.pt", load_file(initial_weights)
+    network = train(
+        flatten_examples(clips[num_held_out:]), options.steps, start, checkpoint=checkpoint
+    )
+    for flow in dict.fromkeys(recipe.flow for recipe in HELD_OUT_CLIPS):
+        examples = flatten_examples(
+            [clips[k] for k, recipe in enumerate(HELD_OUT_CLIPS) if recipe.flow == flow]
+        )
+        for when, model in (("before", SelectionNetwork.load(initial_weights)), ("after", network)):
+            print(f"held out, {flow}, {when}:", evaluate_network(model, examples))
     calibrate(network, options)
     write_atomic(options.out, save(network.state_dict()))
 
 
-def every(clips: Sequence[dict[str, Example]]) -> list[Example]:
-    """The examples of all clips."""
+def flatten_examples(clips: Sequence[dict[str, Example]]) -> list[Example]:
+    """Return the examples of all clips and inference modes in one list."""
     return [example for clip in clips for example in clip.values()]
 
 
-def gather(
-    examples: Callable[[Path], Path], folders: Sequence[Path], workers: int
+def load_examples(
+    write_examples: Callable[[Path], Path], folders: Sequence[Path], workers: int
 ) -> list[dict[str, Example]]:
-    """Examples of all clips, by name: those of the files that `examples` writes."""
-    # Not forked: threads of torch do not survive it.
+    """Run `write_examples` on all clips in parallel and load the files that it returns."""
+    # Use spawn, because the thread pools of torch do not survive a fork.
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as pool:
-        paths = list(tqdm(pool.map(examples, folders), desc="candidates", total=len(folders)))
+        paths = list(tqdm(pool.map(write_examples, folders), desc="candidates", total=len(folders)))
     files = (torch.load(path, weights_only=True, mmap=True) for path in paths)
     return [{name: Example(**values) for name, values in file.items()} for file in files]
 
 
-def keep(path: Path, examples: dict[str, Example]) -> Path:
-    """Write examples to a file that is there when it is complete."""
+def save_examples(path: Path, examples: dict[str, Example]) -> Path:
+    """Write examples atomically and return the path."""
     unfinished = path.with_suffix(".partial")
     torch.save({name: vars(example) for name, example in examples.items()}, unfinished)
     return unfinished.replace(path)
 
 
-def points_of(folder: Path) -> Path:
-    """Examples of the points of a clip: after a fit, and by flow alone."""
+def write_sparse_examples(folder: Path) -> Path:
+    """Cache a clip's sparse examples, with and without its field, and return the file's path."""
     path = folder / "points.pt"
     if path.is_file():
         return path
     torch.set_num_threads(1)
     run, truth = load(folder / "run", "cpu"), read_truth(folder)
-    predictor, store, apart = run.predictor, run.store, slice(0, POINTS)
+    predictor, store, sparse = run.predictor, run.store, slice(0, NUM_SPARSE_QUERIES)
     examples = dict[str, Example]()
-    if predictor.field is not None:
-        examples["fitted"] = gathered(predictor, *(values[apart] for values in truth))
-    by_flow = TrackPredictor(store, None, predictor.chunk)
-    examples["flow"] = gathered(by_flow, *(values[apart] for values in truth))
-    return keep(path, examples)
+    if predictor.field_predictor is not None:
+        examples["fitted"] = make_example(predictor, *(values[sparse] for values in truth))
+    flow_only = TrackPredictor(store, None, predictor.chunk, settings=predictor.settings)
+    examples["flow"] = make_example(flow_only, *(values[sparse] for values in truth))
+    return save_examples(path, examples)
 
 
-def pixels_of(folder: Path, weights: Path) -> Path:
-    """Examples of pixels of one frame, from its anchors, which a network has selected."""
+def write_dense_examples(folder: Path, weights: Path) -> Path:
+    """Cache a clip's dense examples, with anchors selected by `weights`, and return the path."""
     path = folder / "pixels.pt"
     if path.is_file():
         return path
     torch.set_num_threads(1)
     run = load(folder / "run", "cpu")
     truth = read_truth(folder)
-    predictor, frame = run.predictor, int(truth[0][-1, 0])
+    frame = int(truth[0][-1, 0])
     queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)
-    predictor.network = SelectionNetwork.load(weights)
-    grid = make_node_grid(predictor.size)[0].reshape(-1, 2)
-    places = predictor.region.make_queries(frame, grid)
-    dense = TrackPredictor(
-        run.store, None, predictor.chunk, None, Anchors(frame, predictor.select(places))
+    predictor = TrackPredictor(
+        run.store,
+        run.fitted[0] if run.fitted else None,
+        run.config.output.chunk,
+        settings=run.config.tracking,
+        network=SelectionNetwork.load(weights),
     )
-    return keep(path, {"pixels": gathered(dense, queries, tracks, visible)})
+    grid = make_node_grid(predictor.size)[0].reshape(-1, 2)
+    anchors = Anchors(frame, predictor.select(predictor.region.make_queries(frame, grid)))
+    dense = run.without_fit().predictor.with_anchors(anchors)
+    return save_examples(path, {"pixels": make_example(dense, queries, tracks, visible)})
 
 
-def gathered(
+def make_example(
     predictor: TrackPredictor, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
 ) -> Example:
-    """Candidates of queries (N, 3) t y x of a clip and their errors; truth (N, T, 2)."""
+    """Compute the candidates of queries (N, 3) and their errors against `truth` (N, T, 2)."""
     parts, done = [], 0
     truth = rescale(truth, predictor.video_size, predictor.size)
-    for candidates, values in predictor.candidates(queries):
-        part = slice(done, done := done + len(values))
+    for candidates, features in predictor.candidates(queries):
+        part = slice(done, done := done + len(features))
         # Behind the camera a point has no position; it is occluded, so any value will do.
         target = np.where(np.isfinite(truth[part]), truth[part], candidates.xy[:, :, 0])
         error = ((candidates.xy - target[:, :, None]) / candidates.scale).astype(np.float32)
         arrays = candidates.valid, error, visible[part], candidates.frames, candidates.weights
-        parts.append(Example(values.half(), *map(torch.from_numpy, arrays)))
+        parts.append(Example(features.half(), *map(torch.from_numpy, arrays)))
     return Example.concatenate(parts)
 
 
@@ -209,28 +243,27 @@ def train(
     seed: int = 0,
     checkpoint: Path | None = None,
 ) -> SelectionNetwork:
-    """Fit a network to all clips, which have equal weight.
+    """Train a selection network, sampling all clips with equal probability.
 
-    The learning rate is constant after a warm-up, and the result is the mean of the weights of the
-    second half of the steps: it generalises better than the last ones ("Averaging Weights Leads to
-    Wider Optima and Better Generalization", Izmailov et al., UAI 2018).
+    The learning rate is constant after a warm-up. The result averages the weights over the second
+    half of training (stochastic weight averaging, Izmailov et al., UAI 2018).
 
     Args:
-        clips: to learn from.
-        steps: of the optimizer.
-        start: weights of an earlier training, None for new ones.
-        seed: of weights and draws.
-        checkpoint: file to continue from and to save to, None without.
+        clips: Training examples.
+        steps: Number of optimizer steps.
+        start: Initial weights. Defaults to random initialization.
+        seed: Random seed for initialization and sampling.
+        checkpoint: File to resume from and save to. None disables checkpoints.
     """
     torch.manual_seed(seed)
-    network = SelectionNetwork(clips[0].values.shape[-1], WIDTH)
+    network = SelectionNetwork(clips[0].features.shape[-1], HIDDEN_WIDTH)
     if start:
         network.load_state_dict(start)
     else:
-        some = torch.cat([clip.values[::7, ::5].float().flatten(0, 2) for clip in clips])
-        network.mean.copy_(some.mean(0))
-        network.std.copy_(some.std(0).clamp(min=0.1))
-    optimizer = torch.optim.AdamW(network.parameters(), RATE, weight_decay=DECAY)
+        sample = torch.cat([clip.features[::7, ::5].float().flatten(0, 2) for clip in clips])
+        network.mean.copy_(sample.mean(0))
+        network.std.copy_(sample.std(0).clamp(min=0.1))
+    optimizer = torch.optim.AdamW(network.parameters(), LEARNING_RATE, weight_decay=WEIGHT_DECAY)
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 0.01, total_iters=max(1, steps // 50))
     averaged, done = AveragedModel(network), 0
     parts = {"network": network, "averaged": averaged, "optimizer": optimizer, "rate": schedule}
@@ -241,10 +274,10 @@ def train(
             part.load_state_dict(state[name])
     bar = tqdm(range(done, steps), desc="steps", initial=done, total=steps)
     for step in bar:
-        # Draws depend on the step alone, so that a continued training is the same.
-        random = np.random.default_rng((seed, step))
+        # Seed each step separately, so that resumed training gives identical results.
+        rng = np.random.default_rng((seed, step))
         torch.manual_seed(seed + step)
-        losses = losses_of(network, batch_of(clips, random, network.mean))
+        losses = compute_losses(network, sample_batch(clips, rng, network.mean))
         optimizer.zero_grad()
         sum(losses.values()).backward()
         torch.nn.utils.clip_grad_norm_(network.parameters(), 1.0)
@@ -254,82 +287,79 @@ def train(
             averaged.update_parameters(network)
         if step % 100 == 0:
             bar.set_postfix({name: f"{value.item():.3f}" for name, value in losses.items()})
-        if checkpoint is not None and (step + 1) % SAVED == 0:
+        if checkpoint is not None and (step + 1) % CHECKPOINT_INTERVAL_STEPS == 0:
             state = {name: part.state_dict() for name, part in parts.items()}
-            partial = checkpoint.with_suffix(".partial")
-            torch.save(state | {"step": step + 1}, partial)
-            partial.replace(checkpoint)
+            unfinished = checkpoint.with_suffix(".partial")
+            torch.save(state | {"step": step + 1}, unfinished)
+            unfinished.replace(checkpoint)
     return averaged.module.eval()
 
 
-def batch_of(clips: list[Example], random: np.random.Generator, mean: Tensor) -> Example:
-    """Points of clips of the same shapes; some of their features are replaced by their mean, and
-    some of their candidates are absent.
-    """
-    shape = clips[random.integers(len(clips))].values.shape[1:]
-    alike = [clip for clip in clips if clip.values.shape[1:] == shape]
+def sample_batch(clips: list[Example], rng: np.random.Generator, mean: Tensor) -> Example:
+    """Sample points from clips of one shape, with feature and candidate dropout."""
+    shape = clips[rng.integers(len(clips))].features.shape[1:]
+    compatible = [clip for clip in clips if clip.features.shape[1:] == shape]
     points = []
-    for which in random.integers(len(alike), size=max(1, ROWS // shape[0])):
-        point = random.integers(len(alike[which].visible))
-        one = alike[which].subset(slice(point, point + 1))
-        kept = torch.rand(len(mean)) >= DROPPED
-        one.values = torch.where(kept, one.values.float(), mean)
-        one.valid = one.valid & (torch.rand(shape[1]) >= ABSENT * random.integers(2))
-        one.valid[:, 0] = True
-        points.append(one)
+    for index in rng.integers(len(compatible), size=max(1, BATCH_POSITIONS // shape[0])):
+        point = rng.integers(len(compatible[index].visible))
+        example = compatible[index].subset(slice(point, point + 1))
+        kept = torch.rand(len(mean)) >= FEATURE_DROPOUT
+        example.features = torch.where(kept, example.features.float(), mean)
+        example.valid = example.valid & (
+            torch.rand(shape[1]) >= CANDIDATE_DROPOUT * rng.integers(2)
+        )
+        example.valid[:, 0] = True
+        points.append(example)
     return Example.concatenate(points)
 
 
-def losses_of(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:
-    """Weighted losses: regret of the scores, and errors of the predicted confidence.
+def compute_losses(network: SelectionNetwork, clip: Example) -> dict[str, Tensor]:
+    """Compute the weighted losses of the scores, confidence, visibility and sigma.
 
-    The utility of a candidate is the share of DISTANCES_TRAINED within which it lies; regret is the
-    utility of the best candidate minus the expected one. Candidates are compared by utility and not
-    by distance, whose tail would dominate.
+    The scores minimize regret: the best candidate's utility minus the expected utility. Utility is
+    used instead of distance, whose heavy tail would dominate.
     """
-    # Differences of errors are those of positions: the ground truth cancels.
-    score, predicted = network(clip.values, clip.valid, clip.error, clip.frames, clip.weights)
+    # The network uses only position differences, in which the ground truth cancels.
+    score, predicted = network(clip.features, clip.valid, clip.error, clip.frames, clip.weights)
     rows = torch.arange(clip.visible.shape[1]) != clip.frames[:, None]
     score, predicted, error = score[rows], predicted[rows], clip.error[rows]
-    seen, distance = clip.visible[rows].float(), error.norm(dim=-1)
-    utility = utility_of(distance) * clip.valid[:, None].expand(clip.error.shape[:3])[rows]
+    visible, distance = clip.visible[rows].float(), error.norm(dim=-1)
+    utility = compute_utility(distance) * clip.valid[:, None].expand(clip.error.shape[:3])[rows]
     regret = utility.amax(-1) - (score.softmax(-1) * utility).sum(-1)
     best = score.argmax(-1, keepdim=True)
-    near = (distance.gather(1, best)[:, 0] < WITHIN) * seen
+    correct = (distance.gather(1, best)[:, 0] < CONFIDENCE_RADIUS_PX) * visible
     selected = error.take_along_dim(best[..., None], 1)[:, 0]
-    log_error = selected.abs().clamp(SMALLEST_ERROR, LARGEST_ERROR).log()
+    log_error = selected.abs().clamp(MIN_ERROR_PX, MAX_ERROR_PX).log()
     quantile = 0.0
-    for share, times, weight in QUANTILES:
-        over = log_error - predicted[:, 2:] - np.log(times)
-        quantile = quantile + weight * torch.maximum(share * over, (share - 1) * over).mean(-1)
-    weight = HIDDEN + (1 - HIDDEN) * seen
+    for level, multiple, weight in QUANTILES:
+        excess = log_error - predicted[:, 2:] - np.log(multiple)
+        quantile = quantile + weight * torch.maximum(level * excess, (level - 1) * excess).mean(-1)
+    weight = OCCLUDED_WEIGHT + (1 - OCCLUDED_WEIGHT) * visible
     return {
         "regret": 3 * (regret * weight).sum() / weight.sum(),
-        "confidence": F.binary_cross_entropy_with_logits(predicted[:, 0], near),
-        "visible": 0.3 * F.binary_cross_entropy_with_logits(predicted[:, 1], seen),
-        "sigma": 0.1 * (quantile * seen).sum() / seen.sum(),
+        "confidence": F.binary_cross_entropy_with_logits(predicted[:, 0], correct),
+        "visible": 0.3 * F.binary_cross_entropy_with_logits(predicted[:, 1], visible),
+        "sigma": 0.1 * (quantile * visible).sum() / visible.sum(),
     }
 
 
-def utility_of(distance: Tensor) -> Tensor:
-    """Share of DISTANCES_TRAINED that a distance in pixels lies within."""
-    return (distance[..., None] < torch.tensor(DISTANCES_TRAINED)).float().mean(-1)
+def compute_utility(distance: Tensor) -> Tensor:
+    """Compute the fraction of `UTILITY_THRESHOLDS_PX` that a distance is below."""
+    return (distance[..., None] < torch.tensor(UTILITY_THRESHOLDS_PX)).float().mean(-1)
 
 
 @torch.no_grad()
-def score(network: SelectionNetwork, clips: Sequence[Example]) -> dict[str, float]:
-    """Mean over clips: utility of the selected and of the best candidates where visible, and the
-    binary cross entropies and the quantile loss of the confidence.
-    """
+def evaluate_network(network: SelectionNetwork, clips: Sequence[Example]) -> dict[str, float]:
+    """Return the mean utility of the selected and best visible candidates, and the mean losses."""
     means = []
     for clip in clips:
         parts = [clip.subset(slice(n, n + 16)) for n in range(0, len(clip.visible), 16)]
         rows = []
         for part in parts:
-            part.values = part.values.float()
-            losses = losses_of(network, part)
-            scores, _ = network(part.values, part.valid, part.error, part.frames, part.weights)
-            utility = utility_of(part.error.norm(dim=-1)) * part.valid[:, None]
+            part.features = part.features.float()
+            losses = compute_losses(network, part)
+            scores, _ = network(part.features, part.valid, part.error, part.frames, part.weights)
+            utility = compute_utility(part.error.norm(dim=-1)) * part.valid[:, None]
             chosen = utility.take_along_dim(scores.argmax(-1, keepdim=True), -1)[..., 0]
             rows.append([chosen[part.visible].mean(), utility.amax(-1)[part.visible].mean()])
             rows[-1] += [losses[name] for name in ("confidence", "visible", "sigma")]

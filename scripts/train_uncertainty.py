@@ -1,12 +1,12 @@
-"""Learn the errors of finished tracks on generated clips, and leave their selection as it is.
+"""Train the error model on synthetic clips, leaving the selection weights unchanged.
 
     python scripts/train_uncertainty.py --work runs/training
 
-Makes the clips of `training_clips.CALIBRATION`, tracks their points by flow alone, and replaces the
-weights of `omni.tracking.uncertainty.ErrorModel` in the shipped file. May be stopped at any moment;
-the same command keeps the finished clips. A fifth of them is held out.
+Builds the calibration clips, tracks their points with flow alone, and replaces the weights of
+`omni.tracking.uncertainty.ErrorModel` in the shipped file. A fifth of the clips are held out. After
+an interruption, the same command reuses the finished clips.
 
-Letters: n positions, F features, D directions.
+Shapes: N positions, F features, D directions.
 """
 
 import argparse
@@ -21,7 +21,14 @@ import torch
 from safetensors.torch import save
 from torch import Tensor
 from tqdm import tqdm
-from training_clips import CALIBRATION, POINTS, Recipe, add_arguments, prepare, read_truth
+from training_clips import (
+    CALIBRATION_CLIPS,
+    NUM_SPARSE_QUERIES,
+    Recipe,
+    add_arguments,
+    prepare_clip,
+    read_truth,
+)
 
 from omni.config import load_config
 from omni.runtime.files import write_atomic
@@ -30,28 +37,45 @@ from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
 from omni.tracking.uncertainty import ErrorModel, compute_error_features
 
-POSITIONS = 8000
-"""that are drawn from each clip, so that all have the same weight"""
-STEPS, BATCH, RATE, DECAY = 8000, 512, 5e-3, 0.1
-NOISE = 0.25
-"""standard deviations that are added to each feature, or the network would recognise the clip"""
-SMALLEST_ERROR = 0.001
-"""pixels at which errors are clamped, half of the least sigma"""
-SHARES = {1: 0.68, 2: 0.95}
-"""of a Gaussian within so many standard deviations"""
-COVERAGE, PRICE, SOFTNESS = 8.0, 0.6, 0.15
-"""weight of the share within two standard deviations, what that within one costs beside it, and the
-width of their edges in logarithms"""
+POSITIONS_PER_CLIP = 8000
+"""Number of positions sampled from each clip, so that all clips have equal weight."""
+
+NUM_STEPS = 8000
+BATCH_SIZE = 512
+LEARNING_RATE = 5e-3
+WEIGHT_DECAY = 0.1
+FEATURE_NOISE_SIGMA = 0.25
+"""Noise added to the normalized features, which keeps the model from memorizing clips."""
+
+MIN_ERROR_PX = 0.001
+"""Lower clamp on the errors: half of the smallest sigma."""
+
+GAUSSIAN_COVERAGE = {1: 0.68, 2: 0.95}
+"""Probability mass of a Gaussian within one and two standard deviations."""
+
+COVERAGE_WEIGHT = 8.0
+"""Weight of the reward for errors within two standard deviations."""
+
+ONE_SIGMA_PENALTY = 0.6
+"""Relative penalty for errors within one standard deviation, which discourages wide ellipses."""
+
+LOG_EDGE_WIDTH = 0.15
+"""Width, in log space, of the sigmoids that make the coverage differentiable."""
+
 DIRECTIONS = torch.tensor([[1, 0, 0.5**0.5, 0.5**0.5], [0, 1, 0.5**0.5, -(0.5**0.5)]])
-"""(2, D) in which errors are scored: x, y and both diagonals, which determine an ellipse"""
+"""(2, D) directions in which errors are scored: x, y and both diagonals."""
 
 
 def main() -> None:
-    """Make the clips, track, train, write."""
+    """Retrain the error model of the shipped network and save the weights."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
     parser.add_argument(
-        "-o", "--out", type=Path, default=SELECTOR_WEIGHTS_PATH, help="default: the shipped file"
+        "-o",
+        "--out",
+        type=Path,
+        default=SELECTOR_WEIGHTS_PATH,
+        help="Output file (default: the shipped weights).",
     )
     options = parser.parse_args()
     network = SelectionNetwork.load(SELECTOR_WEIGHTS_PATH)
@@ -60,76 +84,94 @@ def main() -> None:
 
 
 def calibrate(network: SelectionNetwork, options: argparse.Namespace) -> None:
-    """Give a network new `errors`, and print how well they hold."""
-    # Not forked: threads of torch do not survive it.
+    """Replace a network's error model with a newly trained one and print its coverage."""
+    # Use spawn, because the thread pools of torch do not survive a fork.
     with ProcessPoolExecutor(options.workers, multiprocessing.get_context("spawn")) as pool:
-        found = pool.map(partial(examples, network=network, options=options), CALIBRATION)
-        clips = list(tqdm(found, desc="errors of tracks", total=len(CALIBRATION)))
-    values, errors = (torch.from_numpy(np.stack(each)) for each in zip(*clips, strict=True))
-    held_out = torch.tensor([recipe.seed % 5 == 1 for recipe in CALIBRATION])
+        results = pool.map(
+            partial(collect_errors, network=network, options=options), CALIBRATION_CLIPS
+        )
+        clips = list(tqdm(results, desc="tracking errors", total=len(CALIBRATION_CLIPS)))
+    features, errors = (torch.from_numpy(np.stack(array)) for array in zip(*clips, strict=True))
+    held_out = torch.tensor([recipe.seed % 5 == 1 for recipe in CALIBRATION_CLIPS])
     torch.set_num_threads(1)
-    trained = (each[~held_out].flatten(0, 1) for each in (values, errors))
-    network.error_model = train(*trained, network.score.in_features)
-    excess = excess_of(network.error_model(values), errors)[..., :2]
-    for name, some in (("trained on", excess[~held_out]), ("held out", excess[held_out])):
-        shares = (f"{(some < math.log(k)).float().mean():.1%} within {k} sigma" for k in SHARES)
-        print(f"{name}:", ", ".join(shares))
+    training_data = (array[~held_out].flatten(0, 1) for array in (features, errors))
+    network.error_model = train(*training_data, network.score.in_features)
+    log_ratio = compute_log_ratio(network.error_model(features), errors)[..., :2]
+    for name, ratios in (("trained on", log_ratio[~held_out]), ("held out", log_ratio[held_out])):
+        coverage = (
+            f"{(ratios < math.log(k)).float().mean():.1%} within {k} sigma"
+            for k in GAUSSIAN_COVERAGE
+        )
+        print(f"{name}:", ", ".join(coverage))
 
 
-def examples(
+def collect_errors(
     recipe: Recipe, network: SelectionNetwork, options: argparse.Namespace
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Features (n, F) of visible positions of a clip, and their errors (n, 2) in pixels."""
+    """Track a clip and sample the features (N, F) and pixel errors (N, 2) of visible positions."""
     torch.set_num_threads(1)
     config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
-    folder = prepare(recipe, options.work, config)
-    queries, truth, visible = (each[:POINTS] for each in read_truth(folder))
-    predictor = TrackPredictor(Store.open(folder / "run"), None, config.output.chunk)
-    predictor.network = network
+    folder = prepare_clip(recipe, options.work, config)
+    queries, truth, visible = (array[:NUM_SPARSE_QUERIES] for array in read_truth(folder))
+    predictor = TrackPredictor(
+        Store.open(folder / "run"),
+        None,
+        config.output.chunk,
+        settings=config.tracking,
+        network=network,
+    )
     path, selected = predictor.predict_trajectories(queries)
     times, frames = np.arange(predictor.num_frames), np.rint(queries[:, 0]).astype(int)
     xy, scored = path.at(times), visible & (times != frames[:, None])
-    values = compute_error_features(xy, selected.xy, selected.quality, frames, predictor.frames).numpy()
+    features = compute_error_features(
+        xy, selected.xy, selected.quality, frames, predictor.frames
+    ).numpy()
     errors = (xy - predictor.region.to_processing(truth)).astype(np.float32)
-    drawn = np.random.default_rng(0).choice(scored.sum(), POSITIONS)
-    return values[scored][drawn], errors[scored][drawn]
+    index = np.random.default_rng(0).choice(scored.sum(), POSITIONS_PER_CLIP)
+    return features[scored][index], errors[scored][index]
 
 
-def train(values: Tensor, errors: Tensor, width: int, steps: int = STEPS) -> ErrorModel:
-    """A model of errors (n, 2) in pixels, from their features (n, F)."""
+def train(features: Tensor, errors: Tensor, width: int, steps: int = NUM_STEPS) -> ErrorModel:
+    """Train an error model on features (N, F) and errors (N, 2) in pixels."""
     torch.manual_seed(0)
     model = ErrorModel(width)
-    optimizer = torch.optim.AdamW(model.parameters(), RATE, weight_decay=DECAY)
-    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, RATE, total_steps=steps)
-    with model[0].register_forward_hook(lambda _, __, out: out + NOISE * torch.randn_like(out)):
+    optimizer = torch.optim.AdamW(model.parameters(), LEARNING_RATE, weight_decay=WEIGHT_DECAY)
+    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, LEARNING_RATE, total_steps=steps)
+    with model[0].register_forward_hook(
+        lambda _, __, out: out + FEATURE_NOISE_SIGMA * torch.randn_like(out)
+    ):
         for _ in tqdm(range(steps), desc="steps"):
-            drawn = torch.randint(len(values), (BATCH,))
+            index = torch.randint(len(features), (BATCH_SIZE,))
             optimizer.zero_grad()
-            loss_of(excess_of(model(values[drawn]), errors[drawn])).backward()
+            compute_loss(compute_log_ratio(model(features[index]), errors[index])).backward()
             optimizer.step()
             schedule.step()
     return model.eval().requires_grad_(False)
 
 
-def excess_of(ellipses: Tensor, errors: Tensor) -> Tensor:
-    """Logarithms (..., D) of errors (..., 2) over the standard deviations of ellipses (..., 3)."""
+def compute_log_ratio(ellipses: Tensor, errors: Tensor) -> Tensor:
+    """Compute log(|error| / sigma) in D directions, for ellipses (..., 3) and errors (..., 2)."""
     sigma, aspect, correlation = ellipses.unbind(-1)
-    y = sigma * (2 / (1 + aspect**2)).sqrt()
-    both = correlation * aspect * y**2
-    variance = torch.stack([(aspect * y) ** 2, y**2, sigma**2 + both, sigma**2 - both], -1)
-    return (errors @ DIRECTIONS).abs().clamp(min=SMALLEST_ERROR).log() - variance.log() / 2
+    sigma_y = sigma * (2 / (1 + aspect**2)).sqrt()
+    cross = correlation * aspect * sigma_y**2
+    variance = torch.stack(
+        [(aspect * sigma_y) ** 2, sigma_y**2, sigma**2 + cross, sigma**2 - cross], -1
+    )
+    return (errors @ DIRECTIONS).abs().clamp(min=MIN_ERROR_PX).log() - variance.log() / 2
 
 
-def loss_of(excess: Tensor) -> Tensor:
-    """Quantile regression of both SHARES (Koenker and Bassett, 1978), and a reward for coverage.
+def compute_loss(log_ratio: Tensor) -> Tensor:
+    """Combine quantile regression (Koenker and Bassett, 1978) with a reward for coverage.
 
-    Errors have heavier tails than a Gaussian, so that no sigma has both shares. The reward spends
-    the width where it brings most of them within two standard deviations.
+    Errors are heavy-tailed, so no sigma matches both Gaussian quantiles. The reward widens the
+    ellipses where that brings the most errors within two standard deviations.
     """
-    over = {times: excess - math.log(times) for times in SHARES}
-    quantiles = sum(torch.maximum(q * over[k], (q - 1) * over[k]) for k, q in SHARES.items())
-    one, two = (torch.sigmoid(-each / SOFTNESS) for each in over.values())
-    return (quantiles - COVERAGE * (two - PRICE * one)).mean()
+    excess = {k: log_ratio - math.log(k) for k in GAUSSIAN_COVERAGE}
+    quantiles = sum(
+        torch.maximum(q * excess[k], (q - 1) * excess[k]) for k, q in GAUSSIAN_COVERAGE.items()
+    )
+    within_one, within_two = (torch.sigmoid(-array / LOG_EDGE_WIDTH) for array in excess.values())
+    return (quantiles - COVERAGE_WEIGHT * (within_two - ONE_SIGMA_PENALTY * within_one)).mean()
 
 
 if __name__ == "__main__":

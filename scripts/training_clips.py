@@ -1,11 +1,10 @@
-"""Make the clips to learn from: rendered, filmed, preprocessed and fitted.
+"""Render, degrade, preprocess and fit the synthetic training clips.
 
     python scripts/training_clips.py --work runs/training
 
-Each clip has a folder of its own, with its exact ground truth and a run. May be stopped at any
-moment; the same command continues, with as many processes as there are cores. `manifest.json` in
-the folder notes settings, and for each clip the commit that made it. No clip of `shared/data` is
-used. Some have learned flow, whose weights are downloaded on first use.
+Each clip gets a folder with its exact ground truth and a run. The script can be interrupted; the
+same command resumes. `manifest.json` records the settings and the commit that produced each clip.
+No evaluation clip is used. Weights of learned flow models are downloaded on first use.
 """
 
 import argparse
@@ -35,168 +34,192 @@ from omni.runtime.files import read_json, write_atomic
 from omni.runtime.provenance import code_revision
 
 __all__ = [
-    "CALIBRATION",
-    "NAMED",
-    "POINTS",
-    "SIZE",
-    "HELD_OUT",
-    "CLASSICAL",
-    "LEARNED",
+    "CALIBRATION_CLIPS",
+    "NUM_SPARSE_QUERIES",
+    "HELD_OUT_CLIPS",
+    "DIS_CLIPS",
+    "LEARNED_FLOW_CLIPS",
     "Recipe",
     "add_arguments",
     "make_clips",
-    "prepare",
+    "prepare_clip",
     "read_truth",
 ]
 
-SIZE = (256, 256)
-POINTS, PIXELS = 512, 256
-"""Queries of a clip in any frames, and those in the middle one."""
-SHORT, LONG, RESTING = 36, 80, 110
-"""Frames of a clip: the best candidate near a query need not be the best far from it, and things
-that have lain still for a while go."""
+FRAME_SIZE = (256, 256)
+NUM_SPARSE_QUERIES = 512
+"""Number of queries spread over all frames of a clip."""
 
-NAMED = ("demo", "cloth", "bars", "shake", "blocks", "blank")
-"""Scenes that differ little from seed to seed."""
+NUM_DENSE_QUERIES = 256
+"""Number of additional queries in the middle frame."""
 
-QUALITY = 17, 33
-"""Range of the rate factor of x264, from hardly visible losses to a poor download."""
+SHORT_FRAMES = 36
+"""Default clip length."""
+
+LONG_FRAMES = 80
+"""Length of long clips, where the best candidate near the query need not remain the best."""
+
+PAUSING_FRAMES = 110
+"""Length of clips in which objects start to move after a pause."""
+
+CRF_RANGE = 17, 33
+"""Range of the x264 constant rate factor, from nearly lossless to heavily compressed."""
 
 
 @dataclass(frozen=True)
 class Recipe:
-    """How a clip is made: its scene, how many of its frames and every how many, whether it goes
-    through a camera and a codec, its flow, and for how many of the scene's frames the shutter is
-    open (None: as the scene has it).
+    """Parameters of one training clip.
+
+    Attributes:
+        scene: Name of the synthetic scene.
+        seed: Random seed of the scene and the camera effects.
+        frames: Number of frames in the clip.
+        stride: Number of scene frames per clip frame.
+        degraded: Whether to apply camera effects and video compression.
+        flow: Name of the optical flow provider.
+        shutter: Exposure time in scene frames. Defaults to that of the scene.
     """
 
     scene: str
     seed: int
-    frames: int = SHORT
-    every: int = 1
-    filmed: bool = True
+    frames: int = SHORT_FRAMES
+    stride: int = 1
+    degraded: bool = True
     flow: str = "dis"
     shutter: float | None = None
 
     @property
     def name(self) -> str:
-        """That of its folder."""
-        how = "film" if self.filmed else "ideal"
-        return "-".join(map(str, (self.scene, self.frames, self.every, self.seed, how, self.flow)))
+        """Name of the clip's folder."""
+        look = "film" if self.degraded else "ideal"
+        return "-".join(
+            map(str, (self.scene, self.frames, self.stride, self.seed, look, self.flow))
+        )
 
 
-def _recipes(scenes: str, seeds: Iterable[int], **how: Any) -> list[Recipe]:
-    return [Recipe(scene, seed, **how) for seed in seeds for scene in scenes.split()]
+def _make_recipes(scenes: str, seeds: Iterable[int], **options: Any) -> list[Recipe]:
+    """Create a recipe for every combination of the space-separated scenes and the seeds."""
+    return [Recipe(scene, seed, **options) for seed in seeds for scene in scenes.split()]
 
 
-def _in_turns(scenes: str, seed: int, filmed: int = 1, **how: Any) -> list[Recipe]:
-    """Scenes of consecutive seeds; every other one is filmed, from number `filmed` on."""
-    named = enumerate(scenes.split())
-    return [Recipe(scene, seed + k, filmed=k % 2 == filmed, **how) for k, scene in named]
+def _make_alternating(scenes: str, seed: int, parity: int = 1, **options: Any) -> list[Recipe]:
+    """Create recipes with consecutive seeds, degrading those whose index has the given parity."""
+    numbered = enumerate(scenes.split())
+    return [Recipe(scene, seed + k, degraded=k % 2 == parity, **options) for k, scene in numbered]
 
 
-CLASSICAL = [
-    *_recipes("outdoors walk mixed tripod", (120, 121, 122, 124, 125)),
-    *_recipes("bars blocks shake patterns", (111,)),
-    *_recipes("cloth bars blocks shake blank", (110,), filmed=False),
-    *_recipes("patterns", (120,)),
-    *_recipes("outdoors", (100,), every=3),
-    *_recipes("mixed", (122,), every=3),
-    # The seed decides the effects of the camera, too: here no two scenes share one.
-    *_recipes("cloth bars", (112,)),
-    *_recipes("blocks", (115,)),
-    *_recipes("walk", (139,)),
-    *_recipes("outdoors", (134,)),
-    *_recipes("mixed", (158,)),
-    *_recipes("patterns", (114,)),
-    *_recipes("desk", (110, 241, 242, 243), frames=LONG),
-    *_recipes("tripod", (164,)),
-    *_recipes("cloth", (128,)),
-    *_recipes("mixed", (192,)),
-    *_recipes("bars", (190,)),
-    *_recipes("walk", (161,)),
-    *_recipes("outdoors", (126,)),
-    *_recipes("tripod", (195,)),
-    *_recipes("mixed", (111,), frames=LONG),
-    *_recipes("demo cloth bars", (113,), filmed=False),
-    *_recipes("patterns", (162,)),
-    *_recipes("outdoors", (113,), frames=LONG),
-    *_recipes("walk", (117,), frames=LONG),
-    *_recipes("wheels", range(201, 211)),
-    *_recipes("rests", range(211, 219), frames=RESTING),
-    *_recipes("rests", (231, 232), frames=RESTING, flow="search"),
-    *_recipes("wheels", (233,), flow="search"),
-    *_recipes("mixed", (234,), flow="search"),
-    *_recipes("walk", (235, 236), flow="search"),
-    *_recipes("outdoors", (237,), flow="search"),
+DIS_CLIPS = [
+    *_make_recipes("outdoors walk mixed tripod", (120, 121, 122, 124, 125)),
+    *_make_recipes("bars blocks shake patterns", (111,)),
+    *_make_recipes("cloth bars blocks shake blank", (110,), degraded=False),
+    *_make_recipes("patterns", (120,)),
+    *_make_recipes("outdoors", (100,), stride=3),
+    *_make_recipes("mixed", (122,), stride=3),
+    # The seed also determines the camera effects, so the following clips vary it.
+    *_make_recipes("cloth bars", (112,)),
+    *_make_recipes("blocks", (115,)),
+    *_make_recipes("walk", (139,)),
+    *_make_recipes("outdoors", (134,)),
+    *_make_recipes("mixed", (158,)),
+    *_make_recipes("patterns", (114,)),
+    *_make_recipes("desk", (110, 241, 242, 243), frames=LONG_FRAMES),
+    *_make_recipes("tripod", (164,)),
+    *_make_recipes("cloth", (128,)),
+    *_make_recipes("mixed", (192,)),
+    *_make_recipes("bars", (190,)),
+    *_make_recipes("walk", (161,)),
+    *_make_recipes("outdoors", (126,)),
+    *_make_recipes("tripod", (195,)),
+    *_make_recipes("mixed", (111,), frames=LONG_FRAMES),
+    *_make_recipes("demo cloth bars", (113,), degraded=False),
+    *_make_recipes("patterns", (162,)),
+    *_make_recipes("outdoors", (113,), frames=LONG_FRAMES),
+    *_make_recipes("walk", (117,), frames=LONG_FRAMES),
+    *_make_recipes("wheels", range(201, 211)),
+    *_make_recipes("rests", range(211, 219), frames=PAUSING_FRAMES),
+    *_make_recipes("rests", (231, 232), frames=PAUSING_FRAMES, flow="search"),
+    *_make_recipes("wheels", (233,), flow="search"),
+    *_make_recipes("mixed", (234,), flow="search"),
+    *_make_recipes("walk", (235, 236), flow="search"),
+    *_make_recipes("outdoors", (237,), flow="search"),
 ]
-"""Clips with the flow of DIS."""
-_BRIEF = [
-    *_in_turns("bars outdoors mixed walk blocks tripod outdoors mixed wheels", 140, frames=24),
-    *_in_turns("walk patterns cloth outdoors tripod mixed", 150, frames=24, every=2),
+"""Training clips with DIS flow."""
+
+_SHORT_CLIPS = [
+    *_make_alternating(
+        "bars outdoors mixed walk blocks tripod outdoors mixed wheels", 140, frames=24
+    ),
+    *_make_alternating("walk patterns cloth outdoors tripod mixed", 150, frames=24, stride=2),
 ]
-LEARNED = [
-    *(replace(recipe, flow="mixed-gmflow") for recipe in _BRIEF),
-    *(replace(recipe, flow="gmflow") for recipe in _BRIEF[:9]),
+LEARNED_FLOW_CLIPS = [
+    *(replace(recipe, flow="mixed-gmflow") for recipe in _SHORT_CLIPS),
+    *(replace(recipe, flow="gmflow") for recipe in _SHORT_CLIPS[:9]),
 ]
-"""Clips with the flow of a network; short ones, for a CPU takes seconds for each pair of frames."""
-HELD_OUT = [
+"""Training clips with learned flow. They are short because a CPU needs seconds per frame pair."""
+
+HELD_OUT_CLIPS = [
     *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
     Recipe("wheels", 900),
-    Recipe("rests", 900, frames=RESTING),
+    Recipe("rests", 900, frames=PAUSING_FRAMES),
     *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
-    *(Recipe("mixed", 902, 24, filmed=False, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
+    *(Recipe("mixed", 902, 24, degraded=False, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
 ]
-"""Clips that decide what is shipped; nothing is trained on them."""
+"""Validation clips, used only to decide which weights to ship."""
 
-_ALL = "mixed outdoors walk tripod wheels patterns cloth bars blocks desk shake blank"
-_FAST = "mixed outdoors wheels tripod blocks cloth outdoors mixed tripod wheels"
-_BLURRED = "shake mixed outdoors blocks wheels cloth bars "
-CALIBRATION = [
-    *_in_turns(_ALL, 300),
-    *_in_turns(_ALL, 312, filmed=0),
-    *_in_turns(_ALL, 324),
-    *_in_turns(_FAST, 340, frames=24, every=3),
-    *_in_turns("mixed outdoors wheels tripod cloth walk", 350, flow="search"),
-    *_in_turns("mixed rests tripod outdoors", 360, frames=RESTING),
-    *_in_turns(_BLURRED * 2, 370, frames=16, every=2, shutter=1.2),
-    *_in_turns("cloth bars mixed blank blocks patterns demo tripod shake " * 2, 390, frames=20),
+_ALL_SCENES = "mixed outdoors walk tripod wheels patterns cloth bars blocks desk shake blank"
+_FAST_SCENES = "mixed outdoors wheels tripod blocks cloth outdoors mixed tripod wheels"
+_BLURRED_SCENES = "shake mixed outdoors blocks wheels cloth bars "
+CALIBRATION_CLIPS = [
+    *_make_alternating(_ALL_SCENES, 300),
+    *_make_alternating(_ALL_SCENES, 312, parity=0),
+    *_make_alternating(_ALL_SCENES, 324),
+    *_make_alternating(_FAST_SCENES, 340, frames=24, stride=3),
+    *_make_alternating("mixed outdoors wheels tripod cloth walk", 350, flow="search"),
+    *_make_alternating("mixed rests tripod outdoors", 360, frames=PAUSING_FRAMES),
+    *_make_alternating(_BLURRED_SCENES * 2, 370, frames=16, stride=2, shutter=1.2),
+    *_make_alternating(
+        "cloth bars mixed blank blocks patterns demo tripod shake " * 2, 390, frames=20
+    ),
 ]
-"""Clips from which the size of errors is learned: on those that the selection was trained on they
-are too small. Many short ones tell more than few long ones."""
+"""Clips for training the error model. Errors on the selection network's own training clips would be
+too small. Many short clips are more informative than a few long ones."""
 
 
 def main() -> None:
-    """Make all clips."""
+    """Build the training and validation clips."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    make_clips([*HELD_OUT, *CLASSICAL, *LEARNED], parser.parse_args())
+    make_clips([*HELD_OUT_CLIPS, *DIS_CLIPS, *LEARNED_FLOW_CLIPS], parser.parse_args())
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of every script that needs the clips."""
-    parser.add_argument("--work", type=Path, default=Path("runs/training"), help="kept folder")
-    parser.add_argument("--workers", type=int, default=os.cpu_count(), help="processes")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    """Add the options shared by all training scripts."""
+    parser.add_argument(
+        "--work", type=Path, default=Path("runs/training"), help="Folder for clips and checkpoints."
+    )
+    parser.add_argument("--workers", type=int, default=os.cpu_count(), help="Number of processes.")
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="Override a setting."
+    )
 
 
 def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[Path]:
-    """Make the clips that are missing, several at once; returns the folders of all.
+    """Build the missing clips in parallel and return the folders of all recipes.
 
     Raises:
-        OmniError: the folder holds clips of other settings, or one of them cannot be made.
+        OmniError: The folder has clips with other settings, or a clip cannot be built.
     """
     settings = [*options.set, "threads=1", "flow.workers=1"]
     config, path = load_config("cpu", settings), options.work / "manifest.json"
     options.work.mkdir(parents=True, exist_ok=True)
     manifest = read_json(path) or {"settings": to_dict(config), "clips": {}}
     if manifest["settings"] != to_dict(config):
-        raise OmniError(f"{options.work} holds clips of other settings: name another --work")
+        raise OmniError(f"--work {options.work} has clips with other settings: use another folder")
     missing = [recipe for recipe in recipes if recipe.name not in manifest["clips"]]
-    # Not forked: threads of torch do not survive it.
+    # Use spawn, because the thread pools of torch do not survive a fork.
     pool = ProcessPoolExecutor(options.workers, multiprocessing.get_context("spawn"))
     try:
-        jobs = {pool.submit(make, recipe, options.work, config): recipe for recipe in missing}
+        jobs = {pool.submit(build_clip, recipe, options.work, config): recipe for recipe in missing}
         for job in tqdm(as_completed(jobs), desc="clips", total=len(jobs)):
             job.result()
             manifest["clips"][jobs[job].name] = {**vars(jobs[job]), "commit": code_revision()}
@@ -206,40 +229,42 @@ def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[P
     return [options.work / recipe.name for recipe in recipes]
 
 
-def make(recipe: Recipe, work: Path, config: Config) -> None:
-    """Render, preprocess and fit one clip, or go on with it."""
+def build_clip(recipe: Recipe, work: Path, config: Config) -> None:
+    """Render, preprocess and fit one clip, resuming any earlier work."""
     torch.set_num_threads(1)
-    folder = prepare(recipe, work, config)
+    folder = prepare_clip(recipe, work, config)
     fit(folder / "run", config)
 
 
-def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
-    """Render a clip, save its ground truth, and preprocess it; returns its folder.
+def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:
+    """Render and preprocess a clip, save its ground truth, and return its folder.
 
-    `truth.npz` holds queries (N, 3) t y x, those after the first POINTS of one frame, tracks (N, T,
-    2) and visible (N, T), in pixels of the video `clip.mp4` or of the folder `frames`.
+    The video is `clip.mp4` or the folder `frames`. In `truth.npz` (see `read_truth`), the sparse
+    queries come first, followed by the dense ones.
     """
     folder = work / recipe.name
-    video = folder / ("clip.mp4" if recipe.filmed else "frames")
+    video = folder / ("clip.mp4" if recipe.degraded else "frames")
     truth = folder / "truth.npz"
     if not truth.is_file():
         folder.mkdir(parents=True, exist_ok=True)
-        every = recipe.every
-        clip = make_clip(recipe.scene, recipe.frames * every, SIZE, recipe.seed, recipe.shutter)
-        shown = degrade_clip(clip, recipe.seed) if recipe.filmed else clip
-        queries = shown.queries(PIXELS * len(clip.video))
-        queries = np.random.default_rng((recipe.seed, 5)).permutation(queries)  # objects come first
-        together = queries[queries[:, 0] == every * (recipe.frames // 2)][:PIXELS]
-        apart = queries[queries[:, 0] % every == 0][:POINTS]
-        queries = np.concatenate([apart, together])
-        tracks, visible = (values[:, ::every] for values in shown.track(queries))
-        queries[:, 0] /= every
-        if recipe.filmed:
-            scale = _encode(video, shown.video[::every], recipe.seed)
+        stride = recipe.stride
+        clip = make_clip(
+            recipe.scene, recipe.frames * stride, FRAME_SIZE, recipe.seed, recipe.shutter
+        )
+        observed = degrade_clip(clip, recipe.seed) if recipe.degraded else clip
+        queries = observed.queries(NUM_DENSE_QUERIES * len(clip.video))
+        queries = np.random.default_rng((recipe.seed, 5)).permutation(queries)  # mix the objects
+        dense = queries[queries[:, 0] == stride * (recipe.frames // 2)][:NUM_DENSE_QUERIES]
+        sparse = queries[queries[:, 0] % stride == 0][:NUM_SPARSE_QUERIES]
+        queries = np.concatenate([sparse, dense])
+        tracks, visible = (values[:, ::stride] for values in observed.track(queries))
+        queries[:, 0] /= stride
+        if recipe.degraded:
+            scale = _encode_video(video, observed.video[::stride], recipe.seed)
             queries, tracks = queries * (1, scale, scale), tracks * scale
         else:
             video.mkdir(exist_ok=True)
-            for t, image in enumerate(clip.video[::every]):
+            for t, image in enumerate(clip.video[::stride]):
                 iio.imwrite(video / f"{t:04d}.png", image)
         partial = folder / "truth.partial.npz"
         np.savez(partial, queries=queries, tracks=tracks, visible=visible)
@@ -249,20 +274,18 @@ def prepare(recipe: Recipe, work: Path, config: Config) -> Path:
     return folder
 
 
-def _encode(path: Path, video: np.ndarray, seed: int) -> int:
-    """Write frames as H.264 of some quality, half of the clips at twice their size, which is that
-    of much footage; returns the factor.
-    """
+def _encode_video(path: Path, video: np.ndarray, seed: int) -> int:
+    """Write H.264 at a random quality and at 1x or 2x size, and return the scale factor."""
     rng = np.random.default_rng((seed, 4))
-    scale, quality = int(rng.integers(1, 3)), int(rng.integers(*QUALITY))
+    scale, crf = int(rng.integers(1, 3)), int(rng.integers(*CRF_RANGE))
     size = (scale * video.shape[2], scale * video.shape[1])
     frames = (cv2.resize(image, size, interpolation=cv2.INTER_CUBIC) for image in video)
-    write_video(path, frames, 24.0, quality)
+    write_video(path, frames, 24.0, crf)
     return scale
 
 
 def read_truth(folder: Path) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Queries (N, 3), tracks (N, T, 2) and visible (N, T) of a clip, in pixels of its video."""
+    """Read a clip's queries (N, 3), tracks (N, T, 2) and visibility (N, T), in video pixels."""
     with np.load(folder / "truth.npz", allow_pickle=False) as data:
         return data["queries"], data["tracks"], data["visible"]
 

@@ -163,9 +163,7 @@ class KeypointSet:
         return KeypointMatch(xy, (weight * similarity).sum(1), probability < MIN_MATCH_PROBABILITY)
 
     def _sample_layouts(self, similarity: np.ndarray, centers: np.ndarray) -> np.ndarray:
-        """Sample affine layouts (M, N, 2), each mapping three random keypoints to similar
-        patches.
-        """
+        """Sample affine layouts (M, N, 2) that map three random keypoints to similar patches."""
         rng, count = np.random.default_rng(0), len(self.xy)
         top_patches = np.argsort(-similarity, axis=1)[:, :MATCHES_PER_KEYPOINT]
         triplets = rng.random((NUM_RANSAC_TRIALS, count)).argsort(1)[:, :MIN_KEYPOINTS]

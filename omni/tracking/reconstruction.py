@@ -134,9 +134,7 @@ class ReconstructionCache:
         )
 
     def get(self, frame: int, max_frames: float = np.inf) -> "Reconstruction":
-        """Return the reconstruction of a frame's shot, or of about `max_frames` around the
-        frame.
-        """
+        """Return the reconstruction of a frame's shot, limited to about `max_frames` around it."""
         shot = np.flatnonzero(self.shots == self.shots[frame])
         elapsed = self.motion.weights[shot].cumsum()
         if elapsed[-1] > max_frames + SECTION_STEP_FRAMES:

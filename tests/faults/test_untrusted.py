@@ -308,7 +308,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
     assert "out of memory at step 0: continuing with batches of 2048 pairs" in result.stderr
-    assert "out of memory: going on in chunks of" in result.stderr
+    assert "out of memory: continuing in chunks of" in result.stderr
     output = dict(line.rsplit(" ", 1) for line in result.stdout.splitlines())
     assert int(output["chunk"]) < 1 << 14
     assert load_checkpoint(tmp_path / "c.pt")["halvings"] > 0
@@ -316,7 +316,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
 
 def test_oversized_prediction_is_rejected_early(small_store):
     points = np.broadcast_to(np.float32([0, 5, 5]), (1 << 30, 3))
-    with pytest.raises(OmniError, match="answering 1073741824 queries at 6 times needs"):
+    with pytest.raises(OmniError, match="tracking 1073741824 queries at 6 times needs"):
         predictor = TrackPredictor(small_store, None, 64)
         predictor._check_queries = lambda queries: queries
         predictor.tracks(points)

@@ -1,4 +1,4 @@
-"""Training clips: their truth is that of the film, and making them continues."""
+"""Generation of training clips: resuming, and agreement of the ground truth with the video."""
 
 import json
 import runpy
@@ -21,13 +21,13 @@ from training_clips import Recipe, make_clips
 if __name__ == "__main__":
     settings = ["optim.steps=4", "optim.evaluate_every=4", "sampling.tracks=0"]
     options = argparse.Namespace(work=Path(sys.argv[2]), workers=2, set=settings + sys.argv[4:])
-    recipes = [Recipe("blocks", 5, 4), Recipe("blocks", 6, 4, filmed=False)]
+    recipes = [Recipe("blocks", 5, 4), Recipe("blocks", 6, 4, degraded=False)]
     make_clips(recipes[: int(sys.argv[3])], options)
 """
 
 
 @pytest.mark.slow
-def test_clips_are_made_once_and_hold_the_truth_of_their_film(tmp_path):
+def test_clips_are_cached_and_match_their_ground_truth(tmp_path):
     script, work = tmp_path / "make.py", tmp_path / "work"
     script.write_text(CODE)
 
@@ -39,13 +39,13 @@ def test_clips_are_made_once_and_hold_the_truth_of_their_film(tmp_path):
     manifest = json.loads((work / "manifest.json").read_text())
     (name,) = manifest["clips"]
     assert name == "blocks-4-1-5-film-dis" and manifest["settings"]["optim"]["steps"] == 4
-    made = (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns
+    modified = (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns
     assert make(2).returncode == 0
-    assert (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns == made
+    assert (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns == modified
     assert len(json.loads((work / "manifest.json").read_text())["clips"]) == 2
     refused = make(2, "optim.steps=5")
-    assert "holds clips of other settings: name another --work" in refused.stderr
-    # The colour at a visible point stays that of its query, in the video as it was written.
+    assert "has clips with other settings" in refused.stderr
+    # In the encoded video, a visible point keeps the color of its query.
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(SCRIPTS))
         read_truth = runpy.run_path(str(SCRIPTS / "training_clips.py"))["read_truth"]
@@ -58,8 +58,8 @@ def test_clips_are_made_once_and_hold_the_truth_of_their_film(tmp_path):
         return video[t, row, column]
 
     chosen = (queries[:, 0] == 0) & visible[:, 3]
-    there, still = (
+    tracked_error, static_error = (
         np.abs(colors(3, xy[chosen]) - colors(0, queries[chosen][:, :0:-1])).mean()
         for xy in (tracks[:, 3], queries[:, :0:-1])
     )
-    assert there < still
+    assert tracked_error < static_error

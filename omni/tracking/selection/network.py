@@ -99,9 +99,7 @@ class Selection(ArrayRecord):
         )
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
-        """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is
-        set.
-        """
+        """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is set."""
         point, frame = np.nonzero(mask)
         for name, values in vars(self).items():
             values[rows[point], frame] = getattr(other, name)[point, frame]

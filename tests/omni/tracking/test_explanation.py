@@ -1,4 +1,4 @@
-"""Why a track is where it is."""
+"""Per-frame explanations of tracks."""
 
 import shutil
 
@@ -16,42 +16,48 @@ ON_SQUARE = (0.0, 35.0, 55.0)
 
 
 @pytest.fixture
-def copied(plate_run, tmp_path):
-    """The run in a folder of its own, beside its footage."""
+def run(plate_run, tmp_path):
+    """Copy the shared run and its video, so that tests can edit it."""
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
     return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), "cpu")
 
 
-def test_each_frame_says_what_is_followed_and_why_it_is_hidden(copied):
-    found = copied.explain(ON_SQUARE)
-    assert not found.invisible_reason.any() and not found.pins.any() and not found.jumps.any()
-    assert found.source[0] == "flow chain" and found.select_key_frames(9)[0] == 0
-    np.testing.assert_array_equal(found.track.tracks, copied.tracks(np.array([ON_SQUARE])).tracks)
-    leaves = copied.explain((0.0, 60.0, 1.0))
-    assert "outside the picture" in leaves.invisible_reason.tolist()
-    assert str(leaves).splitlines()[-1].endswith("hidden: outside the picture")
+def test_explanation_reports_source_and_invisibility(run):
+    explanation = run.explain(ON_SQUARE)
+    assert (
+        not explanation.invisible_reason.any()
+        and not explanation.pins.any()
+        and not explanation.jumps.any()
+    )
+    assert explanation.source[0] == "flow chain" and explanation.select_key_frames(9)[0] == 0
+    np.testing.assert_array_equal(
+        explanation.track.tracks, run.tracks(np.array([ON_SQUARE])).tracks
+    )
+    exiting = run.explain((0.0, 60.0, 1.0))
+    assert "out of frame" in exiting.invisible_reason.tolist()
+    assert str(exiting).splitlines()[-1].endswith("not visible: out of frame")
 
 
-def test_pins_and_what_was_hidden_by_hand_are_told(copied, tmp_path):
-    x, y = copied.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
-    copied.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y), Edit("hide", ON_SQUARE, 2, 3))
-    found = explain(copied, ON_SQUARE, tmp_path / "why.png")
-    assert np.flatnonzero(found.pins).tolist() == [5]
-    assert found.invisible_reason.tolist() == ["", "", "by hand", "by hand", "", "", "", ""]
-    assert found.jumps.any() and {0, 5} <= set(found.select_key_frames(9))
-    assert len(str(found).splitlines()) >= 4
-    with Image.open(tmp_path / "why.png") as picture:
-        assert picture.width % 256 == picture.height % 256 == 0
+def test_explanation_reports_manual_edits(run, tmp_path):
+    x, y = run.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
+    run.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y), Edit("hide", ON_SQUARE, 2, 3))
+    explanation = explain(run, ON_SQUARE, tmp_path / "why.png")
+    assert np.flatnonzero(explanation.pins).tolist() == [5]
+    assert explanation.invisible_reason.tolist() == [""] * 2 + ["hidden manually"] * 2 + [""] * 4
+    assert explanation.jumps.any() and {0, 5} <= set(explanation.select_key_frames(9))
+    assert len(str(explanation).splitlines()) >= 4
+    with Image.open(tmp_path / "why.png") as image:
+        assert image.width % 256 == image.height % 256 == 0
 
 
-def test_a_track_that_the_pin_of_another_one_moved_says_so(copied):
-    beside = (0.0, 35.0, 56.0)
-    before = copied.explain(beside)
-    x, y = copied.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
-    copied.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y))
-    after = copied.explain(beside)
+def test_explanation_reports_a_pinned_neighbor(run):
+    neighbor = (0.0, 35.0, 56.0)
+    before = run.explain(neighbor)
+    x, y = run.tracks(np.array([ON_SQUARE])).tracks[0, 5].tolist()
+    run.edits.add(Edit("pin", ON_SQUARE, 5, x=x + 30, y=y))
+    after = run.explain(neighbor)
     moved = (after.track.tracks != before.track.tracks)[0].any(1)
     assert moved[5] and not moved[0]
-    assert set(after.source[moved]) == {"pinned neighbour"}
+    assert set(after.source[moved]) == {"pinned neighbor"}
     assert after.runner_up[moved].tolist() == before.source[moved].tolist()
     assert after.source[~moved].tolist() == before.source[~moved].tolist()

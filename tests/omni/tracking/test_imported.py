@@ -1,3 +1,5 @@
+"""Motion transfer from another tracker's tracks."""
+
 import numpy as np
 import pytest
 
@@ -7,20 +9,26 @@ from omni.io.tracks.api import Tracks
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.tracking.chaining import LOOSE, LOST, STRICT, chain_flows
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.imported import VISIBILITY_RADIUS_PX, MIN_INLIERS, SEARCH_RADIUS_PX, ImportedTracks, transfer_motion
+from omni.tracking.imported import (
+    MIN_INLIERS,
+    SEARCH_RADIUS_PX,
+    VISIBILITY_RADIUS_PX,
+    ImportedTracks,
+    transfer_motion,
+)
 
-TURN = np.array([[0.9, -0.3], [0.3, 0.9]])
+LINEAR_MOTION = np.array([[0.9, -0.3], [0.3, 0.9]])
 
 
-def around(count, seed=0, size=60):
+def sample_points(count, seed=0, size=60):
     return np.random.default_rng(seed).uniform(0, size, (count, 2))
 
 
-def carried(xy, source, target, reach):
-    return transfer_motion(xy, source, target, np.full(len(source), 0.5), reach)
+def transfer(xy, source, target, radius):
+    return transfer_motion(xy, source, target, np.full(len(source), 0.5), radius)
 
 
-def imported(tracks, size, visible=None):
+def make_tracks(tracks, size, visible=None):
     shape = tracks.shape[:2]
     return Tracks(
         tracks=tracks.astype(np.float32),
@@ -35,50 +43,52 @@ def imported(tracks, size, visible=None):
 
 
 def test_points_move_with_an_affine_motion_of_the_tracks_around_them():
-    source, xy = around(300), around(50, 1, 40) + 10
-    arrived, sigma = carried(xy, source, source @ TURN.T + 7, 24.0)
-    np.testing.assert_allclose(arrived, xy @ TURN.T + 7, atol=0.15)
+    source, xy = sample_points(300), sample_points(50, 1, 40) + 10
+    predicted, sigma = transfer(xy, source, source @ LINEAR_MOTION.T + 7, 24.0)
+    np.testing.assert_allclose(predicted, xy @ LINEAR_MOTION.T + 7, atol=0.15)
     assert (sigma >= 0.5).all() and (sigma < 1.2).all()
 
 
-def test_one_outlier_in_six_tracks_does_not_move_a_point():
-    source, xy = around(300), around(50, 1, 40) + 10
+def test_transfer_is_robust_to_outliers():
+    source, xy = sample_points(300), sample_points(50, 1, 40) + 10
     target = source + 5
-    wrong = np.arange(0, 300, 8)
-    target[wrong] += np.random.default_rng(2).uniform(10, 40, (len(wrong), 2))
-    arrived, sigma = carried(xy, source, target, 24.0)
+    outliers = np.arange(0, 300, 8)
+    target[outliers] += np.random.default_rng(2).uniform(10, 40, (len(outliers), 2))
+    predicted, sigma = transfer(xy, source, target, 24.0)
     known = np.isfinite(sigma)
     assert known.mean() > 0.7
-    assert np.quantile(np.linalg.norm(arrived - xy - 5, axis=1)[known], 0.95) < 0.2
+    assert np.quantile(np.linalg.norm(predicted - xy - 5, axis=1)[known], 0.95) < 0.2
 
 
-def test_across_a_motion_border_two_motions_are_never_mixed():
-    source = around(400)
+def test_motions_are_not_mixed_across_a_boundary():
+    source = sample_points(400)
     target = source + np.where(source[:, :1] < 30, [9.0, 0.0], [-9.0, 0.0])
     border = np.stack([np.full(20, 30.0), np.linspace(10, 50, 20)], axis=1)
-    arrived, sigma = carried(border, source, target, 24.0)
-    inner, clear = carried(border - [15, 0], source, target, 24.0)
-    assert np.isinf(sigma).any() and np.isfinite(clear).all()
-    moved = np.abs((arrived - border)[np.isfinite(sigma)])
+    predicted, sigma = transfer(border, source, target, 24.0)
+    inner, inner_sigma = transfer(border - [15, 0], source, target, 24.0)
+    assert np.isinf(sigma).any() and np.isfinite(inner_sigma).all()
+    moved = np.abs((predicted - border)[np.isfinite(sigma)])
     np.testing.assert_allclose(moved, np.broadcast_to([9, 0], moved.shape), atol=0.5)
     np.testing.assert_allclose(inner, border - [6, 0], atol=1e-3)
 
 
 @pytest.mark.parametrize("count", [0, 1, MIN_INLIERS - 1])
 def test_too_few_tracks_give_no_estimate(count):
-    xy = around(5)
-    arrived, sigma = carried(xy, around(count, 3), around(count, 4), 24.0)
-    assert np.isinf(sigma).all() and arrived.shape == (5, 2)
+    xy = sample_points(5)
+    predicted, sigma = transfer(xy, sample_points(count, 3), sample_points(count, 4), 24.0)
+    assert np.isinf(sigma).all() and predicted.shape == (5, 2)
 
 
 def test_far_away_tracks_give_no_estimate():
-    _, sigma = carried(around(5) + 500, around(100), around(100), SEARCH_RADIUS_PX)
+    _, sigma = transfer(
+        sample_points(5) + 500, sample_points(100), sample_points(100), SEARCH_RADIUS_PX
+    )
     assert np.isinf(sigma).all()
 
 
 @pytest.fixture(scope="module")
 def cut_store(scene, write_store, tmp_path_factory):
-    """The scene without any flow between frames 2 and 3: every chain ends there."""
+    """Create a store without flow between frames 2 and 3, where every chain ends."""
     shots = (np.arange(scene.num_frames) >= 3).astype(int)
     pairs = [tuple(map(int, p)) for p in schedule_pairs(scene.num_frames, "log", 4, shots)]
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
@@ -92,33 +102,37 @@ def test_imported_tracks_continue_points_where_no_flow_is_stored(scene, cut_stor
     grid = grid.reshape(-1, 2)
     grid = grid[~scene.on_square(grid, 0)]
     tracks = np.stack([scene.move(grid, 0, t, False) for t in range(6)], axis=1)
-    there = np.stack([~scene.on_square(tracks[:, t], t) for t in range(6)], axis=1)
-    other = imported(2 * tracks, (2 * height, 2 * width), there)
+    visible = np.stack([~scene.on_square(tracks[:, t], t) for t in range(6)], axis=1)
+    other = make_tracks(2 * tracks, (2 * height, 2 * width), visible)
     xy = np.array([[6.0, 6.0], [5.0, 12.0]], np.float32)
     frames = np.zeros(2, int)
-    alone = chain_flows(FlowGraph(cut_store), frames, xy)
-    helped = chain_flows(FlowGraph(cut_store), frames, xy, ImportedTracks(other, cut_store))
-    assert (alone.level[3:] == LOST).all() and (helped.level == STRICT).all()
+    flow_only = chain_flows(FlowGraph(cut_store), frames, xy)
+    with_imported = chain_flows(FlowGraph(cut_store), frames, xy, ImportedTracks(other, cut_store))
+    assert (flow_only.level[3:] == LOST).all() and (with_imported.level == STRICT).all()
     expected = np.stack([scene.move(xy, 0, t, False) for t in range(6)])
-    assert np.linalg.norm(helped.xy - expected, axis=-1).max() < 0.3
-    assert helped.sigma[3:].min() > 0.2
+    assert np.linalg.norm(with_imported.xy - expected, axis=-1).max() < 0.3
+    assert with_imported.sigma[3:].min() > 0.2
 
 
-def test_only_an_imported_track_beside_a_point_tells_whether_it_is_seen(write_store, tmp_path):
-    """All rests, no flow leads from frame 1 to 2, and the point is asked in frame 0."""
+def test_only_a_very_close_track_determines_visibility(write_store, tmp_path):
+    """The scene is static, the query is in frame 0, and no flow connects frames 1 and 2."""
     size, pairs = (128, 128), [(0, 1), (1, 0), (2, 3), (3, 2)]
     flows = {pair: np.zeros((*size, 2)) for pair in pairs}
     store = write_store(tmp_path, np.zeros((4, *size, 3), np.uint8), pairs, flows)
     grid = pixel_centers(size, 2).reshape(-1, 2)
-    away = np.linalg.norm(grid - 64, axis=-1)
+    distance = np.linalg.norm(grid - 64, axis=-1)
 
-    def levels(some, hidden):
-        tracks = np.repeat(2 * grid[some, None], 4, axis=1)
-        seen = ~(hidden[some, None] & (np.arange(4) >= 2))
-        other = ImportedTracks(imported(tracks, (256, 256), seen), store)
-        return chain_flows(FlowGraph(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[2:]
+    def levels(used, occluded):
+        tracks = np.repeat(2 * grid[used, None], 4, axis=1)
+        visible = ~(occluded[used, None] & (np.arange(4) >= 2))
+        other = ImportedTracks(make_tracks(tracks, (256, 256), visible), store)
+        return chain_flows(FlowGraph(store), np.zeros(1, int), np.full((1, 2), 64.0), other).level[
+            2:
+        ]
 
-    everywhere, nowhere = away >= 0, away < 0
+    everywhere, nowhere = distance >= 0, distance < 0
     assert (levels(everywhere, nowhere) == STRICT).all()
-    assert (levels(away > VISIBILITY_RADIUS_PX, nowhere) == LOOSE).all(), "they tell where it is"
-    assert (levels(everywhere, away < VISIBILITY_RADIUS_PX) == LOST).all()
+    assert (levels(distance > VISIBILITY_RADIUS_PX, nowhere) == LOOSE).all(), (
+        "distant tracks give only a position"
+    )
+    assert (levels(everywhere, distance < VISIBILITY_RADIUS_PX) == LOST).all()

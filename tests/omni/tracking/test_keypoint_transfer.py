@@ -1,4 +1,6 @@
-"""Named points found in another picture of the same thing."""
+"""Matching, saving and loading named keypoints."""
+
+import json
 
 import numpy as np
 import pytest
@@ -6,58 +8,72 @@ import pytest
 from omni.errors import OmniError
 from omni.tracking.keypoint_transfer import KeypointSet, sample_descriptors
 
-SIZE, PATCHES = (240, 320), (24, 32)
+SIZE = (240, 320)
+PATCHES = (24, 32)
 
 
 @pytest.fixture
 def points():
-    """Twelve points, of which each looks like its neighbour."""
+    """Create twelve keypoints in six pairs of similar appearance."""
     rng = np.random.default_rng(0)
-    looks = np.repeat(rng.normal(size=(6, 16)), 2, axis=0) + 0.1 * rng.normal(size=(12, 16))
-    looks /= np.linalg.norm(looks, axis=1, keepdims=True)
+    descriptors = np.repeat(rng.normal(size=(6, 16)), 2, axis=0) + 0.1 * rng.normal(size=(12, 16))
+    descriptors /= np.linalg.norm(descriptors, axis=1, keepdims=True)
     names = tuple(f"part {n}" for n in range(12))
-    return KeypointSet(names, rng.uniform((60, 60), (200, 160), (12, 2)), looks.astype(np.float32))
+    return KeypointSet(
+        names, rng.uniform((60, 60), (200, 160), (12, 2)), descriptors.astype(np.float32)
+    )
 
 
-def picture(points, xy):
-    """Descriptors of a picture that shows points at other places, and noise elsewhere."""
-    found = np.random.default_rng(1).normal(size=(16, *PATCHES)).astype(np.float32)
-    found /= np.linalg.norm(found, axis=0)
-    for look, (x, y) in zip(points.descriptors, xy, strict=True):
-        found[:, int(y / 10), int(x / 10)] = look
-    return found
+def make_descriptor_map(points, xy):
+    """Place the keypoints' descriptors at `xy` in a map of random descriptors."""
+    features = np.random.default_rng(1).normal(size=(16, *PATCHES)).astype(np.float32)
+    features /= np.linalg.norm(features, axis=0)
+    for descriptor, (x, y) in zip(points.descriptors, xy, strict=True):
+        features[:, int(y / 10), int(x / 10)] = descriptor
+    return features
 
 
-def test_points_that_look_alike_are_told_apart_by_their_layout(points):
-    turned = (points.xy - 130) @ np.array([[0.9, 0.4], [-0.4, 0.9]]) + (170, 130)
-    found = points.find(picture(points, turned), (0, 0, *SIZE[::-1]))
-    away = np.linalg.norm(found.xy - turned, axis=1)
-    assert (away < 10).mean() > 0.9, away.round(1)
-    assert found.similarity.mean() > 0.9
-    assert found.ambiguous.mean() > 0.7, "each looks like its neighbour"
-    alone = points.descriptors[::2], points.xy[::2], turned[::2]
-    unique = KeypointSet(points.names[::2], alone[1], alone[0])
-    assert not unique.find(picture(unique, alone[2]), (0, 0, *SIZE[::-1])).ambiguous.any()
-    mirrored = points.find(picture(points, turned)[..., ::-1], (0, 0, *SIZE[::-1]))
-    away = np.linalg.norm(mirrored.xy - (turned * (-1, 1) + (SIZE[1], 0)), axis=1)
-    assert (away < 10).mean() > 0.9, "an animal that faces the other way"
+def test_layout_disambiguates_similar_keypoints(points):
+    rotated = (points.xy - 130) @ np.array([[0.9, 0.4], [-0.4, 0.9]]) + (170, 130)
+    match = points.find(make_descriptor_map(points, rotated), (0, 0, *SIZE[::-1]))
+    error = np.linalg.norm(match.xy - rotated, axis=1)
+    assert (error < 10).mean() > 0.9, error.round(1)
+    assert match.similarity.mean() > 0.9
+    assert match.ambiguous.mean() > 0.7, "each keypoint has a similar twin"
+    subset = points.descriptors[::2], points.xy[::2], rotated[::2]
+    unique = KeypointSet(points.names[::2], subset[1], subset[0])
+    assert not unique.find(
+        make_descriptor_map(unique, subset[2]), (0, 0, *SIZE[::-1])
+    ).ambiguous.any()
+    mirrored = points.find(make_descriptor_map(points, rotated)[..., ::-1], (0, 0, *SIZE[::-1]))
+    error = np.linalg.norm(mirrored.xy - (rotated * (-1, 1) + (SIZE[1], 0)), axis=1)
+    assert (error < 10).mean() > 0.9, "mirrored objects match too"
 
 
-def test_a_set_comes_back_as_it_was_saved(points, tmp_path):
+def test_save_load_round_trip_and_invalid_files(points, tmp_path):
     points.save(tmp_path / "points.json")
-    again = KeypointSet.load(tmp_path / "points.json")
-    assert again.names == points.names
-    np.testing.assert_allclose(again.xy, points.xy)
-    np.testing.assert_allclose(again.descriptors, points.descriptors, atol=1e-4)
+    loaded = KeypointSet.load(tmp_path / "points.json")
+    assert loaded.names == points.names
+    np.testing.assert_allclose(loaded.xy, points.xy)
+    np.testing.assert_allclose(loaded.descriptors, points.descriptors, atol=1e-4)
     for text in ("{}", "[]", '{"version": 1, "points": [{"name": "a", "x": 1, "y": NaN}]}', "x"):
         (tmp_path / "points.json").write_text(text)
         with pytest.raises(OmniError, match=r"points\.json"):
             KeypointSet.load(tmp_path / "points.json")
 
 
-def test_descriptors_are_interpolated_between_the_centres_of_patches():
+@pytest.mark.parametrize("descriptors", [[], [[]], [[1], [1, 0]], [[np.nan]], [[1e300]]])
+def test_invalid_descriptors_are_rejected(descriptors, tmp_path):
+    points = [{"name": "a", "x": 1, "y": 2, "descriptor": values} for values in descriptors]
+    path = tmp_path / "points.json"
+    path.write_text(json.dumps({"version": 1, "points": points}))
+    with pytest.raises(OmniError, match="not a valid keypoint file"):
+        KeypointSet.load(path)
+
+
+def test_descriptors_are_interpolated_between_patch_centers():
     values = np.ones((2, 3, 4), np.float32)
     values[1] = np.arange(4)
     xy = np.array([[15.0, 15.0], [20.0, 8.0], [0.0, 0.0]])
-    found = sample_descriptors(values, (0, 0, 40, 30), xy)
-    np.testing.assert_allclose(found[:, 1] / found[:, 0], [1, 1.5, 0], atol=1e-5)
+    sampled = sample_descriptors(values, (0, 0, 40, 30), xy)
+    np.testing.assert_allclose(sampled[:, 1] / sampled[:, 0], [1, 1.5, 0], atol=1e-5)

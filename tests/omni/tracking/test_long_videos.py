@@ -1,4 +1,4 @@
-"""A clip is tracked as well inside a longer video as alone."""
+"""Embedding a clip in a longer video must not degrade its tracks."""
 
 import numpy as np
 import pytest
@@ -12,7 +12,9 @@ from omni.tracking.predictor import TrackPredictor
 
 pytestmark = pytest.mark.slow
 
-SIZE, FRAMES, MORE = (64, 80), 20, 160
+SIZE = (64, 80)
+FRAMES = 20
+EXTRA_FRAMES = 160
 QUERIES = grid_queries(SIZE, 0, 8)
 
 
@@ -22,7 +24,7 @@ def clip():
 
 
 @pytest.fixture(scope="module")
-def reader_of(tmp_path_factory):
+def make_predictor(tmp_path_factory):
     def make(*parts):
         folder = tmp_path_factory.mktemp("frames")
         for t, frame in enumerate(np.concatenate(parts)):
@@ -34,39 +36,47 @@ def reader_of(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def alone(clip, reader_of):
-    return reader_of(clip.video).tracks(QUERIES)
+def reference(clip, make_predictor):
+    return make_predictor(clip.video).tracks(QUERIES)
 
 
 @pytest.fixture(scope="module")
-def after_a_pan(clip, reader_of):
-    """Another shot comes first, whose picture moves by a pixel a frame."""
-    wide = make_clip("cloth", 2, (SIZE[0], SIZE[1] + MORE), 1).video[0]
-    return reader_of([wide[:, t : t + SIZE[1]] for t in range(MORE)], clip.video)
+def two_shots(clip, make_predictor):
+    """Return a predictor for the clip preceded by a shot that pans one pixel per frame."""
+    wide = make_clip("cloth", 2, (SIZE[0], SIZE[1] + EXTRA_FRAMES), 1).video[0]
+    return make_predictor([wide[:, t : t + SIZE[1]] for t in range(EXTRA_FRAMES)], clip.video)
 
 
-def agreement(found, alone):
-    """Share of the positions that are visible in the clip alone, and the same in `found`."""
-    same = (length(found.tracks[:, MORE:] - alone.tracks) < 1) & found.visible[:, MORE:]
-    return same[alone.visible].mean()
+def measure_agreement(tracks, reference):
+    """Return the fraction of visible reference positions that `tracks` reproduces within 1 px."""
+    same = (length(tracks.tracks[:, EXTRA_FRAMES:] - reference.tracks) < 1) & tracks.visible[
+        :, EXTRA_FRAMES:
+    ]
+    return same[reference.visible].mean()
 
 
-def test_a_pause_after_the_query_changes_little(clip, reader_of, alone):
-    found = reader_of(clip.video[[0] * MORE], clip.video).tracks(QUERIES)
-    assert agreement(found, alone) > 0.75
+def test_a_pause_after_the_query_changes_little(clip, make_predictor, reference):
+    tracks = make_predictor(clip.video[[0] * EXTRA_FRAMES], clip.video).tracks(QUERIES)
+    assert measure_agreement(tracks, reference) > 0.75
 
 
-def test_another_shot_changes_little(after_a_pan, alone):
-    assert agreement(after_a_pan.tracks(QUERIES + (MORE, 0, 0)), alone) > 0.8
+def test_another_shot_changes_little(two_shots, reference):
+    assert measure_agreement(two_shots.tracks(QUERIES + (EXTRA_FRAMES, 0, 0)), reference) > 0.8
 
 
-def test_resting_points_of_all_sections_of_a_long_shot_move_with_the_camera(after_a_pan):
+def test_static_points_move_with_the_camera_in_every_section(two_shots):
     frames = np.array([30, 80, 150])
-    true = np.float32((40, 30)) - (np.arange(MORE + FRAMES) - frames[:, None])[..., None] * (1, 0)
-    shown = (np.abs(true[..., 0] - 40) < 35) & (np.arange(MORE + FRAMES) < MORE)
-    true = after_a_pan.region.to_processing(true)
-    known = np.arange(MORE + FRAMES) == frames[:, None]
-    structures = after_a_pan.structures
-    paths = structures.static_hypotheses(true * known[..., None], known, np.ones(known.shape), frames)
-    assert length(paths[:, :, 0] - true)[shown].max() < 1
-    assert len(set(structures.of(frames).flat)) == 4, "the shot and three sections"
+    expected = np.float32((40, 30)) - (np.arange(EXTRA_FRAMES + FRAMES) - frames[:, None])[
+        ..., None
+    ] * (1, 0)
+    visible = (np.abs(expected[..., 0] - 40) < 35) & (
+        np.arange(EXTRA_FRAMES + FRAMES) < EXTRA_FRAMES
+    )
+    expected = two_shots.region.to_processing(expected)
+    known = np.arange(EXTRA_FRAMES + FRAMES) == frames[:, None]
+    reconstructions = two_shots.scene.reconstructions
+    paths = reconstructions.static_hypotheses(
+        expected * known[..., None], known, np.ones(known.shape), frames
+    )
+    assert length(paths[:, :, 0] - expected)[visible].max() < 1
+    assert len(set(reconstructions.get_for_frames(frames).flat)) == 4, "the shot and three sections"

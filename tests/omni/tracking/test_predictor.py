@@ -1,10 +1,15 @@
+"""`TrackPredictor` and `FieldPredictor` on a two-layer scene with known motion."""
+
 import numpy as np
 import pytest
 import torch
 
 from omni.errors import OmniError
-from omni.geometry.coords import grid_queries
+from omni.geometry.coords import grid_queries, pixel_centers
+from omni.tracking.anchors import Anchors
+from omni.tracking.corrections import Edit
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.nodes import make_node_grid
 
 TIMES = np.arange(6)
 
@@ -14,8 +19,8 @@ def predictor(fitted):
     return TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
 
 
-def queries_in(scene, frame, square):
-    """Queries (t, y, x), original pixels (twice the processing size), on one layer in a frame."""
+def make_queries(scene, frame, square):
+    """Create queries (t, y, x) on one layer, in original pixels (twice the processing size)."""
     x, y = np.meshgrid(np.arange(2.5, 30, 3), np.arange(2.5, 22, 3))
     xy = np.stack([x, y], -1).reshape(-1, 2)
     near = scene.on_square(xy, frame)
@@ -27,8 +32,8 @@ def queries_in(scene, frame, square):
     return np.concatenate([np.full((len(xy), 1), frame), 2 * xy[:, ::-1]], axis=1)
 
 
-def truth(scene, queries):
-    """(N, T, 2) original pixels, and whether the point is in the frame and not occluded."""
+def compute_truth(scene, queries):
+    """Return the true tracks (N, T, 2) in original pixels and their visibility (N, T)."""
     xy = queries[:, :0:-1] / 2
     tracks = np.stack([scene.track(xy, queries[0, 0], t) for t in TIMES], 1)
     square = scene.on_square(xy, queries[0, 0])[:, None]
@@ -40,10 +45,10 @@ def truth(scene, queries):
 
 @pytest.mark.parametrize("frame", [0, 3, 5])
 @pytest.mark.parametrize("square", [True, False])
-def test_tracks_follow_both_layers_forward_and_backward(predictor, scene, frame, square):
-    queries = queries_in(scene, frame, square)
+def test_both_layers_are_tracked_forward_and_backward(predictor, scene, frame, square):
+    queries = make_queries(scene, frame, square)
     assert len(queries) >= 4
-    expected, visible = truth(scene, queries)
+    expected, visible = compute_truth(scene, queries)
     result = predictor.tracks(queries)
     assert result.tracks.shape == (len(queries), 6, 2)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
@@ -51,25 +56,24 @@ def test_tracks_follow_both_layers_forward_and_backward(predictor, scene, frame,
     assert np.linalg.norm(expected[:, 5] - expected[:, 0], axis=-1).min() > 4, "there is motion"
 
 
-def test_the_field_alone_follows_the_square(predictor, scene):
-    queries = queries_in(scene, 0, True)
-    expected, visible = truth(scene, queries)
-    estimate = predictor.follow(queries.astype(np.float32), TIMES)
+def test_field_predictor_tracks_the_square(predictor, scene):
+    queries = make_queries(scene, 0, True)
+    expected, visible = compute_truth(scene, queries)
+    estimate = predictor.field_predictor.predict(queries.astype(np.float32), TIMES)
     distance = np.linalg.norm(2 * estimate.xy - expected, axis=-1)
     assert np.median(distance[visible]) < 0.5
 
 
-def test_the_field_alone_maps_a_query_at_its_own_time_to_itself(predictor, scene):
-    queries = queries_in(scene, 2, False).astype(np.float32)
+def test_field_predictor_is_the_identity_at_the_query_time(predictor, scene):
+    queries = make_queries(scene, 2, False).astype(np.float32)
     queries[:, 0] = 2.5
-    estimate = predictor.follow(queries, np.array([2.5]))
+    estimate = predictor.field_predictor.predict(queries, np.array([2.5]))
     np.testing.assert_allclose(2 * estimate.xy[:, 0], queries[:, :0:-1], atol=1e-3)
 
 
 @pytest.mark.parametrize("time, tolerance", [(0, 0.05), (2, 0.05), (5, 0.05), (1.5, 0.3)])
-def test_a_query_at_its_own_time_returns_the_query_point(predictor, scene, time, tolerance):
-    """Original pixels. Between frames the smoothing curve is not pinned to the query."""
-    queries = np.concatenate([queries_in(scene, 2, square) for square in (True, False)])
+def test_tracks_pass_through_their_queries(predictor, scene, time, tolerance):
+    queries = np.concatenate([make_queries(scene, 2, square) for square in (True, False)])
     queries[:, 0] = time
     result = predictor.tracks(queries, times=np.array([time]))
     np.testing.assert_allclose(result.tracks[:, 0], queries[:, :0:-1], atol=tolerance)
@@ -77,7 +81,7 @@ def test_a_query_at_its_own_time_returns_the_query_point(predictor, scene, time,
 
 
 def test_tracks_between_frames_lie_on_the_true_path(predictor, scene):
-    queries = queries_in(scene, 0, True)
+    queries = make_queries(scene, 0, True)
     between = np.array([0.5, 1.25, 2.5])
     result = predictor.tracks(queries, times=between)
     expected = np.stack([scene.track(queries[:, :0:-1] / 2, 0, t) for t in between], 1)
@@ -85,9 +89,9 @@ def test_tracks_between_frames_lie_on_the_true_path(predictor, scene):
 
 
 def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
-    queries = np.concatenate([queries_in(scene, 0, square) for square in (True, False)])
+    queries = np.concatenate([make_queries(scene, 0, square) for square in (True, False)])
     result = predictor.tracks(queries)
-    _, visible = truth(scene, queries)
+    _, visible = compute_truth(scene, queries)
     x, y = np.moveaxis(result.tracks, -1, 0)
     outside = (x < 0) | (y < 0) | (x > 64) | (y > 48)
     assert outside.any() and not result.visible[outside].any()
@@ -96,52 +100,54 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 
 @pytest.mark.parametrize("chunk", [5, 64])
 def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
-    queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
+    queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    parts, done = TrackPredictor(fitted.trainer.store, predictor.field, chunk), []
+    parts, done = TrackPredictor(fitted.trainer.store, fitted.trainer.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
-    # On some processors the field's last bit depends on the size of a batch. A colour that is
-    # sampled there may then be rounded to the next grey level.
+    # On some CPUs the field's rounding depends on the batch size, which can change a sampled color
+    # by one gray level.
     np.testing.assert_allclose(result.tracks, whole.tracks, atol=0.01)
     np.testing.assert_allclose(result.visibility, whole.visibility, atol=1e-4)
     assert sum(done) == len(queries) and max(done) <= chunk
-    for picture, part in zip(predictor.render(1.5), parts.render(1.5), strict=True):
-        np.testing.assert_allclose(picture, part, atol=1e-5)
+    for image, part in zip(
+        predictor.field_predictor.render(1.5), parts.field_predictor.render(1.5), strict=True
+    ):
+        np.testing.assert_allclose(image, part, atol=1e-5)
 
 
-@pytest.mark.parametrize("gathered, scored", [(1, 1), (2000, 500)])
-def test_how_many_candidates_are_scored_at_once_does_not_change_results(
-    predictor, scene, monkeypatch, gathered, scored
+@pytest.mark.parametrize("max_states, max_positions", [(1, 1), (2000, 500)])
+def test_candidate_batch_size_does_not_change_results(
+    predictor, scene, monkeypatch, max_states, max_positions
 ):
-    queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
+    queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CHAIN_STATES", gathered)
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", scored)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CHAIN_STATES", max_states)
+    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", max_positions)
     parts = predictor.tracks(queries)
     np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
 
 
-def test_progress_counts_points_while_a_chunk_is_under_way(predictor, scene, monkeypatch):
-    """In a long video a few hundred points, which are one chunk, take minutes."""
+def test_progress_is_reported_within_a_chunk(predictor, scene, monkeypatch):
+    """In a long video, a single chunk can take minutes."""
     monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 1)
-    queries, done = queries_in(scene, 0, True), []
+    queries, done = make_queries(scene, 0, True), []
     predictor.tracks(queries, progress=done.append)
     assert len(queries) > 1 and done == [1] * len(queries)
 
 
-@pytest.mark.parametrize("answer", ["tracks", "select"])
-def test_progress_goes_on_while_chains_are_followed(predictor, scene, answer):
-    """That is half of the time: a bar that stood still until then foretold 13 minutes for 24 s."""
-    queries, done, before = queries_in(scene, 0, True), [], []
+@pytest.mark.parametrize("method", ["tracks", "select"])
+def test_progress_is_reported_during_chaining(predictor, scene, method):
+    """Chaining takes half of the time, so omitting it would distort the time estimate."""
+    queries, done, before = make_queries(scene, 0, True), [], []
     with predictor.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
-        getattr(predictor, answer)(queries, progress=done.append)
+        getattr(predictor, method)(queries, progress=done.append)
     assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
     assert sum(done) == len(queries)
 
 
 def test_threads_do_not_change_results(predictor, scene, monkeypatch):
-    queries = np.concatenate([queries_in(scene, frame, True)[:6] for frame in (0, 3)])
+    queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
     threads, results = torch.get_num_threads(), []
     try:
@@ -155,8 +161,8 @@ def test_threads_do_not_change_results(predictor, scene, monkeypatch):
     np.testing.assert_allclose(five.visibility, one.visibility, atol=1e-4)
 
 
-def test_the_order_of_queries_is_kept(predictor, scene):
-    queries = np.concatenate([queries_in(scene, frame, True)[:3] for frame in (3, 0, 5)])
+def test_query_order_is_preserved(predictor, scene):
+    queries = np.concatenate([make_queries(scene, frame, True)[:3] for frame in (3, 0, 5)])
     mixed = queries[[4, 0, 8, 2, 6, 1, 3, 5, 7]]
     result = predictor.tracks(mixed)
     for n, query in enumerate(mixed):
@@ -165,18 +171,30 @@ def test_the_order_of_queries_is_kept(predictor, scene):
     np.testing.assert_array_equal(result.query_points, mixed.astype(np.float32))
 
 
+def test_views_share_the_scene_and_leave_the_predictor_unchanged(predictor):
+    query = (0.0, 20.0, 44.0)
+    nodes = predictor.region.make_queries(0, make_node_grid(predictor.size)[0].reshape(-1, 2))
+    anchors = Anchors(0, predictor.select(nodes))
+    view = predictor.with_corrections([Edit("hide", query, 2, 3)]).with_anchors(anchors)
+    assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
+    assert view.explain(query).invisible_reason[2] == "hidden manually"
+    assert view.with_corrections([]).tracks([query]).visible.all()
+    assert predictor.tracks([query]).visible.all() and predictor.anchors is None
+    assert view.camera is predictor.camera
+
+
 def test_no_queries_give_no_tracks(predictor):
     assert predictor.tracks(np.zeros((0, 3))).tracks.shape == (0, 6, 2)
 
 
-def test_tracks_of_a_grid_lie_row_by_row(predictor):
+def test_grid_tracks_are_in_row_major_order(predictor):
     result = predictor.tracks(grid_queries(predictor.video_size, 0, 16))
     assert result.tracks.shape == (12, 6, 2)
     np.testing.assert_allclose(result.tracks[:5, 0, 0], [8, 24, 40, 56, 8], atol=0.05)
 
 
 @pytest.mark.parametrize(
-    "query, words",
+    "query, message",
     [
         ([-0.1, 5, 5], "outside the time.*frames 0 to 5"),
         ([5.5, 5, 5], "outside the time"),
@@ -187,62 +205,60 @@ def test_tracks_of_a_grid_lie_row_by_row(predictor):
         ([0, 5], "finite numbers \\(N, 3\\)"),
     ],
 )
-def test_a_query_outside_the_video_is_refused_by_number(predictor, query, words):
+def test_invalid_query_is_reported_with_its_index(predictor, query, message):
     good = [1, 5, 5][: len(query)]
-    with pytest.raises(OmniError, match=words) as caught:
+    with pytest.raises(OmniError, match=message) as caught:
         predictor.tracks(np.array([good, query]))
-    assert "query 1" in str(caught.value) or "finite" in words
+    assert "query 1" in str(caught.value) or "finite" in message
 
 
-def test_the_picture_of_a_fitted_frame_resembles_it(predictor, fitted):
-    color, depth = predictor.render(3)
+def test_rendered_frame_resembles_the_input(predictor, fitted):
+    color, depth = predictor.field_predictor.render(3)
     observed = fitted.trainer.store.frames[3] / 255
     assert color.shape == (24, 32, 3) and depth.shape == (24, 32)
     assert np.abs(color - observed).mean() < 0.9 * np.abs(observed - observed.mean((0, 1))).mean()
-    assert predictor.render(3, short_side=12)[0].shape == (12, 16, 3)
+    assert predictor.field_predictor.render(3, short_side=12)[0].shape == (12, 16, 3)
 
 
 def test_the_square_lies_in_front_of_the_background(predictor, scene):
-    from omni.geometry.coords import pixel_centers
-
-    _, depth = predictor.render(2)
+    _, depth = predictor.field_predictor.render(2)
     square = scene.on_square(pixel_centers(scene.size).astype(np.float64), 2)
     assert depth[square].mean() < depth[~square].mean() - 0.1
 
 
-def test_without_a_field_tracks_are_the_chains_of_flows(fitted, scene):
-    queries = queries_in(scene, 0, True)
-    expected, visible = truth(scene, queries)
+def test_tracking_works_without_a_field(fitted, scene):
+    queries = make_queries(scene, 0, True)
+    expected, visible = compute_truth(scene, queries)
     result = TrackPredictor(fitted.trainer.store, None, 4096).tracks(queries)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2
 
 
-def test_velocity_is_that_of_the_layer_at_any_time(predictor, scene):
-    queries = queries_in(scene, 2, False).astype(np.float32)
+def test_velocity_matches_the_true_motion(predictor, scene):
+    queries = make_queries(scene, 2, False).astype(np.float32)
     times = np.array([0.0, 1.5, 5.0])
     velocity = predictor.velocity(queries, times)
     xy = queries[:, :0:-1] / 2
     for m, (time, low, high) in enumerate(zip(times, (0, 1, 4.9), (0.1, 2, 5), strict=True)):
         ends = [2 * scene.move(xy, 2, t, False) for t in (low, high)]
         true = (ends[1] - ends[0]) / (high - low)
-        there = 2 * scene.move(xy, 2, time, False)
-        clear = ((there > 6) & (there < 2 * np.array(scene.size)[::-1] - 6)).all(1)
-        clear &= ~scene.on_square(there / 2, time) & ~scene.on_square(there / 2 + 3, time)
-        clear &= ~scene.on_square(there / 2 - 3, time)
+        position = 2 * scene.move(xy, 2, time, False)
+        clear = ((position > 6) & (position < 2 * np.array(scene.size)[::-1] - 6)).all(1)
+        clear &= ~scene.on_square(position / 2, time) & ~scene.on_square(position / 2 + 3, time)
+        clear &= ~scene.on_square(position / 2 - 3, time)
         assert clear.sum() > 10
         assert np.median(np.linalg.norm(velocity[:, m] - true, axis=1)[clear]) < 0.3
 
 
-def test_points_that_move_under_a_border_are_hidden(tmp_path, write_store):
-    """Even where flow and camera tell exactly where they are, as under the bars of a film."""
-    ground = np.random.default_rng(0).integers(60, 250, (16, 40, 3), np.uint8)
-    ground = np.kron(ground, np.ones((4, 4, 1), np.uint8))
-    frames = np.stack([ground[:, 4 * t : 4 * t + 96] for t in range(8)])
+def test_points_under_a_static_overlay_are_not_visible(tmp_path, write_store):
+    """They are invisible even though the flow gives their exact position."""
+    background = np.random.default_rng(0).integers(60, 250, (16, 40, 3), np.uint8)
+    background = np.kron(background, np.ones((4, 4, 1), np.uint8))
+    frames = np.stack([background[:, 4 * t : 4 * t + 96] for t in range(8)])
     frames[:, :, :20] = 5
     pairs = [(t, t + step) for t in range(8) for step in (1, -1) if 0 <= t + step < 8]
     flows = {(i, j): np.full((64, 96, 2), (4 * (i - j), 0), np.float32) for i, j in pairs}
     predictor = TrackPredictor(write_store(tmp_path / "run", frames, pairs, flows), None, 4096)
-    tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # of a video of twice the size
+    tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # original pixels
     np.testing.assert_allclose(tracks.tracks[0, :, 0], 84 - 8 * np.arange(8), atol=1)
     assert tracks.visible[0].tolist() == [True] * 6 + [False] * 2

@@ -1,3 +1,5 @@
+"""Long-range supervision from flow chains, imported tracks and pins."""
+
 import numpy as np
 import torch
 
@@ -6,12 +8,12 @@ from omni.io.tracks.api import Tracks
 from omni.tracking.supervision import build_long_tracks, chain_grid_tracks, convert_to_long_tracks
 
 
-def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene):
+def test_grid_chains_match_both_layers_where_visible(small_store, scene):
     tracks = chain_grid_tracks(small_store)
-    start, seen = tracks.xy[:, 0].double().numpy(), tracks.visible.numpy() > 0
-    true = np.stack([scene.track(start, 0, t) for t in range(scene.num_frames)], 1)
-    assert seen[:, 0].all() and seen.mean() > 0.5 and not seen.all()
-    distance = np.linalg.norm(tracks.xy.numpy() - true, axis=-1)[seen]
+    start, visible = tracks.xy[:, 0].double().numpy(), tracks.visible.numpy() > 0
+    expected = np.stack([scene.track(start, 0, t) for t in range(scene.num_frames)], 1)
+    assert visible[:, 0].all() and visible.mean() > 0.5 and not visible.all()
+    distance = np.linalg.norm(tracks.xy.numpy() - expected, axis=-1)[visible]
     assert np.median(distance) < 0.05 and np.quantile(distance, 0.9) < 0.5
     on_square = scene.on_square(start, 0)
     assert 0 < on_square.sum() < len(start)
@@ -20,8 +22,8 @@ def test_chain_tracks_follow_both_layers_where_they_are_seen(small_store, scene)
     assert inside[tracks.visible > 0].all()
 
 
-def test_chain_tracks_start_throughout_a_longer_video(write_store, scene, tmp_path):
-    """Nothing of the last frames can be seen in the first ones here: 20 frames, a cut at 10."""
+def test_grid_chains_start_throughout_the_video(write_store, scene, tmp_path):
+    """The video has 20 frames and a cut at frame 10."""
     count, pairs = 20, []
     for t in range(count - 1):
         if t != 9:
@@ -34,8 +36,8 @@ def test_chain_tracks_start_throughout_a_longer_video(write_store, scene, tmp_pa
     assert not (first & last).any()
 
 
-def other_tracker(store, positions, visible, sigma):
-    """Tracks in original pixels, twice the processing size, of positions at the latter."""
+def make_tracks(store, positions, visible, sigma):
+    """Create tracks in original pixels from positions in processing pixels."""
     return Tracks(
         tracks=(2 * positions).astype(np.float32),
         visible=visible,
@@ -48,14 +50,16 @@ def other_tracker(store, positions, visible, sigma):
     )
 
 
-def test_imported_tracks_are_not_visible_where_hidden_or_not_a_number(small_store):
+def test_occluded_and_non_finite_imported_positions_are_invisible(small_store):
     rng = np.random.default_rng(0)
     positions, visible = rng.uniform(2, 20, (5, 6, 2)), rng.uniform(size=(5, 6)) < 0.7
     visible[:, 0] = True
     positions[1, 0, 1], positions[2, 0] = np.nan, np.inf
     sigma = np.full((5, 6), np.nan)
     sigma[3] = 3.0
-    tracks = convert_to_long_tracks(other_tracker(small_store, positions, visible, sigma), small_store)
+    tracks = convert_to_long_tracks(
+        make_tracks(small_store, positions, visible, sigma), small_store
+    )
     expected = visible.copy()
     expected[1, 0] = expected[2, 0] = False
     assert np.array_equal(tracks.visible.numpy(), expected.astype(np.float32))
@@ -65,10 +69,10 @@ def test_imported_tracks_are_not_visible_where_hidden_or_not_a_number(small_stor
     np.testing.assert_allclose(tracks.sigma[[0, 1, 2, 4]], 0.5, rtol=1e-6)
 
 
-def test_pinned_tracks_are_drawn_often_though_they_are_few(small_store):
-    positions, seen = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
-    visible = np.array([seen, seen])
-    pinned = other_tracker(small_store, positions, visible, np.zeros(visible.shape))
+def test_pinned_tracks_are_oversampled(small_store):
+    positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
+    visible = np.array([flags, flags])
+    pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
     tracks = build_long_tracks(small_store, None, pinned)
-    share = (tracks.xy == 5).all((1, 2)).float().mean()
-    assert 0.2 < share < 0.3
+    fraction = (tracks.xy == 5).all((1, 2)).float().mean()
+    assert 0.2 < fraction < 0.3

@@ -1,3 +1,5 @@
+"""Candidate generation."""
+
 import numpy as np
 import pytest
 
@@ -7,11 +9,11 @@ from omni.tracking.chaining import LOST, STRICT, Chains
 from omni.tracking.gaps import count_frames_to_known
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import (
-    TRACK_FEATURES,
     FIELD,
     NODE,
     OWN,
     STATIC,
+    TRACK_FEATURES,
     SourceTracks,
     estimate_local_similarity,
 )
@@ -22,7 +24,7 @@ COUNT = 60
 
 @pytest.fixture(scope="module")
 def points(scene):
-    """Queries (N, 3), original pixels, which are twice the processing ones."""
+    """Sample queries (N, 3) in original pixels (twice the processing size)."""
     rng = np.random.default_rng(0)
     xy = rng.uniform(0.5, np.array(scene.size[::-1]) - 0.5, (COUNT, 2))
     return np.column_stack([rng.integers(0, scene.num_frames, COUNT), 2 * xy[:, ::-1]])
@@ -30,27 +32,27 @@ def points(scene):
 
 @pytest.fixture(scope="module")
 def candidates(fitted, points):
-    """Of a fitted clip without noise."""
-    ((found, _),) = TrackPredictor(
+    """Gather candidates in a noise-free clip with a fitted field."""
+    ((result, _),) = TrackPredictor(
         fitted.trainer.store, fitted.trainer.field.eval(), 4096
     ).candidates(points)
-    return found
+    return result
 
 
-def test_whatever_is_at_hand_is_a_candidate(fitted, candidates, points):
+def test_every_available_source_gives_a_candidate(fitted, candidates, points):
     xy, frames = points[:, :0:-1] / 2, points[:, 0].astype(int)
     assert candidates.xy.shape == (COUNT, 6, 7 + NUM_NEIGHBORS, 2)
     assert sorted(candidates.source[:7]) == [0, 1, 2, 2, 2, 2, 3]
     assert (candidates.source[7:] == NODE).all()
     np.testing.assert_allclose(candidates.xy[np.arange(COUNT), frames, OWN], xy, atol=1e-3)
-    still = candidates.source.tolist().index(STATIC)
-    np.testing.assert_allclose(candidates.xy[:, :, still], np.repeat(xy[:, None], 6, 1), atol=1e-5)
+    static = candidates.source.tolist().index(STATIC)
+    np.testing.assert_allclose(candidates.xy[:, :, static], np.repeat(xy[:, None], 6, 1), atol=1e-5)
     ((flow, _),) = TrackPredictor(fitted.trainer.store, None, 4096).candidates(points)
     assert FIELD not in flow.source and flow.xy.shape[2] == 6 + NUM_NEIGHBORS
 
 
-def test_neighbours_on_the_same_surface_agree_with_the_truth(scene, candidates, points):
-    """The camera of the scene turns and pans: offsets must rotate with it."""
+def test_neighbors_on_the_same_surface_match_the_truth(scene, candidates, points):
+    """The camera rotates and pans, so the offsets must rotate with it."""
     xy, frames, first = points[:, :0:-1] / 2, points[:, 0].astype(int), 7
     node = xy[:, None] + candidates.offset[:, first:]
     square = np.stack([scene.on_square(xy[[n]], frames[n]) for n in range(COUNT)])
@@ -58,32 +60,33 @@ def test_neighbours_on_the_same_surface_agree_with_the_truth(scene, candidates, 
     truth = np.stack(
         [scene.track(xy[[n]], frames[n], t)[0] for n in range(COUNT) for t in range(6)]
     )
-    off = np.linalg.norm(candidates.xy[:, :, first:] - truth.reshape(COUNT, 6, 1, 2), axis=-1)
+    error = np.linalg.norm(candidates.xy[:, :, first:] - truth.reshape(COUNT, 6, 1, 2), axis=-1)
     good = (same & ~square & candidates.valid[:, first:])[:, None]
-    good = good & (candidates.features[:, :, first:, TRACK_FEATURES.index("trusted")] == 1)
+    good = good & (candidates.features[:, :, first:, TRACK_FEATURES.index("reliable")] == 1)
     assert good.sum() > 700
-    # The fitted camera is not exact; without it an offset of 8 pixels turns by more than this.
-    assert np.median(off[good]) < 0.1 and np.quantile(off[good], 0.95) < 0.7
+    # The global motion is approximate, but ignoring its rotation would exceed these bounds.
+    assert np.median(error[good]) < 0.1 and np.quantile(error[good], 0.95) < 0.7
 
 
 @pytest.mark.parametrize("degrees", [0, 12, 100, 180])
-def test_offsets_turn_with_the_surface_and_not_with_what_is_beside_it(degrees):
+def test_local_similarity_ignores_background_nodes(degrees):
     rng = np.random.default_rng(1)
     offset = rng.uniform(-10, 10, (1, 1, NUM_NEIGHBORS, 2)).astype(np.float32)
     angle = np.radians(degrees)
     rotation = 1.1 * np.array([[np.cos(angle), np.sin(angle)], [-np.sin(angle), np.cos(angle)]])
     xy = 50 + offset @ rotation + rng.normal(0, 0.1, offset.shape)
-    xy[..., -2:, :] = 50 + offset[..., -2:, :]  # these lie on the ground beside it
+    xy[..., -2:, :] = 50 + offset[..., -2:, :]  # two background nodes
     known = np.ones((1, 1, NUM_NEIGHBORS), bool)
-    turn = estimate_local_similarity(xy, known, offset, 1.0)
-    moved = rotate_and_scale(offset, turn)
+    similarity = estimate_local_similarity(xy, known, offset, 1.0)
+    moved = rotate_and_scale(offset, similarity)
     np.testing.assert_allclose(moved[..., :-2, :], (offset @ rotation)[..., :-2, :], atol=1.1)
+    # At an object boundary, half of the nodes lie on the background.
     xy[..., NUM_NEIGHBORS // 2 :, :] = 50 + offset[..., NUM_NEIGHBORS // 2 :, :]
-    assert abs(estimate_local_similarity(xy, known, offset, 1.0) - 1) < 0.2  # at the border of the surface
+    assert abs(estimate_local_similarity(xy, known, offset, 1.0) - 1) < 0.2
     assert estimate_local_similarity(xy, ~known, offset, 1.0) == 1
 
 
-def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
+def test_track_features_are_independent_of_resolution():
     level = np.array([[STRICT, STRICT, LOST, LOST]])
     values = []
     for scale in (1, 3):
@@ -97,6 +100,6 @@ def test_evidence_of_a_chain_does_not_depend_on_the_size_of_the_video():
     assert values[0][0, :, 0].tolist() == [1, 1, 0, 0]
 
 
-def test_frames_away_counts_to_the_nearest_known_frame():
+def test_count_frames_to_known():
     known = np.array([[0, 0, 1, 0, 0, 0, 1, 0]], bool)
     assert count_frames_to_known(known).tolist() == [[2, 1, 0, 1, 2, 1, 0, 1]]

@@ -1,7 +1,8 @@
-"""Frame numbers and seconds of generated footage in every format, against ffmpeg's own account."""
+"""Frame numbers and timestamps in exported tracks, checked against ffmpeg."""
 
 import json
 import re
+import subprocess
 from dataclasses import replace
 from fractions import Fraction
 
@@ -20,8 +21,8 @@ SIZE = (48, 64)
 CODECS = {"mp4": "libx264", "mov": "mpeg4", "mkv": "libx264", "webm": "libvpx", "avi": "mjpeg"}
 
 
-def film(path, ticks, rate):
-    """Encode a frame at each of some `ticks`, counted at a constant rate."""
+def encode_video(path, ticks, rate):
+    """Encode one frame at each timestamp in `ticks`, in units of 1 / rate seconds."""
     with av.open(str(path), "w") as container:
         stream = container.add_stream(CODECS[path.suffix[1:]], rate=rate)
         stream.height, stream.width = SIZE
@@ -34,10 +35,8 @@ def film(path, ticks, rate):
         container.mux(stream.encode(None))
 
 
-def told_by_ffmpeg(path):
-    """Seconds of each frame from the first, as ffmpeg decodes them."""
-    import subprocess
-
+def read_ffmpeg_timestamps(path):
+    """Return each frame's time in seconds since the first frame, according to ffmpeg."""
     command = [imageio_ffmpeg.get_ffmpeg_exe(), "-nostdin", "-i", str(path)]
     command += ["-vf", "showinfo", "-fps_mode", "passthrough", "-f", "null", "-"]
     text = subprocess.run(command, check=True, capture_output=True, text=True).stderr
@@ -45,44 +44,44 @@ def told_by_ffmpeg(path):
     return seconds - seconds[0]
 
 
-def still(timeline):
-    """Two points that do not move, at the times of a timeline."""
+def make_static_tracks(timeline):
+    """Create two static tracks on a timeline."""
     ones = np.ones((2, len(timeline.times)), np.float32)
-    places = np.full((*ones.shape, 2), 20, np.float32)
+    positions = np.full((*ones.shape, 2), 20, np.float32)
     points = np.float32([[0, 20, 20]] * 2)
-    return Tracks(places, ones > 0, ones, ones, ones, points, SIZE, timeline)
+    return Tracks(positions, ones > 0, ones, ones, ones, points, SIZE, timeline)
 
 
-def numbers_and_seconds(tracks, folder):
-    """What the files of each format say: frames as their program counts them, seconds or None."""
-    found = {}
+def export_and_read_times(tracks, folder):
+    """Export each format and return its (frame numbers, seconds), with None where absent."""
+    exported = {}
     for name in ("csv", "nuke", "equalizer", "aftereffects", "blender", "deeplabcut"):
         tracks.save(folder / name, format=name)
         text = (folder / name).read_text(encoding="utf-8")
         if name == "csv":
             rows = [row.split(",") for row in text.splitlines()[2:] if row.startswith("0,")]
-            found[name] = [float(row[1]) for row in rows], [float(row[9]) for row in rows]
+            exported[name] = [float(row[1]) for row in rows], [float(row[9]) for row in rows]
         elif name == "nuke":
             keys = re.search(r'"track_0" \{curve ([^}]*)\}', text)[1].split()
-            found[name] = list(runs(keys)), None
+            exported[name] = list(parse_nuke_frames(keys)), None
         elif name == "equalizer":
             count = int(text.splitlines()[3])
-            found[name] = [int(row.split()[0]) for row in text.splitlines()[4 : 4 + count]], None
+            exported[name] = [int(row.split()[0]) for row in text.splitlines()[4 : 4 + count]], None
         elif name == "aftereffects":
             rate = float(re.search(r"Units Per Second\t(\S+)", text)[1])
             block = text.split("\n\n")[2]
             frames = [float(n) for n in re.findall(r"^\t([\d.]+)\t[\d.]+\t[\d.]+$", block, re.M)]
-            found[name] = None, [frame / rate for frame in frames]
+            exported[name] = None, [frame / rate for frame in frames]
         elif name == "blender":
             data = json.loads(re.search(r'json.loads\(r"""\n(.*)\n"""\)', text, re.S)[1])
-            found[name] = data[0][1], None
+            exported[name] = data[0][1], None
         else:
-            found[name] = [int(row.split(",")[0]) for row in text.splitlines()[3:]], None
-    return found
+            exported[name] = [int(row.split(",")[0]) for row in text.splitlines()[3:]], None
+    return exported
 
 
-def runs(keys):
-    """Frames of a Nuke curve, where `x5` sets the frame and every value moves on by one."""
+def parse_nuke_frames(keys):
+    """Yield the frames of a Nuke curve, where `x5` sets the frame and each value advances it."""
     frame = None
     for key in keys:
         if key.startswith("x"):
@@ -103,53 +102,44 @@ def runs(keys):
     stride=st.integers(1, 3),
 )
 @example(suffix="mkv", rate=Fraction(240), count=14, lost={2, 8}, start=0, stride=1)
-def test_numbers_and_seconds_in_every_format_are_those_of_the_footage(
+def test_exported_frame_numbers_and_seconds_match_the_video(
     tmp_path_factory, suffix, rate, count, lost, start, stride
 ):
-    lost = set() if suffix == "avi" else lost  # which has no time stamps, but empty frames
+    lost = set() if suffix == "avi" else lost  # AVI has no timestamps
     folder = tmp_path_factory.mktemp("clock")
     ticks = [tick for tick in range(count) if tick not in lost]
-    film(folder / f"a.{suffix}", ticks, rate)
-    seconds, decoded = told_by_ffmpeg(folder / f"a.{suffix}"), np.arange(len(ticks))
+    encode_video(folder / f"a.{suffix}", ticks, rate)
+    seconds, decoded = read_ffmpeg_timestamps(folder / f"a.{suffix}"), np.arange(len(ticks))
     timeline = open_video(folder / f"a.{suffix}", start, 0, stride).timeline
     expected, ticks = seconds[start::stride], np.array(ticks)[start::stride]
-    found = numbers_and_seconds(still(timeline), folder)
-    rounding = 1.01e-3  # of the containers, which omni undoes
-    np.testing.assert_allclose(found["csv"][1], expected, atol=rounding)
-    np.testing.assert_allclose(found["csv"][1], ticks / float(rate), atol=1e-5)
-    np.testing.assert_allclose(found["aftereffects"][1], ticks / float(rate), atol=1e-4)
-    assert found["csv"][0] == found["nuke"][0] == ticks.tolist()
-    assert found["equalizer"][0] == found["blender"][0] == (ticks + 1).tolist()
-    assert found["deeplabcut"][0] == decoded[start::stride].tolist()
+    exported = export_and_read_times(make_static_tracks(timeline), folder)
+    rounding = 1.01e-3  # containers round timestamps to milliseconds
+    np.testing.assert_allclose(exported["csv"][1], expected, atol=rounding)
+    np.testing.assert_allclose(exported["csv"][1], ticks / float(rate), atol=1e-5)
+    np.testing.assert_allclose(exported["aftereffects"][1], ticks / float(rate), atol=1e-4)
+    assert exported["csv"][0] == exported["nuke"][0] == ticks.tolist()
+    assert exported["equalizer"][0] == exported["blender"][0] == (ticks + 1).tolist()
+    assert exported["deeplabcut"][0] == decoded[start::stride].tolist()
 
 
-def test_a_phone_s_frames_keep_their_own_times(tmp_path):
+def test_variable_frame_rate_timestamps_are_preserved(tmp_path):
     seconds = np.array([0, 0.033, 0.066, 0.117, 0.15, 0.167, 0.2, 0.233, 0.284, 0.317])
     timeline = replace(Timeline.uniform(10, 30.0), seconds=seconds)
-    found = numbers_and_seconds(still(timeline), tmp_path)
-    np.testing.assert_allclose(found["aftereffects"][1], seconds, atol=1e-5)
-    assert found["csv"][0] == list(range(10)) and found["blender"][0] == [
-        1,
-        2,
-        3,
-        5,
-        6,
-        7,
-        8,
-        10,
-        11,
-    ]
+    exported = export_and_read_times(make_static_tracks(timeline), tmp_path)
+    np.testing.assert_allclose(exported["aftereffects"][1], seconds, atol=1e-5)
+    assert exported["csv"][0] == list(range(10))
+    assert exported["blender"][0] == [1, 2, 3, 5, 6, 7, 8, 10, 11]
 
 
-def test_where_the_rate_is_unknown_no_file_invents_seconds(tmp_path, caplog):
-    tracks = still(Timeline.from_files([1001, 1002, 1003], ["a", "b", "c"]))
+def test_unknown_frame_rate_exports_no_seconds(tmp_path, caplog):
+    tracks = make_static_tracks(Timeline.from_files([1001, 1002, 1003], ["a", "b", "c"]))
     for format in ("csv", "npz"):
         tracks.save(tmp_path / format, format=format)
-    facts, _, row, *_ = (tmp_path / "csv").read_text().splitlines()
-    assert json.loads(facts[2:])["fps"] is None and row.split(",")[9] == ""
+    metadata, _, row, *_ = (tmp_path / "csv").read_text().splitlines()
+    assert json.loads(metadata[2:])["fps"] is None and row.split(",")[9] == ""
     assert np.isnan(Tracks.load(tmp_path / "npz").timeline.seconds).all()
     tracks.save(tmp_path / "t.txt", format="aftereffects")
-    assert "does not say its frame rate" in caplog.text
+    assert "frame rate" in caplog.text
     tracks.save(tmp_path / "known", format="csv", fps=50)
     assert [row.split(",")[9] for row in (tmp_path / "known").read_text().splitlines()[2:5]] == [
         *("0.0", "0.02", "0.04")
