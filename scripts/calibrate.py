@@ -13,7 +13,7 @@ from pathlib import Path
 
 import numpy as np
 from scipy.optimize import minimize
-from training_clips import NAMED, SIZE, Recipe, prepare
+from training_clips import FRAME_SIZE, Recipe, prepare_clip
 
 from omni.config import load_config
 from omni.evaluation.synthetic.clip import SyntheticClip
@@ -22,6 +22,9 @@ from omni.geometry.coords import inside
 from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, reload_sigma
 from omni.storage.store import Store
 from omni.tracking.flow_graph import FlowGraph
+
+DEFAULT_SCENES = ("demo", "cloth", "bars", "shake", "blocks", "blank")
+"""Scenes that vary little between seeds."""
 
 POINTS_PER_FRAME = 400
 """Number of random points at which each flow is compared with the ground truth."""
@@ -35,7 +38,7 @@ def main() -> None:
     """Render and preprocess the clips, then fit and save the calibration."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--work", type=Path, default=Path("runs/training"))
-    parser.add_argument("--scenes", nargs="+", default=NAMED, choices=list(SCENES))
+    parser.add_argument("--scenes", nargs="+", default=DEFAULT_SCENES, choices=list(SCENES))
     parser.add_argument("--seeds", type=int, nargs="+", default=[11, 12])
     parser.add_argument("--frames", type=int, default=36)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
@@ -47,8 +50,8 @@ def main() -> None:
     made_by = f"scripts/calibrate.py: {command}"
     clips = [(scene, seed) for scene in options.scenes for seed in options.seeds]
     flow = config.flow.provider
-    recipes = [Recipe(*clip, options.frames, filmed=False, flow=flow) for clip in clips]
-    folders = [prepare(recipe, options.work, config) for recipe in recipes]
+    recipes = [Recipe(*clip, options.frames, degraded=False, flow=flow) for clip in clips]
+    folders = [prepare_clip(recipe, options.work, config) for recipe in recipes]
     write_sigma(folders, clips, made_by)
 
 
@@ -79,11 +82,11 @@ def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str)
 def measure_flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
     """Return (N, 4) rows of (gap, cycle error, |x error|, |y error|) for reliable flow vectors."""
     graph, count = FlowGraph(store), store.num_frames
-    blank = np.zeros((count, *SIZE, 3), np.uint8)
-    clip = SyntheticClip(scene, seed, SCENES[scene](SIZE, np.random.default_rng(seed)), blank)
+    blank = np.zeros((count, *FRAME_SIZE, 3), np.uint8)
+    clip = SyntheticClip(scene, seed, SCENES[scene](FRAME_SIZE, np.random.default_rng(seed)), blank)
     rng, rows = np.random.default_rng((seed, 7)), []
     for t in range(1, count, 4):
-        xy = rng.uniform(1, min(SIZE) - 1, (POINTS_PER_FRAME, 2)).astype(np.float32)
+        xy = rng.uniform(1, min(FRAME_SIZE) - 1, (POINTS_PER_FRAME, 2)).astype(np.float32)
         queries = np.concatenate(
             [np.full((POINTS_PER_FRAME, 1), t, np.float32), xy[:, ::-1]], axis=1
         )
@@ -94,7 +97,7 @@ def measure_flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:
                     predicted, cycle_error = graph.advect(t, target, xy)
                     reliable = (
                         visible[:, target]
-                        & inside(predicted, SIZE)
+                        & inside(predicted, FRAME_SIZE)
                         & (cycle_error < MAX_CYCLE_ERROR_PX)
                     )
                     true_error = np.abs(predicted - tracks[:, target])[reliable]

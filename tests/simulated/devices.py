@@ -195,7 +195,7 @@ def _index_of_result(name, args, kwargs, cuda_tensors):
         if not cuda_tensors or (name == "copy_" and not isinstance(args[0], CudaTensor)):
             return None
         return (args[0] if isinstance(args[0], CudaTensor) else cuda_tensors[0]).index
-    default_device = torch.utils._select_device.CURRENT_DEVICE
+    default_device = torch.utils._device.CURRENT_DEVICE
     if device.type == "cpu" or (default_device and default_device.type == "meta"):
         return None
     # C++ passes `meta` when it copies the device of a simulated tensor.
