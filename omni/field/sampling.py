@@ -121,7 +121,7 @@ class CorrespondenceSampler:
         arrays = [store.frames, store.consistency.values, store.flow.values]
         if store.chained is not None:
             arrays.append(store.chained.values)
-        self.frames, self.evidence, self.flow, *chained = _move_to_device(arrays, device)
+        self.frames, self.consistency, self.flow, *chained = _move_to_device(arrays, device)
         self.chained = chained[0] if chained else None
         self.pairs = torch.from_numpy(store.pairs).to(device)
         self.spacing = torch.from_numpy(store.flow.spacing).to(device)
@@ -347,7 +347,7 @@ class CorrespondenceSampler:
         Only pixels of the held-out split count if `held_out` is set, otherwise only training
         pixels.
         """
-        consistency = unpack_consistency(self._read_maps(self.evidence, k, x, y))
+        consistency = unpack_consistency(self._read_maps(self.consistency, k, x, y))
         in_split = _is_held_out(k[:, None], x, y, self.config.held_out) == held_out
         visible = in_split & consistency.valid & (consistency.error <= self.threshold)
         if self.chained is not None:
@@ -365,7 +365,7 @@ class CorrespondenceSampler:
         """Assemble a batch from the stored flows of pairs `k` (K,) at grid pixels (K, N)."""
         source, target = self.pairs[k].unbind(-1)
         code = self._read_maps(self.flow, k, x, y)
-        error = unpack_consistency(self._read_maps(self.evidence, k, x, y)).error
+        error = unpack_consistency(self._read_maps(self.consistency, k, x, y)).error
         if self.chained is not None:
             chained = self._read_maps(self.chained, k, x, y)
             code = torch.where(chained == NO_FLOW, code, chained)

@@ -357,7 +357,14 @@ def _create_via_cpu(factory):
 
 def _without_half_precision(autocast):
     """Wrap `torch.autocast` so that it has no effect on CUDA."""
-    return lambda kind, *a, **k: nullcontext() if kind == "cuda" else autocast(kind, *a, **k)
+
+    class Autocast(autocast):  # a class, because libraries use it in type annotations
+        def __new__(cls, device_type, *args, **kwargs):
+            if device_type == "cuda":
+                return nullcontext()
+            return autocast(device_type, *args, **kwargs)
+
+    return Autocast
 
 
 def _with_simulation(run):

@@ -49,7 +49,9 @@ SMALL_SETTINGS = """
 
 @pytest.fixture(scope="module", autouse=True)
 def devices():
-    with simulated():
+    with simulated(), pytest.MonkeyPatch.context() as patch:
+        # Evaluating the default held-out set would take longer than these short fits.
+        patch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
         yield
 
 
@@ -154,8 +156,7 @@ def test_training_step_is_captured_and_never_synchronizes(small_store, settings,
     assert any(not torch.equal(new, old) for new, old in parameters)
 
 
-def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, monkeypatch, tinycudann):
-    monkeypatch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
+def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, tinycudann):
     sizes = "sampling.pairs=2 sampling.points=4 model.grid_log2_size=12 optim.steps=4".split()
     config, device = load_config("omnimotion", sizes), torch.device("cuda")
     uninterrupted, first = (
@@ -179,8 +180,10 @@ def test_flow_stays_on_the_host_if_device_memory_is_short(
     )
     trainer = make_trainer(small_store, small_config, tmp_path / "c.pt", torch.device("cuda:1"))
     sampler = trainer.sampler
-    device_types = [array.device.type for array in (sampler.frames, sampler.evidence, sampler.flow)]
-    assert device_types == ["cuda", "cuda", "cpu"] and "cuda:1 has no room" in caplog.text
+    device_types = [
+        array.device.type for array in (sampler.frames, sampler.consistency, sampler.flow)
+    ]
+    assert device_types == ["cuda", "cuda", "cpu"] and "not enough memory on cuda:1" in caplog.text
     assert trainer.train_step() and not trainer.update.capture_failed
 
 
@@ -304,8 +307,8 @@ def test_default_preset_depends_on_the_device(tmp_path):
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("cuda:7", "there is no cuda:7, the last one here is cuda:1"),
-        ("mps", "Apple's GPU .mps. is not used.*double precision.*device=cpu"),
+        ("cuda:7", "cuda:7 does not exist: choose one of cuda:0 to cuda:1"),
+        ("mps", "mps .Apple GPU. is not supported.*double precision.*device=cpu"),
         ("meta", "'meta' is not one of auto, cpu, cuda, cuda:N"),
         ("gpu", "'gpu' is not one of auto, cpu, cuda, cuda:N"),
     ],

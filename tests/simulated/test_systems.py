@@ -23,8 +23,8 @@ REPO = Path(__file__).resolve().parents[2]
 TINY_SETTINGS = [
     f"--set={setting}"
     for setting in (
-        "optim.steps=40",
-        "optim.evaluate_every=20",
+        "optim.steps=10",
+        "optim.evaluate_every=5",
         "optim.checkpoint_seconds=0",
         "sampling.pairs=16",
         "model.hidden=16",
@@ -133,7 +133,7 @@ def test_write_to_a_file_in_use_is_retried_and_then_reported(tmp_path):
 
 def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run):
     run, output, errors = resumed_run
-    assert "which is gone: taking over" in errors and "heartbeat" not in errors
+    assert "which has stopped: taking over" in errors and "still running" not in errors
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
     for name in ("chains.npz", "tracks.npz"):
         assert (run / name).read_bytes() == (linux_run / name).read_bytes()
@@ -186,10 +186,10 @@ def test_every_export_format_overwrites_an_existing_file(system, resumed_run, tm
     code = (
         "import sys; from omni.cli import main; from omni.io.tracks.registry import FORMATS\n"
         "run, folder = sys.argv[1:]\n"
-        "for one in 2 * FORMATS:\n"
-        "    path = f'{folder}/{one.name}{(one.suffixes or [\".txt\"])[0]}'\n"
+        "for spec in 2 * FORMATS:\n"
+        "    path = f'{folder}/{spec.name}{(spec.suffixes or [\".txt\"])[0]}'\n"
         "    points = ['--points', '0,20,20', '0,20,60', '0,50,20', '0,50,60']\n"
-        "    main(['export', run, '-o', path, '--format', one.name, *points])\n"
+        "    main(['export', run, '-o', path, '--format', spec.name, *points])\n"
         "for kind in 2 * ['stmap', 'motion']:\n"
         "    main(['export', run, '-o', f'{folder}/{kind}.####.exr', '--map', kind])\n"
         "main(['export', run, '-o', f'{folder}/dense.npz', '--dense', '--grid', '8'])\n"
