@@ -6,7 +6,7 @@
 3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
 4. Edge-preserving variational refinement gives subpixel accuracy.
 
-The constants were tuned empirically; `benchmarks/flow.py` measures their effect.
+The constants were tuned empirically.
 """
 
 from collections.abc import Sequence

@@ -35,8 +35,8 @@ def make_store(folder, flow_of, pairs=None, frames=FRAMES, video_size=SIZE):
         for k, pair in enumerate(pairs):
             flow[k] = encode_flow(np.broadcast_to(flow_of(*pair), (*SIZE, 2)))
         stage.meta.update(pairs=[list(pair) for pair in pairs], provider="none", size=SIZE)
-    evidence = {"evidence": ((num_pixels,), np.uint8)}
-    with store.stage("evidence", "k", evidence, 1) as stage:
+    consistency = {"evidence": ((num_pixels,), np.uint8)}
+    with store.stage("evidence", "k", consistency, 1) as stage:
         gaps = {abs(target - source) for source, target in pairs}
         sigma = {str(gap): [0.25, 0.6] for gap in gaps}
         stage.meta.update(threshold=1.5, sigma=sigma)

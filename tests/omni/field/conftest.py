@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 
-@pytest.fixture(scope="package", autouse=True)
-def log_every_step():
+@pytest.fixture(scope="module", autouse=True)
+def trainer_constants():
+    """Report scalars after every step, and evaluate on fewer points for speed."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 1)
+        patch.setattr("omni.field.trainer.NUM_HELD_OUT", 2048)
         yield
 
 

@@ -37,14 +37,16 @@ QUERIES = np.array([[0, 20.5, 44.5], [2, 30.5, 12.5], [1.5, 9.0, 30.0]], np.floa
 
 
 @pytest.fixture(scope="module", autouse=True)
-def small_evaluations():
+def small_evaluations(trainer_constants):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
         patch.setattr("omni.viz.summaries.RENDER_SIDE_PX", 16)
         yield
 
 
-@pytest.fixture(scope="module", params=["omnimotion", "omnimotion-cpu"])
+@pytest.fixture(
+    scope="module", params=[pytest.param("omnimotion", marks=pytest.mark.slow), "omnimotion-cpu"]
+)
 def config(request):
     return load_config(request.param, [*SMALL_BATCH, "optim.steps=6", "optim.warmup=0"])
 

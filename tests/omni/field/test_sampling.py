@@ -210,9 +210,9 @@ def true_tracks(scene, count=300, seed=0):
     return LongTracks(*(torch.from_numpy(v.astype(np.float32)) for v in (masked, sigma, visible)))
 
 
-def make_track_sampler(store, tracks, **changes):
+def make_track_sampler(store, long_tracks, **changes):
     generator, config = torch.Generator().manual_seed(0), replace(BASE_CONFIG, **changes)
-    return CorrespondenceSampler(store, config, 1.5, torch.device("cpu"), generator, tracks)
+    return CorrespondenceSampler(store, config, 1.5, torch.device("cpu"), generator, long_tracks)
 
 
 def test_tracks_are_sampled_at_any_gap_where_both_ends_are_visible(small_store, scene):
