@@ -281,6 +281,19 @@ class Generator(torch._C.Generator):
         self.base_seed, self.offset = state.clone().view(torch.int64).tolist()
 
 
+class Stream:
+    """Replacement for `torch.cuda.Stream`. All simulated operations run synchronously."""
+
+    def __init__(self, device=None):
+        self.device = device
+
+    def wait_stream(self, stream):
+        pass
+
+    def is_capturing(self):
+        return STATE.graph is not None
+
+
 class Graph:
     """Replacement for `torch.cuda.CUDAGraph` that records the operations on one device."""
 
@@ -357,14 +370,7 @@ def _create_via_cpu(factory):
 
 def _without_half_precision(autocast):
     """Wrap `torch.autocast` so that it has no effect on CUDA."""
-
-    class Autocast(autocast):  # a class, because libraries use it in type annotations
-        def __new__(cls, device_type, *args, **kwargs):
-            if device_type == "cuda":
-                return nullcontext()
-            return autocast(device_type, *args, **kwargs)
-
-    return Autocast
+    return lambda kind, *a, **k: nullcontext() if kind == "cuda" else autocast(kind, *a, **k)
 
 
 def _with_simulation(run):
@@ -383,7 +389,7 @@ def _make_driver_stubs():
     def no_op(*args, **kwargs):
         return None
 
-    stream = SimpleNamespace(wait_stream=no_op, is_capturing=lambda: STATE.graph is not None)
+    stream = Stream()
     properties = SimpleNamespace(name="simulated", major=8, minor=0, total_memory=MEMORY_BYTES)
     return {
         "_lazy_init": no_op,
@@ -401,7 +407,7 @@ def _make_driver_stubs():
         "reset_peak_memory_stats": no_op,
         "empty_cache": no_op,
         "synchronize": lambda device=None: _record_wait("synchronize"),
-        "Stream": lambda device=None: stream,
+        "Stream": Stream,
         "current_stream": lambda device=None: stream,
         "stream": lambda stream: nullcontext(),
         "is_current_stream_capturing": stream.is_capturing,
