@@ -102,14 +102,12 @@ class MaskPropagator:
                 label_logits[:] = refine_logits(
                     frame, label_logits + cv2.resize(suppress_boundary_logits(motion), size)
                 )
-                label_logits[_find_distractors(label_logits > 0, cv2.resize(motion, size))] = (
-                    np.log(MIN_PROBABILITY)
-                )
+                distractors = _find_distractors(label_logits > 0, cv2.resize(motion, size))
+                label_logits[distractors] = np.log(MIN_PROBABILITY)
         labels = self._to_labels(logits)
         if unknown is not None:
-            labels[
-                np.abs(logits).min(0) < np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
-            ] = unknown
+            threshold = np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
+            labels[np.abs(logits).min(0) < threshold] = unknown
         return labels
 
     def _to_labels(self, logits: np.ndarray) -> np.ndarray:

@@ -49,9 +49,8 @@ def compute_strain(
         window: Side length of the fitting window in pixels.
         tensor: Strain measure, `green-lagrange` or `small`.
     """
-    gradient = (
-        fit_gradients(displacement, known, window_radius(window, step)) / step
-    )  # [component, axis]
+    # The last two dimensions are the displacement component and the spatial axis.
+    gradient = fit_gradients(displacement, known, window_radius(window, step)) / step
     gradient[~known] = np.nan
     gradient[..., 1] *= -1  # row indices increase downward
     deformation = gradient + np.eye(2)

@@ -75,7 +75,10 @@ def test_named_points_are_transferred_to_another_run(named_run, weights_of_the_u
         assert len(edits.active) == 8 and edits.undo() and not edits.active
     EditLog(tmp_path / "one").add(*(Edit("reject", (0.0, *KEYPOINTS[n])) for n in ("nose", "ear")))
     (tmp_path / "empty" / "labeled-data").mkdir(parents=True)
-    for like, message in ((tmp_path / "one", "2 named points"), (tmp_path / "empty", "no labels")):
+    for like, message in (
+        (tmp_path / "one", "named points, got 2"),
+        (tmp_path / "empty", "no labels"),
+    ):
         with pytest.raises(OmniError, match=message):
             find_points(tmp_path / "other", like)
 
