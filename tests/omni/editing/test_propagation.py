@@ -27,7 +27,7 @@ def mask_tracker(request, plate_run):
     (plate_run.folder / "followed.npz").unlink(missing_ok=True)  # the run is shared
 
 
-@pytest.mark.usefixtures("followed")
+@pytest.mark.usefixtures("mask_tracker")
 def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_path, monkeypatch):
     masks = [np.array(Image.open(plate_run.folder.parent / "masks" / name)) for name in NAMES]
     for t in (0, 7):
@@ -49,7 +49,7 @@ def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_pa
         assert (tmp_path / "again" / name).read_bytes() == (out / name).read_bytes()
 
 
-@pytest.mark.parametrize("value, told", [(0, "are empty"), (1, "have no background")])
+@pytest.mark.parametrize("value, message", [(0, "are empty"), (1, "have no background")])
 def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
     write_labels(tmp_path / NAMES[0], np.full((96, 128), value, np.uint8))
     with pytest.raises(OmniError, match=message):

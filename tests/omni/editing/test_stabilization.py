@@ -145,7 +145,7 @@ COLLINEAR_POINTS = np.linspace((100.0, 100), (300, 200), 12)
 
 
 @pytest.mark.parametrize(
-    ("model", "rest"),
+    ("model", "points"),
     [
         ("similarity", COLLINEAR_POINTS[[0] * 12]),
         ("affine", COLLINEAR_POINTS),

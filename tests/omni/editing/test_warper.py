@@ -78,7 +78,7 @@ def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames,
 
 
 @pytest.mark.parametrize(
-    "size, frame, told",
+    "size, frame, message",
     [
         ((HEIGHT, WIDTH), 1001, "nothing is painted on frame 1001"),
         ((HEIGHT, WIDTH), 3, "no frame 3: the video has 1001 to 1008"),
@@ -137,7 +137,7 @@ def test_inpainting_recovers_the_background(plate_run, source_frames, tmp_path):
     assert error < original_error / 3
 
 
-@pytest.mark.parametrize("value, told", [(0, "are empty"), (1, "cover nearly everything")])
+@pytest.mark.parametrize("value, message", [(0, "are empty"), (1, "cover nearly everything")])
 def test_empty_or_full_masks_are_rejected(plate_run, tmp_path, value, message):
     Image.fromarray(np.full((HEIGHT, WIDTH), value, np.uint8)).save(tmp_path / "shot.1001.png")
     with pytest.raises(OmniError, match=message):

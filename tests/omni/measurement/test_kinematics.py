@@ -142,7 +142,7 @@ def test_rectangle_calibrates_a_plane_in_perspective():
 
 
 @pytest.mark.parametrize(
-    ("call", "told"),
+    ("call", "message"),
     [
         (
             lambda p: PLANE.with_scale(np.ones((2, 2)), 5, "mm"),

@@ -85,7 +85,7 @@ def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "message"),
     [
         ([], "name points with --points"),
         ([*POINTS, "--scale", "0,80,10:0,80,10=5mm"], "--scale needs two different points"),
