@@ -33,7 +33,7 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
     assert "OpenCV is installed 2 times" in result.stdout
     assert "pip uninstall -y" in result.stdout
     assert "flow.npy is missing or damaged" in result.stdout
-    assert "H.264 is written and read back" in result.stdout
+    assert "H.264 encoding and decoding" in result.stdout
 
 
 def test_doctor_explains_missing_weights():

@@ -181,7 +181,7 @@ def test_full_disk_raises_clear_error_and_run_resumes(reference, tmp_path):
         f"cp {disk}/run/tracks.npz {out}"
     )
     assert result.returncode == 0, result.stderr
-    for attempt, reason in (("first", "are free there"), ("second", "No space left on device")):
+    for attempt, reason in (("first", "are free"), ("second", "No space left on device")):
         lines = (out / attempt).read_text().strip().splitlines()
         assert (out / f"{attempt}.code").read_text() == "2\n", lines
         assert lines[-1].startswith("omni: ") and reason in lines[-1]

@@ -36,7 +36,7 @@ def test_second_process_is_rejected(tmp_path):
     first = subprocess.Popen(command, text=True, **pipes)
     assert first.stdout.readline() == "held\n"
     clip = kills.write_clip(tmp_path / "frames", 2)
-    result = kills.again(clip, tmp_path / "run")
+    result = kills.run_to_completion(clip, tmp_path / "run")
     assert result.returncode == 2
     assert result.stderr.splitlines()[-1].startswith(
         f"omni: run folder {tmp_path / 'run'} is in use by process {first.pid} on "

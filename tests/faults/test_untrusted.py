@@ -130,7 +130,7 @@ def test_npz_with_oversized_header_is_rejected(tmp_path):
         header = {"descr": "<f8", "fortran_order": False, "shape": (1 << 40, 3)}
         np.lib.format.write_array_header_1_0(member, header)
         member.write(bytes(64))
-    with pytest.raises(OmniError, match="promises"):
+    with pytest.raises(OmniError, match="declares .* but has 64 bytes"):
         read_arrays(path, ())
 
 
@@ -145,7 +145,7 @@ def test_npz_decompression_bomb_is_rejected(tmp_path):
         content[offset + 24 : offset + 28] = (0xFFFFFFF0).to_bytes(4, "little")
         offset += 46
     path.write_bytes(content)
-    with pytest.raises(OmniError, match=r"bomb\.npz, unpacked, needs 1718\.\d GB of memory"):
+    with pytest.raises(OmniError, match=r"unpacking .*bomb\.npz needs 1718\.\d GB of memory"):
         read_arrays(path, ())
 
 
@@ -241,7 +241,7 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
         load_masks(masks, source)
     monkeypatch.setattr(memory, "available_memory", lambda: 10_000_000)
     for read in (Tracks.load, load_truth, load_prediction):
-        with pytest.raises(OmniError, match=r"t\.npz, unpacked, needs 0\.0 GB"):
+        with pytest.raises(OmniError, match=r"unpacking .*t\.npz needs 0\.0 GB"):
             read(tmp_path / "t.npz")
 
 
@@ -250,7 +250,7 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
 @pytest.mark.parametrize("name", readers.READERS)
 def test_fuzzed_files_load_or_raise_clear_error(name, tmp_path, monkeypatch):
     """For 20,000 inputs per reader, run `python tests/faults/fuzz.py`."""
-    for constant in ("PATIENCE", "TAKEOVER_DELAY"):
+    for constant in ("STALE_AFTER_SECONDS", "TAKEOVER_DELAY_SECONDS"):
         monkeypatch.setattr(lock, constant, getattr(lock, constant))
     (tmp_path / "work").mkdir()
     result = fuzz.fuzz(name, 30, tmp_path / "work")
