@@ -32,7 +32,7 @@ def schedule_pairs(
         max_gap: Largest gap in frames; ignored by `exhaustive`. Gap 1 is always included.
         shots: (T,) shot ID of each frame, or None for a single shot.
 
-    >>> schedule(5, "sparse", 4).tolist()
+    >>> schedule_pairs(5, "sparse", 4).tolist()
     [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2], [3, 4], [4, 3], [0, 4], [4, 0]]
     """
     shots = np.zeros(num_frames, np.int64) if shots is None else shots
@@ -63,7 +63,7 @@ def composition_path(
         available: The (source, target) pairs that have flow.
         shots: (T,) shot ID of each frame, or None for a single shot.
 
-    >>> way(8, 0, {(8, 4), (4, 0)})
+    >>> composition_path(8, 0, {(8, 4), (4, 0)})
     [8, 4, 0]
     """
     shots = np.zeros(max(source, target) + 1, np.int64) if shots is None else shots

@@ -204,7 +204,8 @@ def test_flow_and_descriptor_networks_match_the_cpu(weights, clip, device, monke
 def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tmp_path, caplog):
     def provider(run, *settings):
         config = load_config(
-            "cpu", [*SMALL_SETTINGS, "flow.provider=auto", "flow.workers=2", *settings]
+            "cpu",
+            [*SMALL_SETTINGS, "flow.provider=auto", "flow.workers=2", "flow.max_gap=1", *settings],
         )
         preprocess_video(clip, tmp_path / run, config)
         return Store.open(tmp_path / run).meta("flow")["provider"]
