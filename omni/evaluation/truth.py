@@ -212,7 +212,7 @@ def _make_truth(
         or not (visible.shape == annotated.shape == tracks.shape[:2])
     ):
         raise OmniError(f"{path}: tracks must be (N, T, 2), visible and annotated (N, T)")
-    require_memory(ENTRY_BYTES * visible.size, f"{path}, unpacked,", "use fewer tracks at once")
+    require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", "use fewer tracks at once")
     visible, annotated = visible.astype(bool), annotated.astype(bool)
     tracks = tracks.astype(np.float32)
     has_position = np.isfinite(tracks).all(axis=-1)

@@ -97,7 +97,7 @@ def test_run_resumes_without_video_after_preprocessing(reference, tmp_path):
     result = kills.run_to_completion(video, run, "--set=data.resolution=32")
     assert result.returncode == 2 and "does not exist" in result.stderr
     result = kills.run_to_completion(video, run)
-    assert result.returncode == 0 and "is gone: continuing" in result.stderr
+    assert result.returncode == 0 and "no longer exists" in result.stderr
     assert have_identical_tracks(run, uninterrupted)
 
 
