@@ -1,6 +1,7 @@
-"""The product as a user runs it: real subprocesses, real files, real signals."""
+"""Run the shipped configuration from the command line, and use its results."""
 
 import json
+import shutil
 import socket
 import subprocess
 import sys
@@ -14,37 +15,16 @@ from pathlib import Path
 import imageio.v3 as iio
 import numpy as np
 import pytest
+import torch
+from commands import OMNI, run_cli
 from PIL import Image
 
 import omni
 
-OMNI = [sys.executable, "-m", "omni.cli"]
-TINY = [
-    f"--set={setting}"
-    for setting in (
-        "optim.steps=240",
-        "optim.evaluate_every=60",
-        "sampling.pairs=16",
-        "model.hidden=32",
-        "data.resolution=0",
-        "threads=1",
-        "flow.workers=1",
-        "output.grid=8",
-        "output.render_side=32",
-        "output.render_frames=4",
-    )
-]
-
-
-def command(*arguments, **options):
-    return subprocess.run(
-        [*OMNI, *map(str, arguments)], capture_output=True, text=True, timeout=300, **options
-    )
-
 
 @pytest.fixture(scope="module")
 def clip(tmp_path_factory):
-    """Eight frames of a texture that moves 2 px right and 1 px down per frame, as PNG files."""
+    """Write eight frames of a texture that moves 2 px right and 1 px down per frame."""
     folder = tmp_path_factory.mktemp("clip") / "frames"
     folder.mkdir()
     rng = np.random.default_rng(0)
@@ -59,13 +39,14 @@ def clip(tmp_path_factory):
 @pytest.fixture(scope="module")
 def finished(clip, tmp_path_factory):
     run = tmp_path_factory.mktemp("runs") / "clip"
-    result = command("optimize", clip, "-o", run, "--config", "cpu", *TINY)
+    # Only the exported grid differs from the defaults, to suit the small frames.
+    arguments = ["optimize", str(clip), "-o", str(run), "--set", "output.grid=8"]
+    result = subprocess.run([*OMNI, *arguments], capture_output=True, text=True, timeout=900)
     assert result.returncode == 0, result.stderr
     return run
 
 
-@pytest.mark.slow
-def test_optimize_leaves_tracks_that_follow_the_known_motion(finished):
+def test_optimize_recovers_the_known_motion(finished):
     tracks = omni.Tracks.load(finished / "tracks.npz")
     moved = tracks.tracks[:, 4] - tracks.tracks[:, 0]
     inner = (tracks.query_points[:, 2] < 80) & (tracks.query_points[:, 1] < 52)
@@ -80,27 +61,18 @@ def test_optimize_leaves_tracks_that_follow_the_known_motion(finished):
     assert held_out[-1]["median"] < 0.5
 
 
-@pytest.mark.slow
-def test_a_finished_run_is_left_alone_and_a_moved_one_can_still_be_read(finished, clip):
+def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
     before = (finished / "checkpoint.pt").stat().st_mtime_ns
-    assert command("optimize", clip, "-o", finished, *TINY).returncode == 0
+    assert run_cli("optimize", clip, "-o", finished) == 0
     assert (finished / "checkpoint.pt").stat().st_mtime_ns == before
-    moved = finished.with_name("moved elsewhere")
-    finished.rename(moved)
-    try:
-        run = omni.load(moved)
-        between = run.at(2.5, np.array([[0.0, 32.0, 40.0]]))
-        assert np.abs(between.tracks[0, 0] - [45, 34.5]).max() < 0.5
-        assert run.dense(3, stride=16).tracks.shape == (24, 8, 2)
-    finally:
-        moved.rename(finished)
+    run = omni.load(shutil.copytree(finished, finished.with_name("another location")))
+    between = run.at(2.5, np.array([[0.0, 32.0, 40.0]]))
+    assert np.abs(between.tracks[0, 0] - [45, 34.5]).max() < 0.5
+    assert run.dense(3, stride=16).tracks.shape == (24, 8, 2)
 
 
-@pytest.mark.slow
-def test_fitted_float32_field_inverts_far_below_a_ten_thousandth_of_a_pixel(finished):
-    import torch
-
-    field = omni.load(finished).predictor.field_predictor.field
+def test_fitted_float32_field_is_invertible(finished):
+    field = omni.load(finished, "cpu").predictor.field_predictor.field
     points = torch.rand(8, 500, 3, generator=torch.Generator().manual_seed(0)) * 2 - 1
     points[..., 2] += 1
     times = torch.arange(8.0)
@@ -111,26 +83,23 @@ def test_fitted_float32_field_inverts_far_below_a_ten_thousandth_of_a_pixel(fini
     assert pixels.max() < 1e-7
 
 
-@pytest.mark.slow
 def test_export_writes_queries_grids_dense_and_fractional_times(finished, tmp_path):
     queries = tmp_path / "q.npz"
     np.savez(queries, query_points=np.array([[7, 50.0, 60.0], [3.5, 20.0, 30.0]]))
     out = tmp_path / "out.npz"
-    result = command("export", finished, "-o", out, "--queries", queries)
-    assert result.returncode == 0, result.stderr
+    assert run_cli("export", finished, "-o", out, "--queries", queries) == 0
     tracks = omni.Tracks.load(out)
     assert np.abs(tracks.tracks[0, 5] - [56, 48]).max() < 0.5
-    assert command("export", finished, "-o", out, "--dense", "--grid", 2).returncode == 0
+    assert run_cli("export", finished, "-o", out, "--dense", "--grid", 2) == 0
     with np.load(out, allow_pickle=False) as data:
         assert data["tracks"].shape == (32, 48, 8, 2)
         assert data["query_points"].shape == (32, 48, 3)
-    result = command("export", finished, "-o", out, "--times", 0.5, 1.25)
-    assert result.returncode == 0, result.stderr
+    assert run_cli("export", finished, "-o", out, "--times", 0.5, 1.25) == 0
     assert omni.Tracks.load(out).tracks.shape == (96, 2, 2)
 
 
 @pytest.mark.slow
-def test_board_serves_curves_pictures_and_an_animation(finished):
+def test_board_serves_scalars_images_and_an_animation(finished):
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
@@ -154,9 +123,9 @@ def test_board_serves_curves_pictures_and_an_animation(finished):
         server.wait(20)
 
 
-def fetch(port, what):
+def fetch(port, route):
     """GET from TensorBoard's HTTP interface, waiting until the server is up."""
-    url = f"http://127.0.0.1:{port}/data/plugin/{what}"
+    url = f"http://127.0.0.1:{port}/data/plugin/{route}"
     for _ in range(150):
         try:
             data = urllib.request.urlopen(url, timeout=10).read()
@@ -192,11 +161,12 @@ def two_sizes(folder):
     return [folder / "two"]
 
 
-def two_frames(folder):
+def unwritable_run_folder(folder):
     (folder / "good").mkdir()
     for i in range(2):
         iio.imwrite(folder / "good" / f"{i}.png", np.zeros((32, 32, 3), np.uint8))
-    return [folder / "good"]
+    (folder / "blocker").touch()
+    return [folder / "good", "-o", folder / "blocker" / "run"]
 
 
 def mask_of_another_size(folder):
@@ -211,23 +181,22 @@ def mask_of_another_size(folder):
     ("make", "reason"),
     [
         (lambda folder: [folder / "missing.mp4"], "missing.mp4"),
-        pytest.param(text_named_mp4, "video.mp4", marks=pytest.mark.slow),
-        pytest.param(empty_folder, "empty", marks=pytest.mark.slow),
-        pytest.param(one_frame, "fewer than 2 frames", marks=pytest.mark.slow),
-        pytest.param(two_sizes, "48", marks=pytest.mark.slow),
-        pytest.param(mask_of_another_size, "mask.png", marks=pytest.mark.slow),
+        (text_named_mp4, "video.mp4"),
+        (empty_folder, "empty"),
+        (one_frame, "fewer than 2 frames"),
+        (two_sizes, "48"),
+        (mask_of_another_size, "mask.png"),
         (lambda folder: [folder, "--set=optim.step=3"], "optim.steps"),
         (lambda folder: [folder, "--config", "cqu"], "cpu"),
-        (lambda folder: [*two_frames(folder), "-o", "/proc/omni"], "/proc/omni"),
+        (unwritable_run_folder, "blocker"),
     ],
 )
-def test_bad_input_gets_one_sentence_and_exit_code_2(make, reason, tmp_path):
+def test_invalid_input_gives_one_line_and_exit_code_2(make, reason, tmp_path, capsys, caplog):
     arguments = make(tmp_path)
     if "-o" not in arguments:
         arguments += ["-o", tmp_path / "run"]
-    result = command("optimize", *arguments)
-    lines = result.stderr.strip().splitlines()
-    assert result.returncode == 2
+    assert run_cli("optimize", *arguments) == 2
+    lines = [*caplog.messages, *capsys.readouterr().err.strip().splitlines()]
     assert len(lines) == 1 and lines[0].startswith("omni: ")
     assert reason in lines[0]
     assert not (tmp_path / "run" / "store").exists()
@@ -236,13 +205,12 @@ def test_bad_input_gets_one_sentence_and_exit_code_2(make, reason, tmp_path):
 def test_help_is_quick_to_load_and_needs_no_torch():
     script = "import sys, omni.cli\nassert 'torch' not in sys.modules and 'cv2' not in sys.modules"
     assert subprocess.run([sys.executable, "-c", script]).returncode == 0
-    result = command("--help")
+    result = subprocess.run([*OMNI, "--help"], capture_output=True, text=True)
     assert result.returncode == 0 and "optimize" in result.stdout
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _outside_the_repository(tmp_path_factory):
-    """Commands run with default output folders must not write into the tree."""
-    before = set(Path().iterdir())
+@pytest.fixture(autouse=True)
+def check_working_directory_stays_empty(tmp_path_factory, monkeypatch):
+    monkeypatch.chdir(tmp_path_factory.mktemp("cwd"))
     yield
-    assert set(Path().iterdir()) - before <= {Path(".pytest_cache"), Path(".hypothesis")}
+    assert not any(Path().iterdir())

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from omni.batch.engines import Engine, check_engine, run_batch
-from omni.batch.jobs import Batch, Task, outcomes, write_batch
+from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
 from omni.batch.predictions import METHODS, PredictionCache, define_experiment
 from omni.batch.resources import Resources
 from omni.config import Config, load_config, preset_for
@@ -24,6 +24,7 @@ from omni.evaluation.scores import Row, average_rows
 from omni.pipeline.protection import ProtectedInputs
 from omni.runtime.files import make_folder, remove, write_atomic
 from omni.runtime.provenance import code_revision, describe_machine
+from omni.storage.layout import RunPaths
 
 __all__ = ["run_benchmark"]
 
@@ -53,28 +54,28 @@ def run_benchmark(
     """Score methods against ground truth, computing only the predictions that are not cached.
 
     Args:
-        datasets: files or folders; see `omni.evaluation.datasets.load_clips`.
-        out: folder for the runs and `results.json`.
-        config: a Config, preset name or YAML file; None selects the preset by device.
+        datasets: Files or folders; see `omni.evaluation.datasets.load_clips`.
+        out: Folder for the runs and `results.json`.
+        config: A Config, preset name or YAML file; None selects the preset by device.
         overrides: `section.key=value` settings.
-        clips: names or shell-style patterns of the clips to score; empty selects all.
-        methods: names from METHODS.
-        modes: query modes.
-        masks: whether to use the ground-truth object masks as input.
+        clips: Names or shell-style patterns of the clips to score; empty selects all.
+        methods: Names from METHODS.
+        modes: Query modes.
+        masks: Whether to use the ground-truth object masks as input.
         resize: (H, W) to resize the videos to before tracking.
-        reuse: last stage to keep even if another version of the code computed it.
-        keep: `tracks` deletes the flows and checkpoint of each finished clip.
-        jobs: number of clips processed at once; see `run_batch`.
-        engine: where the workers run.
-        address: address of the Ray cluster.
-        resources: resources that each job requests.
+        reuse: Last stage to keep even if another version of the code computed it.
+        keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
+        jobs: Number of clips processed at once; see `run_batch`.
+        engine: Where the workers run.
+        address: Address of the Ray cluster.
+        resources: Resources that each job requests.
 
     Returns:
-        The contents of `results.json` (docs/benchmark.md). Clips that fail during processing are
+        The contents of `results.json` as a dictionary. Clips that fail during processing are
         listed under `failed` and excluded from `results` and `means`.
 
     Raises:
-        OmniError: invalid dataset, settings or options, or `out` cannot be written.
+        OmniError: Invalid dataset, settings or options, or `out` cannot be written.
     """
     if not datasets:
         raise OmniError("no dataset given: pass a TAP-Vid pickle or a folder of clips")
@@ -113,9 +114,9 @@ def run_benchmark(
         folder = out / f"_batch-{batch.token}"  # concurrent commands can share `out`
         write_batch(folder, batch)
         run_batch(folder, jobs, engine, address, resources)
-        for name, outcome in zip(pending, outcomes(batch), strict=True):
+        for name, outcome in zip(pending, read_outcomes(batch), strict=True):
             if caches[name].list_missing():
-                failed[name] = outcome.message or f"see {Path(outcome.clip.run, 'log.txt')}"
+                failed[name] = outcome.message or f"see {RunPaths(Path(outcome.clip.run)).log}"
         if not failed:
             remove(folder)
     rows = [row for name in caches if name not in failed for row in _score_clip(name, caches[name])]

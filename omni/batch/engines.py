@@ -1,6 +1,6 @@
-"""Where the workers of a batch run: here, on a Ray cluster, or in a Slurm array.
+"""Start the workers of a batch locally, on a Ray cluster, or as a Slurm job array.
 
-All of them call `omni.batch.jobs.work`, which finds its clips by itself.
+Every engine runs `omni.batch.jobs.run_worker`, which claims its own clips.
 """
 
 import logging
@@ -17,7 +17,7 @@ from typing import Any, Literal, get_args
 
 import torch
 
-from omni.batch.jobs import Batch, outcomes, read_batch, work
+from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
 from omni.batch.resources import Resources
 from omni.config import load_config
 from omni.errors import OmniError, reject_options
@@ -46,8 +46,8 @@ _PERMANENT_REASON = re.compile(
 )
 """Slurm's reasons for a pending job that waiting does not resolve."""
 
-_PERIOD = 1.0
-"""Seconds between looks at how far the clips have come."""
+_PROGRESS_INTERVAL_SECONDS = 1.0
+"""Interval between updates of the progress bar."""
 
 
 def run_batch(
@@ -60,15 +60,15 @@ def run_batch(
     """Run a batch until every clip is done or has failed.
 
     Args:
-        runs: folder of the batch, written by `omni.batch.jobs.plan`.
-        jobs: number of clips processed at once; 0 is half the number of cores.
-        engine: `local` processes, tasks on an existing `ray` cluster, or a `slurm` job array.
-        address: address of the Ray cluster; None detects it.
-        resources: resources of each job. By default, a cluster job requests one GPU if the device
+        runs: Folder of the batch, written by `omni.batch.jobs.plan_batch`.
+        jobs: Number of clips processed at once; 0 means half the number of cores.
+        engine: Local processes, tasks on an existing Ray cluster, or a Slurm job array.
+        address: Address of the Ray cluster; None detects it.
+        resources: Resources of each job. By default, a cluster job requests one GPU if the device
             is `cuda`, or if it is `auto` and the Ray cluster has GPUs.
 
     Raises:
-        OmniError: invalid options, the cluster cannot provide the resources, or the engine or
+        OmniError: An option is invalid, the cluster cannot provide the resources, or the engine or
             explicitly requested descriptor weights are unavailable.
     """
     runs, resources = Path(runs), resources or Resources()
@@ -78,18 +78,18 @@ def run_batch(
     jobs = min(jobs or max(1, cores // (local_cpus or 2)), len(batch.clips))
     _prefetch_weights(batch)
     if engine == "local":
-        _local(runs, jobs, local_cpus or max(1, cores // jobs))
+        _run_locally(runs, jobs, local_cpus or max(1, cores // jobs))
     elif engine == "ray":
-        _ray(runs, jobs, address, resources)
+        _run_on_ray(runs, jobs, address, resources)
     else:
-        _slurm(runs, jobs, resources)
+        _run_on_slurm(runs, jobs, resources)
 
 
 def check_engine(jobs: int, engine: Engine, address: str | None, resources: Resources) -> None:
     """Check the options of `run_batch` without contacting a cluster.
 
     Raises:
-        OmniError: a value is invalid, or the engine cannot apply it.
+        OmniError: A value is invalid, or the engine cannot apply it.
     """
     if engine not in get_args(Engine):
         raise OmniError(f"invalid --engine {engine}: use local, ray or slurm")
@@ -126,7 +126,9 @@ def _prefetch_weights(batch: Batch) -> None:
     from omni.preprocess.descriptors import descriptor_weights
     from omni.pretrained.weights import optional_weights
 
-    waiting = (Path(one.clip.run) for one in outcomes(batch) if one.state == "waiting")
+    waiting = (
+        Path(outcome.clip.run) for outcome in read_outcomes(batch) if outcome.state == "waiting"
+    )
     folder = next((run for run in waiting if not RunPaths(run).manifest.is_file()), None)
     if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
         return
@@ -140,50 +142,50 @@ def _prefetch_weights(batch: Batch) -> None:
         optional_weights(f"raft-{config.flow.raft}")
 
 
-def _local(runs: Path, jobs: int, threads: int) -> None:
-    """Processes of this machine; one that dies, as by a lack of memory, is replaced."""
-    # Not forked: threads of torch do not survive it.
+def _run_locally(runs: Path, jobs: int, threads: int) -> None:
+    """Run workers as local processes, and restart any that crash."""
+    # Torch's thread pools are not fork-safe.
     context = multiprocessing.get_context("spawn")
 
     def start() -> SpawnProcess:
-        process = context.Process(target=_serve, args=(runs, threads))
+        process = context.Process(target=_run_local_worker, args=(runs, threads))
         process.start()
         return process
 
     workers = [start() for _ in range(jobs)]
     try:
 
-        def tend() -> bool:
+        def restart_crashed_workers() -> bool:
             for index, worker in enumerate(workers):
                 if worker.exitcode not in (None, 0):
                     workers[index] = start()
             return any(worker.is_alive() for worker in workers)
 
-        _watch(runs, tend)
+        _monitor_workers(runs, restart_crashed_workers)
     finally:
         for worker in workers:
-            worker.terminate()  # it leaves its clip ready to be continued
+            worker.terminate()  # Its clip can be resumed later.
         for worker in workers:
             worker.join()
 
 
-def _serve(runs: Path, threads: int) -> None:
+def _run_local_worker(runs: Path, threads: int) -> None:
     with interruptible():
         try:
-            work(runs, threads)
+            run_worker(runs, threads)
         except KeyboardInterrupt:
             return
 
 
-def _watch(
-    runs: Path, alive: Callable[[], bool], explain_wait: Callable[[], str] | None = None
+def _monitor_workers(
+    runs: Path, any_alive: Callable[[], bool], explain_wait: Callable[[], str] | None = None
 ) -> None:
     """Show progress while workers are alive, and log the reason when no clip is running."""
     batch, checked, reported = read_batch(runs), time.monotonic(), ""
     with progress_bar("videos", len(batch.clips), unit="videos") as bar:
         while True:
-            running = alive()
-            states = [one.state for one in outcomes(batch)]
+            running = any_alive()
+            states = [outcome.state for outcome in read_outcomes(batch)]
             bar.update(states.count("done") + states.count("failed") - bar.n)
             if not running:
                 return
@@ -193,22 +195,24 @@ def _watch(
                 if (reason := explain_wait()) != reported:
                     log.warning("%s", reason)
                 checked, reported = time.monotonic(), reason
-            time.sleep(_PERIOD)
+            time.sleep(_PROGRESS_INTERVAL_SECONDS)
 
 
 def _has_unfinished_clips(runs: Path) -> bool:
-    return any(one.state in ("waiting", "running") for one in outcomes(read_batch(runs)))
+    return any(
+        outcome.state in ("waiting", "running") for outcome in read_outcomes(read_batch(runs))
+    )
 
 
-def _ray(runs: Path, jobs: int, address: str | None, resources: Resources) -> None:
+def _run_on_ray(runs: Path, jobs: int, address: str | None, resources: Resources) -> None:
     """Run workers as Ray tasks. The tasks of a lost node restart on the other nodes."""
-    ray = _imported("ray")
+    ray = _import_engine("ray")
     try:
         ray.init(address=address or "auto", log_to_driver=False, ignore_reinit_error=True)
     except (ConnectionError, ValueError) as error:
         raise OmniError(
-            f"there is no Ray cluster ({error}): start one with `ray start --head`, or name it "
-            "with --address"
+            f"cannot connect to a Ray cluster ({error}): start one with `ray start --head`, "
+            "or select one with --address"
         ) from None
     nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
     gpus = _count_gpus(read_batch(runs), resources, any(node.get("GPU") for node in nodes))
@@ -230,17 +234,19 @@ def _ray(runs: Path, jobs: int, address: str | None, resources: Resources) -> No
     log.info("each Ray job requests %s", _format_resources(request))
     task = ray.remote(
         num_cpus=request["CPU"], num_gpus=gpus, memory=request["memory"] or None, max_retries=-1
-    )(_work_in)
+    )(_run_ray_worker)
     tasks = [task.remote(Path.cwd(), runs, request["CPU"]) for _ in range(jobs)]
 
-    def alive() -> bool:
+    def any_alive() -> bool:
         done, waiting = ray.wait(tasks, num_returns=jobs, timeout=0)
         ray.get(done)
         # Do not wait for queued tasks once another task has finished the batch.
         return bool(waiting) and (not done or _has_unfinished_clips(runs))
 
     try:
-        _watch(runs, alive, lambda: f"waiting for a Ray node with {_format_resources(request)}")
+        _monitor_workers(
+            runs, any_alive, lambda: f"waiting for a Ray node with {_format_resources(request)}"
+        )
     except ray.exceptions.RayError as error:
         raise OmniError(
             f"a Ray job failed ({str(error).strip().splitlines()[-1]}): check that every node has "
@@ -251,11 +257,11 @@ def _ray(runs: Path, jobs: int, address: str | None, resources: Resources) -> No
             ray.cancel(pending)
 
 
-def _work_in(directory: Path, runs: Path, threads: int) -> None:
+def _run_ray_worker(directory: Path, runs: Path, threads: int) -> None:
     """Run a worker in the directory to which the paths of the batch are relative."""
     # With absolute paths, the nodes need not share the working directory.
     with chdir(directory if directory.is_dir() else Path.cwd()):
-        work(runs, threads)
+        run_worker(runs, threads)
 
 
 def _count_slots(node: dict[str, float], request: dict[str, float]) -> int:
@@ -268,9 +274,9 @@ def _format_resources(amounts: dict[str, float]) -> str:
     return f"{text}, {amounts['memory'] / 2**30:.1f} GiB" if amounts.get("memory") else text
 
 
-def _slurm(runs: Path, jobs: int, resources: Resources) -> None:
+def _run_on_slurm(runs: Path, jobs: int, resources: Resources) -> None:
     """Run workers as a Slurm job array. Without Slurm, submitit runs them on this machine."""
-    submitit = _imported("submitit")
+    submitit = _import_engine("submitit")
     executor = submitit.AutoExecutor(runs / "slurm", slurm_max_num_timeout=SLURM_MAX_REQUEUES)
     gpus = int(_count_gpus(read_batch(runs), resources, available=False))
     minutes = resources.minutes or SLURM_DEFAULT_MINUTES
@@ -297,11 +303,11 @@ def _slurm(runs: Path, jobs: int, resources: Resources) -> None:
     )
     remedy = "check --partition, --time, --gpus-per-job, --cpus-per-job and --memory-per-job"
     try:
-        submitted = executor.map_array(_Resubmitted(), [runs.absolute()] * jobs, [threads] * jobs)
+        submitted = executor.map_array(_SlurmWorker(), [runs.absolute()] * jobs, [threads] * jobs)
     except (submitit.core.utils.FailedJobError, submitit.core.utils.FailedSubmissionError) as error:
         raise OmniError(f"Slurm rejected the jobs ({str(error).strip()}): {remedy}") from None
 
-    def alive() -> bool:
+    def any_alive() -> bool:
         return not all(job.done() for job in submitted)
 
     def explain_wait() -> str:
@@ -313,7 +319,7 @@ def _slurm(runs: Path, jobs: int, resources: Resources) -> None:
             raise OmniError(f"canceled the jobs, which Slurm cannot start ({reasons}): {remedy}")
         return f"waiting for Slurm: {reasons or 'no video is being processed'}"
 
-    _watch(runs, alive, explain_wait)
+    _monitor_workers(runs, any_alive, explain_wait)
     states = {job.state for job in submitted} - {"COMPLETED", "FINISHED"}
     if states and _has_unfinished_clips(runs):
         raise OmniError(
@@ -332,18 +338,18 @@ def _pending_reasons(job_id: str) -> str:
     return ", ".join(sorted(set(output.splitlines())))
 
 
-class _Resubmitted:
-    """`work` as a job of submitit that is submitted again when its time is over."""
+class _SlurmWorker:
+    """A submitit job that runs a worker and is requeued at its time limit."""
 
     def __call__(self, runs: Path, threads: int) -> None:
-        work(runs, threads)
+        run_worker(runs, threads)
 
     def checkpoint(self, runs: Path, threads: int) -> Any:
-        """What submitit submits in its place."""
-        return _imported("submitit").helpers.DelayedSubmission(self, runs, threads)
+        """Return the job that submitit should requeue."""
+        return _import_engine("submitit").helpers.DelayedSubmission(self, runs, threads)
 
 
-def _imported(name: str) -> Any:
+def _import_engine(name: str) -> Any:
     try:
         return __import__(name)
     except ImportError:

@@ -1,12 +1,12 @@
-"""Many videos: each worker goes through the whole list and does what nobody has done yet.
+"""Process a list of videos with independent workers that coordinate through the file system.
 
-There is no scheduler. The lock of a run folder is the claim on its clip, and `outcome.json` in it
-says how it ended; so any number of workers, on any machines that share the disk, work on one list,
-and whatever is killed is continued by the next one that comes by.
+There is no scheduler. A worker claims a clip by locking its run folder and records the result
+there. Any number of machines that share the disk can therefore work on one batch, and a clip whose
+worker is killed is resumed by another one.
 
-    RUNS/batch.json         the list and its settings
-    RUNS/NAME/outcome.json  state, tries, error
-    RUNS/NAME/log.txt       what the clip's own command logged
+    RUNS/batch.json         clips and settings
+    RUNS/NAME/outcome.json  state, number of attempts and error message
+    RUNS/NAME/log.txt       log of the clip
 """
 
 import csv
@@ -17,11 +17,13 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, get_args
+
+from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
@@ -38,15 +40,15 @@ from omni.storage.lock import is_locked, lock_run
 
 __all__ = [
     "Batch",
-    "Task",
     "Outcome",
-    "as_json",
-    "as_table",
-    "outcomes",
-    "plan",
+    "Task",
+    "format_json",
+    "format_summary",
+    "plan_batch",
     "read_batch",
-    "read_list",
-    "work",
+    "read_outcomes",
+    "read_task_list",
+    "run_worker",
     "write_batch",
 ]
 
@@ -54,25 +56,28 @@ log = logging.getLogger(__name__)
 
 Command = Literal["track", "optimize", "benchmark"]
 
-PAUSE = 2.0
-"""Seconds until a worker looks again at clips that others hold."""
+POLL_INTERVAL_SECONDS = 2.0
+"""Delay before a worker checks locked clips or the free memory again."""
 
-CLIP_BYTES = 2 << 30
-"""Memory that a worker waits for before it starts a clip beside others."""
+MIN_FREE_MEMORY_BYTES = 2 << 30
+"""Free memory that a worker waits for before it starts a clip."""
 
-_HEAVY = ("store", "anchors", "tensorboard", "checkpoint.pt")
-"""What `keep="tracks"` removes from a finished run."""
+MAX_MEMORY_WAIT_SECONDS = 60
+"""Time after which a worker starts a clip even if memory is low."""
+
+_BATCH_FILE = "batch.json"
 
 
 @dataclass(frozen=True)
 class Task:
-    """One video of a list, as `omni.track` and `omni.optimize` take it.
+    """The inputs of one clip in a batch.
 
     Attributes:
-        video: its path.
-        run: its run folder.
-        masks, queries: paths; empty without.
-        frames: numbers of the frames to read, see `omni.io.video.source.open_video`; empty: all.
+        video: Path of the video.
+        run: Path of the run folder.
+        masks: Path of the object masks, or empty.
+        queries: Path of the query file, or empty.
+        frames: Frame range such as `1001-1096`, or empty for all frames.
     """
 
     video: str
@@ -84,17 +89,17 @@ class Task:
 
 @dataclass(frozen=True)
 class Batch:
-    """A list of clips and what is done with each.
+    """A list of clips and the command to run on them.
 
     Attributes:
-        clips: the list.
-        command: `track`, `optimize`, or `benchmark`, whose clips have ground truth as `queries`.
-        config: preset or YAML file; None: by device.
-        overrides: `section.key=value` texts.
-        keep: `tracks` removes flows and checkpoints of finished clips.
-        retries: times that a clip is tried again after a failure.
-        token: of the command that started it: failures of earlier ones are tried again.
-        experiment: fields of the `Experiment` that `benchmark` runs.
+        clips: Clips to process.
+        command: Command to run. For `benchmark`, each clip's `queries` is its ground truth.
+        config: Preset name or YAML file. None selects a preset for the device.
+        overrides: Settings of the form `section.key=value`.
+        keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
+        retries: Number of times that a failed clip is retried.
+        token: Identifier of this invocation. Failures of earlier invocations are retried.
+        experiment: Fields of the `Experiment` that `benchmark` runs.
     """
 
     clips: list[Task]
@@ -114,30 +119,30 @@ class Batch:
         if not isinstance(self.retries, int) or self.retries < 0:
             raise OmniError(f"invalid --retries {self.retries}: use 0 or a positive integer")
 
-    def key_of(self, clip: Task) -> str:
-        """Hash of everything that a clip's result depends on."""
+    def hash_task(self, clip: Task) -> str:
+        """Hash the command, paths and settings that determine a clip's result."""
         if self.command == "benchmark":
-            return self.token  # its own cache has decided that these clips need work
+            return self.token  # A benchmark has its own cache and lists only missing clips.
         threads = ("threads=", "flow.workers=")
         settings = [text for text in self.overrides if not text.startswith(threads)]
-        return digest(self.command, asdict(clip), self._preset, settings)
+        return digest(self.command, asdict(clip), self._config_text, settings)
 
     @cached_property
-    def _preset(self) -> str | None:
-        """The name of a preset, or what stands in a file of settings, which may change."""
+    def _config_text(self) -> str | None:
+        """Contents of the settings file, so that edits are detected, or the preset name."""
         path = Path(self.config or "")
         return path.read_text(encoding="utf-8") if path.is_file() else self.config
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """How far a clip has come.
+    """The status of one clip.
 
     Attributes:
-        clip: of the list.
-        state: `waiting`, `running`, `done` or `failed`.
-        message: why it failed, one sentence.
-        seconds: that it took.
+        clip: Inputs of the clip.
+        state: Processing state.
+        message: Error message if the clip failed.
+        seconds: Duration of the last attempt.
     """
 
     clip: Task
@@ -146,65 +151,86 @@ class Outcome:
     seconds: float = 0.0
 
 
-def read_list(path: Path, runs: Path) -> list[Task]:
-    """Clips of a CSV file with the columns video, run, masks, queries and frames.
+class _Record(BaseModel):
+    """Contents of `outcome.json`. `key` and `token` identify the task and the invocation."""
 
-    All but `video` may be missing or empty. Paths are relative to the file, runs to `runs`. A run
-    without a name is called after the video and, where given, the frames.
+    key: str
+    token: str
+    state: Literal["waiting", "started", "done", "failed"]
+    tries: int
+    message: str = ""
+    seconds: float = 0.0
+
+
+_BATCH_SCHEMA = TypeAdapter(Batch)
+
+
+def read_task_list(path: Path, runs: Path) -> list[Task]:
+    """Read clips from a CSV file.
+
+    Args:
+        path: File with the column video and optionally run, masks, queries and frames. Input paths
+            are relative to this file.
+        runs: Parent of the run folders, whose default names derive from the video and frames.
 
     Raises:
-        OmniError: unreadable, or a column is missing or unknown.
+        OmniError: The file is unreadable or empty, or a column is missing or unknown.
     """
     try:
         with open(path, newline="", encoding="utf-8-sig") as file:
             rows = list(csv.DictReader(file))
     except (OSError, UnicodeDecodeError, csv.Error) as error:
         raise OmniError(f"{path} cannot be read ({error}): give a CSV file in UTF-8") from None
-    known = {"video", "run", "masks", "queries", "frames"}
-    found = set(rows[0]) if rows else set()
-    if "video" not in found or not found <= known:
-        raise OmniError(f"{path} must have a column video, and may have {', '.join(known)}")
+    allowed = {"video", "run", "masks", "queries", "frames"}
+    columns = set(rows[0]) if rows else set()
+    if "video" not in columns or not columns <= allowed:
+        raise OmniError(
+            f"invalid video list {path}: it needs at least one row and the column video; "
+            "the only other columns allowed are run, masks, queries and frames"
+        )
     clips = []
     for row in rows:
-        given = {name: (row.get(name) or "").strip() for name in known}
+        values = {name: (row.get(name) or "").strip() for name in allowed}
         for name in ("video", "masks", "queries"):
-            given[name] = str(path.parent / given[name]) if given[name] else ""
-        given["run"] = str(runs / (given["run"] or _run_name(given["video"], given["frames"])))
-        clips.append(Task(**given))
+            values[name] = str(path.parent / values[name]) if values[name] else ""
+        values["run"] = str(
+            runs / (values["run"] or _make_run_name(values["video"], values["frames"]))
+        )
+        clips.append(Task(**values))
     return clips
 
 
-def plan(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
-    """Write a batch into a folder, for workers to find.
+def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
+    """Validate a batch and save it for the workers.
 
     Args:
-        videos: videos, or one list as `read_list` reads it.
-        runs: folder of all runs.
-        settings: the other attributes of the `Batch`.
+        videos: Video paths, or one CSV file for `read_task_list`.
+        runs: Parent of the run folders, in which the batch is saved.
+        **settings: Further attributes of `Batch`.
 
     Raises:
-        OmniError: invalid settings, an unreadable or empty list, or two clips share a run folder.
+        OmniError: The settings or the list are invalid, or two clips have the same run folder.
     """
     videos, runs = [Path(video) for video in videos], Path(runs)
     if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
-        clips = read_list(videos[0], runs)
+        clips = read_task_list(videos[0], runs)
     else:
-        clips = [Task(str(video), str(runs / _run_name(video))) for video in videos]
+        clips = [Task(str(video), str(runs / _make_run_name(video))) for video in videos]
     if not clips:
-        raise OmniError("there is nothing to do: name videos, or a list with some")
+        raise OmniError("no videos given: pass video paths or a CSV list of videos")
     owners: dict[str, Task] = {}
     for clip in clips:
         if (other := owners.setdefault(clip.run, clip)) != clip:
             raise OmniError(
-                f"two clips, of {other.video} and of {clip.video}, would share the run folder "
-                f"{clip.run}: name one for each in the column run of a list"
+                f"{other.video} and {clip.video} would share the run folder "
+                f"{clip.run}: pass a CSV list with a different name for each in the column run"
             )
     batch = Batch(clips, **settings)
     load_config(batch.config or "", batch.overrides)  # fail here, not in every queued job
     paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
     config_file = batch.config if Path(batch.config or "").is_file() else None
     protected = ProtectedInputs(*videos, *paths, config_file)
-    protected.check_folders([runs], ["batch.json"])
+    protected.check_folders([runs], [_BATCH_FILE])
     protected.check_run_folders(*map(Path, owners))
     write_batch(runs, batch)
     return batch
@@ -214,129 +240,128 @@ def write_batch(folder: Path, batch: Batch) -> None:
     """Save a batch in the folder that its workers are given.
 
     Raises:
-        OmniError: the folder cannot be written.
+        OmniError: The folder cannot be written.
     """
     make_folder(folder)
-    write_atomic(folder / "batch.json", json.dumps(asdict(batch), indent=1).encode())
+    write_atomic(folder / _BATCH_FILE, json.dumps(asdict(batch), indent=1).encode())
 
 
-def _run_name(video: Path | str, frames: str = "") -> str:
+def _make_run_name(video: Path | str, frames: str = "") -> str:
     name = default_folder(video, None).name
     return f"{name}-{frames}" if frames else name
 
 
 def read_batch(runs: Path) -> Batch:
-    """The batch of a folder.
+    """Read the batch that is saved in a folder.
 
     Raises:
-        OmniError: there is none.
+        OmniError: The batch file is missing or invalid.
     """
-    found = read_json(runs / "batch.json")
     try:
-        return Batch(**{**found, "clips": [Task(**clip) for clip in found["clips"]]})
-    except (TypeError, KeyError):
+        return _BATCH_SCHEMA.validate_python(read_json(runs / _BATCH_FILE))
+    except ValidationError:
         raise OmniError(
-            f"{runs} holds no batch: start one with `omni batch VIDEOS -o {runs}`"
+            f"{runs} has no valid {_BATCH_FILE}: start a batch with `omni batch VIDEOS -o {runs}`"
         ) from None
 
 
-def outcomes(batch: Batch) -> list[Outcome]:
-    """How far each clip of a batch has come."""
-    return [_outcome(batch, clip) for clip in batch.clips]
+def read_outcomes(batch: Batch) -> list[Outcome]:
+    """Read the status of every clip in a batch."""
+    return [_read_outcome(batch, clip) for clip in batch.clips]
 
 
-def as_table(found: Sequence[Outcome]) -> str:
-    """How many clips are in which state, and a line for each that failed."""
-    count = Counter(one.state for one in found)
-    lines = [f"{len(found)} videos: " + ", ".join(f"{n} {state}" for state, n in count.items())]
-    failed = [(one.clip.video, one.message) for one in found if one.state == "failed"]
+def format_summary(outcomes: Sequence[Outcome]) -> str:
+    """Format the number of clips in each state, followed by one line per failure."""
+    counts = Counter(outcome.state for outcome in outcomes)
+    lines = [f"{len(outcomes)} videos: " + ", ".join(f"{n} {state}" for state, n in counts.items())]
+    failed = [
+        (outcome.clip.video, outcome.message) for outcome in outcomes if outcome.state == "failed"
+    ]
     lines += [text if video in text else f"{video}: {text}" for video, text in failed]
     return "\n".join(lines)
 
 
-def as_json(found: Sequence[Outcome]) -> str:
-    """The state of every clip."""
-    return json.dumps([asdict(one) for one in found], indent=1)
+def format_json(outcomes: Sequence[Outcome]) -> str:
+    """Format the status of every clip as JSON."""
+    return json.dumps([asdict(outcome) for outcome in outcomes], indent=1)
 
 
-def _outcome(batch: Batch, clip: Task) -> Outcome:
-    record = _record(batch, clip)
-    state = record.get("state", "waiting")
-    if state == "started":
-        state = "running" if is_locked(Path(clip.run)) else "waiting"
-    return Outcome(clip, state, record.get("message", ""), record.get("seconds", 0.0))
+def _read_outcome(batch: Batch, clip: Task) -> Outcome:
+    record = _read_record(batch, clip)
+    if record.state == "started":  # Without a live lock, its worker was killed.
+        return Outcome(clip, "running" if is_locked(Path(clip.run)) else "waiting")
+    return Outcome(clip, record.state, record.message, record.seconds)
 
 
-def _record(batch: Batch, clip: Task) -> dict[str, Any]:
-    """What `outcome.json` says of a clip, empty where it is of other settings.
+def _read_record(batch: Batch, clip: Task) -> _Record:
+    """Read a clip's record, ignoring other settings and the failures of earlier invocations."""
+    key = batch.hash_task(clip)
+    with suppress(ValidationError):
+        record = _Record.model_validate(read_json(RunPaths(Path(clip.run)).outcome))
+        if record.key == key and (record.state == "done" or record.token == batch.token):
+            return record
+    return _Record(key=key, token=batch.token, state="waiting", tries=0)
 
-    Failures that an earlier command left do not count.
-    """
-    found = read_json(RunPaths(Path(clip.run)).outcome)
-    if not isinstance(found, dict) or found.get("key") != batch.key_of(clip):
-        return {}
-    return found if found["state"] == "done" or found["token"] == batch.token else {}
 
-
-def work(runs: Path, threads: int) -> None:
-    """Do whatever is left of a batch, until all of it is done or failed.
+def run_worker(runs: Path, threads: int) -> None:
+    """Process clips until all of them are done or have failed.
 
     Args:
-        runs: folder of the batch.
-        threads: CPU threads that this worker may use.
+        runs: Folder of the batch.
+        threads: Number of CPU threads that this worker may use.
     """
-    batch, moved = read_batch(runs), True
-    impossible = set[Task]()
-    while left := [
-        clip for clip in batch.clips if clip not in impossible and not _is_settled(batch, clip)
+    batch, progressed = read_batch(runs), True
+    unwritable = set[Task]()
+    while remaining := [
+        clip for clip in batch.clips if clip not in unwritable and not _is_settled(batch, clip)
     ]:
-        # Only when nothing else is left it is worth a minute to find out whether the machine that
-        # holds a clip is still there.
-        patient, moved = not moved, False
-        for clip in left:
+        # Detecting another machine's stale lock takes a minute, so do it only when idle.
+        wait_for_stale, progressed = not progressed, False
+        for clip in remaining:
             try:
-                moved |= _attempt(batch, clip, threads, patient)
-            except OmniError as error:  # not even the failure can be written into its folder
+                progressed |= _attempt_clip(batch, clip, threads, wait_for_stale)
+            except OmniError as error:  # The failure cannot be recorded in the run folder.
                 log.error("%s: %s", clip.video, error)
-                impossible.add(clip)
-                moved = True
-        if not moved:
-            time.sleep(PAUSE)
+                unwritable.add(clip)
+                progressed = True
+        if not progressed:
+            time.sleep(POLL_INTERVAL_SECONDS)
 
 
 def _is_settled(batch: Batch, clip: Task) -> bool:
-    record = _record(batch, clip)
-    state, tries = record.get("state"), record.get("tries", 0)
-    return state == "done" or (state == "failed" and tries > batch.retries)
+    """Return whether a clip is done, or has failed with no retries left."""
+    record = _read_record(batch, clip)
+    return record.state == "done" or (record.state == "failed" and record.tries > batch.retries)
 
 
-def _attempt(batch: Batch, clip: Task, threads: int, patient: bool) -> bool:
-    """Do one clip unless somebody else has or does; returns whether there was something to do."""
+def _attempt_clip(batch: Batch, clip: Task, threads: int, wait_for_stale: bool) -> bool:
+    """Process a clip if it needs work; return False if another worker has locked it."""
     folder = Path(clip.run)
     _wait_for_memory()
     try:
-        with lock_run(folder, patient), _logging_to(RunPaths(folder).log):
+        with lock_run(folder, wait_for_stale), _redirect_log(RunPaths(folder).log):
             if _is_settled(batch, clip):
                 return True
-            tries = _record(batch, clip).get("tries", 0) + 1
+            tries = _read_record(batch, clip).tries + 1
             if tries > batch.retries + 1:
-                _note(batch, clip, "failed", tries, "its process was killed: too little memory?")
+                message = "the worker was killed, possibly for lack of memory: try fewer --jobs"
+                _write_record(batch, clip, "failed", tries, message)
                 return True
-            _note(batch, clip, "started", tries)
-            began = time.monotonic()
-            message = _run(batch, clip, threads)
-            state = "failed" if message else "done"
+            _write_record(batch, clip, "started", tries)
+            start = time.monotonic()
+            message = _run_command(batch, clip, threads)
             if not message and batch.keep == "tracks":
-                _keep_tracks(folder)
-            _note(batch, clip, state, tries, message, time.monotonic() - began)
+                _remove_intermediates(folder)
+            elapsed = time.monotonic() - start
+            _write_record(batch, clip, "failed" if message else "done", tries, message, elapsed)
     except BusyError:
         return False
     return True
 
 
-def _run(batch: Batch, clip: Task, threads: int) -> str:
-    """Run the command on one clip; returns why it failed, empty where it did not."""
-    settings = [f"flow.workers={threads}", *batch.overrides]  # the fit is fastest on one
+def _run_command(batch: Batch, clip: Task, threads: int) -> str:
+    """Run the batch's command on a clip; return the error message, or "" on success."""
+    settings = [f"flow.workers={threads}", *batch.overrides]  # The fit uses a single thread.
     if clip.frames:
         settings.append(f"data.frames={clip.frames}")
     inputs = (clip.video, clip.run, batch.config, settings, clip.masks or None)
@@ -352,42 +377,57 @@ def _run(batch: Batch, clip: Task, threads: int) -> str:
         return str(error)
     except Exception as error:  # one clip must not stop the others
         log.error("%s", traceback.format_exc())
-        return f"{type(error).__name__}: {error} (see {clip.run}/log.txt)"
+        return f"{type(error).__name__}: {error} (see {RunPaths(Path(clip.run)).log})"
     return ""
 
 
-def _note(
-    batch: Batch, clip: Task, state: str, tries: int, message: str = "", seconds: float = 0.0
+def _write_record(
+    batch: Batch,
+    clip: Task,
+    state: Literal["started", "done", "failed"],
+    tries: int,
+    message: str = "",
+    seconds: float = 0.0,
 ) -> None:
-    record = {"key": batch.key_of(clip), "token": batch.token, "state": state, "tries": tries}
-    record |= {"message": message, "seconds": round(seconds, 1)}
-    write_atomic(RunPaths(Path(clip.run)).outcome, json.dumps(record, indent=1).encode())
+    record = _Record(
+        key=batch.hash_task(clip),
+        token=batch.token,
+        state=state,
+        tries=tries,
+        message=message,
+        seconds=round(seconds, 1),
+    )
+    # Unlike pydantic's encoder, json accepts the surrogates of undecodable file names.
+    text = json.dumps(record.model_dump(), indent=1)
+    write_atomic(RunPaths(Path(clip.run)).outcome, text.encode())
 
 
-def _keep_tracks(folder: Path) -> None:
-    for name in _HEAVY:
+def _remove_intermediates(folder: Path) -> None:
+    """Delete the large intermediate files of a finished run."""
+    paths = RunPaths(folder)
+    for path in (paths.store, paths.anchors, paths.tensorboard, paths.checkpoint):
         try:
-            remove(folder / name)
-        except OSError as error:  # Windows, where a page or a notebook still shows the run
-            log.warning("%s is left (%s): delete it yourself", folder / name, error.strerror)
+            remove(path)
+        except OSError as error:  # Windows cannot delete files that a viewer has open.
+            log.warning("cannot delete %s (%s): delete it manually", path, error.strerror)
 
 
 def _wait_for_memory() -> None:
-    """Wait, up to a minute, while other clips take the memory."""
-    deadline = time.monotonic() + 60
-    while available_memory() < CLIP_BYTES and time.monotonic() < deadline:
-        time.sleep(PAUSE)
+    """Wait a limited time for other workers to release memory."""
+    deadline = time.monotonic() + MAX_MEMORY_WAIT_SECONDS
+    while available_memory() < MIN_FREE_MEMORY_BYTES and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
 @contextmanager
-def _logging_to(path: Path) -> Iterator[None]:
-    """Send all log of this process to a file."""
+def _redirect_log(path: Path) -> Iterator[None]:
+    """Redirect all log records of this process to a file."""
     root, handler = logging.getLogger(), logging.FileHandler(path, encoding="utf-8")
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
-    before = root.handlers[:]
+    previous_handlers = root.handlers[:]
     root.handlers[:] = [handler]
     try:
         yield
     finally:
-        root.handlers[:] = before
+        root.handlers[:] = previous_handlers
         handler.close()

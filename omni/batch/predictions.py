@@ -14,13 +14,14 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from importlib import import_module
 from pathlib import Path
 from typing import Any, cast, get_args
 
 import numpy as np
 import torch
+from pydantic import TypeAdapter, ValidationError
 
-import omni
 from omni.config import Config, parse_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
@@ -57,17 +58,29 @@ __all__ = [
 FITTED_METHODS = ("optimize", "field")
 METHODS = (*FITTED_METHODS, "track", *get_args(Method))
 
+_COMMON_PACKAGES = ("core", "geometry", "storage")
 _STAGE_SOURCES = {
-    "preprocess": ("preprocess/**/*.py", "video/**/*.py", "maths/**/*.py", "store.py"),
-    "fit": ("field/**/*.py", "tracking/*.py", "maths/**/*.py", "run/stages.py"),
-    "predict": tuple(
-        f"{package}/**/*.{suffix}"
-        for package in ("preprocess", "maths", "system", "field", "tracking", "evaluation", "run")
-        for suffix in ("py", "json", "safetensors")
-    )
-    + ("store.py",),
+    "preprocess": (
+        *(f"{package}/**/*" for package in (*_COMMON_PACKAGES, "preprocess", "pretrained")),
+        "io/images/**/*",
+        "io/video/**/*",
+        "io/masks.py",
+    ),
+    "fit": (
+        *(f"{package}/**/*" for package in (*_COMMON_PACKAGES, "field")),
+        "tracking/*.py",
+        "preprocess/global_motion.py",
+        "pipeline/stages.py",
+    ),
+    "predict": (
+        *(f"{package}/**/*" for package in (*_COMMON_PACKAGES, "runtime", "preprocess", "field")),
+        *(f"{package}/**/*" for package in ("tracking", "evaluation", "pipeline")),
+        "batch/predictions.py",
+    ),
 }
-"""Files of the package that can change the result of each stage."""
+"""Glob patterns, relative to the package, of the files that can change each stage's result."""
+
+_SOURCE_SUFFIXES = (".py", ".json", ".safetensors")
 
 _FIT_SETTINGS = ("seed", "model", "render", "sampling", "loss", "optim")
 """Settings that affect neither preprocessing nor the methods without a fit."""
@@ -78,12 +91,12 @@ class Experiment:
     """The JSON-serializable description of a benchmark that all its workers share.
 
     Attributes:
-        settings: resolved configuration.
-        methods: names from METHODS.
-        modes: query modes.
-        resolved: the `device` type, and the `flow` and `descriptors` providers with their weights.
-        code: hash of the source code of each stage.
-        reuse: stages to keep even if other code computed them.
+        settings: Resolved configuration.
+        methods: Names from METHODS.
+        modes: Query modes.
+        resolved: The `device` type, and the `flow` and `descriptors` providers with their weights.
+        code: Hash of the source code of each stage.
+        reuse: Stages to keep even if other code computed them.
     """
 
     settings: dict[str, Any]
@@ -105,7 +118,7 @@ def define_experiment(
     """Resolve the `auto` settings and hash the source code; see `Experiment` for the arguments.
 
     Raises:
-        OmniError: no method or mode, an unknown one, or the device or weights are unavailable.
+        OmniError: No method or mode, an unknown one, or the device or weights are unavailable.
     """
     from omni.preprocess.descriptors import descriptor_weights
     from omni.preprocess.flow.registry import resolve_provider
@@ -133,36 +146,41 @@ def define_experiment(
 
 
 def _hash_sources(patterns: Sequence[str]) -> str:
-    roots = map(Path, omni.__path__)
-    files = [file for root in roots for pattern in patterns for file in root.glob(pattern)]
+    files = [file for pattern in patterns for file in _find_sources(pattern)]
     return digest(sorted(digest_files(*files)))
+
+
+def _find_sources(pattern: str) -> list[Path]:
+    """List the source and data files that match a pattern of the form `subpackage/glob`."""
+    package, _, glob = pattern.partition("/")
+    # In a checkout, `omni.preprocess` lies outside the folder of `omni`.
+    folder = Path(import_module(f"omni.{package}").__path__[0])
+    return [file for file in folder.glob(glob) if file.suffix in _SOURCE_SUFFIXES]
 
 
 class PredictionCache:
     """The predictions of an experiment on one clip.
 
     Args:
-        experiment: settings, methods and modes.
-        video: path of the video.
-        truth: path of the ground truth, from which the queries are drawn.
-        masks: folder of input masks; empty for none.
-        folder: run folder, which need not exist.
+        experiment: Settings, methods and modes.
+        video: Path of the video.
+        truth: Path of the ground truth, from which the queries are drawn.
+        masks: Folder of input masks; empty for none.
+        folder: Run folder, which need not exist.
 
     Attributes:
-        code: hash of the code behind each stage, which is older than the experiment's if reused.
-        input_key: hash of the inputs and settings of preprocessing.
-        flow_key: hash of the inputs and settings of optical flow alone.
+        code: Hash of the code behind each stage, which is older than the experiment's if reused.
+        input_key: Hash of the inputs and settings of preprocessing.
+        flow_key: Hash of the inputs and settings of optical flow alone.
 
     Raises:
-        OmniError: the video or ground truth is unreadable, or their lengths differ.
+        OmniError: The video or ground truth is unreadable, or their lengths differ.
     """
 
     def __init__(self, experiment: Experiment, video: str, truth: str, masks: str, folder: Path):
         self.experiment, self.folder, self.truth = experiment, folder, load_truth(truth)
-        source, length = (
-            open_configured_video(video, experiment.config.data),
-            self.truth.tracks.shape[1],
-        )
+        source = open_configured_video(video, experiment.config.data)
+        length = self.truth.tracks.shape[1]
         if len(source) != length:
             raise OmniError(
                 f"{len(source)} frames are read from {video}, but its ground truth has {length}: "
@@ -219,7 +237,7 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     """Track queries (N, 3) t, y, x with one of METHODS; FITTED_METHODS need a fitted run.
 
     Raises:
-        OmniError: unknown method, or queries outside the video.
+        OmniError: Unknown method, or queries outside the video.
     """
     if method == "optimize":
         return run.tracks(query_points)
@@ -239,7 +257,7 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
     The caller holds the lock of the run folder. See `PredictionCache` for the arguments.
 
     Raises:
-        OmniError: invalid input, or the run folder holds another video or imported matches.
+        OmniError: Invalid input, or the run folder holds another video or imported matches.
     """
     cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
     if RunPaths(folder).matches.exists():
@@ -260,14 +278,14 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
 
 def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> None:
     """Discard outdated preprocessing, and compute the missing part."""
-    folder, code, before = run.folder, cache.code, _read_provenance(run.folder)
+    folder, code, previous = run.folder, cache.code, _read_provenance(run.folder)
     # First, because it refuses the run of another video before anything is discarded.
     inputs = open_inputs(video, folder, run.config, masks or None)
-    if before.get("preprocess", code["preprocess"]) != code["preprocess"]:
-        for name in ("checkpoint.pt", "manifest.json", "store", "report.json"):
-            remove(folder / name)
+    if previous.get("preprocess", code["preprocess"]) != code["preprocess"]:
+        for path in (run.paths.checkpoint, run.paths.manifest, run.paths.store, run.paths.report):
+            remove(path)
     store = Store.create(folder)
-    if before.get("predict") != code["predict"]:
+    if previous.get("predict") != code["predict"]:
         for path in store.folder.glob("*.npz"):  # intermediate results of tracking
             remove(path)
     stages = store.manifest["stages"]
@@ -277,7 +295,7 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
     for name in outdated:
         del stages[name]
         store.update_manifest()
-    if "flow" in outdated or before.get("flow", cache.flow_key) != cache.flow_key:
+    if "flow" in outdated or previous.get("flow", cache.flow_key) != cache.flow_key:
         reset_timing(folder, "preprocess")
     _update_provenance(
         folder, preprocess=code["preprocess"], predict=code["predict"], flow=cache.flow_key
@@ -317,8 +335,11 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
 
 
 def _read_provenance(folder: Path) -> dict[str, str]:
-    provenance = read_json(RunPaths(folder).provenance)
-    return provenance if isinstance(provenance, dict) else {}
+    """Read the hashes behind a run's stages; return {} if they are missing or invalid."""
+    try:
+        return TypeAdapter(dict[str, str]).validate_python(read_json(RunPaths(folder).provenance))
+    except ValidationError:
+        return {}
 
 
 def _update_provenance(folder: Path, **hashes: str) -> None:

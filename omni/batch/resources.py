@@ -17,14 +17,14 @@ class Resources:
     """Resources of one job. None selects the engine's default.
 
     Attributes:
-        gpus: number of GPUs. On Ray, a fraction below 1 lets jobs share a GPU.
-        cpus: number of CPU cores, which is also the number of threads.
-        memory: size such as `16G` or `500M`. Units are binary, and a plain number is in GiB.
+        gpus: Number of GPUs. On Ray, a fraction below 1 lets jobs share a GPU.
+        cpus: Number of CPU cores, which is also the number of threads.
+        memory: Size such as `16G` or `500M`. Units are binary, and a plain number is in GiB.
         time: Slurm time limit, as minutes, `90m`, `4h`, `2d` or `[D-]HH:MM:SS`.
         partition: Slurm partition.
 
     Raises:
-        OmniError: a value is invalid.
+        OmniError: A value is invalid.
     """
 
     gpus: float | None = None

@@ -1,7 +1,6 @@
-"""`omni COMMAND ...`: parse, call, print.
+"""The `omni` command line.
 
-May import everything; each command imports what it needs when it is called, so that `omni --help`
-answers at once.
+Commands import their implementation when they are called, so that `--help` does not load torch.
 """
 
 from omni.cli.main import main

@@ -1,4 +1,4 @@
-"""`python -m omni.cli` is `omni`."""
+"""Entry point of `python -m omni.cli`."""
 
 from omni.cli import main
 

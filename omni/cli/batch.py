@@ -1,4 +1,4 @@
-"""The command on many videos."""
+"""The command that processes many videos."""
 
 import sys
 from pathlib import Path
@@ -6,59 +6,73 @@ from typing import Annotated, Literal
 
 from tyro.conf import Positional
 
-from omni.cli.options import Number, Overrides, Settings, given
+from omni.cli.options import ConfigSource, OptionalInt, Overrides, optional_arg
 from omni.errors import OmniError, reject_options
 
 __all__ = ["batch"]
 
 
 def batch(
-    videos: Positional[Annotated[list[Path], given("VIDEO ...")]],
+    videos: Positional[Annotated[list[Path], optional_arg("VIDEO ...")]],
     /,
-    out: Annotated[Path | None, given("RUNS", "-o")] = None,
-    command: Annotated[Literal["track", "optimize"] | None, given("track|optimize")] = None,
-    jobs: Number = None,
-    engine: Annotated[Literal["local", "ray", "slurm"] | None, given("local|ray|slurm")] = None,
-    address: Annotated[str | None, given("ADDRESS")] = None,
-    gpus_per_job: Annotated[float | None, given("N")] = None,
-    cpus_per_job: Annotated[int | None, given("N")] = None,
-    memory_per_job: Annotated[str | None, given("16G")] = None,
-    time: Annotated[str | None, given("4h|HH:MM:SS")] = None,
-    partition: Annotated[str | None, given("NAME")] = None,
-    keep: Annotated[Literal["tracks", "all"] | None, given("tracks|all")] = None,
-    retries: Number = None,
-    config: Settings = None,
+    out: Annotated[Path | None, optional_arg("RUNS", "-o")] = None,
+    command: Annotated[Literal["track", "optimize"] | None, optional_arg("track|optimize")] = None,
+    jobs: OptionalInt = None,
+    engine: Annotated[
+        Literal["local", "ray", "slurm"] | None, optional_arg("local|ray|slurm")
+    ] = None,
+    address: Annotated[str | None, optional_arg("ADDRESS")] = None,
+    gpus_per_job: Annotated[float | None, optional_arg("N")] = None,
+    cpus_per_job: Annotated[int | None, optional_arg("N")] = None,
+    memory_per_job: Annotated[str | None, optional_arg("SIZE")] = None,
+    time: Annotated[str | None, optional_arg("DURATION")] = None,
+    partition: Annotated[str | None, optional_arg("NAME")] = None,
+    keep: Annotated[Literal["tracks", "all"] | None, optional_arg("tracks|all")] = None,
+    retries: OptionalInt = None,
+    config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
     json: bool = False,
 ) -> None:
-    """Track many videos. Run again to continue. `omni batch status RUNS` tells how far it is.
+    """Process many videos in parallel, locally or on a cluster.
+
+    Run the same command again to resume. `omni batch status RUNS` reports the progress.
 
     Args:
-        videos: videos, or one LIST.csv with the columns video, run, masks, queries, frames
-        out: folder of all run folders (default: runs)
-        command: what is done with each video (default: optimize)
-        jobs: videos at a time (default: half as many as there are cores)
-        engine: where: processes here, an existing Ray cluster, or a Slurm array (default: local)
-        address: address of the Ray cluster (default: detected)
-        gpus_per_job: GPUs of a cluster job (default: 1 with device=cuda or if Ray has GPUs)
-        cpus_per_job: CPU cores of a job (default: 4 on Slurm, else an equal part of all cores)
-        memory_per_job: memory of a cluster job (default: the cluster's)
-        time: time limit of a Slurm job, after which it is requeued and resumes (default: 4h)
-        partition: Slurm partition (default: the cluster's)
-        keep: tracks removes flows and checkpoints of finished runs (default: all)
-        retries: times a video is tried again after a failure (default: 1)
-        config: preset or YAML file (default: by device)
-        overrides: change one setting; may be repeated
-        json: print the status as JSON
+        videos: Videos, or one CSV file with the column video and optionally run, masks, queries and
+            frames.
+        out: Parent folder of the run folders (default: runs).
+        command: Command to run on each video (default: optimize).
+        jobs: Number of videos processed at once (default: half the number of CPU cores).
+        engine: Run on this machine, on an existing Ray cluster, or as a Slurm job array (default:
+            local).
+        address: Address of the Ray cluster (default: detected).
+        gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
+            GPUs, otherwise 0).
+        cpus_per_job: CPU cores per job (default: 4 on Slurm, otherwise divided evenly).
+        memory_per_job: Memory per cluster job, such as 16G (default: set by the cluster).
+        time: Time limit per Slurm job, such as 90m or 12:00:00. A job that reaches it is requeued
+            and resumes (default: 4h).
+        partition: Slurm partition (default: set by the cluster).
+        keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
+            (default: all).
+        retries: Number of times to retry a video that fails (default: 1).
+        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: a preset that suits
+            the device).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        json: Print the status as JSON.
+
+    Examples:
+        omni batch "videos/*.mp4" -o runs --jobs 4
+        omni batch status runs
     """
     from omni.batch.engines import check_engine, run_batch
-    from omni.batch.jobs import as_json, as_table, outcomes, plan, read_batch
+    from omni.batch.jobs import format_json, format_summary, plan_batch, read_batch, read_outcomes
     from omni.batch.resources import Resources
     from omni.io.video.source import expand_video_glob
 
     if videos and str(videos[0]) == "status":
         if len(videos) != 2:
-            raise OmniError("name one folder: omni batch status RUNS")
+            raise OmniError("status takes exactly one folder: use `omni batch status RUNS`")
         reject_options(
             "omni batch status only reports progress",
             out=out,
@@ -76,18 +90,20 @@ def batch(
             config=config,
             set=overrides,
         )
-        found = outcomes(read_batch(videos[1]))
-        print(as_json(found) if json else as_table(found))
+        outcomes = read_outcomes(read_batch(videos[1]))
+        print(format_json(outcomes) if json else format_summary(outcomes))
         return
     out, command, engine = out or Path("runs"), command or "optimize", engine or "local"
     jobs, keep, retries = jobs or 0, keep or "all", 1 if retries is None else retries
-    resources = Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition)
-    check_engine(jobs, engine, address, resources)
+    resources = Resources(
+        gpus=gpus_per_job, cpus=cpus_per_job, memory=memory_per_job, time=time, partition=partition
+    )
+    check_engine(jobs=jobs, engine=engine, address=address, resources=resources)
     settings = {"config": config, "overrides": overrides, "keep": keep, "retries": retries}
-    named = [video for pattern in videos for video in expand_video_glob(pattern)]
-    planned = plan(named, out, command=command, **settings)
-    run_batch(out, jobs, engine, address, resources)
-    found = outcomes(planned)
-    print(as_json(found) if json else as_table(found))
-    if any(one.state != "done" for one in found):
+    paths = [video for pattern in videos for video in expand_video_glob(pattern)]
+    planned = plan_batch(paths, out, command=command, **settings)
+    run_batch(out, jobs=jobs, engine=engine, address=address, resources=resources)
+    outcomes = read_outcomes(planned)
+    print(format_json(outcomes) if json else format_summary(outcomes))
+    if any(outcome.state != "done" for outcome in outcomes):
         sys.exit(1)

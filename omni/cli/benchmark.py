@@ -5,9 +5,9 @@ from json import dumps
 from pathlib import Path
 from typing import Annotated, Literal, get_args
 
-from tyro.conf import Positional
+from tyro.conf import Positional, arg
 
-from omni.cli.options import Names, Out, Overrides, Settings, Size, given
+from omni.cli.options import ConfigSource, FrameSize, Names, OptionalOutput, Overrides, optional_arg
 
 __all__ = ["benchmark"]
 
@@ -15,51 +15,65 @@ Method = Literal["optimize", "track", "field", "mft", "chain", "direct"]
 
 
 def benchmark(
-    datasets: Positional[Annotated[list[Path], given("DATASET ...")]],
+    datasets: Positional[Annotated[list[Path], optional_arg("DATASET ...")]],
     /,
-    out: Out = None,
+    out: OptionalOutput = None,
     clips: Names = (),
-    methods: tuple[Method, ...] = get_args(Method),
-    modes: tuple[Literal["first", "strided", "given"], ...] = ("first", "strided"),
-    config: Settings = None,
+    methods: Annotated[tuple[Method, ...], arg(metavar="METHOD ...")] = get_args(Method),
+    modes: Annotated[tuple[Literal["first", "strided", "given"], ...], arg(metavar="MODE ...")] = (
+        "first",
+        "strided",
+    ),
+    config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
     masks: bool = False,
-    resize: Size = None,
+    resize: FrameSize = None,
     reuse: Literal["none", "preprocess", "fit"] = "none",
     keep: Literal["tracks", "all"] = "all",
     jobs: int = 0,
     engine: Literal["local", "ray", "slurm"] = "local",
-    address: Annotated[str | None, given("ADDRESS")] = None,
-    gpus_per_job: Annotated[float | None, given("N")] = None,
-    cpus_per_job: Annotated[int | None, given("N")] = None,
-    memory_per_job: Annotated[str | None, given("16G")] = None,
-    time: Annotated[str | None, given("4h|HH:MM:SS")] = None,
-    partition: Annotated[str | None, given("NAME")] = None,
+    address: Annotated[str | None, optional_arg("ADDRESS")] = None,
+    gpus_per_job: Annotated[float | None, optional_arg("N")] = None,
+    cpus_per_job: Annotated[int | None, optional_arg("N")] = None,
+    memory_per_job: Annotated[str | None, optional_arg("SIZE")] = None,
+    time: Annotated[str | None, optional_arg("DURATION")] = None,
+    partition: Annotated[str | None, optional_arg("NAME")] = None,
     json: bool = False,
 ) -> None:
-    """Measure tracking accuracy on a dataset with ground truth. Run again to resume.
+    """Measure tracking accuracy on a dataset with ground truth.
+
+    Predictions are cached. Run the same command again to resume.
 
     Args:
-        datasets: TAP-Vid pickle, .npz clip, folder with frames/ and truth.npz, or a folder of these
-        out: folder for the runs and results.json (default: runs/benchmark/DATASET-CONFIG)
-        clips: names or patterns of the clips to score (default: all)
-        methods: trackers to score, all on the same flows; only optimize and field need a fit
-        modes: query modes; first and strided are TAP-Vid's, given uses the dataset's own queries
-        config: preset or YAML file (default: by device)
-        overrides: change one setting; may be repeated
-        masks: use the ground-truth object masks as input, to measure an upper bound
-        resize: resize the videos before tracking; the TAP-Vid protocol uses 256 256
-        reuse: keep the stages up to this one even if the source code has changed
-        keep: tracks deletes the flows and checkpoint of each finished clip
-        jobs: number of clips processed at once; 0 is half the number of cores
-        engine: run the workers locally, on an existing Ray cluster, or as a Slurm array
-        address: address of the Ray cluster (default: detected)
-        gpus_per_job: GPUs of a cluster job (default: 1 with device=cuda or if Ray has GPUs)
-        cpus_per_job: CPU cores of a job (default: 4 on Slurm, else an equal part of all cores)
-        memory_per_job: memory of a cluster job (default: the cluster's)
-        time: time limit of a Slurm job, after which it is requeued and resumes (default: 4h)
-        partition: Slurm partition (default: the cluster's)
-        json: print JSON instead of tables
+        datasets: TAP-Vid pickle, .npz clip, folder with frames/ and truth.npz, or a folder of
+            these.
+        out: Folder for the runs and results.json (default: runs/benchmark/DATASET-CONFIG).
+        clips: Names or wildcard patterns of the clips to score (default: all).
+        methods: Trackers to score: the commands optimize and track, the fitted motion field alone
+            (field), and the methods of `omni baseline` (mft, chain, direct).
+        modes: Query modes: each point's first visible frame (first), every fifth frame (strided),
+            or the dataset's own queries (given).
+        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: a preset that suits
+            the device).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        masks: Use the ground-truth object masks as input, to measure an upper bound.
+        resize: Resize the videos before tracking. The TAP-Vid protocol uses 256 256.
+        reuse: Reuse cached results up to this stage even if omni's source code has changed.
+        keep: Files to keep. With tracks, the flow and checkpoint of finished clips are deleted.
+        jobs: Number of clips processed at once; 0 means half the number of CPU cores.
+        engine: Run on this machine, on an existing Ray cluster, or as a Slurm job array.
+        address: Address of the Ray cluster (default: detected).
+        gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
+            GPUs, otherwise 0).
+        cpus_per_job: CPU cores per job (default: 4 on Slurm, otherwise divided evenly).
+        memory_per_job: Memory per cluster job, such as 16G (default: set by the cluster).
+        time: Time limit per Slurm job, such as 90m or 12:00:00. A job that reaches it is requeued
+            and resumes (default: 4h).
+        partition: Slurm partition (default: set by the cluster).
+        json: Print JSON instead of tables.
+
+    Examples:
+        omni benchmark tapvid_davis.pkl --resize 256 256 --methods optimize track
     """
     from omni.batch.benchmark import run_benchmark
     from omni.batch.resources import Resources
@@ -72,8 +86,8 @@ def benchmark(
     record = run_benchmark(
         datasets,
         out,
-        config,
-        overrides,
+        config=config,
+        overrides=overrides,
         clips=clips,
         methods=methods,
         modes=modes,
@@ -84,7 +98,13 @@ def benchmark(
         jobs=jobs,
         engine=engine,
         address=address,
-        resources=Resources(gpus_per_job, cpus_per_job, memory_per_job, time, partition),
+        resources=Resources(
+            gpus=gpus_per_job,
+            cpus=cpus_per_job,
+            memory=memory_per_job,
+            time=time,
+            partition=partition,
+        ),
     )
     print(dumps(record, indent=1) if json else format_results(record))
     print(f"wrote {out / 'results.json'}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""`omni COMMAND ...`: parse, call, print. One clear sentence and exit code 2 on bad input."""
+"""Dispatch commands and report failures as one-line messages."""
 
 import io
 import logging
@@ -6,11 +6,14 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from difflib import get_close_matches
+from typing import NoReturn
 
 import tyro
 
 from omni import __version__
-from omni.cli import batch, benchmark, runs, setup
+from omni.cli import batch, benchmark, edit, evaluate, export, measure, setup, track, view
+from omni.cli.help import format_overview, list_examples
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory
@@ -19,12 +22,12 @@ from omni.runtime.signals import interruptible
 __all__ = ["COMMANDS", "COMMAND_GROUPS", "main"]
 
 COMMAND_GROUPS: dict[str, tuple[Callable[..., None], ...]] = {
-    "Track": (runs.optimize, runs.track, runs.preprocess, runs.fit, batch.batch),
-    "View and correct": (runs.view, runs.visualize, runs.board, runs.explain, runs.edit),
-    "Export": (runs.export, runs.convert),
-    "Edit video": (runs.paint, runs.inpaint, runs.propagate, runs.stabilize),
-    "Measure": (runs.measure, runs.points),
-    "Evaluate": (runs.evaluate, runs.baseline, benchmark.benchmark),
+    "Track": (track.optimize, track.track, track.preprocess, track.fit, batch.batch),
+    "View and correct": (view.view, view.visualize, view.board, view.explain, view.edit),
+    "Export": (export.export, export.convert),
+    "Edit video": (edit.paint, edit.inpaint, edit.propagate, edit.stabilize),
+    "Measure": (measure.measure, measure.points),
+    "Evaluate": (evaluate.evaluate, evaluate.baseline, benchmark.benchmark),
     "Set up": (setup.config, setup.weights, setup.doctor),
 }
 """Commands by purpose, in the order of `omni --help`.
@@ -38,55 +41,74 @@ COMMANDS = {command.__name__: command for group in COMMAND_GROUPS.values() for c
 
 
 def main(args: list[str] | None = None) -> None:
-    """Entry point of the `omni` command."""
+    """Run the `omni` command.
+
+    Exits with code 2 on invalid input, and with 128 plus the signal number when interrupted.
+
+    Args:
+        args: Arguments without the program name. Defaults to `sys.argv[1:]`.
+    """
     logging.basicConfig(format="%(message)s", stream=sys.stderr)
-    logging.getLogger("omni").setLevel(logging.INFO)  # and not every request of a library
-    # Threads that wait must not keep those of other programs from working. Read as torch is loaded.
+    logging.getLogger("omni").setLevel(logging.INFO)  # Libraries stay at WARNING.
+    # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # As standard error is: where Windows writes to a pipe, it has a few hundred characters.
+        # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")
     args = sys.argv[1:] if args is None else args
-    if args == ["--version"]:
-        print(f"omni {__version__}")
-        return
     try:
-        if args and args[0] in COMMANDS:
-            args = merge_repeated_options(COMMANDS[args[0]], args)
         with interruptible():
-            tyro.extras.subcommand_cli_from_dict(
-                COMMANDS,
-                prog="omni",
-                description="Dense long-range motion of one video.",
-                args=args,
-            )
+            _dispatch(args)
     except OmniError as error:
-        _leave(error, 2)
-    except BrokenPipeError:  # whoever read the output, such as `head`, has enough
+        _exit_with_error(error, 2)
+    except BrokenPipeError:  # The reader, such as `head`, has closed the pipe.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(1)
     except OSError as error:
-        _leave(
-            f"{error.filename or 'a file'}: {error.strerror or error}; see that the disk is not "
-            "full and the folder can be written, then run the same command again",
+        _exit_with_error(
+            f"{error.filename or 'a file'}: {error.strerror or error}; check that the disk is not "
+            "full and the folder is writable, then run the same command again",
             2,
         )
     except KeyboardInterrupt as error:
         number = getattr(error, "number", signal.SIGINT)
         name = signal.Signals(number).name
-        _leave(f"stopped by {name}; run the same command again to continue", 128 + number)
+        _exit_with_error(f"stopped by {name}; run the same command again to continue", 128 + number)
     except Exception as error:
         if not is_out_of_memory(error):
             raise
-        _leave(
-            "out of memory; lower data.resolution, model.hidden or output.chunk, or use a "
-            "machine with more, then run the same command again",
+        _exit_with_error(
+            "out of memory; lower data.resolution, model.hidden or output.chunk with --set, "
+            "or free some memory, then run the same command again",
             2,
         )
 
 
-def _leave(message: object, code: int) -> None:
-    """Print one line, whatever bytes a file name contains, and exit."""
+def _dispatch(args: list[str]) -> None:
+    """Parse the arguments and call the selected command, or print the requested help."""
+    name, *options = args or ["--help"]
+    if name in ("-h", "--help"):
+        print(format_overview(COMMAND_GROUPS))
+        sys.exit(0 if args else 2)
+    if name == "--version":
+        print(f"omni {__version__}")
+        return
+    if name not in COMMANDS:
+        similar = get_close_matches(name, COMMANDS, n=1)
+        hint = f"did you mean `omni {similar[0]}`?" if similar else "see `omni --help`"
+        raise OmniError(f"unknown command {name!r}: {hint}")
+    command = COMMANDS[name]
+    try:
+        tyro.cli(command, prog=f"omni {name}", args=merge_repeated_options(command, options))
+    except SystemExit as stop:
+        # Examples are printed outside of tyro's boxes, unwrapped, so that they can be copied.
+        if not stop.code and {"-h", "--help"}.intersection(options):
+            print("\nExamples:", *list_examples(command), sep="\n  ")
+        raise
+
+
+def _exit_with_error(message: object, code: int) -> NoReturn:
+    """Print a message on one line, replacing unprintable characters, and exit."""
     line = "".join(c if c.isprintable() else "?" for c in " ".join(str(message).split()))
     print(f"omni: {line}", file=sys.stderr)
     sys.exit(code)

@@ -1,79 +1,76 @@
-"""Types of the options that several commands share: one name means one thing in all of them."""
+"""Argument types that give an option the same meaning in every command."""
 
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from tyro.conf import UseAppendAction, arg
 
-from omni import config
+from omni.errors import OmniError
 
-__all__ = [
-    "Codec",
-    "Color",
-    "ColorSpace",
-    "Device",
-    "File",
-    "Frames",
-    "Groups",
-    "Known",
-    "Map",
-    "Model",
-    "Names",
-    "Number",
-    "Out",
-    "Overrides",
-    "Pixels",
-    "Points",
-    "Rate",
-    "Region",
-    "Result",
-    "Settings",
-    "Size",
-    "Span",
-    "Still",
-    "Tensor",
-    "Text",
-    "Times",
-    "given",
-]
+if TYPE_CHECKING:
+    import numpy as np
 
 
-def given(metavar: str, *aliases: str) -> Any:
-    """An option without a value of its own, which the help would show as `None`."""
+def optional_arg(metavar: str, *aliases: str) -> Any:
+    """Configure an argument whose empty default, such as None, is not shown in the help."""
     return arg(metavar=metavar, aliases=aliases, help_behavior_hint="")
 
 
-Device = Annotated[str | None, given("DEVICE")]
-File = Annotated[Path | None, given("PATH")]
-Out = Annotated[Path | None, given("PATH", "-o")]
-Result = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
-Settings = Annotated[str | None, given("NAME|FILE")]
+def select_queries(queries: Path | None, points: tuple[str, ...]) -> "np.ndarray | Path | None":
+    """Return the parsed `--points`, the `--queries` file, or None if neither is given.
+
+    Raises:
+        OmniError: Both options are given, or a point is malformed.
+    """
+    from omni.pipeline.queries import parse_points
+
+    if queries and points:
+        raise OmniError("--queries and --points cannot be combined: give one of them")
+    return parse_points(points) if points else queries
+
+
+VideoPath = Annotated[Path, arg(metavar="VIDEO")]
+RunFolder = Annotated[Path, arg(metavar="RUN")]
+RunOrVideo = Annotated[Path, arg(metavar="RUN|VIDEO")]
+TracksFile = Annotated[Path, arg(metavar="TRACKS")]
+Host = Annotated[str, arg(metavar="ADDRESS")]
+Device = Annotated[str | None, optional_arg("DEVICE")]
+OptionalPath = Annotated[Path | None, optional_arg("PATH")]
+OptionalOutput = Annotated[Path | None, optional_arg("PATH", "-o")]
+OutputFile = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
+ConfigSource = Annotated[str | None, optional_arg("NAME|FILE")]
 Overrides = UseAppendAction[Annotated[list[str], arg(name="set", metavar="KEY=VALUE")]]
-Frames = Annotated[str, given("1001-1096")]
-ColorSpace = Annotated[config.ColorSpace | None, given("auto|display|linear")]
-Text = Annotated[str, given("NAME")]
-Number = Annotated[int | None, given("N")]
-Pixels = Annotated[float | None, given("PIXELS")]
-Rate = Annotated[float | None, given("RATE")]
-Size = Annotated[tuple[int, int] | None, given("HEIGHT WIDTH")]
-Points = Annotated[tuple[str, ...], given("T,Y,X ...")]
-Names = Annotated[tuple[str, ...], given("NAME ...")]
-Span = Annotated[str, given("24|1s")]
-Still = Annotated[str, given("camera|PATH")]
-Region = Annotated[str, given("X,Y,W,H")]
-Groups = Annotated[tuple[str, ...], given("NAME,NAME ...")]
-Known = Annotated[str, given("T,Y,X:...=LENGTH")]
-Times = Annotated[tuple[float, ...], given("T ...")]
-Model = Literal["translation", "similarity", "affine", "perspective", "warp"]
-Codec = Annotated[
-    Literal["h264", "hevc", "prores", "ffv1", "vp9"] | None, given("h264|hevc|prores|ffv1|vp9")
+FrameRange = Annotated[str, optional_arg("FIRST-LAST")]
+ColorSpace = Annotated[
+    Literal["auto", "display", "linear"] | None, optional_arg("auto|display|linear")
 ]
-Tensor = Annotated[Literal["green-lagrange", "small"] | None, given("green-lagrange|small")]
-Color = Annotated[
-    Literal["track", "sigma", "speed", "visibility"] | None, given("track|sigma|speed|visibility")
+FormatName = Annotated[str, optional_arg("NAME")]
+OptionalInt = Annotated[int | None, optional_arg("N")]
+Pixels = Annotated[float | None, optional_arg("PIXELS")]
+Rate = Annotated[float | None, optional_arg("RATE")]
+FrameSize = Annotated[tuple[int, int] | None, optional_arg("HEIGHT WIDTH")]
+Points = Annotated[tuple[str, ...], optional_arg("T,Y,X ...")]
+Names = Annotated[tuple[str, ...], optional_arg("NAME ...")]
+Duration = Annotated[str, optional_arg("DURATION")]
+MotionReference = Annotated[str, optional_arg("camera|PATH")]
+Region = Annotated[str, optional_arg("X,Y,W,H")]
+NameGroups = Annotated[tuple[str, ...], optional_arg("NAME,NAME ...")]
+
+Times = Annotated[tuple[float, ...], optional_arg("T ...")]
+MotionModel = Literal["translation", "similarity", "affine", "perspective", "warp"]
+Codec = Annotated[
+    Literal["h264", "hevc", "prores", "ffv1", "vp9"] | None,
+    optional_arg("h264|hevc|prores|ffv1|vp9"),
+]
+StrainMeasure = Annotated[
+    Literal["green-lagrange", "small"] | None, optional_arg("green-lagrange|small")
+]
+Coloring = Annotated[
+    Literal["track", "sigma", "speed", "visibility"] | None,
+    optional_arg("track|sigma|speed|visibility"),
 ]
 _MAPS = "stmap|stmap_back|motion|smartvector|sigma|visibility"
-Map = Annotated[
+MapKind = Annotated[
     Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"] | None,
-    given(_MAPS),
+    optional_arg(_MAPS),
 ]

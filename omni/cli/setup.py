@@ -1,4 +1,4 @@
-"""Commands on this machine and on settings."""
+"""Commands that inspect the settings, pretrained weights and installation."""
 
 import sys
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from tyro.conf import Positional, arg
 
-from omni.cli.options import Overrides, given
+from omni.cli.options import Overrides, optional_arg
 from omni.errors import OmniError
 from omni.runtime.diagnostics import Finding, examine_machine
 
@@ -16,14 +16,18 @@ __all__ = ["config", "doctor", "weights"]
 
 def weights(
     action: Positional[Literal["list", "get"]] = "list",
-    networks: Positional[Annotated[tuple[str, ...], given("NETWORK")]] = (),
+    networks: Positional[Annotated[tuple[str, ...], optional_arg("NETWORK")]] = (),
     /,
 ) -> None:
-    """List pretrained weights, or download them ahead of time for offline use.
+    """List pretrained weights, or download them for offline use.
 
     Args:
-        action: list the weights and their locations, or get (download) them
-        networks: networks to list or download, e.g. omni weights get dinov2 sam2
+        action: Use list to show the weights and their locations, or get to download them.
+        networks: Names of the networks, as shown by `omni weights`.
+
+    Examples:
+        omni weights
+        omni weights get dinov2 sam2
     """
     from omni.pretrained.weights import PUBLISHED, cached_weights, find_weights
 
@@ -44,36 +48,45 @@ def weights(
 
 
 def config(
-    preset: Annotated[str | None, given("NAME|FILE"), arg(name="config")] = None,
+    preset: Annotated[str | None, optional_arg("NAME|FILE"), arg(name="config")] = None,
     overrides: Overrides = [],  # noqa: B006
 ) -> None:
-    """Every setting, its value and its meaning.
+    """List all settings with their values and descriptions.
 
     Args:
-        preset: preset or YAML file (default: no preset)
-        overrides: change one setting; may be repeated
+        preset: Preset (default, cpu, draft, omnimotion) or YAML file to show (default: the built-in
+            values).
+        overrides: Override one setting, such as optim.steps=500.
+
+    Examples:
+        omni config --config draft
     """
     from omni.config import describe, load_config
 
-    for name, value, meaning in describe(load_config(preset or "", overrides)):
-        print(f"{name:<32}{value:<24}{meaning}")
+    for name, value, description in describe(load_config(preset or "", overrides)):
+        print(f"{name:<32}{value:<24}{description}")
 
 
-def doctor(run: Positional[Annotated[Path | None, given("RUN")]] = None, /) -> None:
-    """Check this machine, and a run folder: what works, and how to repair the rest.
+def doctor(run: Positional[Annotated[Path | None, optional_arg("RUN")]] = None, /) -> None:
+    """Check the installation or a run folder, and suggest fixes.
 
     Args:
-        run: run folder to check as well
+        run: Run folder to check in addition to the installation.
+
+    Examples:
+        omni doctor
+        omni doctor runs/clip
     """
     problems = 0
-    for finding in _findings(run):
+    for finding in _run_checks(run):
         print(finding)
         problems += finding.status == "problem"
     if problems:
         sys.exit(1)
 
 
-def _findings(run: Path | None) -> Iterator[Finding]:
+def _run_checks(run: Path | None) -> Iterator[Finding]:
+    """Check the machine and, if the required libraries load, the pipeline and the run."""
     if (yield from examine_machine(Path.cwd() if run is None else run)):
         from omni.tasks.doctor import diagnose_pipeline
 

@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 import numpy as np
 
 from omni.config import Config
+from omni.editing.transforms import Transforms
 from omni.errors import OmniError
 from omni.storage.store import Store
 
@@ -15,6 +16,7 @@ __all__ = [
     "check_masks",
     "check_paint_images",
     "check_stride",
+    "check_transforms",
     "keep_preprocessing_settings",
 ]
 
@@ -30,7 +32,7 @@ def check_frames(frames: Iterable[float], store: Store) -> None:
 def check_stride(stride: int | None) -> None:
     """Raise `OmniError` if a grid stride is given and is not positive."""
     if stride is not None and stride < 1:
-        raise OmniError(f"the grid's stride is {stride}: give 1 or more pixels")
+        raise OmniError(f"the grid stride is {stride}: use a --grid of at least 1 pixel")
 
 
 def check_label(name: str, value: int | None) -> None:
@@ -50,14 +52,23 @@ def check_masks(masks: Mapping[int, np.ndarray], store: Store, labels: bool = Fa
             raise OmniError(f"the mask of frame {frame} must hold integer labels from 0 to 255")
 
 
-def check_paint_images(pictures: Mapping[int, np.ndarray], store: Store) -> None:
-    """Raise `OmniError` unless `pictures` maps frames of the video to RGB or RGBA images."""
-    _check_images("picture", pictures, store, [(*store.video_size, count) for count in (3, 4)])
-    for frame, picture in pictures.items():
-        if picture.dtype.kind != "f" and picture.dtype not in (np.uint8, np.uint16):
+def check_paint_images(images: Mapping[int, np.ndarray], store: Store) -> None:
+    """Raise `OmniError` unless `images` maps frames of the video to RGB or RGBA images."""
+    _check_images("paint image", images, store, [(*store.video_size, count) for count in (3, 4)])
+    for frame, image in images.items():
+        if image.dtype.kind != "f" and image.dtype not in (np.uint8, np.uint16):
             raise OmniError(
-                f"the picture of frame {frame} is {picture.dtype}: use uint8, uint16 or float32"
+                f"the paint image of frame {frame} is {image.dtype}: use uint8, uint16 or float32"
             )
+
+
+def check_transforms(transforms: Transforms, store: Store) -> None:
+    """Raise `OmniError` unless there is one transform per frame of the video."""
+    if len(transforms.matrices) != store.num_frames:
+        raise OmniError(
+            f"the transforms cover {len(transforms.matrices)} frames, but the video has "
+            f"{store.num_frames}: use the transforms of this run"
+        )
 
 
 def keep_preprocessing_settings(
@@ -72,9 +83,9 @@ def keep_preprocessing_settings(
     flow = replace(
         stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
     )
-    kept = replace(requested, data=stored.data, flow=flow, descriptors=stored.descriptors)
+    merged = replace(requested, data=stored.data, flow=flow, descriptors=stored.descriptors)
     explicit = {text.partition("=")[0].strip() for text in overrides}
-    wanted, actual, defaults = asdict(requested), asdict(kept), asdict(Config())
+    wanted, actual, defaults = asdict(requested), asdict(merged), asdict(Config())
     for section in ("data", "flow", "descriptors"):
         for name, value in wanted[section].items():
             key, used = f"{section}.{name}", actual[section][name]
@@ -83,7 +94,7 @@ def keep_preprocessing_settings(
                     f"a fit cannot apply {key}={value} because the run was preprocessed with "
                     f"{used!r}: use `omni optimize VIDEO -o RUN` with these settings"
                 )
-    return kept
+    return merged
 
 
 def _check_images(

@@ -1,18 +1,19 @@
-"""The corrections of a run, in RUN/edits.json, with undo and redo.
+"""The history of a run's manual corrections, stored in `edits.json`, with undo and redo.
 
-They may change while another process fits the run: the folder RUN/edits has a lock of its own.
+The log has its own lock, so it can be changed while another process fits the run.
 """
 
 import hashlib
 import json
 import re
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Literal, Self
 
 import numpy as np
+from pydantic import BaseModel, BeforeValidator, Field, StrictBool, ValidationError, model_validator
 
 from omni.core.tracks import check_queries
 from omni.errors import OmniError
@@ -23,40 +24,83 @@ from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import Store
-from omni.tracking.corrections import EDIT_KINDS, Edit
+from omni.tracking.corrections import Edit, EditKind
 
 __all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
 
-VERSION = 2
+FORMAT_VERSION = 2
 
-PICTURES = "paint", "mask"
-"""Kinds of edits that belong to a frame and not to a track."""
+IMAGE_KINDS = ("paint", "mask")
+"""Kinds of edits that attach an image to a frame instead of changing a track."""
 
-PICTURE = re.compile(r"[0-9a-f]{20}\.png")
-COLOR = re.compile(r"#[0-9a-f]{6}|")
-LONGEST = 100
-"""Characters of a text."""
+MAX_TEXT_CHARACTERS = 100
+"""Maximum length of a track's name or group."""
 
-MOST = 10_000
-"""Edits of a run, with those that were undone."""
+MAX_EDITS = 10_000
+"""Maximum number of edits per run, including undone ones."""
+
+_Number = Annotated[float, Field(strict=True, gt=-(2**31), lt=2**31, allow_inf_nan=False)]
+
+
+class _EditSchema(BaseModel, extra="forbid"):
+    """The JSON form of an `Edit`."""
+
+    kind: EditKind
+    query: tuple[_Number, _Number, _Number] | None = None
+    first: _Number = 0
+    last: _Number = 0
+    x: _Number = 0.0
+    y: _Number = 0.0
+    text: str = Field("", max_length=MAX_TEXT_CHARACTERS)
+
+    @model_validator(mode="after")
+    def _check_fields(self) -> Self:
+        if not self.text.isprintable():
+            raise ValueError("text must be one line of printable characters")
+        if self.kind == "color" and not re.fullmatch(r"#[0-9a-f]{6}|", self.text):
+            raise ValueError(f"color {self.text!r} must have the form #rrggbb")
+        if self.kind in IMAGE_KINDS:
+            # The name becomes part of a path, so it must not lead out of the folder.
+            if not re.fullmatch(r"[0-9a-f]{20}\.png", self.text):
+                raise ValueError(f"{self.text!r} is not the name of a stored image")
+        elif self.query is None:
+            raise ValueError(f"a {self.kind} edit needs a query (t, y, x)")
+        return self
+
+
+def parse_edit(values: object) -> Edit:
+    """Validate untrusted JSON data and convert it to an edit.
+
+    Raises:
+        OmniError: A field is missing, unknown or invalid.
+    """
+    try:
+        edit = _EditSchema.model_validate(values)
+    except ValidationError as error:
+        problem = error.errors()[0]
+        message = problem["msg"].removeprefix("Value error, ")
+        field = f" ({problem['loc'][0]})" if problem["loc"] else ""
+        raise OmniError(f"invalid edit{field}: {message}") from None
+    query = edit.query or (0.0, 0.0, 0.0)
+    return Edit(edit.kind, query, int(edit.first), int(edit.last), edit.x, edit.y, edit.text)
 
 
 @dataclass(frozen=True)
 class Change:
-    """Edits that were made together, and are undone together.
+    """A group of edits that is undone and redone as a unit.
 
     Attributes:
-        edits: one or more.
-        made: when, as ISO 8601 in UTC; empty where an earlier version did not write it.
-        undone: whether they were taken back.
+        edits: One or more edits.
+        made: ISO 8601 timestamp in UTC, or empty if none was recorded.
+        undone: Whether the change is currently undone.
     """
 
-    edits: tuple[Edit, ...]
-    made: str = ""
-    undone: bool = False
+    edits: Annotated[tuple[Annotated[Edit, BeforeValidator(parse_edit)], ...], Field(min_length=1)]
+    made: Annotated[str, Field(max_length=40)] = ""
+    undone: StrictBool = False
 
     def __str__(self) -> str:
-        """One line, as `omni edit --history` prints it.
+        """Format the change as a line of `omni edit --history`.
 
         >>> print(Change((Edit("pin", (0, 35, 55), 6, x=80, y=60),), "2026-12-23T07:00:00+00:00"))
         2026-12-23T07:00:00+00:00 pin 0,35,55 at 6,60,80
@@ -65,51 +109,63 @@ class Change:
         return " ".join(filter(None, texts))
 
 
+class _LogSchema(BaseModel):
+    """Contents of `edits.json`."""
+
+    version: int = Field(ge=FORMAT_VERSION, le=FORMAT_VERSION)
+    changes: list[Change]
+
+    @model_validator(mode="after")
+    def _check_length(self) -> Self:
+        if sum(len(change.edits) for change in self.changes) > MAX_EDITS:
+            raise ValueError("too many edits")
+        return self
+
+
 class EditLog:
-    """The corrections of one run, read from its folder whenever they are asked for.
+    """The manual corrections of a run. Every access reads the file again.
 
     Args:
-        run: its folder.
+        run: Run folder.
 
-    >>> edits = Edits(Path("runs/clip"))  # doctest: +SKIP
-    >>> edits.add(Edit("pin", (0, 240, 200), 35, x=310, y=260))  # doctest: +SKIP
-    >>> edits.undo()  # doctest: +SKIP
+    Examples:
+        >>> edits = EditLog(Path("runs/clip"))  # doctest: +SKIP
+        >>> edits.add(Edit("pin", (0, 240, 200), 35, x=310, y=260))  # doctest: +SKIP
+        >>> edits.undo()  # doctest: +SKIP
     """
 
     def __init__(self, run: Path):
-        self._run, self._path = run, RunPaths(run).edit_log
+        paths = RunPaths(run)
+        self._run = run
+        self._path = paths.edit_log
+        self._image_folder = paths.edit_images
 
     @property
     def history(self) -> list[Change]:
-        """All changes in the order in which they were made, with those that can be redone.
+        """All changes in chronological order, including undone ones.
 
         Raises:
-            OmniError: the file is not as `omni` writes it.
+            OmniError: The file is damaged or has an unsupported format.
         """
         if not self._path.exists():
             return []
-        found = read_json(self._path)
         try:
-            if found["version"] == 1:
-                return [Change((_of_version_1(edit),)) for edit in found["edits"]]
-            if found["version"] != VERSION:
-                raise ValueError
-            changes = [_parse_change(change) for change in found["changes"]]
-            if sum(len(change.edits) for change in changes) > MOST:
-                raise ValueError
-        except (KeyError, TypeError, ValueError):
-            raise OmniError(f"{self._path} is damaged or of another version: delete it") from None
-        return changes
+            return _LogSchema.model_validate(read_json(self._path)).changes
+        except ValidationError:
+            raise OmniError(
+                f"{self._path} is damaged or has an unsupported format: restore it, or delete it "
+                "to discard the manual corrections"
+            ) from None
 
     @property
     def active(self) -> list[Edit]:
-        """Those that hold, in the order in which they were made."""
+        """Edits that have not been undone, in chronological order."""
         return [edit for change in self.history if not change.undone for edit in change.edits]
 
     @property
     def track_edits(self) -> tuple[Edit, ...]:
-        """Those of them that correct tracks: what is painted changes none."""
-        return tuple(edit for edit in self.active if edit.kind not in PICTURES)
+        """Active edits that affect tracks, which excludes paint and masks."""
+        return tuple(edit for edit in self.active if edit.kind not in IMAGE_KINDS)
 
     def add(self, *edits: Edit) -> None:
         """Add corrections as one change, discarding the changes that could have been redone.
@@ -121,80 +177,75 @@ class EditLog:
         if not edits:
             return
         try:  # An edit that cannot be read back would make the whole file unreadable.
-            stored = json.dumps([asdict(edit) for edit in edits], default=float)
-            edits = tuple(map(parse_edit, json.loads(stored)))
+            serialized = json.dumps([asdict(edit) for edit in edits], default=float)
         except (TypeError, ValueError) as error:
             raise OmniError(f"invalid edit: {error}") from None
+        edits = tuple(map(parse_edit, json.loads(serialized)))
         check_edits(edits, Store.open(self._run))
         for edit in edits:
-            if (
-                edit.kind in PICTURES
-                and not (RunPaths(self._run).edit_images / edit.text).is_file()
-            ):
-                raise OmniError(f"there is no picture {edit.text} in {self._run / 'edits'}")
-        with lock_run(RunPaths(self._run).edit_images):
-            made = datetime.now(UTC).isoformat(timespec="seconds")
+            if edit.kind in IMAGE_KINDS and not (self._image_folder / edit.text).is_file():
+                raise OmniError(f"{self._image_folder / edit.text} is missing: draw it again")
+        with lock_run(self._image_folder):
+            timestamp = datetime.now(UTC).isoformat(timespec="seconds")
             applied = [change for change in self.history if not change.undone]
-            self._save([*applied, Change(edits, made)])
+            self._save([*applied, Change(edits, timestamp)])
 
     def undo(self) -> bool:
-        """Take back the last change that holds; returns whether there was one.
+        """Undo the last active change, and return whether there was one.
 
         Raises:
-            OmniError: as `add`.
+            OmniError: The log is damaged, locked or not writable.
         """
-        return self._turn(undone=True)
+        return self._move_in_history(undone=True)
 
     def redo(self) -> bool:
-        """Make the change again that was undone last, unless another one was made since; returns
-        whether there was one.
+        """Restore the most recently undone change, and return whether there was one.
 
         Raises:
-            OmniError: as `add`.
+            OmniError: The log is damaged, locked or not writable.
         """
-        return self._turn(undone=False)
+        return self._move_in_history(undone=False)
 
-    def add_image(self, kind: Literal["paint", "mask"], frame: int, picture: np.ndarray) -> None:
-        """Lay a picture over a frame, as one change.
+    def add_image(self, kind: Literal["paint", "mask"], frame: int, image: np.ndarray) -> None:
+        """Attach a paint layer or a mask to a frame, as one change.
 
         Args:
-            kind: `paint`: (H, W, 4) uint8, colours not premultiplied; `mask`: (H, W) uint8 labels,
-                0 the background.
-            frame: counted from 0.
-            picture: of the video's size.
+            kind: Type of the image.
+            frame: Frame index, starting at 0.
+            image: (H, W, 4) uint8 paint with straight alpha, or (H, W) uint8 labels with 0 as the
+                background.
 
         Raises:
-            OmniError: another size; or as `add`.
+            OmniError: The image does not have the video's size, or the edit cannot be saved.
         """
         size = Store.open(self._run).video_size
-        check_size(f"the {kind} of frame {frame}", picture.shape[:2], size)
-        name = f"{hashlib.sha256(picture.tobytes()).hexdigest()[:20]}.png"
-        folder = RunPaths(self._run).edit_images
+        check_size(f"the {kind} of frame {frame}", image.shape[:2], size)
+        name = f"{hashlib.sha256(image.tobytes()).hexdigest()[:20]}.png"
+        folder = self._image_folder
         make_folder(folder)
         if kind == "mask":
-            write_labels(folder / name, picture)
+            write_labels(folder / name, image)
         else:
-            write_png(folder / name, picture)
+            write_png(folder / name, image)
         self.add(Edit(kind, first=frame, text=name))
 
     def image_paths(self, kind: Literal["paint", "mask"]) -> dict[int, Path]:
-        """The files that hold what was painted, or masked, by frame."""
+        """Return the paths of the current paint layers or masks by frame index."""
         files = {edit.first: edit.text for edit in self.active if edit.kind == kind}
-        return {
-            frame: RunPaths(self._run).edit_images / name for frame, name in sorted(files.items())
-        }
+        return {frame: self._image_folder / name for frame, name in sorted(files.items())}
 
     def overwrite(self, edits: Sequence[Edit]) -> None:
-        """Note which edits something was made with, in place of what stands there."""
+        """Replace the whole history with one change, such as the pins that a refit used."""
         self._save([Change(tuple(edits))])
 
-    def _turn(self, undone: bool) -> bool:
+    def _move_in_history(self, undone: bool) -> bool:
+        """Undo one change, or redo one if `undone` is False; return whether there was one."""
         if not self._path.exists():
             return False
-        with lock_run(RunPaths(self._run).edit_images):
+        with lock_run(self._image_folder):
             changes = self.history
-            holding = [k for k, change in enumerate(changes) if not change.undone]
-            last = holding[-1] if holding else -1
+            applied = [k for k, change in enumerate(changes) if not change.undone]
+            last = applied[-1] if applied else -1
             index = last if undone else last + 1
             if not 0 <= index < len(changes):
                 return False
@@ -203,64 +254,20 @@ class EditLog:
             return True
 
     def _save(self, changes: Sequence[Change]) -> None:
-        if sum(len(change.edits) for change in changes) > MOST:
+        if sum(len(change.edits) for change in changes) > MAX_EDITS:
             raise OmniError(
-                f"a run holds at most {MOST} edits, undone ones too: delete {self._path}"
+                f"a run can have at most {MAX_EDITS} edits: undo some, or delete {self._path} to "
+                "discard all of them"
             )
-        data = {"version": VERSION, "changes": [asdict(change) for change in changes]}
+        data = {"version": FORMAT_VERSION, "changes": [asdict(change) for change in changes]}
         write_atomic(self._path, json.dumps(data, indent=1).encode())
 
 
 def check_edits(edits: Sequence[Edit], store: Store) -> None:
-    """Check that edits belong to a video: they may have been copied from another run.
-
-    Raises:
-        OmniError: one lies outside of it.
-    """
+    """Raise `OmniError` if an edit is outside the video, as when copied from another run."""
     last = store.num_frames - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
-        raise OmniError(f"a correction lies outside of the video, which has frames 0 to {last}")
-    points = [edit.query for edit in edits if edit.kind not in PICTURES]
+        raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
+    points = [edit.query for edit in edits if edit.kind not in IMAGE_KINDS]
     points += [edit.target for edit in edits if edit.kind in ("pin", "split")]
     check_queries(np.array(points).reshape(-1, 3), store.num_frames, store.region)
-
-
-def parse_edit(values: Any) -> Edit:
-    """An edit from untrusted JSON.
-
-    Raises:
-        ValueError: it is none.
-    """
-    allowed = {field.name for field in fields(Edit)}
-    if not isinstance(values, dict) or not {"kind"} <= values.keys() <= allowed:
-        raise ValueError("an edit has the fields " + ", ".join(sorted(allowed)))
-    kind, query, text = values["kind"], values.get("query"), values.get("text", "")
-    if kind in PICTURES:
-        query = (0, 0, 0)
-    if kind not in EDIT_KINDS:
-        raise ValueError("an edit is one of " + ", ".join(EDIT_KINDS))
-    if not isinstance(query, list | tuple) or len(query) != 3:
-        raise ValueError("a query is t, y, x")
-    numbers = [*query, *(values.get(name, 0) for name in ("first", "last", "x", "y"))]
-    if not all(type(n) in (int, float) and abs(n) < 1 << 31 for n in numbers):
-        raise ValueError("an edit holds finite numbers")
-    if type(text) is not str or len(text) > LONGEST or not text.isprintable():
-        raise ValueError(f"text must be one line of at most {LONGEST} characters")
-    form = PICTURE if kind in PICTURES else COLOR if kind == "color" else None
-    if form and not form.fullmatch(text):
-        raise ValueError("no such picture or colour")
-    t, y, x, first, last, px, py = map(float, numbers)
-    return Edit(kind, (t, y, x), int(first), int(last), px, py, text)
-
-
-def _parse_change(values: Any) -> Change:
-    edits, made, undone = values["edits"], values["made"], values["undone"]
-    if type(made) is not str or type(undone) is not bool or not edits:
-        raise ValueError("no change")
-    return Change(tuple(parse_edit(edit) for edit in edits), made[:40], undone)
-
-
-def _of_version_1(values: Any) -> Edit:
-    """An edit as written before 2026-12-23, when a split did not say where the other point is."""
-    edit = parse_edit(values)
-    return replace(edit, kind="hide", last=(1 << 31) - 1) if edit.kind == "split" else edit

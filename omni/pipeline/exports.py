@@ -1,4 +1,4 @@
-"""Tracks and maps of a run in files for other programs."""
+"""Export the tracks and dense motion maps of a run for other programs."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -31,6 +31,7 @@ from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar
+from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
 from omni.tracking.dense import write_dense
 
@@ -55,50 +56,50 @@ def export(
     device: str | None = None,
     **options: Any,
 ) -> None:
-    """Write trajectories of a run, for the program that reads the extension of the file.
+    """Track points and write them in the format that the file extension selects.
 
     Args:
-        run: preprocessed, or its folder, which is only read. Without a fit its flows are followed.
-        path: file to write; see docs/formats.md. None updates the run's own `tracks.npz`.
-        queries: points to track; files as `omni.io.tracks.queries.read_queries` takes them.
-        frame: number of the frame of the grid, as the footage counts; default `output.frame`, and
-            one of each other shot, see `Run.queries`.
-        grid: stride of the grid in original pixels; default `output.grid`, with `dense` 1.
-        dense: every grid pixel; as `.npz` (H', W', T, 2), streamed with bounded memory.
-        exact: with `dense`, select each pixel's track among all its candidates.
-        times: times in frames of the exported positions, within the video; default every frame.
-        label: only the grid points on this object of the masks.
-        covering: add points in other frames until everything that is seen has a track near it.
-        stabilize: positions as if the camera had not moved since the first frame.
-        edits: heed the corrections made by hand. Tracks rejected are left out, but for those of a
-            dense export, which are hidden; where a track was split, the other point's is added.
+        run: Open run or run folder. A run without a fit tracks with optical flow alone.
+        path: Output file. None updates `tracks.npz` in the run folder.
+        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
+        frame: Frame of the grid, numbered as in the source, such as 1001 for `shot.1001.exr`. See
+            `Run.queries` for the default.
+        grid: Grid spacing in original pixels. Defaults to `output.grid`, or to 1 with `dense`.
+        dense: Whether to track every pixel of the grid. An .npz file is then written with bounded
+            memory, and its tracks have the shape (rows, columns, T, 2).
+        exact: With `dense`, whether to run the full tracker on every pixel; see `Run.dense`.
+        times: (T,) output times in frames, which may be fractional. Defaults to every frame.
+        label: Mask value of the object to which the grid is restricted.
+        covering: Whether to add points in other frames to cover newly visible areas.
+        stabilize: Whether to remove the camera motion, relative to the first frame.
+        edits: Whether to apply manual corrections. Rejected tracks are omitted (or marked as not
+            visible with `dense`), and a split adds a track.
         source: Source of the tracks; see `Run.with_source`.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
-        options: of `Tracks.save`.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        **options: Format options for `Tracks.save`.
 
     Raises:
-        OmniError: unknown format, a missing library or arguments that exclude each other, before
-            any work; no such run, not preprocessed, damaged; bad queries or times; or the file
-            cannot be written.
+        OmniError: An argument is invalid, the format or its library is unavailable, the run cannot
+            be loaded, or the file cannot be written.
     """
     if path is None:
-        path = Path(run.folder if isinstance(run, Run) else run, "tracks.npz")
+        path = RunPaths(run.folder if isinstance(run, Run) else Path(run)).tracks
         ProtectedInputs(queries).check_folders([path.parent], [path.name])
     else:
         protect_inputs(path, run, queries, options.get("images"))
     path = Path(path)
     check_stride(grid)
     check_replaceable(path, options.get("format", ""))
-    chosen = find_format(path, options.get("format", ""))
-    chosen.writer()
-    streamed = dense and chosen.name == "npz"
+    file_format = find_format(path, options.get("format", ""))
+    file_format.writer()  # Fail early if an optional library is missing.
+    streamed = dense and file_format.name == "npz"
     if dense:
-        given = {"queries": queries, "label": label, "cover": covering or None}
-        # Pixels go to the file one part after the other, without what `Tracks.save` adds.
-        given |= options | {"format": None, "stabilize": stabilize} if streamed else {}
-        reject_options("a dense export holds every pixel of a frame", **given)
+        unsupported = {"queries": queries, "label": label, "cover": covering or None}
+        # Streaming writes chunks directly and bypasses the options of `Tracks.save`.
+        unsupported |= options | {"format": None, "stabilize": stabilize} if streamed else {}
+        reject_options("--dense writes the unmodified track of every pixel", **unsupported)
     else:
-        reject_options("this is not a --dense export", exact=exact)
+        reject_options("--exact applies only to --dense exports", exact=exact)
     if covering:
         reject_options("--cover looks for points in every frame", times=times)
     if queries is not None:
@@ -108,21 +109,21 @@ def export(
             label=label,
             grid=None if covering else grid,
         )
-    chosen.check_options(**options)
+    file_format.check_options(**options)
     given_names = _check_names(options.get("names"))
     opened = as_run(run, device)
     opened = (opened if edits else opened.uncorrected()).with_source(source)
     output = opened.config.output
     if output.source == "field" and opened.fitted:
-        reject_options("field-only tracks have no candidates to select among", exact=exact)
-    start = output.frame if frame is None else opened.store.timeline.index(frame)
+        reject_options("--exact has no effect on tracks from the field alone", exact=exact)
+    grid_frame = output.frame if frame is None else opened.store.timeline.index(frame)
     make_folder(path.parent)
     with record_stage(opened.folder, "export"):
         if dense:
-            points = opened.store.region.grid_queries(start, grid or 1)
-            predictor = opened.pixel_predictor(start, len(points), exact)
+            points = opened.store.region.grid_queries(grid_frame, grid or 1)
+            predictor = opened.pixel_predictor(grid_frame, len(points), exact)
             if streamed:
-                return write_dense(predictor, path, start, grid or 1, times)
+                return write_dense(predictor, path, grid_frame, grid or 1, times)
             tracks = predictor.tracks(points, times)
             return (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(
                 path, **options
@@ -130,29 +131,29 @@ def export(
         stride = grid or output.grid
         if queries is None and label is None and frame is None:
             queries = opened.queries(stride=stride)
-        points, names = _queries(opened, queries, label, start, stride)
+        points, names = _select_queries(opened, queries, label, grid_frame, stride)
         names = given_names or names
         if names and len(names) != len(points):
-            raise OmniError(f"there are {len(names)} names for {len(points)} tracks")
+            raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
         corrections = opened.predictor.corrections
-        told = corrections.get_labels("name", points)
-        names = names or (told if any(told) else None)
-        kept = corrections.update_queries(points)
-        with progress_bar("export", len(kept), unit="tracks") as bar:
-            tracks = opened.predictor.tracks(kept, times, bar.update)
+        manual_names = corrections.get_labels("name", points)
+        names = names or (manual_names if any(manual_names) else None)
+        active_points = corrections.update_queries(points)
+        with progress_bar("export", len(active_points), unit="tracks") as bar:
+            tracks = opened.predictor.tracks(active_points, times, bar.update)
         if covering:
             tracks = cover_video(opened, stride, tracks)
-        if names and chosen.supports("names"):
-            options["names"] = _names(points, names, tracks)
+        if names and file_format.supports("names"):
+            options["names"] = _assign_names(points, names, tracks)
         # The path was checked above, and may be the tracks.npz that the run itself writes.
         tracks = replace(tracks, output_guard=None)
         (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(path, **options)
 
 
-def _queries(
+def _select_queries(
     run: Run, queries: Queries, label: int | None, frame: int, stride: int
 ) -> tuple[np.ndarray, Sequence[str] | None]:
-    """Queries `(N, 3)` as `export` takes them, and their names where a table has some."""
+    """Return the (N, 3) queries of an export, and their names if the query file has any."""
     if label is not None:
         return label_queries(run, label, frame, stride), None
     if queries is None:
@@ -169,14 +170,15 @@ def _check_names(names: Sequence[str] | None) -> Sequence[str] | None:
     return names
 
 
-def _names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str]:
-    """The names of queries `(N, 3)` for the tracks that begin at them; those added are numbered."""
-    left: dict[tuple[float, ...], list[str]] = {}
+def _assign_names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str]:
+    """Match the names of (N, 3) queries to their tracks; added tracks get default names."""
+    names_by_query: dict[tuple[float, ...], list[str]] = {}
     for point, name in zip(np.asarray(points, np.float32).tolist(), names, strict=True):
-        left.setdefault(tuple(point), []).append(name)
+        names_by_query.setdefault(tuple(point), []).append(name)
     return [
-        (left[key].pop(0) if left.get(key := tuple(point)) else "") or numbered
-        for point, numbered in zip(
+        (names_by_query[key].pop(0) if names_by_query.get(key := tuple(point)) else "")
+        or default_name
+        for point, default_name in zip(
             tracks.query_points.tolist(), default_track_names(tracks), strict=True
         )
     ]
@@ -186,16 +188,16 @@ def _names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str
 def convert(
     tracks: Path | str, path: Path | str, size: tuple[int, int] | None = None, **options: Any
 ) -> None:
-    """Write tracks of any tracker that `omni evaluate` reads for another program.
+    """Convert a file of tracks to another format.
 
     Args:
-        tracks: `.npz` of ours, or of what CoTracker or TAPIR return.
-        path: file to write; see docs/formats.md.
-        size: (H, W) of the frames, where the file does not say it.
-        options: of `Tracks.save`.
+        tracks: Tracks (.npz) from omni, CoTracker or TAPIR.
+        path: Output file, whose extension selects the format.
+        size: Frame size (H, W), if the input does not record it.
+        **options: Format options for `Tracks.save`.
 
     Raises:
-        OmniError: unknown format, a missing library, unreadable tracks, or it cannot be written.
+        OmniError: The format or its library is unavailable, or a file cannot be read or written.
     """
     ProtectedInputs(tracks, options.get("images")).check_output(path)
     find_format(Path(path), options.get("format", "")).writer()
@@ -217,21 +219,24 @@ def export_maps(
     source: TrackSource | Literal["auto"] = "auto",
     device: str | None = None,
 ) -> list[Path]:
-    """Write dense maps for compositing, one EXR for each frame; see `omni.editing.motion_maps`.
+    """Write one EXR map per frame for compositing; see `omni.editing.motion_maps`.
 
     Args:
-        run: its folder.
-        pattern: `NAME.####.exr` or `NAME.%04d.exr`; numbers are the footage's own.
-        kind: of the maps.
-        reference: the footage's number of the frame that maps refer to; default the first.
-        grid: stride in original pixels of what is tracked; between, maps are interpolated.
-            Default: about as fine as the frames are processed.
-        down: whether v of a smart vector points down; see `omni.editing.motion_maps.compute_smart_vectors`.
+        run: Run folder.
+        pattern: `NAME.####.exr` or `NAME.%04d.exr`, filled with the source's frame numbers.
+        kind: Type of map.
+        reference: Reference frame, numbered as in the source. Defaults to the first frame.
+        grid: Spacing in original pixels of the tracks from which maps are interpolated. Defaults to
+            about one pixel at the processing resolution.
+        down: Whether the vertical component of smart vectors points down instead of up.
         source: Source of the tracks behind stmap, sigma and visibility; see `Run.with_source`.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+
+    Returns:
+        The paths of the written files.
 
     Raises:
-        OmniError: no such run or frame, or the files cannot be written.
+        OmniError: An argument is invalid, the run cannot be loaded, or a file cannot be written.
     """
     protect_inputs(pattern, run)
     pattern = Path(pattern)
@@ -239,12 +244,12 @@ def export_maps(
     check_stride(grid)
     if kind in ("motion", "stmap_back", "smartvector"):
         reject_options(
-            f"the map {kind} is not computed from tracks", source=source != "auto", grid=grid
+            f"--map {kind} is not computed from tracks", source=source != "auto", grid=grid
         )
     if kind in ("motion", "smartvector"):
-        reject_options(f"the map {kind} has no reference frame", reference=reference)
+        reject_options(f"--map {kind} has no reference frame", reference=reference)
     if kind != "smartvector":
-        reject_options("only the map smartvector can be flipped", v_down=down)
+        reject_options("only --map smartvector can be flipped", v_down=down)
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
@@ -252,15 +257,17 @@ def export_maps(
         return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
     opened = load(run, device=device).with_source(source)
     timeline = opened.store.timeline
-    chosen = 0 if reference is None else timeline.index(reference)
+    reference_index = 0 if reference is None else timeline.index(reference)
     if kind == "stmap_back":
         return write_maps(
-            pattern, timeline.numbers, compute_inverse_stmaps(opened.warper([chosen]), chosen)
+            pattern,
+            timeline.numbers,
+            compute_inverse_stmaps(opened.warper([reference_index]), reference_index),
         )
     if kind == "smartvector":
         warper = opened.warper([opened.config.output.frame])
         return write_maps(pattern, timeline.numbers, compute_smart_vectors(warper, down))
     stride = grid or max(1, round(1 / opened.store.region.scale))
-    tracks = opened.dense(chosen, stride)
+    tracks = opened.dense(reference_index, stride)
     maps = compute_dense_maps(tracks, stride, kind, opened.store.region)
     return write_maps(pattern, timeline.numbers, maps)

@@ -1,4 +1,4 @@
-"""What a command is given, opened and checked before anything is written."""
+"""Open and validate the inputs of a command before anything is written."""
 
 import logging
 import re
@@ -25,54 +25,54 @@ from omni.storage.layout import RunPaths
 __all__ = [
     "Inputs",
     "Queries",
-    "check_matches",
     "check_output_frame",
     "default_folder",
     "find_other_video",
+    "load_matches",
     "open_inputs",
     "open_source_video",
 ]
 
 Queries = Path | str | np.ndarray | None
-"""Points to track: (N, 3) t, y, x in original pixels, a file of them, or None: the usual grid."""
+"""(N, 3) points (t, y, x) in original pixels, a file of such points, or None for a grid."""
 
 log = logging.getLogger(__name__)
 
-_RUNS = Path("runs")
+_DEFAULT_RUNS_FOLDER = Path("runs")
 
 
 @dataclass(frozen=True)
 class Inputs:
-    """A video and its masks, ready to be read.
+    """An open video and its masks.
 
     Attributes:
-        video: None where it is gone, and the run was preprocessed to the end before.
-        masks: selected index to (H, W) uint8 labels, None without.
-        given: The masks, queries and matches as passed in, for `record_inputs`.
+        video: Source video, or None if it no longer exists but the run is fully preprocessed.
+        masks: (H, W) uint8 labels by frame index, or None.
+        sources: The masks, queries and matches as passed in, for `record_inputs`.
     """
 
     video: VideoSource | None
     masks: dict[int, np.ndarray] | None
-    given: dict[str, object] = field(default_factory=dict)
+    sources: dict[str, object] = field(default_factory=dict)
 
 
 def default_folder(video: Path | str, run: Path | str | None) -> Path:
-    """The run folder of a video: that given, else in `runs`, named after the path of the video.
+    """Return `run` if given, otherwise a folder in `runs/` named after the video's path.
 
-    `clip.mp4` has `runs/clip`, `shots/010/plate.####.exr` has `runs/shots-010-plate`; of a video
-    elsewhere the name and that of its folder count.
+    For a video outside the working directory, only its name and parent folder are used.
 
-    >>> default_folder("shots/010/plate.####.exr", None).name
-    'shots-010-plate'
+    Examples:
+        >>> default_folder("shots/010/plate.####.exr", None).name
+        'shots-010-plate'
     """
     if run is not None:
         return Path(run)
     path = Path(video).absolute()
-    here = Path.cwd()
-    parts = path.relative_to(here).parts if path.is_relative_to(here) else path.parts[-2:]
+    cwd = Path.cwd()
+    parts = path.relative_to(cwd).parts if path.is_relative_to(cwd) else path.parts[-2:]
     stem = re.sub(r"[#%*?].*", "", Path(parts[-1]).stem) if parts else ""
     names = (re.sub(r"[^\w.-]+", "_", name).strip(". -_") for name in (*parts[:-1], stem))
-    return _RUNS / ("-".join(name for name in names if name) or "video")
+    return _DEFAULT_RUNS_FOLDER / ("-".join(name for name in names if name) or "video")
 
 
 def open_inputs(
@@ -83,27 +83,27 @@ def open_inputs(
     queries: Queries = None,
     matches: Path | str | None = None,
 ) -> Inputs:
-    """Open everything that a command names.
+    """Open a video and its masks, and validate the other inputs against it.
 
     Args:
-        video: as `omni.io.video.source.open_video` takes it.
-        folder: of the run, which need not exist.
-        config: its settings.
-        masks: object masks of some or all frames.
-        queries: points to track, only checked.
-        matches: tracks of another tracker, only checked.
+        video: Video file, folder of frames or pattern.
+        folder: Run folder, which need not exist.
+        config: Settings of the run.
+        masks: Object masks of some or all frames.
+        queries: Points to track.
+        matches: Tracks from another tracker.
 
     Raises:
-        OmniError: anything is missing, unreadable or does not fit the video; or the folder holds
-            the run of another one.
+        OmniError: An input is missing, unreadable or inconsistent with the video, or the folder
+            holds the run of another video.
     """
     weights = config.flow.weights, config.descriptors.weights
     ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
     path = Path(video)
-    if _is_finished_without(path, folder, config):
+    if _can_resume_without_video(path, folder, config):
         if masks is not None:
             raise OmniError(f"{path} does not exist, but --masks needs it: restore the video")
-        log.warning("%s is gone: continuing with its frames in %s", path, folder)
+        log.warning("%s no longer exists: using the frames stored in %s", path, folder)
         return Inputs(None, None)
     source = open_configured_video(path, config.data)
     if other := find_other_video(source, folder):
@@ -117,47 +117,43 @@ def open_inputs(
         points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     if matches is not None:
-        check_matches(matches, source.num_frames, source.size)
+        load_matches(matches, source.num_frames, source.size)
     return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches})
 
 
 def check_output_frame(config: Config, num_frames: int) -> None:
-    """Check before any work that the frame whose grid is exported is one of the video.
-
-    Raises:
-        OmniError: there is no such frame.
-    """
+    """Raise `OmniError` if the setting `output.frame` is outside the video."""
     if config.output.frame >= num_frames:
         raise OmniError(
-            f"output.frame is {config.output.frame}, but the frames that are read are 0 to "
-            f"{num_frames - 1}: choose one of them"
+            f"output.frame is {config.output.frame}, but the frame indices are 0 to "
+            f"{num_frames - 1}: change it with --set output.frame=INDEX"
         )
 
 
-def check_matches(path: Path | str, num_frames: int, size: tuple[int, int]) -> Tracks:
-    """Another tracker's tracks, which cover the frames of a video of a `size` (H, W).
+def load_matches(path: Path | str, num_frames: int, size: tuple[int, int]) -> Tracks:
+    """Load another tracker's tracks and rescale them to the frame size (H, W).
 
     Raises:
-        OmniError: unreadable, or made on other frames.
+        OmniError: The file is unreadable, or its tracks do not have `num_frames` frames.
     """
     tracks = load_prediction(path, size)
-    found = tracks.tracks.shape[1]
-    if found != num_frames:
+    track_length = tracks.tracks.shape[1]
+    if track_length != num_frames:
         raise OmniError(
-            f"{path} holds tracks over {found} frames but the video has {num_frames}: track the "
-            "same frames"
+            f"{path} has tracks over {track_length} frames, but the video has {num_frames}: "
+            "run the other tracker on the same frames"
         )
     return tracks.resized(size)
 
 
-def _is_finished_without(video: Path, folder: Path, config: Config) -> bool:
+def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
     """Return whether the video is gone but was fully preprocessed with the same settings."""
     paths = RunPaths(folder)
     if video.exists() or list_sequence_files(video) or not paths.config.is_file():
         return False
-    before = load_config(str(paths.config))
+    saved = load_config(str(paths.config))
     return (
-        all(getattr(before, k) == getattr(config, k) for k in ("data", "flow", "descriptors"))
+        all(getattr(saved, k) == getattr(config, k) for k in ("data", "flow", "descriptors"))
         and get_source_record(read_json(paths.manifest)).get("name") == video.name
         and RunState(paths, config).is_complete(RunStage.PREPROCESS)
     )
@@ -179,24 +175,26 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
 
 
 def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSource:
-    """The footage that a run was made from.
+    """Open the source video of a run and verify its fingerprint.
 
     Args:
-        folder: of the run.
-        video: where the footage is, if it has been moved.
+        folder: Run folder.
+        video: Path of the video, if it has moved.
 
     Raises:
-        OmniError: it is not there, or another one.
+        OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    made_from = get_source_record(read_json(RunPaths(folder).manifest))
-    recorded = made_from.get("path", made_from.get("name", ""))
-    found = Path(video or folder / str(recorded))
+    record = get_source_record(read_json(RunPaths(folder).manifest))
+    recorded_path = record.get("path", record.get("name", ""))
+    path = Path(video or folder / str(recorded_path))
     try:
-        source = open_configured_video(found, resolve_settings(folder).data)
+        source = open_configured_video(path, resolve_settings(folder).data)
     except OmniError:
         if video:
             raise
-        raise OmniError(f"the video of {folder} is not at {found}: name it with --video") from None
-    if made_from.get("fingerprint", source.fingerprint) != source.fingerprint:
-        raise OmniError(f"{found} is not the video of {folder}: name that with --video")
+        raise OmniError(
+            f"the video of {folder} is not at {path}: give its new path with --video"
+        ) from None
+    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
+        raise OmniError(f"{path} is not the video of {folder}: give the original with --video")
     return source

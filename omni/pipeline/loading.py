@@ -38,7 +38,8 @@ def load(
 
     Args:
         run: The run folder.
-        device: auto, cpu, cuda or cuda:N; see `inference_device` for the default.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting, or to
+            auto if that device is unavailable.
         video: The source video, if it is already open.
 
     Raises:
@@ -62,7 +63,7 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
     """Load a run folder, or return a run that is already open.
 
     Raises:
-        OmniError: As `load`, or the run is open on another device than the requested one.
+        OmniError: The run cannot be loaded, or it is already open on a different device.
     """
     if not isinstance(run, Run):
         return load(run, device)
@@ -73,10 +74,12 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
 
 @contextmanager
 def open_locked(run: Run | Path | str, open_folder: Callable[[Path], Run]) -> Iterator[Run]:
-    """Yield an open run as it is; open a folder, and lock it until the end of the block.
+    """Open a run folder with `open_folder` and lock it for the duration of the block.
+
+    An open `Run` is yielded unchanged, and its caller is responsible for the lock.
 
     Raises:
-        OmniError: of `open_folder`; or another process holds the folder.
+        OmniError: The folder cannot be opened, or another process has locked it.
     """
     if isinstance(run, Run):
         yield run
@@ -90,7 +93,7 @@ def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> N
     """Check the output of a command that takes a run, its folder or its video.
 
     Raises:
-        OmniError: Writing `out` would damage the run, its footage or one of `inputs`.
+        OmniError: Writing `out` would damage the run, its video or one of `inputs`.
     """
     folder = run.folder if isinstance(run, Run) else Path(run)
     if not RunPaths(folder).is_run:
@@ -99,10 +102,10 @@ def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> N
 
 
 def create_run(folder: Path, config: Config) -> Run:
-    """A run in a folder that is made where missing.
+    """Return a run with the given settings, creating its folder if necessary.
 
     Raises:
-        OmniError: the folder cannot be written.
+        OmniError: The folder is not writable.
     """
     make_folder(folder)
     return Run(folder, config)
@@ -111,11 +114,11 @@ def create_run(folder: Path, config: Config) -> Run:
 def open_preprocessed(
     folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
 ) -> Run:
-    """A run whose store is finished.
+    """Open a preprocessed run without loading its fit; see `resolve_settings` for the arguments.
 
     Raises:
-        OmniError: bad settings, no such run, not preprocessed yet, or damaged.
+        OmniError: The settings are invalid, or the run is missing, not preprocessed or damaged.
     """
-    opened = Run(folder, resolve_settings(folder, config, overrides))
-    check_output_frame(opened.config, opened.store.num_frames)
-    return opened
+    run = Run(folder, resolve_settings(folder, config, overrides))
+    check_output_frame(run.config, run.store.num_frames)
+    return run

@@ -1,7 +1,7 @@
-"""What is labelled in some frames, followed through all of them by SAM 2."""
+"""Propagate object masks through a video with SAM 2, and cache its output in the run."""
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
@@ -14,14 +14,23 @@ from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 from omni.storage.layout import RunPaths
+from omni.storage.store import Store
+from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.predictor import TrackPredictor
 
-__all__ = ["can_track_masks", "propagate_labels", "track_masks"]
+__all__ = ["can_track_masks", "make_propagator", "propagate_labels", "track_masks"]
 
-_CACHE_FILE = "followed.npz"
+
+def make_propagator(
+    masks: Mapping[int, np.ndarray], store: Store, predictor: TrackPredictor
+) -> MaskPropagator:
+    """Build a propagator from full-frame (H, W) labels, guided by flow and by manual pins."""
+    cropped = {t: store.region.crop(np.asarray(labels, np.uint8)) for t, labels in masks.items()}
+    return MaskPropagator(cropped, FlowGraph(store), predictor.control_points())
 
 
 def can_track_masks(
-    propagation: MaskPropagator, device: torch.device, run: Path | None = None
+    propagator: MaskPropagator, device: torch.device, run: Path | None = None
 ) -> bool:
     """Check whether `track_masks` can run with these arguments.
 
@@ -30,85 +39,91 @@ def can_track_masks(
     from omni.pretrained.weights import optional_weights
 
     if run is not None and load_cached_arrays(
-        run / _CACHE_FILE, _cache_key(propagation, device, run)
+        RunPaths(run).mask_logits, _hash_inputs(propagator, device, run)
     ):
         return True
     return optional_weights("sam2") is not None
 
 
 def propagate_labels(
-    propagation: MaskPropagator,
+    propagator: MaskPropagator,
     video: VideoSource,
     device: torch.device,
     unknown: int | None = None,
     run: Path | None = None,
 ) -> Iterator[np.ndarray]:
-    """The labels (H, W) uint8 of every frame; 0 outside of the part that is processed.
+    """Label every frame, using SAM 2 if it is available and optical flow otherwise.
 
     Args:
-        propagation: with labels of that part.
-        video: as it is legible.
-        device: where to compute.
-        unknown: what pixels get whose label is not sure; None: the likeliest label.
-        run: as `track_masks`.
+        propagator: Propagator with the annotated masks, cropped to the processed region.
+        video: Contrast-enhanced source video.
+        device: Device on which SAM 2 runs.
+        unknown: Value for pixels whose label is uncertain. Defaults to the most likely label.
+        run: Run folder that caches the output of SAM 2. None disables the cache.
+
+    Returns:
+        An iterator over (H, W) uint8 labels, which are 0 outside the processed region.
     """
-    part = video.region(0)
-    if can_track_masks(propagation, device, run):
-        with progress_bar("following", len(video), unit="frames") as bar:
-            for _ in track_masks(propagation, map(part.crop, video), len(video), device, run):
+    region = video.region(0)
+    if can_track_masks(propagator, device, run):
+        with progress_bar("tracking masks", len(video), unit="frames") as bar:
+            for _ in track_masks(propagator, map(region.crop, video), len(video), device, run):
                 bar.update()
 
-    def labelled(frame: tuple[int, np.ndarray]) -> np.ndarray:
-        t, plate = frame
-        return part.paste(propagation.labels(t, part.crop(plate), unknown))
+    def label_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
+        t, frame = item
+        return region.paste(propagator.labels(t, region.crop(frame), unknown))
 
-    return map_in_order(labelled, enumerate(video))
+    return map_in_order(label_frame, enumerate(video))
 
 
 def track_masks(
-    propagation: MaskPropagator,
+    propagator: MaskPropagator,
     frames: Iterable[np.ndarray],
-    count: int,
+    num_frames: int,
     device: torch.device,
     run: Path | None = None,
 ) -> Iterator[int]:
-    """Fill in `propagation.followed`, and tell each frame that is found.
+    """Run SAM 2 on the annotated objects and store its output in `propagator.sam_logits`.
 
     Args:
-        propagation: with what is labelled.
-        frames: all (H, W, 3) uint8 RGB, of the size of the labels.
-        count: number of frames.
-        device: where to compute.
-        run: folder of a run, which keeps what is found for the next command; None: nowhere.
+        propagator: Propagator with the annotated masks.
+        frames: All (H, W, 3) uint8 RGB frames, at the size of the masks.
+        num_frames: Number of frames.
+        device: Device on which SAM 2 runs.
+        run: Run folder that caches the output. None disables the cache.
+
+    Yields:
+        The index of each frame as it is completed.
     """
     from omni.pretrained.sam2 import propagate_object_masks
     from omni.pretrained.weights import find_weights
 
-    things, followed = propagation.object_masks, propagation.sam_logits
-    key = "" if run is None else _cache_key(propagation, device, run)
-    kept = {} if run is None else load_cached_arrays(run / _CACHE_FILE, key)
-    odds = kept.get("odds", np.empty(0))
-    if odds.ndim == 4 and odds.shape[:2] == (count, len(propagation.values) - 1):
-        followed.update(enumerate(odds))
-        yield from followed
+    masks, logits_by_frame = propagator.object_masks, propagator.sam_logits
+    key = "" if run is None else _hash_inputs(propagator, device, run)
+    cached = {} if run is None else load_cached_arrays(RunPaths(run).mask_logits, key)
+    logits = cached.get("odds", np.empty(0))
+    if logits.ndim == 4 and logits.shape[:2] == (num_frames, len(propagator.values) - 1):
+        logits_by_frame.update(enumerate(logits))
+        yield from logits_by_frame
         return
-    for t, found in propagate_object_masks(
-        find_weights("sam2").path, device, frames, count, things
+    for t, frame_logits in propagate_object_masks(
+        find_weights("sam2").path, device, frames, num_frames, masks
     ):
-        followed[t] = found
+        logits_by_frame[t] = frame_logits
         yield t
     if run is not None:
-        odds = np.stack([followed[t] for t in range(count)])
-        save_cached_arrays(run / _CACHE_FILE, key, {"odds": odds})
+        logits = np.stack([logits_by_frame[t] for t in range(num_frames)])
+        save_cached_arrays(RunPaths(run).mask_logits, key, {"odds": logits})
 
 
-def _cache_key(propagation: MaskPropagator, device: torch.device, run: Path) -> str:
+def _hash_inputs(propagator: MaskPropagator, device: torch.device, run: Path) -> str:
     """Hash the inputs of SAM 2: weights, device type, masks and video."""
     from omni.pretrained.weights import published_name
 
     masks = {
         t: hashlib.sha256(np.packbits(mask).data).hexdigest()
-        for t, mask in propagation.object_masks.items()
+        for t, mask in propagator.object_masks.items()
     }
     video = read_json(RunPaths(run).manifest)["stages"].get("frames")
     return digest(published_name("sam2"), device.type, masks, video)

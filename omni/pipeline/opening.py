@@ -54,7 +54,7 @@ def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
         raise OmniError(f"--video applies to a run folder, but {path} is not one: omit --video")
     first, *others = expand_video_glob(path)
     if others:
-        raise OmniError(f"{path} names {1 + len(others)} videos: give one")
+        raise OmniError(f"{path} matches {1 + len(others)} videos: give one")
     folder = default_folder(first, None)
     data = resolve_settings(folder).data
     source = open_configured_video(first, data)
@@ -128,7 +128,7 @@ def open_run(
         with lock_run(folder):
             for stage in pending:
                 if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
-                    log.info("the %s stage of %s is %s: running it", stage, folder, status)
+                    log.info("the %s stage of %s is %s: updating it", stage, folder, status)
                 _RUNNERS[stage](run)
     if needs is RunStage.FIT:
         return load(folder, str(run.device), source)

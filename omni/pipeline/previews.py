@@ -1,4 +1,4 @@
-"""Tracks of a run drawn on its video, and everything else that `omni visualize` makes."""
+"""Render track overlays, videos of the field and track explanations for a run."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -23,7 +23,6 @@ from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
-from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.tracking.explanation import Explanation
@@ -36,8 +35,11 @@ __all__ = ["Coloring", "draw", "explain", "read_display_frames", "visualize"]
 
 Coloring = Literal["track", "sigma", "speed", "visibility"]
 
-SHOWN, NUMBERED = 800, 80
-"""About as many tracks as a picture holds, without numbers and with them."""
+NUM_OVERLAY_TRACKS = 800
+"""Approximate number of tracks drawn per frame."""
+
+NUM_LABELED_TRACKS = 80
+"""Approximate number of tracks drawn per frame if each is labeled with its index."""
 
 
 @validate_arguments
@@ -48,17 +50,19 @@ def visualize(
     precomputed: Tracks | None = None,
     device: str | None = None,
 ) -> None:
-    """Write the overlay of a run, and once it is fitted colour, depth and TensorBoard summaries.
+    """Write `overlay.mp4` and, for a fitted run, color and depth videos and TensorBoard logs.
 
     Args:
-        run: preprocessed, or its folder.
-        video: what it was made from, to draw on; None: as `draw`.
-        tracks: what is drawn; default points all over the picture in every frame.
-        precomputed: tracks just read out of the run without corrections, which need not be again.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Open run or run folder.
+        video: Source video, if it is already open or has moved. If it cannot be found, the run's
+            stored frames are used.
+        tracks: Tracks to draw. Defaults to points that cover every frame.
+        precomputed: Uncorrected tracks of this run, which are reused if they match the default grid
+            of the overlay.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
 
     Raises:
-        OmniError: no such run, not preprocessed, damaged, in use, or it cannot be written.
+        OmniError: The run cannot be loaded, is locked, or is not writable.
     """
     opened = as_run(run, device)
     with lock_run(opened.folder):
@@ -66,26 +70,25 @@ def visualize(
         if isinstance(video, Path | str):
             video = open_source_video(folder, video)
         if tracks is not None:
-            tracks = _fit_to_video(tracks, opened)
-        if opened.fitted and not RunPaths(folder).tracks.is_file():
+            tracks = _rescale_to_video(tracks, opened)
+        if opened.fitted and not opened.paths.tracks.is_file():
             export(opened, None, edits=False)
         with record_stage(folder, "visualize"):
-            rate = store.timeline.playback_fps
+            fps = store.timeline.playback_fps
             if video is not None:
-                # The video as it is shown, for the page on which tracks are seen.
+                # The viewer needs a copy that browsers can play.
                 with progress_bar("plate.mp4", len(video), unit="frames") as bar:
-                    write_video(
-                        RunPaths(folder).plate, with_progress(video, bar.update), rate, crf=20
-                    )
-            shown = _overlay_tracks(opened, SHOWN, precomputed) if tracks is None else tracks
-            drawn = draw_tracks(read_display_frames(opened, video), shown)
-            write_preview(RunPaths(folder).overlay, drawn, rate, store.timeline.numbers)
+                    write_video(opened.paths.plate, with_progress(video, bar.update), fps, crf=20)
+            if tracks is None:
+                tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed)
+            overlay = draw_tracks(read_display_frames(opened, video), tracks)
+            write_preview(opened.paths.overlay, overlay, fps, store.timeline.numbers)
             field_predictor = opened.predictor.field_predictor
-            if field_predictor is None:
+            if field_predictor is None or opened.fitted is None:
                 return
             render_videos(field_predictor, folder, output.render_side, output.render_frames)
-            with Summaries(RunPaths(folder).tensorboard, opened.config) as summaries:
-                summaries.log_results(opened.fitted[1], store, shown, opened.report)
+            with Summaries(opened.paths.tensorboard, opened.config) as summaries:
+                summaries.log_results(opened.fitted[1], store, tracks, opened.report)
 
 
 @validate_arguments
@@ -101,23 +104,22 @@ def draw(
     tracks: Path | str | None = None,
     device: str | None = None,
 ) -> None:
-    """Draw tracks on the video of a run.
+    """Draw tracks on a run's video and write the result to a file.
 
     Args:
-        run: preprocessed run folder, which is only read.
-        out: `.mp4`, `.gif`, `.webp`, or `NAME.####.png` for a picture of each frame.
-        video: what the run was made from, where that has been moved; where it is gone, the run's
-            own smaller frames are drawn on, enlarged.
-        color: of each track its own, or by sigma, speed or visibility in each frame.
-        trail: length in frames; 0 draws none.
-        stabilize: remove the camera's motion from the picture.
-        numbered: write each track's number beside it.
-        compare: tracks of another method, drawn on the same frames beside ours.
-        tracks: what to draw; default a set that covers the picture in all frames.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Run folder.
+        out: Output `.mp4`, `.gif` or `.webp` file, or a sequence such as `NAME.####.png`.
+        video: Path of the source video, if it has moved.
+        color: Quantity that determines the colors. "track" gives each track its own color.
+        trail: Length of the trails in frames; 0 disables them.
+        stabilize: Whether to remove the camera motion.
+        numbered: Whether to label each point with its track index.
+        compare: File of another tracker's tracks to show side by side.
+        tracks: File of the tracks to draw. Defaults to points that cover every frame.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
 
     Raises:
-        OmniError: no such run or file, tracks of other frames, or it cannot be written.
+        OmniError: An input is unreadable or does not match the video, or `out` is not writable.
     """
     if trail < 0:
         raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
@@ -126,22 +128,22 @@ def draw(
     opened = load(run, device=device)
     source = None if video is None else open_source_video(opened.folder, video)
     store, size = opened.store, opened.store.video_size
-    shown = [
-        _overlay_tracks(opened, NUMBERED if numbered else SHOWN)
+    track_sets = [
+        _compute_overlay_tracks(opened, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS)
         if tracks is None
         else load_prediction(tracks, size)
     ]
     if compare is not None:
-        shown.append(load_prediction(compare, size))
-    drawn = []
-    for one in [_fit_to_video(each, opened) for each in shown]:
+        track_sets.append(load_prediction(compare, size))
+    panels = []
+    for panel_tracks in [_rescale_to_video(track_set, opened) for track_set in track_sets]:
         frames = read_display_frames(opened, source)
         if stabilize:
-            one, frames = _stabilised(opened, one, frames)
-        colors = None if color == "track" else value_colors(one, color)
-        drawn.append(draw_tracks(frames, one, trail, colors, numbered))
-    pictures = (np.concatenate(both, axis=1) for both in zip(*drawn, strict=True))
-    write_preview(Path(out), pictures, store.timeline.playback_fps, store.timeline.numbers)
+            panel_tracks, frames = _stabilize_preview(opened, panel_tracks, frames)
+        colors = None if color == "track" else value_colors(panel_tracks, color)
+        panels.append(draw_tracks(frames, panel_tracks, trail, colors, numbered))
+    images = (np.concatenate(row, axis=1) for row in zip(*panels, strict=True))
+    write_preview(Path(out), images, store.timeline.playback_fps, store.timeline.numbers)
 
 
 @validate_arguments
@@ -151,16 +153,17 @@ def explain(
     out: Path | str | None = None,
     device: str | None = None,
 ) -> Explanation:
-    """Why the track of a query t, y, x is where it is.
+    """Report how a track was computed, and optionally draw close-ups of its key frames.
 
     Args:
-        run: preprocessed, or its folder, which is only read.
-        query: of the track.
-        out: `.png` with what lies around the point in the frames that matter.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        run: Open run or run folder.
+        query: Point (t, y, x) to track.
+        out: PNG file for the close-ups. None writes nothing.
+        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
 
     Raises:
-        OmniError: no such run, the query lies outside of it, or the picture cannot be written.
+        OmniError: The run cannot be loaded, the query is outside the video, or `out` is not
+            writable.
     """
     if out is not None:
         protect_inputs(out, run)
@@ -170,42 +173,47 @@ def explain(
     explanation = opened.predictor.explain(query)
     if out is not None:
         make_folder(Path(out).parent)
-        picture = draw_key_frames(explanation, read_display_frames(opened))
-        write_png(Path(out), picture)
+        image = draw_key_frames(explanation, read_display_frames(opened))
+        write_png(Path(out), image)
     return explanation
 
 
-def _fit_to_video(tracks: Tracks, run: Run) -> Tracks:
+def _rescale_to_video(tracks: Tracks, run: Run) -> Tracks:
     """Rescale tracks to the run's frame size; raise `OmniError` if their length differs."""
     count = tracks.tracks.shape[1]
     if count != run.store.num_frames:
-        raise OmniError(f"the tracks cover {count} frames, the video {run.store.num_frames}")
+        raise OmniError(
+            f"the tracks cover {count} frames, but the video has {run.store.num_frames}: "
+            "use tracks of the same frames"
+        )
     return tracks.resized(run.store.video_size)
 
 
-def _overlay_tracks(run: Run, count: int, precomputed: Tracks | None = None) -> Tracks:
-    """Tracks that cover the picture in every frame: `count` in each, fewer in a small one."""
+def _compute_overlay_tracks(run: Run, count: int, precomputed: Tracks | None = None) -> Tracks:
+    """Track about `count` points per frame, spaced at least `output.grid` pixels apart."""
     height, width = run.store.video_size
     stride = max(run.config.output.grid, round(np.sqrt(height * width / count)))
     grid = run.store.region.grid_queries(0, stride)
-    same = precomputed is not None and np.array_equal(precomputed.query_points, grid)
-    return cover_video(run, stride, precomputed if same and not run.edits.track_edits else None)
+    same_grid = precomputed is not None and np.array_equal(precomputed.query_points, grid)
+    return cover_video(
+        run, stride, precomputed if same_grid and not run.edits.track_edits else None
+    )
 
 
 def read_display_frames(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:
-    """Pictures of the video's size: its own, or those of the store where it is gone."""
+    """Iterate over the source frames, or over upscaled stored frames if the video is missing."""
     try:
         return iter(run.video if video is None else video)
     except OmniError:
         return map(run.store.to_video_size, run.store.frames)
 
 
-def _stabilised(
+def _stabilize_preview(
     run: Run, tracks: Tracks, frames: Iterable[np.ndarray]
 ) -> tuple[Tracks, Iterator[np.ndarray]]:
-    """Tracks and pictures as the middle frame's camera sees the background."""
+    """Align tracks and frames to the background of the middle frame."""
     size, transforms = run.store.video_size, run.transforms(run.store.num_frames // 2)
     warped = (transforms.warp_frame(t, frame)[0] for t, frame in enumerate(frames))
-    still = transforms.apply(tracks.tracks.astype(np.float64)).astype(np.float32)
-    shown = inside(tracks.tracks, size)[..., None]
-    return replace(tracks, tracks=np.where(shown, still, np.float32(np.nan))), warped
+    stabilized_xy = transforms.apply(tracks.tracks.astype(np.float64)).astype(np.float32)
+    in_frame = inside(tracks.tracks, size)[..., None]
+    return replace(tracks, tracks=np.where(in_frame, stabilized_xy, np.float32(np.nan))), warped

@@ -21,10 +21,15 @@ from omni.storage.layout import RUN_ENTRIES, RunPaths
 
 __all__ = ["ProtectedInputs", "record_inputs"]
 
+_RELATIVE_PATHS = RunPaths(Path())
+
+_EARLY_ENTRIES = (_RELATIVE_PATHS.lock.name, _RELATIVE_PATHS.log.name)
+"""Files that are written before anything that identifies a folder as a run."""
+
 _SIGNATURE_KEYS = {
-    "manifest.json": {"format_version", "stages"},
-    "report.json": {"stages"},
-    "outcome.json": {"key", "token", "state"},
+    _RELATIVE_PATHS.manifest: {"format_version", "stages"},
+    _RELATIVE_PATHS.report: {"stages"},
+    _RELATIVE_PATHS.outcome: {"key", "token", "state"},
 }
 """JSON files that identify a run folder, and the keys that they hold."""
 
@@ -35,7 +40,7 @@ class ProtectedInputs:
     """The inputs of a command, against which it checks its outputs.
 
     Args:
-        inputs: Files, image folders and patterns. Other values (None, arrays) are skipped.
+        *inputs: Files, image folders and patterns. Other values (None, arrays) are skipped.
         run: Run folder, which need not exist. Its internal files and the files that it was made
             from are protected too.
     """
@@ -59,13 +64,13 @@ class ProtectedInputs:
         internal = _index(run / name for run in runs for name in RUN_ENTRIES)
         targets = [out, *_match_files(out)]
         for target in targets:
-            if found := _look_up(target, files):
-                raise _conflict(out, f"would overwrite the input {found}")
-        for place in _include_parents(targets):
-            if _look_up(place, internal) or _is_run_entry(place):
-                raise _conflict(out, f"would modify {place}, which is internal to a run")
-            if place.is_file() and (found := _look_up(place, files)):
-                raise _conflict(out, f"would overwrite the input {found}")
+            if conflicting := _look_up(target, files):
+                raise _conflict(out, f"would overwrite the input {conflicting}")
+        for location in _include_parents(targets):
+            if _look_up(location, internal) or _is_run_entry(location):
+                raise _conflict(out, f"would modify {location}, which is internal to a run")
+            if location.is_file() and (conflicting := _look_up(location, files)):
+                raise _conflict(out, f"would overwrite the input {conflicting}")
         for path in inputs:
             if _joins_sequence(out, path):
                 raise _conflict(out, f"would add images to the input {path}")
@@ -79,10 +84,10 @@ class ProtectedInputs:
         files = [file for path in self._paths for file in (path, *_list_files(path))]
         inputs, occupied = _index(files), _index(_include_parents(files))
         for folder in folders:
-            if found := _look_up(folder, inputs):
-                raise _conflict(folder, f"would modify the input {found}")
-            for place in filter(_is_run_entry, _include_parents([folder])):
-                raise _conflict(folder, f"would modify {place}, which is internal to a run")
+            if conflicting := _look_up(folder, inputs):
+                raise _conflict(folder, f"would modify the input {conflicting}")
+            for location in filter(_is_run_entry, _include_parents([folder])):
+                raise _conflict(folder, f"would modify {location}, which is internal to a run")
             for name in entries:
                 if _look_up(folder / name, occupied):
                     raise OmniError(
@@ -94,15 +99,14 @@ class ProtectedInputs:
         """Check folders in which runs are about to be created or resumed.
 
         Raises:
-            OmniError: As `check_folders`, or a new run would replace unrelated files.
+            OmniError: A folder conflicts with an input, or a new run would replace unrelated files.
         """
         self.check_folders(folders, RUN_ENTRIES)
         for folder in folders:
             if _is_run(folder):
                 continue
             for path in _list_folder(folder):
-                # The lock and the log are written before anything that identifies a run.
-                reserved = _fold(path.name) in RUN_ENTRIES and path.name not in ("lock", "log.txt")
+                reserved = _fold(path.name) in RUN_ENTRIES and path.name not in _EARLY_ENTRIES
                 if reserved and (path.is_file() or _list_folder(path)):
                     raise _conflict(folder, f"would overwrite {path}, which is not part of a run")
 
@@ -113,14 +117,14 @@ def record_inputs(run: Path, inputs: Mapping[str, object]) -> None:
     Raises:
         OmniError: The file cannot be written.
     """
-    before, paths, folder = _read_mapping(RunPaths(run).inputs), {}, _resolve(run)
+    recorded, paths, folder = _read_mapping(RunPaths(run).inputs), {}, _resolve(run)
     for role, value in inputs.items():
         for path in map(_resolve, _select_paths([value])):
-            if path != folder / "masks":  # the page must be able to save its masks again
+            if path != folder / "masks":  # the viewer must be able to save its masks again
                 same_drive = path.drive == folder.drive
                 paths[role] = os.path.relpath(path, folder) if same_drive else str(path)
-    if before | paths != before:
-        write_atomic(RunPaths(run).inputs, json.dumps(before | paths, indent=1).encode())
+    if recorded | paths != recorded:
+        write_atomic(RunPaths(run).inputs, json.dumps(recorded | paths, indent=1).encode())
 
 
 def _conflict(out: Path, problem: str) -> OmniError:
@@ -128,24 +132,24 @@ def _conflict(out: Path, problem: str) -> OmniError:
 
 
 def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
-    """Yield the existing footage, masks, queries, matches and weights of a run."""
+    """Yield the existing video, masks, queries, matches and weights of a run."""
     source = _read_mapping(RunPaths(run).manifest).get("source")
-    footage = source.get("path") if isinstance(source, dict) else None
-    for path in _select_paths([footage, *_read_mapping(RunPaths(run).inputs).values()]):
+    video = source.get("path") if isinstance(source, dict) else None
+    for path in _select_paths([video, *_read_mapping(RunPaths(run).inputs).values()]):
         # The two differ if the run is reached through a symbolic link.
-        places = [run / path, Path(os.path.abspath(run / path))]
-        if not any(map(_list_files, places)):  # moved: recognize it by its name or content
-            places = [folder / path.name for folder in _resolve(out).parents[:2]]
-            if path in _select_paths([footage]):
-                places += _find_renamed_footage(run, path.name, out)
-        yield from filter(_list_files, places)
+        locations = [run / path, Path(os.path.abspath(run / path))]
+        if not any(map(_list_files, locations)):  # moved: recognize it by its name or content
+            locations = [folder / path.name for folder in _resolve(out).parents[:2]]
+            if path in _select_paths([video]):
+                locations += _find_renamed_video(run, path.name, out)
+        yield from filter(_list_files, locations)
     with suppress(OmniError):
         config = load_config(str(RunPaths(run).config))
         yield from _select_paths([config.flow.weights, config.descriptors.weights])
 
 
-def _find_renamed_footage(run: Path, name: str, out: Path) -> Iterator[Path]:
-    """Yield the videos and sequences at `out` that have the fingerprint of a run's footage."""
+def _find_renamed_video(run: Path, name: str, out: Path) -> Iterator[Path]:
+    """Yield the videos and sequences at `out` that have the fingerprint of a run's video."""
     fingerprint = _read_mapping(RunPaths(run).manifest)["source"].get("fingerprint")
     candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
     candidates += [out, out / name, *([_resolve(out).parent] if _is_image(out) else [])]
@@ -212,11 +216,11 @@ def _is_image(path: Path) -> bool:
 def _include_parents(paths: Iterable[Path]) -> list[Path]:
     """List paths and all folders above them, both with and without following links."""
     forms = (form for path in paths for form in (Path(os.path.abspath(path)), _resolve(path)))
-    return list(dict.fromkeys(place for form in forms for place in (form, *form.parents)))
+    return list(dict.fromkeys(location for form in forms for location in (form, *form.parents)))
 
 
 def _identify(path: Path) -> set[_Identity]:
-    """Return keys of which two paths to the same file share at least one."""
+    """Return a path's normalized name and inode. Paths to the same file share at least one."""
     resolved = _resolve(path)
     keys: set[_Identity] = {_fold(str(resolved))}
     with suppress(OSError):
@@ -239,10 +243,12 @@ def _resolve(path: Path) -> Path:
 
 
 def _fold(name: str) -> str:
+    """Normalize the case and Unicode form of a name."""
     return unicodedata.normalize("NFC", name).casefold()
 
 
 def _select_paths(values: Iterable[object]) -> list[Path]:
+    """Convert the values that are valid paths, and skip all others."""
     names = (os.fspath(value) for value in values if isinstance(value, str | os.PathLike))
     return [Path(name) for name in names if name and "\0" not in name]
 

@@ -1,4 +1,4 @@
-"""Which points of a run are tracked: given ones, a grid, one object, or all that is ever seen."""
+"""Select points to track: from text, on a masked object, or covering the whole video."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -14,29 +14,30 @@ from omni.runtime.progress import progress_bar
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
-    "cover_video",
     "concatenate_tracks",
+    "cover_video",
     "label_queries",
     "object_queries",
     "parse_points",
     "select_object_masks",
 ]
 
-ROUNDS = 6
-"""Frames at most from which points are added to cover a clip, or an object."""
+MAX_SEED_FRAMES = 6
+"""Maximum number of evenly spaced frames in which points are added to cover a video or object."""
 
-ON_OBJECT = 200
-"""Points on an object in the frame that is kept."""
+NUM_OBJECT_POINTS = 200
+"""Number of points sampled on an object in its reference frame."""
 
 
 def parse_points(texts: Sequence[str]) -> np.ndarray:
-    """Queries `(N, 3)` from texts `t,y,x`, as `--points 0,240.5,200.5`.
+    """Parse strings of the form `t,y,x` into (N, 3) float32 queries.
 
     Raises:
-        OmniError: not three numbers.
+        OmniError: A string does not consist of three finite numbers.
 
-    >>> parse_points(["0,120.5,80.5"]).tolist()
-    [[0.0, 120.5, 80.5]]
+    Examples:
+        >>> parse_points(["0,120.5,80.5"]).tolist()
+        [[0.0, 120.5, 80.5]]
     """
     try:
         points = np.array([[float(value) for value in text.split(",")] for text in texts])
@@ -44,113 +45,122 @@ def parse_points(texts: Sequence[str]) -> np.ndarray:
             raise ValueError
     except ValueError:
         raise OmniError(
-            f"points {' '.join(texts)[:80]!r} are not t,y,x (frame, then pixels): write them as "
-            "0,240.5,200.5"
+            f"invalid points {' '.join(texts)[:80]!r}: write each as T,Y,X (frame index, then "
+            "y and x in pixels), such as 0,240.5,200.5"
         ) from None
     return points.astype(np.float32)
 
 
 def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
-    """The grid points of a frame that lie on one object of the masks.
+    """Return the (N, 3) grid queries of one frame that lie on a masked object.
 
     Args:
-        run: preprocessed with masks.
-        label: of the object.
-        frame: where its mask is looked up.
-        stride: of the grid, original pixels.
+        run: Run that was preprocessed with masks.
+        label: Mask value of the object.
+        frame: Frame index of the grid.
+        stride: Grid spacing in original pixels.
 
     Raises:
-        OmniError: the run has no masks, or the object is not in that frame.
+        OmniError: The run has no masks, or no grid point lies on the object.
     """
     store = run.store
     if store.masks is None:
-        raise OmniError(f"{run.folder} was made without masks: give some with --masks")
+        raise OmniError(f"{run.folder} has no masks: track the video again with --masks")
     points = store.region.grid_queries(frame, stride)
     xy = store.region.to_processing(points[:, :0:-1])
-    chosen = points[run.predictor.flow_graph.lookup_labels(frame, xy) == label]
-    if not len(chosen):
-        known = ", ".join(map(str, np.unique(store.masks[frame])))
+    selected = points[run.predictor.flow_graph.lookup_labels(frame, xy) == label]
+    if not len(selected):
+        available = ", ".join(map(str, np.unique(store.masks[frame])))
         number = store.timeline.numbers[frame]
-        raise OmniError(f"no grid point of frame {number:g} has label {label}: it holds {known}")
-    return chosen
+        raise OmniError(
+            f"no grid point of frame {number:g} has label {label} (the mask has {available}): "
+            "choose another --label or --frame, or a smaller --grid"
+        )
+    return selected
 
 
-def cover_video(run: Run, stride: int, first: Tracks | None = None) -> Tracks:
-    """Tracks such that whatever is seen in some frame has one near it.
+def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
+    """Track enough points to cover areas that appear during the video.
 
-    Points are added in frames spread over the clip, wherever a cell of the grid has no visible one.
+    In several evenly spaced frames, a point is added to each grid cell without a visible track.
 
     Args:
-        run: preprocessed.
-        stride: of the grid, original pixels.
-        first: tracks to begin with; default the grid of the first frame.
+        run: Preprocessed run.
+        stride: Grid spacing in original pixels.
+        initial: Tracks to extend. Defaults to those of a grid in the first frame.
     """
-    region, frames = (
-        run.store.region,
-        evenly_spaced_indices(run.store.num_frames, ROUNDS)[::-1].tolist(),
-    )
-    with progress_bar("tracks everywhere", None, unit="tracks") as bar:
+    region = run.store.region
+    frames = evenly_spaced_indices(run.store.num_frames, MAX_SEED_FRAMES)[::-1].tolist()
+    with progress_bar("covering the video", None, unit="tracks") as bar:
 
-        def ask(points: np.ndarray) -> Tracks:
+        def track_points(points: np.ndarray) -> Tracks:
             bar.total = (bar.total or 0) + len(points)
             return run.predictor.tracks(points, None, bar.update)
 
-        found = first if first is not None else ask(region.grid_queries(0, stride))
+        tracks = initial if initial is not None else track_points(region.grid_queries(0, stride))
         for frame in frames:
             points = region.grid_queries(frame, stride)
-            shown = found.tracks[found.visible[:, frame], frame]
-            taken = {tuple(cell) for cell in (shown // stride).astype(int).tolist()}
+            visible_xy = tracks.tracks[tracks.visible[:, frame], frame]
+            occupied = {tuple(cell) for cell in (visible_xy // stride).astype(int).tolist()}
             cells = (points[:, :0:-1] // stride).astype(int).tolist()
-            free = np.array([tuple(cell) not in taken for cell in cells])
-            if free.any():
-                found = concatenate_tracks(found, ask(points[free]))
-    return found
+            is_empty = np.array([tuple(cell) not in occupied for cell in cells])
+            if is_empty.any():
+                tracks = concatenate_tracks(tracks, track_points(points[is_empty]))
+    return tracks
 
 
 def object_queries(
     run: Run, masks: Mapping[int, np.ndarray] | None, label: int | None, frame: int | None = None
 ) -> np.ndarray:
-    """Queries (N, 3) all over an object, in the frames in which it is masked.
+    """Sample (N, 3) queries on an object, in several of the frames in which it is masked.
 
     Args:
-        run: preprocessed.
-        masks: by frame, counted from 0: (H, W) labels; None: those that the run was made with.
-        label: of the object; None: everything that is masked.
-        frame: one that most of the points belong to; default the first one with the object.
+        run: Preprocessed run.
+        masks: (H, W) labels by frame index. None uses the run's masks.
+        label: Mask value of the object. None selects all objects.
+        frame: Index of the most densely sampled frame. Defaults to the first with the object.
 
     Raises:
-        OmniError: there are no masks, or the object is not in them.
+        OmniError: There are no masks, or they do not contain the object.
     """
     store, region = run.store, run.store.region
     if masks is None:
         if store.masks is None:
-            raise OmniError(f"{run.folder} was made without masks: give some with --masks")
-        things = select_object_masks(dict(enumerate(store.masks)), label)
+            raise OmniError(f"{run.folder} has no masks: track the video again with --masks")
+        object_masks = select_object_masks(dict(enumerate(store.masks)), label)
     else:
-        things = {t: region.crop(thing) for t, thing in select_object_masks(masks, label).items()}
-    shown = [t for t, thing in things.items() if thing.any()]
-    first = shown[0] if shown and frame is None else frame
-    if first not in shown:
-        where = (
-            "no mask" if frame is None else f"the mask of frame {store.timeline.numbers[frame]:g}"
+        object_masks = {
+            t: region.crop(mask) for t, mask in select_object_masks(masks, label).items()
+        }
+    masked_frames = [t for t, mask in object_masks.items() if mask.any()]
+    reference = masked_frames[0] if masked_frames and frame is None else frame
+    if reference not in masked_frames:
+        searched = (
+            "any mask" if frame is None else f"the mask of frame {store.timeline.numbers[frame]:g}"
         )
-        raise OmniError(f"the object is in {where}: choose another label or frame")
-    others = [shown[k] for k in evenly_spaced_indices(len(shown), ROUNDS)]
-    shot_starts = [shown[k] for k in np.unique(store.shots[shown], return_index=True)[1]]
-    parts = []
-    for t in dict.fromkeys([first, *shot_starts, *others]):
-        rows, columns = np.nonzero(things[t])
-        some = evenly_spaced_indices(len(rows), ON_OBJECT if t == first else ON_OBJECT // ROUNDS)
-        xy = np.stack([columns[some], rows[some]], -1) + 0.5
-        xy = rescale(xy, things[t].shape, region.extent) + region.corner
-        parts.append(np.insert(xy[:, ::-1], 0, t, axis=1))
-    return np.concatenate(parts).astype(np.float32)
+        raise OmniError(f"the object is not in {searched}: choose another --label or --frame")
+    seed_frames = [
+        masked_frames[k] for k in evenly_spaced_indices(len(masked_frames), MAX_SEED_FRAMES)
+    ]
+    shot_starts = [
+        masked_frames[k] for k in np.unique(store.shots[masked_frames], return_index=True)[1]
+    ]
+    queries = []
+    for t in dict.fromkeys([reference, *shot_starts, *seed_frames]):
+        rows, columns = np.nonzero(object_masks[t])
+        sample = evenly_spaced_indices(
+            len(rows), NUM_OBJECT_POINTS if t == reference else NUM_OBJECT_POINTS // MAX_SEED_FRAMES
+        )
+        xy = np.stack([columns[sample], rows[sample]], -1) + 0.5
+        xy = rescale(xy, object_masks[t].shape, region.extent) + region.corner
+        queries.append(np.insert(xy[:, ::-1], 0, t, axis=1))
+    return np.concatenate(queries).astype(np.float32)
 
 
 def select_object_masks(
     masks: Mapping[int, np.ndarray], label: int | None
 ) -> dict[int, np.ndarray]:
-    """Where (H, W) bool the masks of some frames show an object; without a label, any."""
+    """Convert (H, W) labels to boolean masks of one object, or of all if `label` is None."""
     return {
         t: (labels > 0) & (labels < UNKNOWN_LABEL) if label is None else labels == label
         for t, labels in masks.items()
@@ -158,7 +168,9 @@ def select_object_masks(
 
 
 def concatenate_tracks(first: Tracks, second: Tracks) -> Tracks:
-    """The tracks of both, over the same times."""
+    """Concatenate two sets of tracks that have the same timeline."""
     names = (*first.arrays, "query_points")
-    both: dict = {n: np.concatenate([getattr(first, n), getattr(second, n)]) for n in names}
-    return replace(first, **both)
+    arrays: dict = {
+        name: np.concatenate([getattr(first, name), getattr(second, name)]) for name in names
+    }
+    return replace(first, **arrays)

@@ -35,18 +35,18 @@ def inference_device(config: Config, requested: str | None = None) -> str:
 def resolve_settings(
     folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
 ) -> Config:
-    """Settings of a run, whose folder need not exist.
+    """Determine the settings of a new or existing run.
 
     Args:
-        folder: of the run.
-        config: a Config, a preset's name or a YAML file; None: the run's own settings, else the
-            preset for the device that is used.
-        overrides: `section.key=value` texts laid over it.
+        folder: Run folder, which need not exist.
+        config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
+            new run, to the preset for the device.
+        overrides: Settings of the form `section.key=value`, applied last.
 
     Raises:
-        OmniError: bad settings, or there is no such device.
+        OmniError: The settings are invalid, or the device is unavailable.
     """
-    own = RunPaths(folder).config
+    saved_path = RunPaths(folder).config
     if config is None:
-        config = str(own) if own.is_file() else preset_for(overrides)
+        config = str(saved_path) if saved_path.is_file() else preset_for(overrides)
     return load_config(config, overrides)

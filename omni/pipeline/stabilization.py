@@ -1,27 +1,22 @@
-"""Stabilize a run: select the tracks to lock onto and render the stabilized frames."""
+"""Estimate stabilizing transforms for each shot, from background or target tracks."""
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cache
 
 import numpy as np
 
-from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.dominant_motion import weigh_dominant_motion
-from omni.editing.motion_cues import find_static_pixels
 from omni.editing.motion_models import MotionModel
 from omni.editing.stabilization import estimate_stabilization
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.preprocess.static_overlay import find_overlay
-from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
-from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.supervision import chain_grid_tracks
 
-__all__ = ["SceneTracks", "estimate_transforms", "render_stabilized", "track_scene"]
+__all__ = ["SceneTracks", "estimate_transforms", "track_scene"]
 
 log = logging.getLogger(__name__)
 
@@ -38,8 +33,7 @@ MIN_REFERENCE_FRACTION = 0.1
 """A reference frame needs this fraction of the chains that the best frame of its shot has."""
 
 LOST_SIGMA_FRACTION = 0.04
-"""A target counts as lost where the median sigma of its points exceeds this fraction of the short
-side of the frame (docs/experiments/measurement.md)."""
+"""Median sigma, as a fraction of the frame's short side, above which a target counts as lost."""
 
 
 @dataclass(frozen=True)
@@ -62,23 +56,23 @@ class SceneTracks:
 def track_scene(store: Store) -> dict[int, SceneTracks]:
     """Chain flows over every shot and identify the tracks on its background."""
     region, shots, rng = store.region, store.shots, np.random.default_rng(0)
-    parts = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
+    segments = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
     chains = chain_grid_tracks(
-        store, np.concatenate([part[::SEED_STRIDE_FRAMES] for part in parts])
+        store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
     xy, visible, sigma = chains.xy.numpy(), chains.visible.numpy() > 0, chains.sigma.numpy()
-    if (overlay := find_overlay(store.frames)) is not None:  # Black bars ignore the camera.
+    if (overlay := find_overlay(store.frames)) is not None:  # Overlays show no camera motion.
         x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
         visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
     scene = {}
     for shot in np.unique(shots).tolist():
         rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)
-        at = np.ix_(rng.permutation(rows)[:MAX_CHAINS], shots == shot)
+        selection = np.ix_(rng.permutation(rows)[:MAX_CHAINS], shots == shot)
         scene[shot] = SceneTracks(
-            region.to_original(xy[at]),
-            visible[at],
-            np.where(visible[at], sigma[at] / region.scale, np.inf),
-            weigh_dominant_motion(xy[at], visible[at], CHAIN_NOISE_PX),
+            region.to_original(xy[selection]),
+            visible[selection],
+            np.where(visible[selection], sigma[selection] / region.scale, np.inf),
+            weigh_dominant_motion(xy[selection], visible[selection], CHAIN_NOISE_PX),
         )
     return scene
 
@@ -94,18 +88,18 @@ def estimate_transforms(
 
     `scene` returns the result of `track_scene`. It is only called for shots without a target.
     """
-    shots, numbers, parts = store.shots, store.timeline.numbers, {}
-    queried = np.rint([] if target is None else target.query_points[:, 0]).astype(int)
+    shots, numbers, shot_transforms = store.shots, store.timeline.numbers, {}
+    query_frames = np.rint([] if target is None else target.query_points[:, 0]).astype(int)
     lost = np.zeros(len(shots), bool)
     for shot in np.unique(shots).tolist():
-        frames, rows = np.flatnonzero(shots == shot), np.flatnonzero(shots[queried] == shot)
-        default = queried[rows[0]] if len(rows) else frames[0]
+        frames, rows = np.flatnonzero(shots == shot), np.flatnonzero(shots[query_frames] == shot)
+        default = query_frames[rows[0]] if len(rows) else frames[0]
         reference = int(np.searchsorted(frames, frame if shots[frame] == shot else default))
         if target is not None and (len(rows) or shots[frame] == shot):
-            at = np.ix_(rows, frames)
-            sigma = target.sigma[at]
-            parts[shot] = estimate_stabilization(
-                target.tracks[at], target.visible[at], sigma, reference, model
+            selection = np.ix_(rows, frames)
+            sigma = target.sigma[selection]
+            shot_transforms[shot] = estimate_stabilization(
+                target.tracks[selection], target.visible[selection], sigma, reference, model
             )
             lost[frames] = ~(np.median(sigma, 0) < LOST_SIGMA_FRACTION * min(store.region.extent))
             continue
@@ -114,7 +108,9 @@ def estimate_transforms(
                 "the shot at frame %g has no target points or mask: stabilizing its background",
                 numbers[frames[0]],
             )
-        parts[shot] = _lock_background(scene()[shot], reference, model, numbers[frames[0]])
+        shot_transforms[shot] = _lock_background(
+            scene()[shot], reference, model, numbers[frames[0]]
+        )
     if lost.any():
         log.warning(
             "the stabilization target is lost in %d of %d frames, first in frame %g, and may drift "
@@ -123,7 +119,7 @@ def estimate_transforms(
             len(lost),
             numbers[lost.argmax()],
         )
-    return Transforms.join(parts, shots)
+    return Transforms.join(shot_transforms, shots)
 
 
 def _lock_background(
@@ -142,17 +138,3 @@ def _lock_background(
         if len(counts) > 1:
             log.warning("the shot at frame %g has too few tracks and is not stabilized", start)
         return Transforms.identity(len(counts))
-
-
-def render_stabilized(
-    store: Store, plates: np.ndarray, transforms: Transforms, camera: Transforms | None
-) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Warp all frames, keeping moving objects out of the filled borders; see `render_stabilized_frame`."""
-    links, region = FlowGraph(store), store.region
-    background = cache(
-        lambda t: find_static_pixels(t, links, region, (camera or transforms).matrices)
-    )
-    return map_in_order(
-        lambda t: render_stabilized_frame(t, plates, transforms, camera, background),
-        range(len(plates)),
-    )

@@ -1,7 +1,7 @@
-"""The stages of a run as functions of it; `optimize` runs them all.
+"""The pipeline stages, and `optimize` and `track`, which run them in sequence.
 
-Every stage takes an open `Run`, or a folder, which it then opens itself. What is finished with the
-same inputs and settings is skipped, so calling a stage again continues it.
+Stages accept an open `Run` or a run folder. They skip work that is already complete for the same
+inputs and settings, so calling a stage again resumes it.
 """
 
 import logging
@@ -22,14 +22,14 @@ from omni.pipeline.arrays import Video, locate_video
 from omni.pipeline.checks import keep_preprocessing_settings
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.exports import export
-from omni.pipeline.inputs import Inputs, Queries, check_matches, open_inputs
+from omni.pipeline.inputs import Inputs, Queries, load_matches, open_inputs
 from omni.pipeline.loading import create_run, open_locked, open_preprocessed, protect_inputs
 from omni.pipeline.previews import visualize
 from omni.pipeline.protection import ProtectedInputs, record_inputs
 from omni.pipeline.run import Run
 from omni.pipeline.settings import resolve_settings
 from omni.pipeline.state import hash_supervision
-from omni.pipeline.summary import forecast
+from omni.pipeline.summary import describe_expected_cost
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
 from omni.runtime.files import reject_folder, remove
@@ -59,7 +59,7 @@ __all__ = [
 
 log = logging.getLogger(__name__)
 
-_OPEN_RUN = "an open Run keeps its settings (pass its folder to change them)"
+_FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
 
 
 @validate_arguments
@@ -73,50 +73,50 @@ def optimize(
     queries: Queries = None,
     refit: bool = False,
 ) -> Run:
-    """One video to tracks of a grid of points: preprocess, fit, export, visualise.
+    """Run the full pipeline on a video: preprocess, fit, export tracks and visualize.
 
-    All of it goes into one run folder, which then answers any point of any frame.
-
-    Preprocessing, chains and fit are skipped where they are finished with the same inputs and
-    settings; preprocessing and fit go on where they were interrupted. Tracks and videos are
-    written again.
+    Preprocessing and fitting resume after an interruption, and are skipped if they are up to date.
+    `tracks.npz` and the preview videos are always rewritten.
 
     Args:
-        video: A video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
+        video: Video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
             (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder.
-        run: run folder; default `runs/NAME_OF_VIDEO`.
-        config: a Config, a preset's name, or a YAML file; None: the run's own settings if it has
-            any, else `default` with a CUDA device and `cpu` without.
-        overrides: `section.key=value` texts laid over it.
-        masks: folder or video of masks, or one mask; None keeps those given before.
-        matches: tracks of another tracker on the same frames, used as further correspondences.
-        queries: points whose tracks go to `RUN/tracks.npz`; files as `read_queries` takes them.
-        refit: fit once more, with the pins made by hand; as long as they hold, that fit answers.
+        run: Run folder. Defaults to `runs/VIDEO_NAME`.
+        config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
+            new run, to the preset `default` with CUDA and `cpu` without.
+        overrides: Settings of the form `section.key=value`, applied last.
+        masks: Object masks as a folder, a video or one image. None keeps the run's masks.
+        matches: File of another tracker's tracks, used as additional correspondences.
+        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
+            to `tracks.npz`. Defaults to a grid.
+        refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
 
     Returns:
-        The finished run, as `load` gives it.
+        The finished run, which can track any point of any frame.
 
     Raises:
-        OmniError: bad input, settings or environment.
+        OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries, matches)
     if settings.device == "auto" and has_unusable_gpu():
         log.warning(
-            "an NVIDIA GPU lies idle: torch %s cannot use it; pytorch.org names the build that can",
+            "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
             torch.__version__,
         )
     with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         if inputs.video is not None:
             points = inputs.video.region(0).grid_queries(0, settings.output.grid)
-            estimate = forecast(settings, len(inputs.video), len(points), opened.device)
-            log.info("after preprocessing: %s", estimate)
+            estimate = describe_expected_cost(
+                settings, len(inputs.video), len(points), opened.device
+            )
+            log.info("estimated cost after preprocessing: %s", estimate)
         preprocess_video(inputs, opened)
         if matches is not None:
             import_matches(opened, matches)
         if settings.output.source == "fused":
-            _integrate_chains(opened)
+            _write_flow_tracks(opened)
         fit(opened)
         export(opened, None, queries, edits=False)
         if refit:
@@ -133,15 +133,17 @@ def preprocess_video(
     overrides: Sequence[str] = (),
     masks: Path | str | None = None,
 ) -> Run:
-    """Frames, flows, consistency and masks into the run's store; arguments as `optimize`.
+    """Compute and store frames, masks, optical flow and consistency maps.
+
+    See `optimize` for the arguments. `config` and `overrides` are not allowed with an open run.
 
     Raises:
-        OmniError: as `optimize`.
+        OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     from omni.preprocess.pipeline import prepare
 
     if isinstance(run, Run):
-        reject_options(_OPEN_RUN, config=config, set=overrides)
+        reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
     folder = run.folder if isinstance(run, Run) else Path(run)
     settings = run.config if isinstance(run, Run) else resolve_settings(folder, config, overrides)
     inputs = video if isinstance(video, Inputs) else open_inputs(video, folder, settings, masks)
@@ -152,7 +154,8 @@ def preprocess_video(
             else:
                 if np.isnan(inputs.video.timeline.fps):
                     log.info(
-                        "no frame rate is known: seconds stay empty (--set data.fps=24 sets it)"
+                        "the frame rate is unknown: to get times in seconds, add --set data.fps=24 "
+                        "with the actual rate"
                     )
                 # Settings whose weights are unavailable must not replace those of a finished run.
                 prepare(
@@ -161,8 +164,8 @@ def preprocess_video(
             opened.reload()
             plate, frames = opened.paths.plate, opened.store.file("frames")
             if plate.is_file() and plate.stat().st_mtime < frames.stat().st_mtime:
-                remove(plate)  # it shows the frames of an earlier store
-            record_inputs(folder, inputs.given)
+                remove(plate)  # The viewer's copy of the video is out of date.
+            record_inputs(folder, inputs.sources)
             record["pairs"] = len(opened.store.pairs)
             record["store_bytes"] = sum(f.stat().st_size for f in opened.store.folder.iterdir())
     return opened
@@ -175,21 +178,21 @@ def fit(
     overrides: Sequence[str] = (),
     refit: bool = False,
 ) -> None:
-    """The optimisation alone, on a preprocessed run; continues a checkpoint of the same fit.
+    """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
 
     Args:
-        run: preprocessed run, or its folder; left alone where its fit is finished.
-        config: as in `optimize`; only for a folder, as are `overrides`. Neither may change the
-            preprocessing settings.
-        overrides: `section.key=value` texts laid over it.
-        refit: fit once more in RUN/refit, with the tracks that were pinned by hand. The first fit
-            stays, and answers again as soon as one of those pins is undone.
+        run: Open run or run folder. A fit that is up to date is not repeated.
+        config: Settings, preset name or YAML file. Defaults to the run's saved settings. It is not
+            allowed with an open run and must not change the preprocessing.
+        overrides: Settings of the form `section.key=value`, with the same restrictions.
+        refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
+            is used instead of the first fit until one of those pins is undone.
 
     Raises:
-        OmniError: bad settings, no such run, not preprocessed yet, damaged, or in use.
+        OmniError: The settings are invalid, or the run is not preprocessed, damaged or locked.
     """
     if isinstance(run, Run):
-        reject_options(_OPEN_RUN, config=config, set=overrides)
+        reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
         opened = run
     else:
         settings = resolve_settings(Path(run), config, overrides)
@@ -199,16 +202,19 @@ def fit(
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
-        folder, pins = opened.paths.refit, [e for e in opened.edits.active if e.kind == "pin"]
+        folder, pins = (
+            opened.paths.refit,
+            [edit for edit in opened.edits.active if edit.kind == "pin"],
+        )
         if not pins:
-            log.info("no track is pinned: there is nothing to fit again")
+            log.info("skipping the refit: no track has been corrected with a pin")
             return
     if matches is not None and not settings.sampling.tracks:
-        log.warning("imported matches are not used: sampling.tracks is 0")
+        log.warning("the fit ignores the imported matches because sampling.tracks is 0")
     checkpoint = RunPaths(folder).checkpoint
     step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
-        log.info("the fit is finished")
+        log.info("the fit is up to date")
         if config or overrides:  # output settings can change without a new fit
             with lock_run(opened.folder):
                 opened.write_settings()
@@ -224,11 +230,11 @@ def fit(
         Summaries(RunPaths(folder).tensorboard, settings, step) as summaries,
     ):
         opened.write_settings()
-        remove(RunPaths(opened.paths.refit).edit_log)  # that fit no longer answers
+        remove(RunPaths(opened.paths.refit).edit_log)  # Deactivate the previous refit.
         trainer = make_trainer(store, settings, checkpoint, device, matches, pins, pinned)
         trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
-        # Its operations are so small that threads spend their time waiting for each other, and
-        # many times more where another process needs a core.
+        # The operations are so small that thread synchronization costs more than it gains,
+        # especially on a busy machine.
         with torch_threads(settings.threads or 1):
             trainer.run()
         record["steps"] = trainer.step
@@ -238,7 +244,7 @@ def fit(
         if trainer.diverged:
             log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
     if refit:
-        EditLog(folder).overwrite(pins)  # from now on it answers
+        EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
     opened.reload()
 
 
@@ -251,24 +257,33 @@ def make_trainer(
     pins: Sequence[Edit] = (),
     pinned: Tracks | None = None,
 ) -> Trainer:
-    """A trainer for a store, supervised by its flows, its integrated chains, imported tracks, and
-    tracks through pins.
+    """Create a trainer that is supervised by optical flow and long-range tracks.
+
+    Args:
+        store: Preprocessed data of the run.
+        config: Settings of the fit.
+        checkpoint: File to resume from and save to.
+        device: Device to train on.
+        matches: Tracks imported from another tracker.
+        pins: Manual pins, which become part of the checkpoint's identity.
+        pinned: Corrected tracks that pass through `pins`.
     """
-    needed = config.sampling.tracks or config.render.samples == 1  # layers are found from tracks
-    tracks = build_long_tracks(store, matches, pinned) if needed else None
+    # The layered model (one sample per ray) initializes its layers from tracks.
+    needs_tracks = config.sampling.tracks or config.render.samples == 1
+    tracks = build_long_tracks(store, matches, pinned) if needs_tracks else None
     return Trainer(store, config, checkpoint, device, tracks, hash_supervision(matches, pins))
 
 
 def import_matches(run: Run | Path | str, path: Path | str) -> None:
-    """Copy another tracker's tracks into a preprocessed run, for its later fits and read-outs.
+    """Copy another tracker's tracks into a preprocessed run, for use in fitting and tracking.
 
     Raises:
-        OmniError: unreadable, or made on other frames.
+        OmniError: The file is unreadable, or its length differs from the video's.
     """
     with open_locked(run, open_preprocessed) as opened:
         store = opened.store
-        ProtectedInputs(path).check_folders([opened.folder], ["matches.npz"])
-        tracks = check_matches(path, store.num_frames, store.video_size)
+        ProtectedInputs(path).check_folders([opened.folder], [opened.paths.matches.name])
+        tracks = load_matches(path, store.num_frames, store.video_size)
         tracks.save(opened.paths.matches)
         opened.reload()
 
@@ -282,31 +297,44 @@ def track(
     masks: Path | str | None = None,
     queries: Queries = None,
 ) -> Path:
-    """Tracks from the integrated flows alone, without any fit: seconds after preprocessing.
+    """Track points by chaining optical flow, without fitting a motion field.
 
-    Arguments as `optimize`; `queries` as `export`. Returns the `.npz` written,
-    `RUN/chains.npz`; beside it lies `RUN/overlay.mp4`.
+    Args:
+        video: Video file, folder of frames, pattern, or array of frames; see `optimize`.
+        run: Run folder. Defaults to `runs/VIDEO_NAME`.
+        config: Settings, preset name or YAML file; see `optimize` for the default.
+        overrides: Settings of the form `section.key=value`, applied last.
+        masks: Object masks as a folder, a video or one image. None keeps the run's masks.
+        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
+
+    Returns:
+        The path of the tracks, `chains.npz` in the run folder. `overlay.mp4` is written beside it.
 
     Raises:
-        OmniError: bad input, settings or environment.
+        OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries)
     with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         preprocess_video(inputs, opened)
-        path = _integrate_chains(opened, queries)
-        found = Tracks.load(path)
-        visualize(opened.without_fit(), inputs.video, None if queries is None else found, found)
+        path = _write_flow_tracks(opened, queries)
+        tracks = Tracks.load(path)
+        visualize(
+            opened.without_fit(),
+            inputs.video,
+            tracks=None if queries is None else tracks,
+            precomputed=tracks,
+        )
         return path
 
 
-def _integrate_chains(run: Run, queries: Queries = None) -> Path:
-    """Write RUN/chains.npz, the tracks of integrated flows alone, unless it holds them already."""
+def _write_flow_tracks(run: Run, queries: Queries = None) -> Path:
+    """Write the tracks from chained flow to `chains.npz`, unless that file is up to date."""
     path, points = run.paths.chains, run.queries(queries)
 
-    def key() -> str:
-        # With the file itself, so that one which was damaged or replaced is written again.
+    def compute_key() -> str:
+        # The output is hashed too, so that a damaged or replaced file is rewritten.
         stored = [run.store.manifest[part] for part in ("stages", "video")]
         files = digest_files(path, run.paths.matches, SELECTOR_WEIGHTS_PATH)
         return digest(
@@ -314,17 +342,17 @@ def _integrate_chains(run: Run, queries: Queries = None) -> Path:
         )
 
     run.apply_thread_limit()
-    if run.report.get("stages", {}).get("chains", {}).get("key") == key():
-        log.info("the tracks of flow alone are finished")
+    if run.report.get("stages", {}).get("chains", {}).get("key") == compute_key():
+        log.info("the tracks from optical flow are up to date")
         return path
     with record_stage(run.folder, "chains") as record:
         predictor = TrackPredictor(
             run.store, None, run.config.output.chunk, run.matches, run.config.tracking
         )
-        with progress_bar("tracks of flow alone", len(points), unit="tracks") as bar:
+        with progress_bar("chaining flow", len(points), unit="tracks") as bar:
             tracks = predictor.tracks(points, None, bar.update)
         tracks.save(path)
-        record["key"] = key()
+        record["key"] = compute_key()
         record["visible"] = round(float(tracks.visible.mean()), 4)
         record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)
     return path
@@ -334,10 +362,10 @@ def _integrate_chains(run: Run, queries: Queries = None) -> Path:
 def track_baseline(
     run: Path | str, path: Path | str, method: Method, queries: Queries = None
 ) -> None:
-    """Write the tracks of a baseline that follows a run's flows (see `omni.evaluation.baselines.predict_baseline`).
+    """Track points with a baseline from `omni.evaluation.baselines` and save them to `path`.
 
     Raises:
-        OmniError: not preprocessed, damaged; bad queries; or the file cannot be written.
+        OmniError: The run cannot be opened, a query is invalid, or the file cannot be written.
     """
     protect_inputs(path, run, queries)
     reject_folder(Path(path))

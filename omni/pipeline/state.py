@@ -1,8 +1,8 @@
 """Determine whether each stage of a run is missing, partial, complete or stale.
 
 The status is derived from a stage's own files, so it stays correct after a crash. This module only
-reads; `omni.pipeline.opening` runs the stages. A new stage needs a member of `RunStage`, an entry in
-`_STAGES`, and a runner in `omni.pipeline.opening`.
+reads; `omni.pipeline.opening` runs the stages. A new stage needs a member of `RunStage`, an entry
+in `_STAGES`, and a runner in `omni.pipeline.opening`.
 """
 
 import hashlib
@@ -91,6 +91,17 @@ class RunState:
                 pending += [*self.list_pending(*_STAGES[stage].requires), stage]
         return list(dict.fromkeys(pending))
 
+    def open_store(self) -> Store:
+        """Open the preprocessed data, with a warning if some of it is unfinished."""
+        store = Store.open(self.paths.folder)
+        if store.pending:
+            log.warning(
+                "preprocessing is unfinished (%s): run `omni preprocess VIDEO -o %s`",
+                ", ".join(sorted(store.pending)),
+                self.paths.folder,
+            )
+        return store
+
     def load_matches(self) -> Tracks | None:
         """Load the tracks imported from another tracker, if there are any."""
         return Tracks.load(self.paths.matches) if self.paths.matches.is_file() else None
@@ -167,6 +178,6 @@ def hash_supervision(matches: Tracks | None, pins: Sequence[Edit] = ()) -> str:
 
 
 def get_source_record(manifest: object) -> dict:
-    """Return an untrusted manifest's record of the video (name, place, path, fingerprint) or {}."""
+    """Return the entry of an untrusted manifest that identifies the video, or {} if invalid."""
     source = manifest.get("source") if isinstance(manifest, dict) else None
     return source if isinstance(source, dict) else {}

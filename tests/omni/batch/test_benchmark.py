@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from omni.batch import benchmark, predictions
-from omni.batch import jobs as batch
 from omni.batch.benchmark import run_benchmark
+from omni.batch.jobs import run_worker
 from omni.batch.predictions import METHODS
 from omni.cli import main
 from omni.errors import OmniError
@@ -32,7 +32,7 @@ def measure(clip, tmp_path, monkeypatch):
     """Return a function that benchmarks the folder `data`, with the worker in this process."""
     (tmp_path / "data").mkdir()
     clip.save_clip(tmp_path / "data" / "tiny.npz", points=12)
-    monkeypatch.setattr(benchmark, "run_batch", lambda folder, *_: batch.work(folder, 1))
+    monkeypatch.setattr(benchmark, "run_batch", lambda folder, *_: run_worker(folder, 1))
 
     def run(*overrides, **options):
         options = {"methods": ["chain"], "modes": ["given"]} | options
@@ -108,11 +108,18 @@ def test_code_change_recomputes_a_stage_unless_reused(
     path = tmp_path / "tiny" / output
     written = path.stat().st_mtime_ns
     for changed in (stage, "predict"):
-        monkeypatch.setitem(predictions._STAGE_SOURCES, changed, ("errors.py",))
+        monkeypatch.setitem(predictions._STAGE_SOURCES, changed, ("cli/main.py",))
     assert measure(methods=[method], reuse=stage)["results"][0]["reused"] == [stage]
     assert path.stat().st_mtime_ns == written
     assert measure(methods=[method])["results"][0]["reused"] == []
     assert path.stat().st_mtime_ns > written
+
+
+def test_every_source_pattern_matches_files():
+    """A pattern that is outdated after a move would let cached results survive code changes."""
+    for patterns in predictions._STAGE_SOURCES.values():
+        for pattern in patterns:
+            assert predictions._find_sources(pattern), pattern
 
 
 def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):

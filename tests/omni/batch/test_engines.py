@@ -5,11 +5,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from test_inputs import QUICK, write_clip
+from commands import FAST_OPTIONS, write_clip
 
 from omni.batch import engines
 from omni.batch.engines import run_batch
-from omni.batch.jobs import plan
+from omni.batch.jobs import plan_batch
 from omni.batch.resources import Resources
 from omni.cli.main import main
 from omni.errors import OmniError
@@ -18,8 +18,10 @@ from omni.errors import OmniError
 @pytest.fixture
 def runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(engines, "_PERIOD", 0.05)
-    plan([Path("a.mp4"), Path("b.mp4")], Path("runs"), overrides=["descriptors.provider=none"])
+    monkeypatch.setattr(engines, "_PROGRESS_INTERVAL_SECONDS", 0.05)
+    plan_batch(
+        [Path("a.mp4"), Path("b.mp4")], Path("runs"), overrides=["descriptors.provider=none"]
+    )
     return Path("runs")
 
 
@@ -47,7 +49,7 @@ def test_ray_assigns_the_requested_resources(ray, runs, monkeypatch, resources, 
         assert threads == expected["CPU"]
         (directory / "checked").touch()
 
-    monkeypatch.setattr(engines, "_work_in", check)
+    monkeypatch.setattr(engines, "_run_ray_worker", check)
     run_batch(runs, 2, "ray", resources=resources)
     assert Path("checked").exists()
 
@@ -63,7 +65,7 @@ def test_a_request_that_fits_no_ray_node_is_rejected(ray, runs, excess):
 def test_ray_tracks_a_video_given_by_a_relative_path(ray, runs, capsys):
     write_clip(Path("a.mp4").absolute(), 0, 4)
     options = "--command track --engine ray --cpus-per-job 1 --gpus-per-job 0 --json"
-    main(["batch", "a.mp4", *options.split(), *QUICK])
+    main(["batch", "a.mp4", *options.split(), *FAST_OPTIONS])
     assert '"state": "done"' in capsys.readouterr().out and list(runs.glob("*/chains.npz"))
 
 
@@ -89,7 +91,9 @@ def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm, cap
     slurm(squeue="if [ -e polled ]; then echo PartitionTimeLimit; else echo Priority; fi; :>polled")
     options = "--gpus-per-job 1 --cpus-per-job 6 --memory-per-job 1.5G --time 1-02:30:00"
     with pytest.raises(SystemExit, match="2"):
-        main(["batch", "a.mp4", *f"--engine slurm --partition gpu {options}".split(), *QUICK])
+        main(
+            ["batch", "a.mp4", *f"--engine slurm --partition gpu {options}".split(), *FAST_OPTIONS]
+        )
     for line in "gres=gpu:1", "cpus-per-task=6", "mem=1536M", "time=1590", "partition=gpu":
         assert f"#SBATCH --{line}\n" in Path("submitted").read_text()
     assert "waiting for Slurm: Priority" in caplog.text
@@ -131,4 +135,4 @@ def test_the_api_rejects_unknown_choices(runs):
         run_batch(runs, 1, "Ray")
     for name in "command", "keep":
         with pytest.raises(OmniError, match=f"--{name}"):
-            plan([Path("a.mp4")], runs, **{name: "other"})
+            plan_batch([Path("a.mp4")], runs, **{name: "other"})

@@ -1,39 +1,71 @@
-"""Options mean the same in every command, and the help says what people need."""
+"""Help texts, their examples, and the parsing and validation of options."""
 
 import contextlib
 import functools
+import inspect
 import io
+import shlex
 import shutil
 
 import pytest
+from commands import run_cli
 
 from omni.cli import main
-from omni.cli.main import COMMANDS
+from omni.cli.help import list_examples
+from omni.cli.main import COMMAND_GROUPS, COMMANDS
 
-TRACKING = ("optimize", "track", "export", "baseline")
+TRACKING_COMMANDS = ("optimize", "track", "export", "baseline")
 
 
 @pytest.fixture(scope="module")
-def helps():
-    """What `omni COMMAND --help` prints, by command."""
-    found = {}
+def help_texts():
+    """Return the output of `omni COMMAND --help` for each command."""
+    texts = {}
     for name in COMMANDS:
         with contextlib.redirect_stdout(io.StringIO()) as text, pytest.raises(SystemExit):
             main([name, "--help"])
-        found[name] = text.getvalue()
-    return found
+        texts[name] = text.getvalue()
+    return texts
 
 
-def test_no_help_speaks_of_python_s_values(helps):
-    for name, text in helps.items():
+def test_help_shows_no_python_literals(help_texts):
+    for name, text in help_texts.items():
         for word in ("None", "default: '')", "default: )", "{[", "[]"):
             assert word not in text, (name, word)
 
 
-def test_an_option_means_one_thing(helps):
-    for name in TRACKING:
-        assert "--queries PATH" in helps[name] and "--points T,Y,X" in helps[name], name
-    for name, text in helps.items():
+@pytest.mark.parametrize("name", COMMANDS)
+def test_help_describes_every_option_and_its_examples_parse(name, help_texts, monkeypatch):
+    command, calls = COMMANDS[name], []
+    for parameter in inspect.signature(command).parameters:
+        assert f"\n    {parameter}: " in inspect.getdoc(command)
+    stub = functools.wraps(command)(lambda *args, **options: calls.append(args))
+    monkeypatch.setitem(COMMANDS, name, stub)
+    examples = list_examples(command)
+    for example in examples:
+        assert f"\n  {example}\n" in help_texts[name] and example.startswith(f"omni {name}")
+        main(shlex.split(example)[1:])
+    assert len(calls) == len(examples) > 0
+
+
+def test_overview_lists_commands_by_group(capsys):
+    assert run_cli("--help") == 0
+    text = capsys.readouterr().out
+    assert max(map(len, text.splitlines())) <= 80
+    for title, commands in COMMAND_GROUPS.items():
+        lines = text.split(f"\n{title}:\n")[1].split("\n\n")[0].splitlines()
+        assert [line.split()[0] for line in lines] == [command.__name__ for command in commands]
+
+
+def test_unknown_command_suggests_a_similar_one(capsys):
+    assert run_cli("tracks") == 2
+    assert "did you mean `omni track`?" in capsys.readouterr().err
+
+
+def test_shared_options_have_the_same_form(help_texts):
+    for name in TRACKING_COMMANDS:
+        assert "--queries PATH" in help_texts[name] and "--points T,Y,X" in help_texts[name], name
+    for name, text in help_texts.items():
         assert "--label" not in text or "--label N" in text, name
         assert "--frame " not in text or "--frame N" in text, name
 
@@ -84,7 +116,7 @@ def test_repeated_list_options_accumulate(monkeypatch, line, expected):
         ("visualize run --color speed --trail 0", "leave out --color, --trail"),
         ("edit run --name 0,20,20", "has no name"),
         ("edit run --name 0,20,20:" + "n" * 101, "at most 100 characters"),
-        ("edit run --reject 0,20,20:nose", "not t,y,x"),
+        ("edit run --reject 0,20,20:nose", "invalid points"),
         ("edit run --pin 0,20,20:1.5,20,20", "between two frames"),
         ("edit run --undo --redo", "leave out --redo"),
         ("edit missing --history", "not a run folder"),

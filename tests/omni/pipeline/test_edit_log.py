@@ -1,4 +1,4 @@
-"""Corrections by hand: what they change, what they leave alone, and how they are kept."""
+"""The effect of manual corrections on tracks, and their storage with undo and redo."""
 
 import json
 import shutil
@@ -20,192 +20,186 @@ from omni.pipeline.stages import fit
 from omni.storage.lock import lock_run
 from omni.tracking.corrections import Edit
 
-ON_SQUARE, BESIDE_IT, ELSEWHERE = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0, 80.0, 100.0)
+ON_SQUARE, NEIGHBOR, ON_BACKGROUND = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0, 80.0, 100.0)
 
 
 @pytest.fixture
-def copied(plate_run, tmp_path):
-    """The run in a folder of its own, beside its footage."""
+def run_copy(plate_run, tmp_path):
+    """Copy the shared run and its video, so that a test can modify them."""
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
     return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), "cpu")
 
 
-def tracks_of(run, *queries):
+def track_points(run, *queries):
     return run.tracks(np.array(queries, np.float32))
 
 
-def at(tracks, row, t):
+def position_at(tracks, row, t):
     return tracks.tracks[row, t]
 
 
-@pytest.mark.slow
-def test_a_pin_moves_its_track_and_those_on_the_same_surface(copied):
-    queries = ON_SQUARE, BESIDE_IT, ELSEWHERE, (0.0, 35.0, 90.0)
-    before = tracks_of(copied, *queries)
-    x, y = (at(before, 0, 6) + [4, 3]).tolist()
-    copied.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
-    after = tracks_of(copied, *queries)
-    assert np.abs(at(after, 0, 6) - [x, y]).max() < 0.5
-    np.testing.assert_allclose(at(after, 0, 0), at(before, 0, 0), atol=0.01)
-    moved = at(after, 1, 6) - at(before, 1, 6)
-    assert moved @ [4, 3] > 5 and np.linalg.norm(moved) < 5.1, "its neighbour moves along"
+def test_pin_moves_its_track_and_neighbors_on_the_same_surface(run_copy):
+    queries = ON_SQUARE, NEIGHBOR, ON_BACKGROUND, (0.0, 35.0, 90.0)
+    before = track_points(run_copy, *queries)
+    x, y = (position_at(before, 0, 6) + [4, 3]).tolist()
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
+    after = track_points(run_copy, *queries)
+    assert np.abs(position_at(after, 0, 6) - [x, y]).max() < 0.5
+    np.testing.assert_allclose(position_at(after, 0, 0), position_at(before, 0, 0), atol=0.01)
+    moved = position_at(after, 1, 6) - position_at(before, 1, 6)
+    assert moved @ [4, 3] > 5 and np.linalg.norm(moved) < 5.1, "the neighbor moves too"
     for row in (2, 3):
         np.testing.assert_allclose(after.tracks[row], before.tracks[row], atol=0.3)
 
 
-@pytest.mark.slow
-def test_a_pin_in_the_frame_of_the_query_moves_the_whole_track(copied):
-    before = tracks_of(copied, ON_SQUARE, BESIDE_IT, ELSEWHERE)
-    there = tracks_of(copied, (0.0, 45.0, 65.0))
-    copied.edits.add(Edit("pin", ON_SQUARE, 0, x=65, y=45))
-    after = tracks_of(copied, ON_SQUARE, BESIDE_IT, ELSEWHERE)
-    np.testing.assert_allclose(after.tracks[0], there.tracks[0], atol=0.01)
+def test_pin_in_the_query_frame_moves_the_whole_track(run_copy):
+    before = track_points(run_copy, ON_SQUARE, NEIGHBOR, ON_BACKGROUND)
+    expected = track_points(run_copy, (0.0, 45.0, 65.0))
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 0, x=65, y=45))
+    after = track_points(run_copy, ON_SQUARE, NEIGHBOR, ON_BACKGROUND)
+    np.testing.assert_allclose(after.tracks[0], expected.tracks[0], atol=0.01)
     np.testing.assert_array_equal(after.tracks[1:], before.tracks[1:])
 
 
-@pytest.mark.slow
-def test_tracks_are_rejected_hidden_shown_and_split(copied, tmp_path):
-    first = tracks_of(copied, ON_SQUARE, ELSEWHERE)
+def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
+    first = track_points(run_copy, ON_SQUARE, ON_BACKGROUND)
     assert first.visible.all()
-    copied.edits.add(Edit("hide", ON_SQUARE, 2, 4), Edit("show", ON_SQUARE, 3, 3))
-    shown = tracks_of(copied, ON_SQUARE, ELSEWHERE)
+    run_copy.edits.add(Edit("hide", ON_SQUARE, 2, 4), Edit("show", ON_SQUARE, 3, 3))
+    shown = track_points(run_copy, ON_SQUARE, ON_BACKGROUND)
     assert np.flatnonzero(~shown.visible[0]).tolist() == [2, 4] and shown.visible[1].all()
     assert not shown.visibility[0, 2] and not shown.confidence[0, 2]
-    copied.edits.undo()
+    run_copy.edits.undo()
 
-    x, y = at(first, 0, 5).tolist()
-    copied.edits.add(Edit("split", ON_SQUARE, 5, x=x, y=y))
-    export(copied, tmp_path / "split.npz", np.array([ON_SQUARE, ELSEWHERE], np.float32))
+    x, y = position_at(first, 0, 5).tolist()
+    run_copy.edits.add(Edit("split", ON_SQUARE, 5, x=x, y=y))
+    export(run_copy, tmp_path / "split.npz", np.array([ON_SQUARE, ON_BACKGROUND], np.float32))
     split = Tracks.load(tmp_path / "split.npz")
-    assert split.visible.sum(1).tolist() == [5, 8, 3], "the other point is hidden before"
+    assert split.visible.sum(1).tolist() == [5, 8, 3], "the new track starts at the split"
     np.testing.assert_allclose(split.query_points[2], [5, y, x], rtol=1e-5)
-    export(copied, tmp_path / "other.npz", np.array([ELSEWHERE], np.float32))
+    export(run_copy, tmp_path / "other.npz", np.array([ON_BACKGROUND], np.float32))
     assert len(Tracks.load(tmp_path / "other.npz").tracks) == 1, "another track was split"
-    assert length(at(split, 2, 7) - at(first, 0, 7)) < 0.5
-    copied.edits.add(Edit("pin", (5.0, y, x), 7, x=x + 4, y=y + 3))
-    np.testing.assert_allclose(at(tracks_of(copied, (5.0, y, x)), 0, 7), [x + 4, y + 3], atol=0.5)
+    assert length(position_at(split, 2, 7) - position_at(first, 0, 7)) < 0.5
+    run_copy.edits.add(Edit("pin", (5.0, y, x), 7, x=x + 4, y=y + 3))
+    np.testing.assert_allclose(
+        position_at(track_points(run_copy, (5.0, y, x)), 0, 7), [x + 4, y + 3], atol=0.5
+    )
 
-    copied.edits.add(Edit("reject", ON_SQUARE))
-    assert not tracks_of(copied, ON_SQUARE).visible.any()
-    export(copied, tmp_path / "some.npz", np.array([ON_SQUARE, ELSEWHERE], np.float32))
-    kept = Tracks.load(tmp_path / "some.npz").query_points[:, 0].tolist()
-    assert kept == [0, 5], "the track is left out, and the one that a split added is not"
+    run_copy.edits.add(Edit("reject", ON_SQUARE))
+    assert not track_points(run_copy, ON_SQUARE).visible.any()
+    export(run_copy, tmp_path / "sparse.npz", np.array([ON_SQUARE, ON_BACKGROUND], np.float32))
+    kept = Tracks.load(tmp_path / "sparse.npz").query_points[:, 0].tolist()
+    assert kept == [0, 5], "the rejected track is omitted, but its split-off part remains"
 
 
-@pytest.mark.slow
-def test_whatever_is_read_heeds_corrections_and_is_as_before_without_them(copied, tmp_path):
-    points = np.array([ON_SQUARE, BESIDE_IT, ELSEWHERE], np.float32)
+def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_path):
+    points = np.array([ON_SQUARE, NEIGHBOR, ON_BACKGROUND], np.float32)
 
-    def everything():
-        export(copied.folder, tmp_path / "some.npz", points)
-        export(copied.folder, tmp_path / "dense.npz", dense=True, grid=2)
+    def compute_outputs():
+        export(run_copy.folder, tmp_path / "sparse.npz", points)
+        export(run_copy.folder, tmp_path / "dense.npz", dense=True, grid=2)
         painted = np.zeros((96, 128, 4), np.uint8)
         painted[30:40, 50:60] = 255, 0, 0, 255
-        layers = np.stack(list(copied.paint({0: painted}, layer=True)))
-        files = [(tmp_path / f"{name}.npz").read_bytes() for name in ("some", "dense")]
-        return files, layers, copied.at(6.5, points).tracks
+        layers = np.stack(list(run_copy.paint({0: painted}, layer=True)))
+        files = [(tmp_path / f"{name}.npz").read_bytes() for name in ("sparse", "dense")]
+        return files, layers, run_copy.at(6.5, points).tracks
 
-    files, layers, between = everything()
-    place = at(copied.tracks(points), 0, 6)
-    x, y = (place + [20, 15]).tolist()
-    copied.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
-    _, moved, later = everything()
-    dense = Tracks.load(tmp_path / "some.npz"), np.load(tmp_path / "dense.npz")
-    np.testing.assert_allclose(at(dense[0], 0, 6), [x, y], atol=0.5)
+    files, layers, subframe_xy = compute_outputs()
+    position = position_at(run_copy.tracks(points), 0, 6)
+    x, y = (position + [20, 15]).tolist()
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
+    _, pinned_layers, pinned_subframe_xy = compute_outputs()
+    dense = Tracks.load(tmp_path / "sparse.npz"), np.load(tmp_path / "dense.npz")
+    np.testing.assert_allclose(position_at(dense[0], 0, 6), [x, y], atol=0.5)
     np.testing.assert_allclose(dense[1]["tracks"][17, 27, 6], [x, y], atol=1)
-    assert length(later[0, 0] - between[0, 0]) > 5
-    pixels = tuple(np.stack([place, [x, y]]).astype(int).T[::-1])
+    assert length(pinned_subframe_xy[0, 0] - subframe_xy[0, 0]) > 5
+    pixels = tuple(np.stack([position, [x, y]]).astype(int).T[::-1])
     assert (layers[6, ..., 3][pixels] > 0.5).tolist() == [True, False]
-    assert (moved[6, ..., 3][pixels] > 0.5).tolist() == [False, True], "paint goes along"
-    export(copied.folder, tmp_path / "some.npz", points, edits=False)
-    assert (tmp_path / "some.npz").read_bytes() == files[0]
+    assert (pinned_layers[6, ..., 3][pixels] > 0.5).tolist() == [False, True], "the paint moves too"
+    export(run_copy.folder, tmp_path / "sparse.npz", points, edits=False)
+    assert (tmp_path / "sparse.npz").read_bytes() == files[0]
 
-    copied.edits.undo()
-    for before, after in zip((files, layers, between), everything(), strict=True):
+    run_copy.edits.undo()
+    for before, after in zip((files, layers, subframe_xy), compute_outputs(), strict=True):
         np.testing.assert_array_equal(after, before)
 
 
-@pytest.mark.slow
-def test_what_is_painted_makes_nothing_be_read_anew(copied):
-    predictor = copied.predictor
-    copied.edits.add_image("paint", 0, np.full((96, 128, 4), 255, np.uint8))
-    assert copied.predictor is predictor and not predictor.corrections.edits
-    copied.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
-    assert copied.warper().predictor.corrections.edits
+def test_paint_edit_keeps_the_cached_predictor(run_copy):
+    predictor = run_copy.predictor
+    run_copy.edits.add_image("paint", 0, np.full((96, 128, 4), 255, np.uint8))
+    assert run_copy.predictor is predictor and not predictor.corrections.edits
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
+    assert run_copy.warper().predictor.corrections.edits
 
 
-@pytest.mark.slow
-def test_a_corrected_track_does_not_depend_on_the_times_asked_for(copied, tmp_path):
-    copied.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
-    every = tracks_of(copied, ON_SQUARE, BESIDE_IT)
+def test_corrected_track_is_independent_of_the_requested_times(run_copy, tmp_path):
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
+    full = track_points(run_copy, ON_SQUARE, NEIGHBOR)
     for times in ([6, 7], [1, 4, 6], [6, 2]):
-        some = copied.tracks(every.query_points, np.array(times))
-        np.testing.assert_allclose(some.tracks, every.tracks[:, times], atol=1e-3)
-        assert some.timeline.times.tolist() == times
+        subset = run_copy.tracks(full.query_points, np.array(times))
+        np.testing.assert_allclose(subset.tracks, full.tracks[:, times], atol=1e-3)
+        assert subset.timeline.times.tolist() == times
 
 
-@pytest.mark.slow
-def test_pins_of_one_track_belong_together_though_its_query_was_rounded(copied):
-    copied.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
-    copied.edits.add(Edit("pin", (0.0, 35.004, 54.997), 3, x=50, y=70))
-    after = tracks_of(copied, ON_SQUARE)
+def test_pins_with_rounded_queries_apply_to_the_same_track(run_copy):
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=80, y=60))
+    run_copy.edits.add(Edit("pin", (0.0, 35.004, 54.997), 3, x=50, y=70))
+    after = track_points(run_copy, ON_SQUARE)
     assert np.abs(after.tracks[0, [6, 3]] - [(80, 60), (50, 70)]).max() < 0.5
 
 
-@pytest.mark.slow
-def test_names_stay_with_their_tracks(copied, tmp_path):
+def test_names_stay_with_their_tracks(run_copy, tmp_path):
     table = tmp_path / "q.csv"
     table.write_text("t,y,x,name\n0,35,55,nose\n0,80,100,tail\n0,35,90,paw\n")
-    copied.edits.add(Edit("reject", ON_SQUARE), Edit("split", ELSEWHERE, 5, x=95, y=80))
-    export(copied.folder, tmp_path / "t.csv", table)
-    names = [line.split(",") for line in (tmp_path / "t.csv").read_text().splitlines()]
-    head = next(row for row in names if "track" in row)
-    column, track = head.index("name"), head.index("track")
-    found = {row[track]: row[column] for row in names if len(row) == len(head) and row != head}
-    assert list(found.values()) == ["tail", "paw", "track_2"]
+    run_copy.edits.add(Edit("reject", ON_SQUARE), Edit("split", ON_BACKGROUND, 5, x=95, y=80))
+    export(run_copy.folder, tmp_path / "t.csv", table)
+    rows = [line.split(",") for line in (tmp_path / "t.csv").read_text().splitlines()]
+    header = next(row for row in rows if "track" in row)
+    column, track = header.index("name"), header.index("track")
+    names = {row[track]: row[column] for row in rows if len(row) == len(header) and row != header}
+    assert list(names.values()) == ["tail", "paw", "track_2"]
 
 
 @pytest.mark.slow
-def test_a_refit_answers_as_long_as_its_pins_hold(plate_run, tmp_path):
+def test_refit_is_used_while_its_pins_are_active(plate_run, tmp_path):
     folder = shutil.copytree(plate_run.folder, tmp_path / "run")
-    run, points = omni.load(folder, "cpu"), np.array([ON_SQUARE, ELSEWHERE], np.float32)
+    run, points = omni.load(folder, "cpu"), np.array([ON_SQUARE, ON_BACKGROUND], np.float32)
     before, fitted = run.tracks(points), (folder / "checkpoint.pt").read_bytes()
-    x, y = (at(before, 0, 6) + [5, 4]).tolist()
+    x, y = (position_at(before, 0, 6) + [5, 4]).tolist()
     run.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
     fit(folder, refit=True)
     refitted = omni.load(folder, "cpu")
     assert refitted.checkpoint == folder / "refit" / "checkpoint.pt"
     assert (folder / "checkpoint.pt").read_bytes() == fitted
     run.edits.undo()
-    for one in (run, refitted, omni.load(folder, "cpu")):
-        assert (one.tracks(points).tracks == before.tracks).all()
+    for opened in (run, refitted, omni.load(folder, "cpu")):
+        assert (opened.tracks(points).tracks == before.tracks).all()
     run.edits.redo()
     assert (run.tracks(points).tracks == refitted.tracks(points).tracks).all()
     assert run.checkpoint.parent.name == "refit"
-    (folder / "refit" / "edits.json").unlink()  # as where the fit was killed at its very end
+    (folder / "refit" / "edits.json").unlink()  # Simulate a kill just before the refit finishes.
     assert run.checkpoint.parent == folder
     fit(folder, refit=True)
     assert run.checkpoint.parent.name == "refit"
 
 
-def test_changes_are_undone_and_made_again_in_order(small_store, tmp_path):
+def test_changes_are_undone_and_redone_in_order(small_store, tmp_path):
     edits = EditLog(shutil.copytree(small_store.run, tmp_path / "run"))
     one, two, three = (Edit("hide", (0.0, 1.5, 2.5), first, 3) for first in range(3))
     assert edits.active == [] and not edits.undo() and not edits.redo()
     edits.add(one, two)
     edits.add(three)
-    assert edits.undo() and edits.active == [one, two], "what was made together goes together"
+    assert edits.undo() and edits.active == [one, two], "a change is undone as a unit"
     assert edits.undo() and edits.active == [] and not edits.undo()
     assert edits.redo() and edits.redo() and edits.active == [one, two, three]
     assert not edits.redo()
     edits.undo()
     edits.add(one)
-    assert not edits.redo(), "another change was made since"
+    assert not edits.redo(), "a new change discards the redo history"
     assert [change.undone for change in edits.history] == [False, False]
     assert edits.undo() and edits.undo() and edits.active == []
-    with pytest.raises(OmniError, match="lies outside"):
+    with pytest.raises(OmniError, match="outside"):
         edits.add(Edit("pin", (0.0, 1.5, 2.5), 90, x=1, y=1))
-    with pytest.raises(OmniError, match="lies outside"):
+    with pytest.raises(OmniError, match="outside"):
         edits.add(Edit("pin", (0.0, 1.5, 2.5), 1, x=1e4, y=1))
 
 
@@ -234,7 +228,8 @@ def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
     check()
 
 
-def test_corrections_are_made_while_another_process_works_in_the_run(small_store, tmp_path):
+@pytest.mark.slow
+def test_edits_can_be_added_while_the_run_is_locked(small_store, tmp_path):
     folder = shutil.copytree(small_store.run, tmp_path / "run")
     command = [sys.executable, "-m", "omni.cli", "edit", str(folder), "--reject", "0,1.5,2.5"]
     with lock_run(folder):
@@ -242,12 +237,11 @@ def test_corrections_are_made_while_another_process_works_in_the_run(small_store
     assert EditLog(folder).active == [Edit("reject", (0.0, 1.5, 2.5))]
 
 
-@pytest.mark.slow
-def test_corrections_of_another_video_are_refused(copied):
+def test_edits_outside_the_video_are_rejected(run_copy):
     for edit in (Edit("pin", ON_SQUARE, 90, x=5, y=5), Edit("reject", (0.0, 500.0, 5.0))):
-        copied.edits.overwrite([edit])
-        with pytest.raises(OmniError, match="lies outside"):
-            tracks_of(copied, ON_SQUARE)
+        run_copy.edits.overwrite([edit])
+        with pytest.raises(OmniError, match="outside"):
+            track_points(run_copy, ON_SQUARE)
 
 
 @pytest.mark.parametrize(
@@ -260,23 +254,23 @@ def test_corrections_of_another_video_are_refused(copied):
         {"kind": "pin", "query": [0, 1, float("nan")]},
         {"kind": "pin", "query": [0, 1, 1], "x": "1"},
         {"kind": "pin", "query": [0, 1, 1], "path": "/etc"},
+        {"kind": "paint", "text": "../secret.png"},
+        {"kind": "color", "query": [0, 1, 1], "text": "red"},
+        {"kind": "name", "query": [0, 1, 1], "text": "two\nlines"},
         [1, 2],
     ],
 )
-def test_what_is_no_edit_is_refused(broken, tmp_path):
+def test_invalid_edit_is_rejected(broken, tmp_path):
     with pytest.raises(ValueError):
         parse_edit(broken)
     change = {"edits": [broken], "made": "", "undone": False}
-    for version, changes in ((1, {"edits": [broken]}), (2, {"changes": [change]})):
-        (tmp_path / "edits.json").write_text(json.dumps({"version": version} | changes))
-        with pytest.raises(OmniError, match="is damaged or of another version"):
-            print(EditLog(tmp_path).history)
+    (tmp_path / "edits.json").write_text(json.dumps({"version": 2, "changes": [change]}))
+    with pytest.raises(OmniError, match="is damaged"):
+        print(EditLog(tmp_path).history)
 
 
-def test_edits_of_version_1_are_read(tmp_path):
-    pin = {"kind": "pin", "query": [0, 1.5, 2.5], "first": 3, "last": 0, "x": 4.25, "y": 5}
-    split = {"kind": "split", "query": [0, 1.5, 2.5], "first": 3}
-    (tmp_path / "edits.json").write_text(json.dumps({"version": 1, "edits": [pin, split]}))
-    first, second = EditLog(tmp_path).active
-    assert first == Edit("pin", (0.0, 1.5, 2.5), 3, 0, 4.25, 5.0)
-    assert (second.kind, second.first) == ("hide", 3) and second.last > 1e9
+@pytest.mark.parametrize("version", [1, 3])
+def test_other_format_versions_are_rejected(tmp_path, version):
+    (tmp_path / "edits.json").write_text(json.dumps({"version": version, "changes": []}))
+    with pytest.raises(OmniError, match="unsupported format"):
+        print(EditLog(tmp_path).history)

@@ -1,12 +1,10 @@
-"""What leaves a run, used as the programs that it is for use it."""
-
-import subprocess
-import sys
+"""Exported tracks, maps and previews, checked the way that their target programs use them."""
 
 import cv2
 import numpy as np
 import OpenImageIO as oiio
 import pytest
+from commands import run_cli
 from footage import SIZE
 from PIL import Image
 
@@ -18,10 +16,8 @@ from omni.pipeline.exports import export, export_maps
 from omni.pipeline.previews import draw
 from omni.pipeline.queries import cover_video, parse_points
 
-pytestmark = pytest.mark.slow
 
-
-def frames(run):
+def read_source_frames(run):
     folder = run.folder.parent / "plate"
     return [np.array(Image.open(path)).astype(np.float32) for path in sorted(folder.iterdir())]
 
@@ -32,49 +28,49 @@ def read_exr(path):
     return dict(zip(names, np.moveaxis(source.read_image("float"), -1, 0), strict=True))
 
 
-def warped(picture, x, y):
-    """A picture sampled at places in pixels, whose centres are half integers."""
-    places = (x - 0.5).astype(np.float32), (y - 0.5).astype(np.float32)
-    return cv2.remap(picture, *places, cv2.INTER_LINEAR)
+def sample_image(image, x, y):
+    """Sample an image bilinearly, with pixel centers at half-integer coordinates."""
+    coordinates = (x - 0.5).astype(np.float32), (y - 0.5).astype(np.float32)
+    return cv2.remap(image, *coordinates, cv2.INTER_LINEAR)
 
 
-def difference(first, second, where):
+def mean_difference(first, second, where):
     return np.abs(first - second).mean(-1)[where].mean()
 
 
 @pytest.mark.parametrize("kind", ["stmap", "stmap_back"])
-def test_an_stmap_lays_the_plate_on_the_reference_and_back(plate_run, tmp_path, kind):
+def test_stmap_warps_between_a_frame_and_the_reference(plate_run, tmp_path, kind):
     written = export_maps(
         plate_run.folder, tmp_path / "st.####.exr", kind, 1003, 2 if kind == "stmap" else None
     )
     assert [path.name for path in written] == [f"st.{1001 + t}.exr" for t in range(8)]
-    plate = frames(plate_run)
+    frames = read_source_frames(plate_run)
     for t in (0, 7):
         maps = read_exr(written[t])
         x, y = maps["R"] * SIZE[1], (1 - maps["G"]) * SIZE[0]
-        source, target = (plate[t], plate[2]) if kind == "stmap" else (plate[2], plate[t])
-        seen = maps["A"] > 0.5
-        assert 0.6 < seen.mean() <= 1
+        source, target = (frames[t], frames[2]) if kind == "stmap" else (frames[2], frames[t])
+        valid = maps["A"] > 0.5
+        assert 0.6 < valid.mean() <= 1
         before, after = (
-            difference(source, target, seen),
-            difference(warped(source, x, y), target, seen),
+            mean_difference(source, target, valid),
+            mean_difference(sample_image(source, x, y), target, valid),
         )
         assert after < before / 3, (t, before, after)
 
 
-def test_motion_vectors_lead_to_the_next_frame_and_back(plate_run, tmp_path):
+def test_motion_vectors_point_to_the_adjacent_frames(plate_run, tmp_path):
     written = export_maps(plate_run.folder, tmp_path / "m.%04d.exr", "motion")
-    plate, (row, column) = frames(plate_run), np.indices(SIZE) + 0.5
+    frames, (row, column) = read_source_frames(plate_run), np.indices(SIZE) + 0.5
     for name, other in (("forward", 4), ("backward", 2)):
         maps = read_exr(written[3])
         x, y = column + maps[f"{name}.u"], row - maps[f"{name}.v"]
-        seen = (x > 0) & (x < SIZE[1]) & (y > 0) & (y < SIZE[0])
-        after = difference(warped(plate[other], x, y), plate[3], seen)
-        assert after < difference(plate[other], plate[3], seen) / 3
+        valid = (x > 0) & (x < SIZE[1]) & (y > 0) & (y < SIZE[0])
+        after = mean_difference(sample_image(frames[other], x, y), frames[3], valid)
+        assert after < mean_difference(frames[other], frames[3], valid) / 3
     assert not read_exr(written[7])["forward.u"].any()
 
 
-def test_sigma_and_visibility_are_maps_of_one_channel(plate_run, tmp_path):
+def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
     for kind in ("sigma", "visibility"):
         written = export_maps(plate_run.folder, tmp_path / f"{kind}.#.exr", kind, grid=8)
         (values,) = read_exr(written[4]).values()
@@ -85,47 +81,47 @@ def test_sigma_and_visibility_are_maps_of_one_channel(plate_run, tmp_path):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")
 
 
-def test_points_are_given_as_text_table_object_or_cover(plate_run, tmp_path):
+def test_queries_from_text_table_mask_and_cover(plate_run, tmp_path):
     (tmp_path / "q.csv").write_text("name,t,y,x\nnose,0,30,40\n'tail',3,50,60.5\n")
     export(plate_run.folder, tmp_path / "a.csv", tmp_path / "q.csv")
     text = (tmp_path / "a.csv").read_text()
     assert ",nose," in text and ",1008," in text
     from_table, _ = read_queries(tmp_path / "q.csv")
     np.testing.assert_array_equal(parse_points(["0,30,40", "3,50,60.5"]), from_table)
-    with pytest.raises(OmniError, match="are not t,y,x"):
+    with pytest.raises(OmniError, match="invalid points"):
         parse_points(["0,30"])
     export(plate_run.folder, tmp_path / "object.npz", label=1, grid=6, frame=1003)
     on_object = Tracks.load(tmp_path / "object.npz")
     motion = on_object.tracks[:, 7] - on_object.tracks[:, 0]
     assert len(on_object.tracks) == 25 and np.abs(np.median(motion, 0) - [21, 7]).max() < 1
-    with pytest.raises(OmniError, match="has label 9: it holds 0, 1"):
+    with pytest.raises(OmniError, match=r"has label 9 \(the mask has 0, 1\)"):
         export(plate_run.folder, tmp_path / "no.npz", label=9)
     covering = cover_video(plate_run, 12)
     points = np.stack(np.meshgrid(np.arange(6, 128, 12), np.arange(6, 96, 12)), -1)
     points = points.reshape(-1, 1, 2)
     for t in range(8):
-        shown = covering.tracks[covering.visible[:, t], t]
-        assert np.linalg.norm(points - shown, axis=-1).min(1).max() < 18
+        visible_xy = covering.tracks[covering.visible[:, t], t]
+        assert np.linalg.norm(points - visible_xy, axis=-1).min(1).max() < 18
 
 
-def test_positions_without_the_camera_are_those_of_things_alone(plate_run, tmp_path):
-    """The picture pans by (-2, -1) pixels a frame, the square over it moves by (3, 1)."""
+def test_stabilized_export_removes_the_camera_motion(plate_run, tmp_path):
+    """The background moves by (-2, -1) pixels per frame, and the square by (3, 1)."""
     motions = {}
     for name, label in (("ground", 0), ("square", 1)):
         for options in ({}, {"stabilize": True}):
             path = tmp_path / f"{name}.npz"
             export(plate_run.folder, path, label=label, grid=8, **options)
-            found = Tracks.load(path)
-            shown = found.visible[:, 0] & found.visible[:, 7]
-            moved = (found.tracks[:, 7] - found.tracks[:, 0])[shown]
+            tracks = Tracks.load(path)
+            visible = tracks.visible[:, 0] & tracks.visible[:, 7]
+            moved = (tracks.tracks[:, 7] - tracks.tracks[:, 0])[visible]
             motions[name, bool(options)] = np.median(moved, 0) / 7
     expected = {("ground", False): (-2, -1), ("ground", True): (0, 0)}
     expected |= {("square", False): (3, 1), ("square", True): (5, 2)}
-    for way, motion in expected.items():
-        assert np.abs(motions[way] - motion).max() < 0.15, (way, motions[way])
+    for case, motion in expected.items():
+        assert np.abs(motions[case] - motion).max() < 0.15, (case, motions[case])
 
 
-def test_a_grid_s_frame_is_named_by_the_footage_s_number(plate_run, tmp_path):
+def test_grid_frame_uses_source_frame_numbers(plate_run, tmp_path):
     export(plate_run.folder, tmp_path / "t.npz", frame=1004, grid=40)
     assert (Tracks.load(tmp_path / "t.npz").query_points[:, 0] == 3).all()
     with pytest.raises(OmniError, match="there is no frame 3: the video has 1001 to 1008"):
@@ -147,53 +143,55 @@ def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
         ("o.####.png", {"video": "plate", "trail": 0}),
     ],
 )
-def test_pictures_have_the_size_of_the_plate(plate_run, tmp_path, name, options):
+def test_previews_are_written_in_each_format(plate_run, tmp_path, name, options):
     if "compare" in options:
         options = options | {"compare": plate_run.folder / "tracks.npz"}
     if "video" in options:
         options = options | {"video": plate_run.folder.parent / "plate"}
     draw(plate_run.folder, tmp_path / name, **options)
-    made = sorted(tmp_path.iterdir())
-    assert len(made) == (8 if "#" in name else 1)
+    paths = sorted(tmp_path.iterdir())
+    assert len(paths) == (8 if "#" in name else 1)
     if name.endswith("png"):
-        assert made[0].name == "o.1001.png"
-        drawn = np.array(Image.open(made[3])).astype(np.float32)
-        assert np.median(np.abs(cv2.resize(drawn, SIZE[::-1]) - frames(plate_run)[3])) < 12
+        assert paths[0].name == "o.1001.png"
+        drawn = np.array(Image.open(paths[3])).astype(np.float32)
+        assert (
+            np.median(np.abs(cv2.resize(drawn, SIZE[::-1]) - read_source_frames(plate_run)[3])) < 12
+        )
 
 
-def test_a_run_shows_itself_in_a_notebook(plate_run):
-    shown = plate_run._repr_html_()
-    assert "8 frames of 128 x 96 pixels" in shown and "data:image/jpeg" in shown
+def test_run_has_an_html_preview(plate_run):
+    html = plate_run._repr_html_()
+    assert "8 frames of 128 x 96 pixels" in html and "data:image/jpeg" in html
 
 
 @pytest.mark.slow
-def test_the_quickstart_notebook_runs(tmp_path):
+def test_quickstart_notebook_runs(tmp_path):
     nbformat = pytest.importorskip("nbformat", reason="needs nbformat and nbclient")
     nbclient = pytest.importorskip("nbclient", reason="needs nbformat and nbclient")
     pytest.importorskip("ipykernel", reason="needs ipykernel")
     pytest.importorskip("matplotlib", reason='needs matplotlib: pip install "omni-motion[science]"')
     source = omni.__path__[0] + "/../docs/quickstart.ipynb"
     notebook = nbformat.read(source, as_version=4)
-    place = {"metadata": {"path": tmp_path}}
-    client = nbclient.NotebookClient(notebook, timeout=300, resources=place)
+    resources = {"metadata": {"path": tmp_path}}
+    client = nbclient.NotebookClient(notebook, timeout=300, resources=resources)
     client.execute()
     assert (tmp_path / "runs" / "quickstart" / "tracks.nk").is_file()
     outputs = [output for cell in notebook.cells for output in cell.get("outputs", [])]
     kinds = [data for output in outputs for data in output.get("data", {})]
     assert kinds.count("text/html") >= 3  # the run, its tracks and the table
-    assert "fit" in "".join(output.get("text", "") for output in outputs)  # the bars
+    assert "fit" in "".join(output.get("text", "") for output in outputs)  # progress bars
     assert (
         max(len(output["data"].get("text/plain", "")) for output in outputs if "data" in output)
         < 1500
     )
 
 
-def test_a_missing_extra_and_an_unknown_extension_are_told_before_any_work(plate_run, tmp_path):
-    for name, told in (("t.json", "no extension of a known format"), ("/proc/t.csv", "/proc")):
-        command = [sys.executable, "-m", "omni.cli", "export", str(plate_run.folder), "-o", name]
-        result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-        assert result.returncode == 2 and told in result.stderr
-        assert len(result.stderr.strip().splitlines()) == 1
+def test_unknown_extension_and_unwritable_path_give_one_line(plate_run, tmp_path, capsys):
+    (tmp_path / "blocker").touch()
+    for name, message in (("t.json", "extension"), ("blocker/t.csv", "blocker")):
+        assert run_cli("export", plate_run.folder, "-o", tmp_path / name) == 2
+        (line,) = capsys.readouterr().err.strip().splitlines()
+        assert message in line.replace(str(tmp_path), "")
 
 
 @pytest.mark.parametrize(
@@ -211,18 +209,18 @@ def test_arguments_without_effect_are_refused_before_any_work(tmp_path, name, ar
     assert not any(tmp_path.iterdir())
 
 
-def test_what_cannot_be_written_is_told_before_any_work(tmp_path):
-    for word, write in {
+def test_invalid_output_is_reported_before_any_work(tmp_path):
+    for message, write in {
         "NAME.####.exr": lambda: export_maps(tmp_path, tmp_path / "m.png", "visibility"),
         "are written as": lambda: draw(tmp_path, tmp_path / "o.foo"),
         "stride is 0": lambda: export(tmp_path, tmp_path / "a.npz", grid=0),
     }.items():
-        with pytest.raises(OmniError, match=word):
+        with pytest.raises(OmniError, match=message):
             write()
     assert not any(tmp_path.iterdir())
 
 
-def test_pictures_of_another_video_are_refused(plate_run, tmp_path):
+def test_drawing_on_another_video_is_rejected(plate_run, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
     for index in range(3):
@@ -231,19 +229,19 @@ def test_pictures_of_another_video_are_refused(plate_run, tmp_path):
         draw(plate_run.folder, tmp_path / "o.mp4", video=other)
 
 
-def test_a_table_of_queries_is_read_as_people_write_it(tmp_path):
+def test_query_tables_from_common_programs_are_read(tmp_path):
     path = tmp_path / "q.csv"
     path.write_text('t, y, x, name\n0, 100, 200, "a, b"\n')
     points, names = read_queries(path)
     assert points.tolist() == [[0, 100, 200]] and names == ["a, b"]
-    same = {
+    tables = {
         "a spreadsheet in German": "t;y;x;name\n0;100,5;200,5;Nase\n",
         "tabs": "t\ty\tx\n0\t100.5\t200.5\n",
-        "napari, with whole pixel centres": "index,axis-0,axis-1,axis-2\n0.0,0.0,100.0,200.0\n",
+        "napari, with integer pixel centers": "index,axis-0,axis-1,axis-2\n0.0,0.0,100.0,200.0\n",
         "ImageJ, which counts from 1": " ,Area,X,Y,Slice\n1,0,200.5,100.5,1\n",
         "our own tracks": "# {}\ntrack,frame,x,y,time\n0,1001,200.5,100.5,0\n",
     }
-    for program, text in same.items():
+    for program, text in tables.items():
         path.write_text(text)
         assert read_queries(path)[0].tolist() == [[0, 100.5, 200.5]], program
     path.write_text("frame;x;y\n1;2;3\n")

@@ -18,7 +18,9 @@ from omni.io.deeplabcut_labels import check_labels_unedited, write_labeled_frame
 from omni.io.video.writing import write_video
 from omni.pipeline.opening import locate_run
 from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.stages import preprocess_video
 from omni.storage.layout import RUN_ENTRIES
+from omni.tasks.keypoints import label_frames
 
 REFUSAL = "the input|an input|internal to a run|not part of a run"
 
@@ -29,7 +31,7 @@ INPUTS = {
     "datasets": ["other.npz", "frames"],
     "masks": ["key.png", "keys"],
     "still": ["key.png"],
-    "picture": ["key.png", "keys"],
+    "image": ["key.png", "keys"],
     "images": ["keys"],
     "queries": ["points.csv"],
     "tracks": ["other.npz"],
@@ -83,8 +85,8 @@ def template(scene, tmp_path_factory):
     shutil.copy(root / "keys/0000.png", root / "key.png")
     for name in ("points.csv", "first.csv"):
         (root / name).write_text("t,y,x\n0,10,10\n")
-    given = {"masks": root / "masks", "queries": root / "first.csv"}
-    tracks = omni.track(root / "frames", root / "run", "draft", **given)
+    inputs = {"masks": root / "masks", "queries": root / "first.csv"}
+    tracks = omni.track(root / "frames", root / "run", "draft", **inputs)
     for name in ("other.npz", "truth.npz"):
         shutil.copy(tracks, root / name)
     return root
@@ -99,7 +101,9 @@ def workspace(template, tmp_path, monkeypatch):
 def test_every_command_refuses_each_input_as_output(command, mode, name, path):
     function, before = COMMANDS[command], snapshot()
     parameters = inspect.signature(function).parameters
-    required = [key for key, each in parameters.items() if each.kind == each.POSITIONAL_ONLY]
+    required = [
+        key for key, parameter in parameters.items() if parameter.kind == parameter.POSITIONAL_ONLY
+    ]
     values = dict(mode)
     for key, text in ({k: INPUTS[k][0] for k in required if k in INPUTS} | {name: path}).items():
         value = Path(text) if holds_path(parameters[key].annotation) else text
@@ -154,6 +158,8 @@ def test_other_spellings_and_additions_to_sequences_are_refused(source, out):
 
 @pytest.mark.parametrize("link", [os.link, os.symlink])
 def test_links_are_followed_in_both_directions(link):
+    if link is os.symlink and os.name == "nt":
+        pytest.skip("symbolic links need privileges on Windows")
     link("frames/0001.png", "link.0007.png")
     for source, out in (("frames", "link.####.png"), ("link.####.png", "frames/####.png")):
         with pytest.raises(OmniError, match="overwrite the input"):
@@ -167,7 +173,7 @@ def test_harmless_outputs_are_accepted():
     ProtectedInputs("frames", "in.mp4").check_run_folders(Path(), Path("run"), Path("frames/run"))
 
 
-def test_footage_of_a_moved_run_is_protected(tmp_path):
+def test_video_of_a_moved_run_is_protected(tmp_path):
     with pytest.raises(OmniError, match="the input"):
         ProtectedInputs(run=Path("run").rename(tmp_path / "moved")).check_output("frames/####.png")
 
@@ -189,8 +195,8 @@ def test_tracks_of_a_run_protect_it_after_pickling(monkeypatch):
     tracks.save("mine.csv")
 
 
-def test_renamed_footage_is_recognized_by_content():
-    omni.pipeline.stages.preprocess_video("in.mp4", "movie", "draft")
+def test_renamed_video_is_recognized_by_content():
+    preprocess_video("in.mp4", "movie", "draft")
     Path("in.mp4").rename("new.mp4")
     Path("frames").rename("new")
     for run, out in (("movie", "new.mp4"), ("run", "new"), ("run", "new/####.png")):
@@ -247,4 +253,4 @@ def test_edited_deeplabcut_labels_are_kept():
     check_labels_unedited(Path("project"), "run")
     (folder / "CollectedData_omni.csv").write_text("corrected")
     with pytest.raises(OmniError, match="labels that omni did not write"):
-        omni.tasks.keypoints.label_frames("run", "project")
+        label_frames("run", "project")

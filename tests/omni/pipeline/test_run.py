@@ -1,3 +1,5 @@
+"""The pipeline stages and the `Run` facade: imported matches, caching and read-only access."""
+
 import gc
 import shutil
 import subprocess
@@ -12,9 +14,6 @@ import pytest
 import torch
 
 import omni
-import omni.field.checkpoint
-import omni.pipeline.run
-import omni.pipeline.stages
 from omni.cli import main
 from omni.config import load_config, to_yaml
 from omni.core.timeline import Timeline
@@ -32,7 +31,7 @@ from omni.tracking.predictor import TrackPredictor
 
 
 def exact_tracks(scene, size=None, frames=None):
-    """The output of a perfect tracker for a grid of points, at the original size or `size`."""
+    """Return ground-truth tracks of a grid, at the original resolution or at `size`."""
     size = size or (2 * scene.size[0], 2 * scene.size[1])
     scale = size[0] / scene.size[0]
     queries = np.concatenate([grid_queries(scene.size, frame, 2) for frame in (0, 3, 5)])
@@ -61,18 +60,18 @@ def exact_tracks(scene, size=None, frames=None):
 
 @pytest.fixture
 def run(small_store, tmp_path):
-    """A preprocessed run, not yet fitted."""
+    """Return the folder of a preprocessed run without a fit."""
     return shutil.copytree(small_store.run, tmp_path / "run")
 
 
-def test_matches_of_the_same_size_are_kept_as_they_are(run, scene, tmp_path):
+def test_matches_of_the_same_size_are_imported_unchanged(run, scene, tmp_path):
     tracks = exact_tracks(scene)
     tracks.save(tmp_path / "other.npz")
     import_matches(run, tmp_path / "other.npz")
     assert (run / "matches.npz").read_bytes() == (tmp_path / "other.npz").read_bytes()
 
 
-def test_matches_of_another_size_are_brought_to_the_videos(run, scene, tmp_path):
+def test_matches_are_rescaled_to_the_video(run, scene, tmp_path):
     exact_tracks(scene, size=(72, 96)).save(tmp_path / "other.npz")
     import_matches(run, tmp_path / "other.npz")
     imported, expected = Tracks.load(run / "matches.npz"), exact_tracks(scene)
@@ -82,14 +81,14 @@ def test_matches_of_another_size_are_brought_to_the_videos(run, scene, tmp_path)
         np.testing.assert_allclose(actual, getattr(expected, name), rtol=1e-5, atol=1e-4)
 
 
-def test_matches_over_other_frames_are_refused_in_one_sentence(run, scene, tmp_path):
+def test_matches_of_another_length_are_rejected(run, scene, tmp_path):
     exact_tracks(scene, frames=5).save(tmp_path / "other.npz")
-    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames .* 6: track the same frames") as e:
+    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames .* 6: .* same frames") as error:
         import_matches(run, tmp_path / "other.npz")
-    assert "\n" not in str(e.value) and not (run / "matches.npz").exists()
+    assert "\n" not in str(error.value) and not (run / "matches.npz").exists()
 
 
-def test_matches_that_are_no_tracks_are_refused(run, tmp_path):
+def test_unreadable_matches_are_rejected(run, tmp_path):
     (tmp_path / "text.npz").write_text("tracks")
     with pytest.raises(OmniError, match="text.npz"):
         import_matches(run, tmp_path / "text.npz")
@@ -97,15 +96,17 @@ def test_matches_that_are_no_tracks_are_refused(run, tmp_path):
         import_matches(run, tmp_path / "missing.npz")
 
 
-def test_a_folder_in_the_place_of_a_result_is_refused_before_the_work(run, tmp_path):
-    """Even before the run is opened: this one is not fitted."""
+def test_folder_as_output_file_is_rejected(run, tmp_path):
+
     for write in (export, lambda run, path: track_baseline(run, path, "mft")):
         with pytest.raises(OmniError, match="is a folder: name a file in it with -o"):
             write(run, tmp_path)
 
 
-def test_a_fit_computes_on_one_thread_and_gives_the_others_back(run, small_config, monkeypatch):
-    """Threads of small operations wait for each other, most of all on a shared machine."""
+def test_fit_uses_one_thread_by_default_and_restores_the_thread_count(
+    run, small_config, monkeypatch
+):
+
     counts, step = [], Trainer.train_step
 
     def counted(trainer):
@@ -125,8 +126,8 @@ def test_a_fit_computes_on_one_thread_and_gives_the_others_back(run, small_confi
 
 
 @pytest.fixture(scope="module")
-def contradictory(scene, write_store, tmp_path_factory):
-    """A preprocessed run of random flows: no two of them are consistent."""
+def inconsistent_run(scene, write_store, tmp_path_factory):
+    """Return a preprocessed run with random, mutually inconsistent flows."""
     rng = np.random.default_rng(0)
     pairs = [(i, j) for i in range(6) for j in range(6) if abs(i - j) in (1, 2)]
     flows = {pair: rng.uniform(-10, 10, (*scene.size, 2)) for pair in pairs}
@@ -135,16 +136,16 @@ def contradictory(scene, write_store, tmp_path_factory):
 
 
 def fit_error(run, scene, config):
-    """Mean distance in original pixels of the fitted field from the truth, where visible."""
+    """Fit a run and return the field's mean error on visible points, in original pixels."""
     fit(run, config)
     truth = exact_tracks(scene)
-    followed = load(run, "cpu").predictor.field_predictor.predict(truth.query_points, np.arange(6))
-    return np.linalg.norm(2 * followed.xy - truth.tracks, axis=-1)[truth.visible].mean()
+    predicted = load(run, "cpu").predictor.field_predictor.predict(truth.query_points, np.arange(6))
+    return np.linalg.norm(2 * predicted.xy - truth.tracks, axis=-1)[truth.visible].mean()
 
 
 @pytest.mark.slow
 def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
-    contradictory, scene, small_config, tmp_path
+    inconsistent_run, scene, small_config, tmp_path
 ):
     config = replace(
         small_config,
@@ -153,7 +154,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
         sampling=replace(small_config.sampling, tracks=0.9),
     )
     plain, guided = (
-        shutil.copytree(contradictory, tmp_path / name) for name in ("plain", "guided")
+        shutil.copytree(inconsistent_run, tmp_path / name) for name in ("plain", "guided")
     )
     exact_tracks(scene).save(tmp_path / "other.npz")
     import_matches(guided, tmp_path / "other.npz")
@@ -161,9 +162,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
     assert with_tracks < 0.75 * without
 
 
-def test_a_fit_is_done_anew_with_new_matches_and_left_alone_with_the_same(
-    run, scene, small_config, tmp_path
-):
+def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp_path):
     config = replace(small_config, device="cpu", optim=replace(small_config.optim, steps=2))
     checkpoint = run / "checkpoint.pt"
 
@@ -188,14 +187,16 @@ def clip(scene, tmp_path_factory):
     return folder
 
 
-TINY = "optim.steps=2 device=cpu threads=1 flow.provider=dis flow.workers=1".split()
-TINY += "data.resolution=0 output.render_frames=1 output.render_side=16 model.hidden=8".split()
+TINY_SETTINGS = "optim.steps=2 device=cpu threads=1 flow.provider=dis flow.workers=1".split()
+TINY_SETTINGS += (
+    "data.resolution=0 output.render_frames=1 output.render_side=16 model.hidden=8".split()
+)
 
 
 @pytest.mark.slow
 def test_optimize_takes_matches_from_the_command_line(clip, scene, tmp_path):
     exact_tracks(scene).save(tmp_path / "other.npz")
-    settings = [f"--set={setting}" for setting in TINY]
+    settings = [f"--set={setting}" for setting in TINY_SETTINGS]
     matches = ["--matches", str(tmp_path / "other.npz")]
     main(["optimize", str(clip), "-o", str(tmp_path / "run"), *settings, *matches])
     assert (tmp_path / "run" / "matches.npz").read_bytes() == (tmp_path / "other.npz").read_bytes()
@@ -204,7 +205,7 @@ def test_optimize_takes_matches_from_the_command_line(clip, scene, tmp_path):
 
 def test_optimize_refuses_matches_of_other_frames_before_the_fit(clip, scene, tmp_path, capsys):
     exact_tracks(scene, frames=4).save(tmp_path / "other.npz")
-    settings = [f"--set={setting}" for setting in TINY]
+    settings = [f"--set={setting}" for setting in TINY_SETTINGS]
     matches = ["--matches", str(tmp_path / "other.npz")]
     with pytest.raises(SystemExit) as stopped:
         main(["optimize", str(clip), "-o", str(tmp_path / "run"), *settings, *matches])
@@ -214,7 +215,7 @@ def test_optimize_refuses_matches_of_other_frames_before_the_fit(clip, scene, tm
 
 
 def count_calls(monkeypatch, owner, name, calls):
-    """Count the calls of a function in `calls`, by its name; it works as before."""
+    """Wrap a function so that each call increments `calls[name]`."""
     function = getattr(owner, name)
 
     def counted(*args, **kwargs):
@@ -226,14 +227,16 @@ def count_calls(monkeypatch, owner, name, calls):
 
 @pytest.fixture(scope="module")
 def optimized(clip, tmp_path_factory):
-    """A finished run, and how often it opened what a run consists of."""
-    calls = {place: Counter() for place in ("run", "stages")}
+    """Return a finished run, and counts of the loading and locking calls that it made."""
+    calls = {group: Counter() for group in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
-        count_calls(patch, omni.pipeline.run, "load_config", calls["run"])
+        count_calls(patch, omni.pipeline.settings, "load_config", calls["run"])
         count_calls(patch, omni.pipeline.state, "load_field", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
         count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
-        opened = omni.optimize(clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY)
+        opened = omni.optimize(
+            clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY_SETTINGS
+        )
     return opened, calls
 
 
@@ -244,7 +247,7 @@ def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
     assert not calls["stages"]
 
 
-def test_optimize_gives_the_run_that_load_gives(optimized):
+def test_optimize_and_load_return_equivalent_runs(optimized):
     opened, _ = optimized
     loaded = omni.load(opened.folder, "cpu")
     assert loaded.config == opened.config and loaded.fitted[1] == opened.fitted[1] == 2
@@ -255,9 +258,7 @@ def test_optimize_gives_the_run_that_load_gives(optimized):
     assert not (opened.folder / "lock").exists()
 
 
-def test_a_frame_that_is_not_there_is_refused_before_any_work_and_not_remembered(
-    optimized, clip, tmp_path
-):
+def test_invalid_output_frame_is_rejected_without_changing_the_run(optimized, clip, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     before = {path: path.stat().st_mtime_ns for path in run.rglob("*") if path.is_file()}
     for call in (
@@ -280,14 +281,14 @@ def test_the_masks_of_a_run_are_kept_until_others_are_given(clip, scene, tmp_pat
         square = scene.on_square(xy, t).astype(np.uint8)
         iio.imwrite(folder / f"{t}.png", square.repeat(2, 0).repeat(2, 1))
     run = tmp_path / "run"
-    first = omni.optimize(clip, run, None, TINY, masks=folder)
+    first = omni.optimize(clip, run, None, TINY_SETTINGS, masks=folder)
     fitted, masks = (run / "checkpoint.pt").read_bytes(), np.array(first.store.masks)
-    again = omni.optimize(clip, run, None, TINY)
+    again = omni.optimize(clip, run, None, TINY_SETTINGS)
     assert (run / "checkpoint.pt").read_bytes() == fitted
     np.testing.assert_array_equal(again.store.masks, masks)
 
 
-def test_settings_of_the_output_take_effect_in_a_finished_run(optimized, clip, tmp_path):
+def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     fitted = (run / "checkpoint.pt").read_bytes()
     again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"])
@@ -299,8 +300,8 @@ def test_settings_of_the_output_take_effect_in_a_finished_run(optimized, clip, t
     np.testing.assert_array_equal(omni.load(run, "cpu").at(1.5).query_points, queries)
 
 
-def test_chains_are_followed_again_only_where_they_would_differ(clip, tmp_path):
-    path = track(clip, tmp_path / "run", "cpu", TINY)
+def test_flow_tracks_are_recomputed_only_when_outdated(clip, tmp_path):
+    path = track(clip, tmp_path / "run", "cpu", TINY_SETTINGS)
     first, written = path.read_bytes(), path.stat().st_mtime_ns
     assert track(clip, path.parent, None, ["optim.steps=7"]).stat().st_mtime_ns == written
     path.write_bytes(first[:-9])
@@ -308,22 +309,22 @@ def test_chains_are_followed_again_only_where_they_would_differ(clip, tmp_path):
     assert Tracks.load(track(clip, path.parent, None, ["data.fps=7"])).timeline.fps == 7
 
 
-def contents(folder):
-    """Every file of a folder with its bytes and time of change, but the report of the stages."""
+def snapshot_files(folder):
+    """Return the contents and modification time of every file except the report."""
     files = [path for path in folder.rglob("*") if path.is_file() and path.name != "report.json"]
     return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in files}
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "darwin", reason="psutil lists no mapped files there")
-def test_a_run_that_is_dropped_lets_go_of_its_files_at_once(clip, tmp_path, weights_of_the_user):
-    """Windows removes no file that is mapped, and the garbage collector may come much later."""
+def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weights_of_the_user):
+    """Windows cannot delete mapped files, so this must not wait for the garbage collector."""
     weights = weights_of_the_user["dinov2"]
     settings = ["data.resolution=0", "optim.steps=5", "output.grid=16", "output.render_frames=1"]
     settings += [f"descriptors.weights={weights.path}"] if weights else []
 
-    def mapped():
-        paths = (each.path for each in psutil.Process().memory_maps())
+    def list_mapped_files():
+        paths = (mapping.path for mapping in psutil.Process().memory_maps())
         return [path for path in paths if path.startswith(str(tmp_path))]
 
     gc.disable()
@@ -331,31 +332,31 @@ def test_a_run_that_is_dropped_lets_go_of_its_files_at_once(clip, tmp_path, weig
         run = omni.optimize(clip, tmp_path, "cpu", settings)
         run.dense(0, 2)
         list(run.paint({0: np.full((*run.video.size, 4), 255, np.uint8)}))
-        assert mapped()
+        assert list_mapped_files()
         del run
-        assert not mapped()
+        assert not list_mapped_files()
     finally:
         gc.enable()
 
 
-def test_opening_a_run_loads_no_compiler(optimized):
-    """Nor what single commands need: each costs every command half a second."""
+def test_tracking_avoids_slow_imports(optimized):
+    """Each of these modules would add about half a second to every command."""
     script = f"import sys, omni; omni.load({str(optimized[0].folder)!r}).tracks([[0, 20, 20]]); "
     script += "print({'sympy', 'scipy.signal', 'torch._dynamo'} & sys.modules.keys())"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
-    assert done.stdout.strip() == "set()", done.stderr
+    process = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    assert process.stdout.strip() == "set()", process.stderr
 
 
 def test_export_reads_the_run_and_changes_nothing_in_it(optimized, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
-    before = contents(run)
+    before = snapshot_files(run)
     export(run, tmp_path / "out.npz")
-    assert contents(run) == before
+    assert snapshot_files(run) == before
     assert (tmp_path / "out.npz").read_bytes() == (run / "tracks.npz").read_bytes()
 
 
-def test_a_run_whose_report_cannot_be_written_is_exported(optimized, tmp_path, caplog):
-    """As in a folder that may only be read."""
+def test_export_succeeds_if_the_report_is_not_writable(optimized, tmp_path, caplog):
+    """This is the case in a read-only run folder."""
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     (run / "report.json").unlink()
     (run / "report.json").mkdir()
@@ -364,7 +365,7 @@ def test_a_run_whose_report_cannot_be_written_is_exported(optimized, tmp_path, c
     assert "cannot write" in caplog.text and "report.json" in caplog.text
 
 
-def test_a_device_that_is_not_here_does_not_keep_a_run_from_being_read(optimized, tmp_path):
+def test_run_with_an_unavailable_device_can_be_read(optimized, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     settings = replace(optimized[0].config, device="nowhere")
     (run / "config.yaml").write_text(to_yaml(settings))
@@ -375,9 +376,7 @@ def test_a_device_that_is_not_here_does_not_keep_a_run_from_being_read(optimized
 
 
 @pytest.mark.parametrize("command", ["visualize", "export", "fit", "baseline"])
-def test_a_command_on_a_run_it_cannot_use_prints_one_sentence_and_makes_no_folder(
-    command, tmp_path, capsys
-):
+def test_missing_run_gives_one_line_and_creates_no_folder(command, tmp_path, capsys):
     folder = tmp_path / "missing"
     before = sorted(tmp_path.rglob("*"))
     out = ["-o", str(tmp_path / "new" / "out.npz")] if command in ("export", "baseline") else []
@@ -389,16 +388,16 @@ def test_a_command_on_a_run_it_cannot_use_prints_one_sentence_and_makes_no_folde
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_the_overlay_is_the_same_whatever_was_answered_before(run):
+def test_overlay_is_independent_of_precomputed_tracks(run):
     opened, overlays = omni.load(run, "cpu"), set()
-    for answered in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):
-        omni.visualize(opened, precomputed=answered)
+    for tracks in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):
+        omni.visualize(opened, precomputed=tracks)
         overlays.add((run / "overlay.mp4").read_bytes())
     assert len(overlays) == 1
 
 
-def test_a_run_without_a_fit_follows_its_flows(run, tmp_path, caplog):
-    """As the page does, whose answers these commands then give."""
+def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
+
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
     assert "has no fit: only tracks from optical flow" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
@@ -417,53 +416,52 @@ def fitted_run(run, small_config):
     return load(run, "cpu")
 
 
-def test_what_is_painted_after_a_fit_follows_its_field(run, small_config):
+def test_warper_uses_the_field_after_a_fit(run, small_config):
     short = replace(small_config, optim=replace(small_config.optim, steps=30))
     opened = open_preprocessed(run, short)
     assert opened.warper([0]).predictor.field_predictor is None
     fit(opened)
     warper = opened.warper([1])
-    assert warper.predictor.field_predictor is not None and [
-        one.frame for one in warper.anchors
-    ] == [1]
+    assert warper.predictor.field_predictor is not None
+    assert [anchors.frame for anchors in warper.anchors] == [1]
 
 
-def test_anchors_are_answered_once_until_what_they_come_from_changes(
-    fitted_run, scene, tmp_path, monkeypatch
-):
-    answered, select = [], TrackPredictor.select
+def test_anchors_are_cached_until_their_inputs_change(fitted_run, scene, tmp_path, monkeypatch):
+    computed_frames, select = [], TrackPredictor.select
     monkeypatch.setattr(
         TrackPredictor,
         "select",
-        lambda self, q, *rest: answered.append(q[0, 0]) or select(self, q, *rest),
+        lambda self, queries, *rest: (
+            computed_frames.append(queries[0, 0]) or select(self, queries, *rest)
+        ),
     )
     first = fitted_run.dense(0)
     assert first.tracks.shape == (48 * 64, 6, 2)
     again = load(fitted_run.folder, "cpu").dense(0)
     np.testing.assert_array_equal(again.tracks, first.tracks)
-    assert answered == [0]
+    assert computed_frames == [0]
     fitted_run.dense(3)
-    assert answered == [0, 3]
+    assert computed_frames == [0, 3]
     exact_tracks(scene).save(tmp_path / "matches.npz")
     import_matches(fitted_run, tmp_path / "matches.npz")
     fitted_run.dense(0)
-    assert answered == [0, 3, 0]
+    assert computed_frames == [0, 3, 0]
     fitted_run.store.update_manifest(video=fitted_run.store.manifest["video"] | {"fps": 50.0})
     fitted_run.dense(0)
-    assert answered == [0, 3, 0], "the frame rate moves no point"
+    assert computed_frames == [0, 3, 0], "the frame rate does not affect the anchors"
     (tmp_path / "network").write_bytes(b"another training")
-    monkeypatch.setattr(omni.pipeline.run, "WEIGHTS", tmp_path / "network")
+    monkeypatch.setattr("omni.pipeline.anchors.SELECTOR_WEIGHTS_PATH", tmp_path / "network")
     fitted_run.dense(0)
-    assert answered == [0, 3, 0, 0]
+    assert computed_frames == [0, 3, 0, 0]
 
 
-def test_a_run_that_cannot_be_written_is_answered_all_the_same(fitted_run, caplog):
+def test_dense_tracking_works_without_a_writable_cache(fitted_run, caplog):
     (fitted_run.folder / "anchors").write_text("in the way")
     assert fitted_run.dense(0).tracks.shape == (48 * 64, 6, 2)
     assert "anchors" in caplog.text
 
 
-def test_pixels_are_answered_from_coarse_to_fine_only_where_that_is_faster(fitted_run):
+def test_coarse_to_fine_tracking_is_used_only_when_faster(fitted_run):
     assert fitted_run.pixel_predictor(0, 10**6) is not fitted_run.predictor
     assert fitted_run.pixel_predictor(0, 10**6, exact=True) is fitted_run.predictor
     assert fitted_run.pixel_predictor(0, 20) is fitted_run.predictor, "fewer than anchors"

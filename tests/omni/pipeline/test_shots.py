@@ -1,17 +1,17 @@
-"""Edited videos: each shot has tracks of its own."""
+"""Videos with cuts get a separate grid of tracks in each shot."""
 
 import numpy as np
 
 from omni.evaluation.synthetic.clip import make_clip
 from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
-from omni.pipeline.run import MIN_SHOT_FRAMES
+from omni.pipeline.grid import MIN_SHOT_FRAMES
 from omni.pipeline.stages import track
 
 SETTINGS = "data.resolution=0 threads=1 flow.workers=1 flow.max_gap=1 output.grid=8"
 
 
-def test_points_are_followed_in_each_shot_that_lasts(tmp_path):
+def test_each_long_shot_gets_its_own_grid(tmp_path):
     size, counts = (48, 64), (MIN_SHOT_FRAMES, MIN_SHOT_FRAMES + 2)
     scenes = zip(("demo", "cloth"), counts, strict=True)
     shots = [make_clip(scene, count, size, 1).video for scene, count in scenes]
@@ -22,7 +22,10 @@ def test_points_are_followed_in_each_shot_that_lasts(tmp_path):
     first, other = np.unique(tracks.query_points[:, 0]).astype(int)
     assert first == 0 and other == counts[0] + counts[1] // 2
     assert 0.7 < len(tracks.tracks) / (48 * 64 / 8**2) < 1.5
-    begun = tracks.query_points[:, 0] == first
-    assert tracks.visible[begun, 1].mean() > 0.5 and not tracks.visible[~begun, 1].any()
-    assert tracks.visible[~begun, other - 1].mean() > 0.5
-    assert not tracks.visible[begun, other].any()
+    in_first_shot = tracks.query_points[:, 0] == first
+    assert (
+        tracks.visible[in_first_shot, 1].mean() > 0.5
+        and not tracks.visible[~in_first_shot, 1].any()
+    )
+    assert tracks.visible[~in_first_shot, other - 1].mean() > 0.5
+    assert not tracks.visible[in_first_shot, other].any()

@@ -38,7 +38,7 @@ VIDEOS = ["clip.mp4", "clip", "clip/####.png"]
 RUN = Path("runs/clip")  # the default folder of all three
 
 PREPROCESSING = ["frames", "flow", "evidence"]
-CHAINS = "tracks of flow alone"
+CHAINS = "chaining flow"
 COMMANDS = {
     "preprocess -o runs/clip --masks mask.png --set flow.chain=true": [
         *("frames", "masks", "flow", "evidence", "chained")
@@ -48,7 +48,7 @@ COMMANDS = {
     "paint --image layer.png -o out/####.png": [*PREPROCESSING, "fit", "anchors", "painting"],
     "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "fit", "inpainting"],
     "propagate --masks mask.png -o out": [*PREPROCESSING, "masks"],
-    "stabilize -o out/####.png": [*PREPROCESSING, "stabilising"],
+    "stabilize -o out/####.png": [*PREPROCESSING, "stabilizing"],
     "measure --points 0,16,24 -o out/points.csv": [*PREPROCESSING, "fit"],
 }
 """Long commands and their stages, named by their progress bars."""
@@ -114,7 +114,9 @@ def read_status():
     return state.status(RunStage.PREPROCESS), state.status(RunStage.FIT)
 
 
-@pytest.mark.parametrize("video", VIDEOS)
+@pytest.mark.parametrize(
+    "video", [VIDEOS[0], *(pytest.param(video, marks=pytest.mark.slow) for video in VIDEOS[1:])]
+)
 @pytest.mark.parametrize("line", COMMANDS, ids=lambda line: line.split()[0])
 def test_command_interrupted_in_every_stage_gives_the_uninterrupted_result(line, video):
     with chdir(shutil.copytree(".", "../reference")):
@@ -129,7 +131,7 @@ def test_command_interrupted_in_every_stage_gives_the_uninterrupted_result(line,
     assert work["fit"] == (3 if "fit" in COMMANDS[line] else 0)
 
 
-def test_status_and_warnings_follow_the_life_of_a_run(caplog):
+def test_status_and_warnings_at_each_stage_of_a_run(caplog):
     measure = "measure --points 0,16,24 -o out/points.csv"
     assert read_status() == ("missing", "missing")
     interrupt(measure, "clip", "flow")

@@ -1,4 +1,4 @@
-"""Tracks of footage that is hard to follow or to read, whose motion is known exactly."""
+"""Tracking on unusual formats and difficult content with exactly known motion."""
 
 import cv2
 import numpy as np
@@ -14,7 +14,7 @@ SETTINGS = ["data.resolution=0", "threads=1", "flow.workers=1"]
 
 
 def track(video, folder, xy, **settings):
-    """Tracks by flow alone of points `(N, 2)` of the first frame."""
+    """Track (N, 2) points of the first frame with optical flow alone."""
     queries = np.column_stack([np.zeros(len(xy)), np.asarray(xy, float)[:, ::-1]])
     np.savez(folder / "queries.npz", query_points=queries.astype(np.float32))
     overrides = [*SETTINGS, *(f"{name}={value}" for name, value in settings.items())]
@@ -22,26 +22,26 @@ def track(video, folder, xy, **settings):
     return Tracks.load(path)
 
 
-def save(folder, images):
+def save_frames(folder, images):
     folder.mkdir()
     for t, image in enumerate(images):
         cv2.imwrite(str(folder / f"{t:03d}.png"), np.rint(image).astype(np.uint8))
     return folder
 
 
-def points(x, y):
+def make_grid(x, y):
     return np.stack(np.meshgrid(x, y), -1).reshape(-1, 2).astype(float)
 
 
-def wrong_but_sure(tracks, truth):
-    """Share of positions called visible that are off by more than three sigma."""
+def overconfident_fraction(tracks, truth):
+    """Return the fraction of positions that are marked visible but are off by over 3 sigma."""
     error = np.linalg.norm(tracks.tracks - truth, axis=-1)
     return ((error > 3 * tracks.sigma) & tracks.visible).mean()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tiff", "exr", "dpx", "wide"])
-def test_plates_are_tracked_exactly_in_displayed_pixels_with_their_numbers(tmp_path, kind):
+def test_formats_are_tracked_in_display_pixels_with_source_frame_numbers(tmp_path, kind):
     frames, folder, stretch = pan(16), tmp_path / "plate", 1
     folder.mkdir()
     video, numbers = folder, np.arange(16)
@@ -49,7 +49,7 @@ def test_plates_are_tracked_exactly_in_displayed_pixels_with_their_numbers(tmp_p
         video = folder / "stack.tif"
         tifffile.imwrite(video, (frames * 2 + 90).astype(np.uint16))
     elif kind == "wide":
-        save(tmp_path / "png", frames)
+        save_frames(tmp_path / "png", frames)
         video, stretch = folder / "wide.mkv", 2
         codec = ["-vf", "setsar=2", "-c:v", "ffv1"]
         ffmpeg("-framerate", 24, "-i", tmp_path / "png" / "%03d.png", *codec, video)
@@ -62,60 +62,60 @@ def test_plates_are_tracked_exactly_in_displayed_pixels_with_their_numbers(tmp_p
             write_plate(folder / f"{t:03d}.dpx", color, "uint16", **{"oiio:BitsPerSample": 10})
     if kind == "exr":
         numbers = numbers + 1001
-    start = points([60, 80, 100], [35, 55, 75]) * [stretch, 1]
-    found = track(video, tmp_path, start)
-    assert found.size == (SIZE[0], SIZE[1] * stretch)
-    assert found.timeline.numbers.tolist() == numbers.tolist()
+    start = make_grid([60, 80, 100], [35, 55, 75]) * [stretch, 1]
+    result = track(video, tmp_path, start)
+    assert result.size == (SIZE[0], SIZE[1] * stretch)
+    assert result.timeline.numbers.tolist() == numbers.tolist()
     truth = start[:, None] - np.arange(16)[:, None] * [2 * stretch, 1]
-    assert np.abs(found.tracks - truth).max() < 0.3 * stretch
-    assert found.visible.all()
+    assert np.abs(result.tracks - truth).max() < 0.3 * stretch
+    assert result.visible.all()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("place", [np.s_[:, :16], np.s_[:, :, :20]])
-def test_points_on_black_bars_stay_where_they_are(tmp_path, place):
+@pytest.mark.parametrize("bar", [np.s_[:, :16], np.s_[:, :, :20]])
+def test_points_on_black_bars_are_static(tmp_path, bar):
     frames = pan(12)
-    frames[place] = 0
-    rows, columns = (3, 9, 13) if place == np.s_[:, :16] else (10, 50, 90), (3, 10, 17)
-    start = points(columns, rows)
-    found = track(save(tmp_path / "clip", frames), tmp_path, start)
-    assert np.abs(found.tracks - start[:, None]).max() < 0.1 and found.visible.all()
-    scene = points([60, 90], [45, 60])
+    frames[bar] = 0
+    rows, columns = (3, 9, 13) if bar == np.s_[:, :16] else (10, 50, 90), (3, 10, 17)
+    start = make_grid(columns, rows)
+    result = track(save_frames(tmp_path / "clip", frames), tmp_path, start)
+    assert np.abs(result.tracks - start[:, None]).max() < 0.1 and result.visible.all()
+    scene = make_grid([60, 90], [45, 60])
     truth = scene[:, None] - np.arange(12)[:, None] * [2, 1]
     moved = track(tmp_path / "clip", tmp_path, scene)
     assert np.abs(moved.tracks - truth).max() < 0.3
 
 
 @pytest.mark.slow
-def test_nothing_is_visible_in_black_frames_and_points_are_found_behind_them(tmp_path):
-    light = np.interp(np.arange(16), [0, 5, 7, 8, 10, 15], [1, 1, 0, 0, 1, 1])
-    start = points([60, 80, 100], [40, 60])
-    clip = save(tmp_path / "clip", pan(16) * light[:, None, None])
-    found = track(clip, tmp_path, start)
-    assert not found.visible[:, 7:9].any() and found.visibility[:, 7:9].max() == 0
+def test_points_are_invisible_in_black_frames_and_recovered_afterward(tmp_path):
+    gain = np.interp(np.arange(16), [0, 5, 7, 8, 10, 15], [1, 1, 0, 0, 1, 1])
+    start = make_grid([60, 80, 100], [40, 60])
+    clip = save_frames(tmp_path / "clip", pan(16) * gain[:, None, None])
+    result = track(clip, tmp_path, start)
+    assert not result.visible[:, 7:9].any() and result.visibility[:, 7:9].max() == 0
     truth = start[:, None] - np.arange(16)[:, None] * [2, 1]
-    assert found.visible[:, 11:].all() and np.abs(found.tracks - truth)[:, 11:].max() < 0.5
+    assert result.visible[:, 11:].all() and np.abs(result.tracks - truth)[:, 11:].max() < 0.5
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["checker", "fast"])
-def test_motion_that_cannot_be_known_is_not_called_sure(tmp_path, kind):
+def test_ambiguous_motion_has_high_uncertainty(tmp_path, kind):
     if kind == "checker":
         x, y = np.meshgrid(np.arange(SIZE[1]), np.arange(SIZE[0]))
         frames = np.stack([((x - 8 * t) // 8 + y // 8) % 2 * 160 + 40 for t in range(12)])
         speed = np.array([8, 0])
     else:
         frames, speed = pan(8, 40, 0), np.array([-40, 0])
-    start = points([40, 60, 80], [30, 60])
-    found = track(save(tmp_path / "clip", frames), tmp_path, start)
+    start = make_grid([40, 60, 80], [30, 60])
+    result = track(save_frames(tmp_path / "clip", frames), tmp_path, start)
     truth = start[:, None] + np.arange(len(frames))[:, None] * speed
-    assert wrong_but_sure(found, truth) < 0.02
-    assert np.median(found.sigma[:, 1:]) > 5 and found.visibility[:, 1:].max() <= 0.5
+    assert overconfident_fraction(result, truth) < 0.02
+    assert np.median(result.sigma[:, 1:]) > 5 and result.visibility[:, 1:].max() <= 0.5
 
 
 @pytest.mark.slow
-def test_a_track_passes_through_a_position_given_by_hand(tmp_path):
-    clip, start = save(tmp_path / "clip", pan(12)), points([80], [50])
+def test_track_passes_through_a_pin(tmp_path):
+    clip, start = save_frames(tmp_path / "clip", pan(12)), make_grid([80], [50])
     before, run = track(clip, tmp_path, start), omni.load(tmp_path / "run")
     x, y = (before.tracks[0, 8] + [6, -4]).tolist()
     run.edits.add(Edit("pin", (0, 50, 80), 8, x=x, y=y))

@@ -1,0 +1,85 @@
+"""Commands that score tracks and compute baselines."""
+
+from pathlib import Path
+from typing import Annotated, Literal
+
+from tyro.conf import arg
+
+from omni.cli.options import (
+    OptionalOutput,
+    OptionalPath,
+    Points,
+    RunFolder,
+    TracksFile,
+    select_queries,
+)
+
+__all__ = ["baseline", "evaluate"]
+
+
+def evaluate(
+    prediction: TracksFile,
+    truth: Annotated[str, arg(metavar="TRUTH")],
+    /,
+    mode: Literal["first", "strided", "given"] = "given",
+    out: OptionalOutput = None,
+) -> None:
+    """Score tracks against ground truth with the TAP-Vid metrics.
+
+    Args:
+        prediction: Predicted tracks (.npz) from omni, CoTracker or TAPIR.
+        truth: Ground truth: an .npz file, or one clip of a TAP-Vid pickle as FILE.pkl:CLIP.
+        mode: Queries that the prediction was made for: each point's first visible frame (first),
+            every fifth frame (strided), or those stored with the ground truth (given).
+        out: JSON file to save the scores to.
+
+    Examples:
+        omni evaluate tracks.npz truth.npz
+        omni evaluate tracks.npz tapvid_davis.pkl:dog --mode first -o scores.json
+    """
+    import json
+
+    from omni.evaluation.metrics import evaluate as score
+    from omni.evaluation.metrics import format_scores
+    from omni.evaluation.truth import load_prediction, load_truth
+    from omni.pipeline.protection import ProtectedInputs
+    from omni.runtime.files import write_atomic
+
+    if out is not None:
+        pickle_path = truth.rpartition(":")[0] if ".pkl:" in truth else None
+        ProtectedInputs(prediction, truth, pickle_path).check_output(out)
+    ground_truth = load_truth(truth)
+    scores = score(load_prediction(prediction, ground_truth.size), ground_truth, mode)
+    if out is not None:
+        write_atomic(out, json.dumps(scores, indent=1).encode())
+    print(format_scores(scores))
+
+
+def baseline(
+    run: RunFolder,
+    /,
+    out: Annotated[Path, arg(aliases=["-o"], metavar="FILE.npz")],
+    method: Literal["direct", "chain", "mft"] = "mft",
+    queries: OptionalPath = None,
+    points: Points = (),
+) -> None:
+    """Track points with a simple optical flow baseline.
+
+    Uses the optical flow stored in a run, and tracks a grid of points by default.
+
+    Args:
+        run: Run folder created by `omni optimize` or `omni track`.
+        out: Output file for the tracks.
+        method: Baseline: flow straight from the query frame (direct), frame-to-frame flow (chain),
+            or the most reliable chain over several frame gaps, as in MFT (mft).
+        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
+            or an .npz file with the array query_points.
+        points: Points to track, each as frame index (from 0), y and x in pixels.
+
+    Examples:
+        omni baseline runs/clip -o chain.npz --method chain
+    """
+    from omni.pipeline.stages import track_baseline
+
+    track_baseline(run, out, method=method, queries=select_queries(queries, points))
+    print(out)

@@ -1,0 +1,38 @@
+"""Help text that tyro does not generate: the grouped command list and the examples."""
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+
+__all__ = ["format_overview", "list_examples"]
+
+_HEADER = """\
+usage: omni COMMAND [OPTIONS]
+
+Track any point through a video, then export the motion, edit with it or
+measure it. Tracking creates a run folder, which the other commands read."""
+
+_FOOTER = """\
+Get started:
+  omni optimize clip.mp4
+  omni view runs/clip
+
+`omni COMMAND --help` shows options and examples.
+`omni --version` shows the installed version."""
+
+
+def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
+    """Format `omni --help` from the commands of each titled group."""
+    sections = []
+    for title, commands in groups.items():
+        lines = [f"{title}:"]
+        for command in commands:
+            summary = (inspect.getdoc(command) or "").partition("\n")[0]
+            lines.append(f"  {command.__name__:<12}{summary}")
+        sections.append("\n".join(lines))
+    return "\n\n".join([_HEADER, *sections, _FOOTER])
+
+
+def list_examples(command: Callable[..., None]) -> list[str]:
+    """List the shell commands in the final `Examples:` section of a command's docstring."""
+    section = (inspect.getdoc(command) or "").partition("\nExamples:\n")[2]
+    return [line.strip() for line in section.splitlines()]

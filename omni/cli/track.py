@@ -1,0 +1,234 @@
+"""Commands that track points in one video."""
+
+from pathlib import Path
+from typing import Annotated
+
+from tyro.conf import arg
+
+from omni.cli.options import (
+    ColorSpace,
+    ConfigSource,
+    FrameRange,
+    OptionalOutput,
+    OptionalPath,
+    Overrides,
+    Points,
+    Region,
+    RunFolder,
+    VideoPath,
+    select_queries,
+)
+from omni.errors import OmniError, reject_options
+
+__all__ = ["fit", "optimize", "preprocess", "track"]
+
+
+def optimize(
+    video: VideoPath,
+    /,
+    out: OptionalOutput = None,
+    config: ConfigSource = None,
+    overrides: Overrides = [],  # noqa: B006 - tyro reads the default, it is never mutated
+    masks: OptionalPath = None,
+    matches: OptionalPath = None,
+    queries: OptionalPath = None,
+    points: Points = (),
+    frames: FrameRange = "",
+    region: Region = "",
+    colorspace: ColorSpace = None,
+    refit_with_edits: bool = False,
+) -> None:
+    """Track points through a video with the full pipeline.
+
+    Computes optical flow, fits a neural motion field to the video, and writes tracks.npz and
+    overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
+    Run the same command again to resume after an interruption.
+
+    Args:
+        video: Video file, folder of frames, or pattern such as shot.####.exr.
+        out: Run folder for all results (default: runs/VIDEO_NAME).
+        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
+            settings; for a new run, a preset that suits the device).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        masks: Object masks that keep tracks on their objects: a folder, a video or one image
+            (default: the masks that the run already has).
+        matches: Tracks from another tracker (.npz) to use as additional correspondences.
+        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
+            or an .npz file with the array query_points.
+        points: Points to track, each as frame index (from 0), y and x in pixels.
+        frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
+            sequences use the numbers in their file names; videos start at 0 (default: all).
+        region: Process only this rectangle, in pixels. Results still use full-frame coordinates
+            (default: the whole frame).
+        colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
+            values before tracking (default: auto).
+        refit_with_edits: Fit the field again, using the track positions that were corrected
+            manually in `omni view` or with `omni edit --pin`.
+
+    Examples:
+        omni optimize clip.mp4
+        omni optimize clip.mp4 -o runs/test --frames 0-49 --points 0,240,320
+    """
+    from omni.io.tracks.api import Tracks
+    from omni.pipeline import stages
+    from omni.pipeline.summary import summarize_quality
+
+    run = stages.optimize(
+        _resolve_video(video),
+        run=out,
+        config=config,
+        overrides=_merge_overrides(overrides, frames, colorspace, region),
+        masks=masks,
+        matches=matches,
+        queries=select_queries(queries, points),
+        refit=refit_with_edits,
+    )
+    print(f"tracks       {run.paths.tracks}")
+    print(f"overlay      {run.paths.overlay}")
+    if num_edits := len(run.edits.active):
+        print(f"corrections  {num_edits}, not included in tracks.npz: `omni export` applies them")
+    print(f"report       {run.paths.report}")
+    print(f"TensorBoard  omni board {run.folder}")
+    print(f"result       {summarize_quality(run, Tracks.load(run.paths.tracks))}")
+
+
+def track(
+    video: VideoPath,
+    /,
+    out: OptionalOutput = None,
+    config: ConfigSource = None,
+    overrides: Overrides = [],  # noqa: B006
+    masks: OptionalPath = None,
+    queries: OptionalPath = None,
+    points: Points = (),
+    frames: FrameRange = "",
+    region: Region = "",
+    colorspace: ColorSpace = None,
+) -> None:
+    """Track points faster by chaining optical flow, without fitting.
+
+    Writes the tracks to chains.npz and a preview to overlay.mp4 in the run folder. Tracks a grid of
+    points by default. A later `omni optimize` reuses the optical flow.
+
+    Args:
+        video: Video file, folder of frames, or pattern such as shot.####.exr.
+        out: Run folder for all results (default: runs/VIDEO_NAME).
+        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
+            settings; for a new run, a preset that suits the device).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        masks: Object masks that keep tracks on their objects: a folder, a video or one image
+            (default: the masks that the run already has).
+        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
+            or an .npz file with the array query_points.
+        points: Points to track, each as frame index (from 0), y and x in pixels.
+        frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
+            sequences use the numbers in their file names; videos start at 0 (default: all).
+        region: Process only this rectangle, in pixels. Results still use full-frame coordinates
+            (default: the whole frame).
+        colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
+            values before tracking (default: auto).
+
+    Examples:
+        omni track clip.mp4
+        omni track clip.mp4 --points 0,240,320 10,100,150
+    """
+    from omni.pipeline import stages
+
+    path = stages.track(
+        _resolve_video(video),
+        run=out,
+        config=config,
+        overrides=_merge_overrides(overrides, frames, colorspace, region),
+        masks=masks,
+        queries=select_queries(queries, points),
+    )
+    print(path)
+
+
+def preprocess(
+    video: VideoPath,
+    /,
+    out: Annotated[Path, arg(aliases=["-o"], metavar="PATH")],
+    config: ConfigSource = None,
+    overrides: Overrides = [],  # noqa: B006
+    masks: OptionalPath = None,
+    frames: FrameRange = "",
+    region: Region = "",
+    colorspace: ColorSpace = None,
+) -> None:
+    """Decode a video and compute its optical flow.
+
+    This is the first stage of `omni optimize`. Continue with `omni fit` or `omni export`.
+
+    Args:
+        video: Video file, folder of frames, or pattern such as shot.####.exr.
+        out: Run folder to create or resume.
+        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
+            settings; for a new run, a preset that suits the device).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        masks: Object masks that keep tracks on their objects: a folder, a video or one image
+            (default: the masks that the run already has).
+        frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
+            sequences use the numbers in their file names; videos start at 0 (default: all).
+        region: Process only this rectangle, in pixels. Results still use full-frame coordinates
+            (default: the whole frame).
+        colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
+            values before tracking (default: auto).
+
+    Examples:
+        omni preprocess clip.mp4 -o runs/clip
+    """
+    from omni.pipeline.stages import preprocess_video
+
+    preprocess_video(
+        _resolve_video(video),
+        run=out,
+        config=config,
+        overrides=_merge_overrides(overrides, frames, colorspace, region),
+        masks=masks,
+    )
+
+
+def fit(
+    run: RunFolder,
+    /,
+    config: ConfigSource = None,
+    overrides: Overrides = [],  # noqa: B006
+) -> None:
+    """Fit the neural motion field of a preprocessed run.
+
+    This is the second stage of `omni optimize`. An interrupted fit resumes from its checkpoint.
+
+    Args:
+        run: Run folder created by `omni preprocess` or `omni track`.
+        config: Preset name or YAML file (default: the run's saved settings).
+        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+
+    Examples:
+        omni fit runs/clip --set optim.steps=2000
+    """
+    from omni.pipeline import stages
+
+    stages.fit(run, config=config, overrides=overrides)
+
+
+def _merge_overrides(
+    overrides: list[str], frames: str, colorspace: str | None, region: str
+) -> list[str]:
+    """Append the settings that have dedicated options to the `--set` overrides."""
+    optional_arg = {"data.frames": frames, "data.region": region, "data.colorspace": colorspace}
+    for key in optional_arg.keys() & {text.partition("=")[0].strip() for text in overrides}:
+        reject_options(
+            f"--set {key} is also given", **{key.removeprefix("data."): optional_arg[key]}
+        )
+    return [*overrides, *(f"{name}={value}" for name, value in optional_arg.items() if value)]
+
+
+def _resolve_video(video: Path) -> Path:
+    """Expand a pattern such as `*.mp4`, which must match a single video."""
+    from omni.io.video.source import expand_video_glob
+
+    matches = expand_video_glob(video)
+    if len(matches) > 1:
+        raise OmniError(f"{video} matches {len(matches)} videos: give one, or use `omni batch`")
+    return matches[0]

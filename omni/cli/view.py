@@ -1,0 +1,235 @@
+"""Commands that inspect and correct tracks."""
+
+import os
+from typing import Annotated, NoReturn
+
+from tyro.conf import UseAppendAction, arg
+
+from omni.cli.options import (
+    Coloring,
+    Device,
+    Host,
+    OptionalInt,
+    OptionalOutput,
+    OptionalPath,
+    RunFolder,
+)
+from omni.errors import OmniError, reject_options
+from omni.storage.layout import RunPaths
+
+__all__ = ["board", "edit", "explain", "view", "visualize"]
+
+
+def view(
+    run: RunFolder, /, port: int = 6007, host: Host = "127.0.0.1", browser: bool = True
+) -> None:
+    """Inspect, add and correct tracks in a web browser.
+
+    The server runs until you press Ctrl-C.
+
+    Args:
+        run: Run folder, or a folder that contains runs.
+        port: Port to listen on. If it is in use, a free port is chosen.
+        host: Address to listen on. With 0.0.0.0, other machines can view and edit the runs.
+        browser: Open the viewer in the default browser.
+
+    Examples:
+        omni view runs/clip
+    """
+    from omni.viewer.server import serve
+
+    serve(run, port=port, host=host, browser=browser)
+    _exit_immediately()
+
+
+def visualize(
+    run: RunFolder,
+    /,
+    out: OptionalOutput = None,
+    video: OptionalPath = None,
+    color: Coloring = None,
+    trail: OptionalInt = None,
+    stabilize: bool = False,
+    numbers: bool = False,
+    compare: OptionalPath = None,
+    tracks: OptionalPath = None,
+    device: Device = None,
+) -> None:
+    """Draw tracks on the video.
+
+    Without -o, rewrites the standard videos and TensorBoard summaries in the run folder. The
+    drawing options require -o.
+
+    Args:
+        run: Run folder created by `omni optimize` or `omni track`.
+        out: Output file: .mp4, .gif, .webp, or an image sequence such as out.####.png.
+        video: Path of the run's source video, if it has moved.
+        color: Color the points by track identity, position uncertainty (sigma), speed or visibility
+            (default: track).
+        trail: Length of the trail behind each point, in frames; 0 disables it (default: 12).
+        stabilize: Remove the camera motion.
+        numbers: Label each point with its track index.
+        compare: Tracks (.npz) from another tracker to show side by side.
+        tracks: Tracks (.npz) to draw (default: points that cover every frame).
+        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+
+    Examples:
+        omni visualize runs/clip -o speed.mp4 --color speed --trail 20
+    """
+    from omni.pipeline import previews
+
+    if out is None:
+        reject_options(
+            "without -o FILE, only the run's standard videos are written",
+            video=video,
+            color=color,
+            trail=trail,
+            stabilize=stabilize,
+            numbers=numbers,
+            compare=compare,
+            tracks=tracks,
+        )
+        previews.visualize(run, device=device)
+        print(RunPaths(run).overlay)
+        return
+    previews.draw(
+        run,
+        out,
+        video=video,
+        color=color or "track",
+        trail=12 if trail is None else trail,
+        stabilize=stabilize,
+        numbered=numbers,
+        compare=compare,
+        tracks=tracks,
+        device=device,
+    )
+    print(out)
+
+
+def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None:
+    """Show loss curves, renderings and tracks in TensorBoard.
+
+    The server runs until you press Ctrl-C.
+
+    Args:
+        run: Run folder, or a folder that contains runs.
+        port: Port to listen on.
+        host: Address to listen on. With 0.0.0.0, other machines can view and edit the runs.
+
+    Examples:
+        omni board runs/clip
+    """
+    from omni.viz.tensorboard_server import serve_tensorboard
+
+    serve_tensorboard(run, port=port, host=host)
+    _exit_immediately()
+
+
+def explain(
+    run: RunFolder,
+    /,
+    point: Annotated[str, arg(metavar="T,Y,X")],
+    out: OptionalOutput = None,
+    device: Device = None,
+) -> None:
+    """Show how one track was computed, to diagnose errors.
+
+    Prints, for each range of frames, which method supplied the position, how confident it is, and
+    why the point is not visible. Also writes close-ups of the point in key frames.
+
+    Args:
+        run: Run folder created by `omni optimize` or `omni track`.
+        point: Point to track, as frame index (from 0), y and x in pixels.
+        out: Output PNG for the close-ups (default: RUN/explained.png).
+        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+
+    Examples:
+        omni explain runs/clip --point 0,240,320
+    """
+    from omni.pipeline import previews
+    from omni.pipeline.queries import parse_points
+
+    (query,) = parse_points([point]).tolist()
+    image_path = out or run / "explained.png"
+    print(previews.explain(run, query, out=image_path, device=device))
+    print(image_path)
+
+
+def edit(
+    run: RunFolder,
+    /,
+    pin: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X:T,Y,X")]] = [],  # noqa: B006
+    reject: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X")]] = [],  # noqa: B006
+    name: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X:NAME")]] = [],  # noqa: B006
+    undo: bool = False,
+    redo: bool = False,
+    history: bool = False,
+) -> None:
+    """Correct, reject or name tracks, with undo and redo.
+
+    A track is identified by the point at which it was started, T,Y,X: frame index (from 0), then y
+    and x in pixels. Corrections apply to all later exports, edits and measurements.
+
+    Args:
+        run: Run folder created by `omni optimize` or `omni track`.
+        pin: Force the track of the first point to pass through the second point.
+        reject: Exclude the track of this point from exports.
+        name: Name the track of this point.
+        undo: Undo the last change.
+        redo: Redo the last undone change.
+        history: List all changes.
+
+    Examples:
+        omni edit runs/clip --pin 0,240,320:35,260,410 --name 0,240,320:nose
+        omni edit runs/clip --undo
+    """
+    from omni.pipeline.edit_log import EditLog
+    from omni.pipeline.queries import parse_points
+    from omni.tracking.corrections import Edit
+
+    if undo or redo:
+        reject_options(
+            "--undo and --redo must be used on their own",
+            redo=undo and redo,
+            pin=pin,
+            reject=reject,
+            name=name,
+        )
+    if not RunPaths(run).manifest.is_file():
+        raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
+    edits, added = EditLog(run), list[Edit]()
+    for text in pin:
+        query, _, target = text.partition(":")
+        if not target:
+            raise OmniError(f"--pin {text} has no target: write T,Y,X:T,Y,X")
+        (t, y, x), (frame, target_y, target_x) = parse_points([query, target]).tolist()
+        if not frame.is_integer():
+            raise OmniError(f"--pin {text} lies between two frames: use an integer frame index")
+        added.append(Edit("pin", (t, y, x), int(frame), x=target_x, y=target_y))
+    for text in reject:
+        ((t, y, x),) = parse_points([text]).tolist()
+        added.append(Edit("reject", (t, y, x)))
+    for text in name:
+        query, _, label = text.partition(":")
+        if not label.strip():
+            raise OmniError(f"--name {text} has no name: write T,Y,X:NAME")
+        ((t, y, x),) = parse_points([query]).tolist()
+        added.append(Edit("name", (t, y, x), text=label))
+    if undo and not edits.undo():
+        print("there is nothing to undo")
+    if redo and not edits.redo():
+        print("there is nothing to redo")
+    edits.add(*added)
+    if history:
+        print("\n".join(map(str, edits.history)))
+    print(f"{len(edits.active)} corrections in {RunPaths(run).edit_log}")
+
+
+def _exit_immediately() -> NoReturn:
+    """Exit a server process without the interpreter's normal shutdown.
+
+    That shutdown kills request threads, which aborts the process if one is inside torch. Skipping
+    it is safe because all files are written atomically.
+    """
+    os._exit(0)
