@@ -38,7 +38,7 @@ def paint(
     """Propagate paint from one or more frames to the whole video.
 
     Args:
-        run: Run folder, or a video, which is then processed first.
+        run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr).
         image: Paint layer with alpha, an edited copy of a frame, or a folder of such images
@@ -90,7 +90,7 @@ def inpaint(
     """Remove a masked object, filling it in from other frames.
 
     Args:
-        run: Run folder, or a video, which is then processed first.
+        run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr).
         masks: Mask of the object in one frame, which is then tracked, or a folder or video of
@@ -146,7 +146,7 @@ def propagate(
     """Propagate object masks from one or more frames to all frames.
 
     Args:
-        run: Run folder, or a video, which is then processed first.
+        run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output folder, which receives one indexed PNG per frame.
         masks: Mask of one frame, or a folder of masks named after their frames (default: the masks
             drawn in `omni view`).
@@ -187,7 +187,7 @@ def stabilize(
     Locks onto the background unless --masks, --label, --points or --queries selects a target.
 
     Args:
-        run: Run folder, or a video, which is then processed first.
+        run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr). Use .csv, .parquet or .nk to write the transforms instead.
         masks: Masks of the target object: a folder, a video or one image.

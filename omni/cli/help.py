@@ -1,9 +1,14 @@
 """Help text that tyro does not generate: the grouped command list and the examples."""
 
+import functools
 import inspect
+import re
+import textwrap
 from collections.abc import Callable, Mapping, Sequence
 
-__all__ = ["format_overview", "list_examples"]
+__all__ = ["format_overview", "list_examples", "reflow_help"]
+
+_TEXT_WIDTH_COLUMNS = 80
 
 _HEADER = """\
 usage: omni COMMAND [OPTIONS]
@@ -30,6 +35,26 @@ def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
             lines.append(f"  {command.__name__:<12}{summary}")
         sections.append("\n".join(lines))
     return "\n\n".join([_HEADER, *sections, _FOOTER])
+
+
+def reflow_help(command: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a command in a function whose docstring tyro renders with even line lengths.
+
+    Tyro keeps the line breaks of argument descriptions, which are therefore joined. It removes
+    those of the main description unless the lines are indented.
+    """
+
+    @functools.wraps(command)
+    def wrapper(*args: object, **kwargs: object) -> None:
+        command(*args, **kwargs)
+
+    description, _, sections = (inspect.getdoc(command) or "").partition("\n\nArgs:")
+    paragraphs = [
+        textwrap.fill(text, _TEXT_WIDTH_COLUMNS, subsequent_indent="  ", break_on_hyphens=False)
+        for text in description.split("\n\n")
+    ]
+    wrapper.__doc__ = "\n\n".join([*paragraphs, "Args:" + re.sub(r"\n {8}", " ", sections)])
+    return wrapper
 
 
 def list_examples(command: Callable[..., None]) -> list[str]:

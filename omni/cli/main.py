@@ -13,7 +13,7 @@ import tyro
 
 from omni import __version__
 from omni.cli import batch, benchmark, edit, evaluate, export, measure, setup, track, view
-from omni.cli.help import format_overview, list_examples
+from omni.cli.help import format_overview, list_examples, reflow_help
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory
@@ -98,8 +98,9 @@ def _dispatch(args: list[str]) -> None:
         hint = f"did you mean `omni {similar[0]}`?" if similar else "see `omni --help`"
         raise OmniError(f"unknown command {name!r}: {hint}")
     command = COMMANDS[name]
+    options = merge_repeated_options(command, options)
     try:
-        tyro.cli(command, prog=f"omni {name}", args=merge_repeated_options(command, options))
+        tyro.cli(reflow_help(command), prog=f"omni {name}", args=options)
     except SystemExit as stop:
         # Examples are printed outside of tyro's boxes, unwrapped, so that they can be copied.
         if not stop.code and {"-h", "--help"}.intersection(options):

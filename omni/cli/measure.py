@@ -57,7 +57,7 @@ def measure(
     calibrates them. A POINT is T,Y,X: frame index (from 0), then y and x in pixels.
 
     Args:
-        run: Run folder, or a video, which is then processed first.
+        run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output table (.csv, .parquet), plot (.png, .svg, .pdf) or annotated video (.mp4).
             Strain can also be written to .npz or NAME.####.exr.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,

@@ -16,7 +16,7 @@ __all__ = ["config", "doctor", "weights"]
 
 def weights(
     action: Positional[Literal["list", "get"]] = "list",
-    networks: Positional[Annotated[tuple[str, ...], optional_arg("NETWORK")]] = (),
+    networks: Positional[Annotated[tuple[str, ...], optional_arg("[NETWORK ...]")]] = (),
     /,
 ) -> None:
     """List pretrained weights, or download them for offline use.
@@ -67,7 +67,7 @@ def config(
         print(f"{name:<32}{value:<24}{description}")
 
 
-def doctor(run: Positional[Annotated[Path | None, optional_arg("RUN")]] = None, /) -> None:
+def doctor(run: Positional[Annotated[Path | None, optional_arg("[RUN]")]] = None, /) -> None:
     """Check the installation or a run folder, and suggest fixes.
 
     Args:
