@@ -48,6 +48,8 @@ def reflow_help(command: Callable[..., None]) -> Callable[..., None]:
     def wrapper(*args: object, **kwargs: object) -> None:
         command(*args, **kwargs)
 
+    del wrapper.__wrapped__  # Tyro would follow it to the original docstring.
+    vars(wrapper)["__signature__"] = inspect.signature(command)
     description, _, sections = (inspect.getdoc(command) or "").partition("\n\nArgs:")
     paragraphs = [
         textwrap.fill(text, _TEXT_WIDTH_COLUMNS, subsequent_indent="  ", break_on_hyphens=False)
