@@ -149,7 +149,8 @@ def _select_mask_files(path: Path, files: list[Path], source: VideoSource) -> di
         index = source.frames.index(position)
         if index in files_by_index:
             raise OmniError(
-                f"masks {files_by_index[index].name} and {file.name} in {path} both belong to " f"frame {source.timeline.numbers[index]:g}: give one label image per frame"
+                f"masks {files_by_index[index].name} and {file.name} in {path} both belong to "
+                f"frame {source.timeline.numbers[index]:g}: give one label image per frame"
             )
         files_by_index[index] = file
     if not files_by_index:
