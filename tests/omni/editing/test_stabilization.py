@@ -100,6 +100,7 @@ def test_warp_removes_non_rigid_motion():
 
 
 @pytest.mark.parametrize("sigma", [0.1, 3.0], ids=["overconfident", "calibrated"])
+@pytest.mark.slow
 def test_warp_ignores_outlier_tracks(sigma):
     points, rng = make_grid(20), np.random.default_rng(0)
     wrong = (rng.random((len(points), 1)) < 0.1) & (np.arange(NUM_FRAMES) != REFERENCE_FRAME)
@@ -312,6 +313,7 @@ def test_smoothing_cropping_filling_and_interpolation_stop_at_cuts():
     assert both.apply(np.zeros((2, 2)), np.array([2.25, 2.75]))[:, 0].tolist() == [0, 8]
 
 
+@pytest.mark.slow
 def test_every_shot_of_a_run_is_stabilized(tmp_path, caplog):
     rng, shots = np.random.default_rng(0), np.repeat([0, 1, 2], [9, 5, 6])
     noise = [cv2.GaussianBlur(rng.normal(size=(80, 100, 3)), (0, 0), 2) for _ in range(3)]

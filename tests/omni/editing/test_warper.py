@@ -21,7 +21,10 @@ def source_frames(plate_run):
     return list(open_video(plate_run.folder.parent / "plate").native_frames())
 
 
-@pytest.mark.parametrize("anchored", [[], [0], [7], [4]])
+@pytest.mark.parametrize(
+    "anchored",
+    [[], [0], pytest.param([7], marks=pytest.mark.slow), pytest.param([4], marks=pytest.mark.slow)],
+)
 def test_warp_recovers_motion_and_occlusion(plate_run, anchored):
     warper = plate_run.warper(anchored)
     warp = warper.warp(7, 0)
@@ -31,6 +34,7 @@ def test_warp_recovers_motion_and_occlusion(plate_run, anchored):
     assert warp.coverage[30:46, 48:58].mean() < 0.5  # occluded by the square in frame 0
 
 
+@pytest.mark.slow
 def test_restricted_warp_matches_the_full_warp(plate_run):
     warper, source_mask = plate_run.warper([0]), np.zeros((HEIGHT, WIDTH), bool)
     source_mask[25:45, 45:65] = True
@@ -81,7 +85,7 @@ def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames,
     "size, frame, message",
     [
         ((HEIGHT, WIDTH), 1001, "nothing is painted on frame 1001"),
-        ((HEIGHT, WIDTH), 3, "no frame 3: the video has 1001 to 1008"),
+        ((HEIGHT, WIDTH), 3, "no frame 3: the video has frames 1001 to 1008"),
         ((50, 40), 1001, "is 40x50 pixels, but the video is 128x96"),
     ],
 )

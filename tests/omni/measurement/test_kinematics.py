@@ -108,6 +108,7 @@ def test_angles_are_unwrapped_and_start_between_0_and_180():
         assert angles[0] == pytest.approx(30) and angles[-1] == pytest.approx(-690)
 
 
+@pytest.mark.slow
 def test_standard_errors_match_a_simulation():
     """Temporal correlation of the position errors reduces the error of the speed."""
     count = 4000

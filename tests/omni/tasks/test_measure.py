@@ -56,6 +56,7 @@ def test_extension_selects_the_output_format(plate_run, tmp_path, name):
     assert (tmp_path / name).stat().st_size > 1000
 
 
+@pytest.mark.slow
 def test_pure_translation_has_no_strain(plate_run, tmp_path):
     for name in ("s.npz", "s.csv", "s.####.exr", "s.####.png"):
         measure_strain(plate_run.folder, tmp_path / name, (0, 73, 60, 23), step=2, window=8)
@@ -69,6 +70,7 @@ def test_pure_translation_has_no_strain(plate_run, tmp_path):
     assert len(list(tmp_path.glob("s.*.exr"))) == len(list(tmp_path.glob("s.*.png"))) == 8
 
 
+@pytest.mark.slow
 def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
     written = export_maps(plate_run.folder, tmp_path / "v.####.exr", "smartvector")
     for t, gap, name in ((0, 4, "n"), (4, 4, "p"), (2, 2, "n"), (3, 1, "p")):
@@ -87,9 +89,9 @@ def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ([], "name points with --points"),
+        ([], "nothing to measure"),
         ([*POINTS, "--scale", "0,80,10:0,80,10=5mm"], "--scale needs two different points"),
-        ([*POINTS, "--scale", "5mm"], "are not t,y,x"),
+        ([*POINTS, "--scale", "5mm"], "invalid points"),
         ([*POINTS, "--axis", "0,80,10"], "--axis '0,80,10': use the format 0,100,50:0,100,450"),
         ([*POINTS, "--angle", "square,ground"], "2 points, not 3"),
         ([*POINTS, "--angle", "square,square,ground"], "names a point twice"),
@@ -103,7 +105,7 @@ def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
         ([*POINTS, "--reference", "0", "--step", "4"], "leave out --reference, --step"),
         (["--strain", "--scale", "x", "--plane", "x", "--still", "x"], "--scale, --plane, --still"),
         (["--strain", "--window", "0"], "invalid --window"),
-        (["--strain", "--region", "wide"], "is not X,Y,WIDTH,HEIGHT"),
+        (["--strain", "--region", "wide"], "expected X,Y,WIDTH,HEIGHT"),
     ],
 )
 def test_invalid_options_exit_with_a_message(plate_run, tmp_path, capsys, options, message):
