@@ -13,6 +13,7 @@ import kills
 import pytest
 import torch
 
+from omni.cli.main import main
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
 from omni.pipeline.stages import make_trainer
@@ -24,8 +25,7 @@ from omni.tracking.dense import write_dense
 from omni.tracking.predictor import TrackPredictor
 
 
-@pytest.mark.slow
-def test_second_process_is_rejected(tmp_path):
+def test_second_process_is_rejected(tmp_path, capsys):
     script = "import sys, time, omni.storage.lock, pathlib\n"
     script += (
         "with omni.storage.lock.lock_run(pathlib.Path(sys.argv[1])): print('held', flush=True); "
@@ -36,11 +36,16 @@ def test_second_process_is_rejected(tmp_path):
     first = subprocess.Popen(command, text=True, **pipes)
     assert first.stdout.readline() == "held\n"
     clip = kills.write_clip(tmp_path / "frames", 2)
-    result = kills.run_to_completion(clip, tmp_path / "run")
-    assert result.returncode == 2
-    assert result.stderr.splitlines()[-1].startswith(
-        f"omni: run folder {tmp_path / 'run'} is in use by process {first.pid} on "
-        f"{socket.gethostname()}: wait for it, or choose another folder with -o"
+    with pytest.raises(SystemExit) as caught:
+        main(["optimize", str(clip), "-o", str(tmp_path / "run")])
+    assert caught.value.code == 2
+    assert (
+        capsys.readouterr()
+        .err.splitlines()[-1]
+        .startswith(
+            f"omni: run folder {tmp_path / 'run'} is in use by process {first.pid} on "
+            f"{socket.gethostname()}: wait for it, or choose another folder with -o"
+        )
     )
     first.kill()
     first.communicate()

@@ -75,7 +75,7 @@ def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
         written = export_maps(plate_run.folder, tmp_path / f"{kind}.#.exr", kind, grid=8)
         (values,) = read_exr(written[4]).values()
         assert values.shape == SIZE and values.min() >= 0
-    with pytest.raises(OmniError, match="no frame 5: the video has 1001 to 1008"):
+    with pytest.raises(OmniError, match="no frame 5: the video has frames 1001 to 1008"):
         export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=5)
     with pytest.raises(OmniError, match="must name an EXR for each frame"):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")
@@ -124,7 +124,7 @@ def test_stabilized_export_removes_the_camera_motion(plate_run, tmp_path):
 def test_grid_frame_uses_source_frame_numbers(plate_run, tmp_path):
     export(plate_run.folder, tmp_path / "t.npz", frame=1004, grid=40)
     assert (Tracks.load(tmp_path / "t.npz").query_points[:, 0] == 3).all()
-    with pytest.raises(OmniError, match="there is no frame 3: the video has 1001 to 1008"):
+    with pytest.raises(OmniError, match="there is no frame 3: the video has frames 1001 to 1008"):
         export(plate_run.folder, tmp_path / "t.npz", frame=3, grid=40)
 
 
