@@ -77,7 +77,7 @@ def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
         assert values.shape == SIZE and values.min() >= 0
     with pytest.raises(OmniError, match="no frame 5: the video has frames 1001 to 1008"):
         export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=5)
-    with pytest.raises(OmniError, match="must name an EXR for each frame"):
+    with pytest.raises(OmniError, match="not an EXR sequence pattern"):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")
 
 
@@ -212,7 +212,7 @@ def test_arguments_without_effect_are_refused_before_any_work(tmp_path, name, ar
 def test_invalid_output_is_reported_before_any_work(tmp_path):
     for message, write in {
         "NAME.####.exr": lambda: export_maps(tmp_path, tmp_path / "m.png", "visibility"),
-        "are written as": lambda: draw(tmp_path, tmp_path / "o.foo"),
+        "unsupported preview output": lambda: draw(tmp_path, tmp_path / "o.foo"),
         "stride is 0": lambda: export(tmp_path, tmp_path / "a.npz", grid=0),
     }.items():
         with pytest.raises(OmniError, match=message):

@@ -83,7 +83,7 @@ def test_matches_are_rescaled_to_the_video(run, scene, tmp_path):
 
 def test_matches_of_another_length_are_rejected(run, scene, tmp_path):
     exact_tracks(scene, frames=5).save(tmp_path / "other.npz")
-    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames .* 6: .* same frames") as error:
+    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames, .* 6: .* same frames") as error:
         import_matches(run, tmp_path / "other.npz")
     assert "\n" not in str(error.value) and not (run / "matches.npz").exists()
 

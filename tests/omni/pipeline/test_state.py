@@ -187,7 +187,7 @@ def test_unrelated_manifest_does_not_make_frames_a_run():
 def test_lack_of_disk_space_keeps_finished_stages_and_settings(monkeypatch):
     preprocess_video("clip", RUN)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=0))
-    with pytest.raises(OmniError, match="are free there"):
+    with pytest.raises(OmniError, match="not enough disk space"):
         preprocess_video("clip", RUN, None, ["data.resolution=16"])
     run = omni.load(RUN)
     assert run.store.size == (32, 48) and run.config.data.resolution == 0
