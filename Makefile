@@ -44,7 +44,7 @@ lint: .venv/dev.stamp
 	$(BIN)/codespell
 	rm -rf build/installed
 	$(INSTALL) --no-deps --target build/installed .
-	cd build/installed && ../../$(BIN)/lint-imports --config ../../pyproject.toml --no-cache
+	cd build/installed && ../../$(BIN)/lint-imports ../../pyproject.toml --no-cache
 	cd build/installed && for system in linux win32 darwin; do \
 		../../$(BIN)/mypy --config-file ../../pyproject.toml --platform $$system \
 		--cache-dir ../../.mypy_cache/$$system || exit 1; done

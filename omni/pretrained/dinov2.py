@@ -8,6 +8,7 @@ import logging
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import numpy as np
 import torch
@@ -106,7 +107,7 @@ def _build_network(state: dict[str, Tensor]) -> nn.Module:
     )
     # Unlike `load_state_dict`, this translates the published parameter names to the current ones.
     with _silence_transformers():
-        model, report = Dinov2Model.from_pretrained(
+        loaded: Any = Dinov2Model.from_pretrained(
             None,
             config=config,
             state_dict=state,
@@ -114,6 +115,7 @@ def _build_network(state: dict[str, Tensor]) -> nn.Module:
             ignore_mismatched_sizes=True,
             output_loading_info=True,
         )
+    model, report = loaded
     if invalid := [*report["missing_keys"], *(name for name, *_ in report["mismatched_keys"])]:
         raise KeyError(min(invalid))  # transformers would silently use random values
     network: nn.Module = model

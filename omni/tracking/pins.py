@@ -248,7 +248,9 @@ def snap_to_static_scene(
     corrected = _replace_positions(
         corrected, region.to_original(piecewise_linear(times, frames, static_path)), region
     )
-    return replace(pinned, right=corrected, led=np.full(len(times), SOURCES[CAMERA]))
+    return replace(
+        pinned, corrected=corrected, source_override=np.full(len(times), SOURCES[CAMERA])
+    )
 
 
 def fit_static_path(
