@@ -311,6 +311,7 @@ def _run_on_slurm(runs: Path, jobs: int, resources: Resources) -> None:
         return not all(job.done() for job in submitted)
 
     def explain_wait() -> str:
+        """Report why Slurm jobs are pending, and cancel them if they can never start."""
         reasons = _pending_reasons(submitted[0].job_id.partition("_")[0])
         # With several partitions, the reason may apply to only one of them.
         if _PERMANENT_REASON.search(reasons) and "," not in (resources.partition or ""):

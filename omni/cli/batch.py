@@ -56,9 +56,10 @@ def batch(
         keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
             (default: all).
         retries: Number of times to retry a video that fails (default: 1).
-        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: a preset that suits
-            the device).
-        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        config: Preset or YAML file (default: a preset that suits the device). Presets: default (for
+            a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
+            method, for a GPU), omnimotion-cpu (the same, scaled down).
+        overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         json: Print the status as JSON.
 
     Examples:

@@ -53,12 +53,15 @@ def benchmark(
             (field), and the methods of `omni baseline` (mft, chain, direct).
         modes: Query modes: each point's first visible frame (first), every fifth frame (strided),
             or the dataset's own queries (given).
-        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: a preset that suits
-            the device).
-        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        config: Preset or YAML file (default: a preset that suits the device). Presets: default (for
+            a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
+            method, for a GPU), omnimotion-cpu (the same, scaled down).
+        overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Use the ground-truth object masks as input, to measure an upper bound.
         resize: Resize the videos before tracking. The TAP-Vid protocol uses 256 256.
-        reuse: Reuse cached results up to this stage even if omni's source code has changed.
+        reuse: Cached stages to keep after a change to omni's source code. none recomputes every
+            affected stage, preprocess keeps the optical flow and features, and fit also keeps the
+            fitted motion field.
         keep: Files to keep. With tracks, the flow and checkpoint of finished clips are deleted.
         jobs: Number of clips processed at once; 0 means half the number of CPU cores.
         engine: Run on this machine, on an existing Ray cluster, or as a Slurm job array.

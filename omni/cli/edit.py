@@ -37,13 +37,17 @@ def paint(
 ) -> None:
     """Propagate paint from one or more frames to the whole video.
 
+    Frame numbers (--frame) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a
+    video file.
+
     Args:
         run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr).
         image: Paint layer with alpha, an edited copy of a frame, or a folder of such images
             (default: the paint drawn in `omni view`).
-        frame: Frame number that the image belongs to (default: taken from its file name).
+        frame: Frame number that the image belongs to (default: the number in the image's file name,
+            otherwise the first processed frame).
         keep_light: Apply brightness changes of the surface, such as shadows, to the paint.
         layer: Write only the paint, with alpha, instead of compositing it over the video.
         video: Path of the run's source video, if it has moved.
@@ -89,18 +93,24 @@ def inpaint(
 ) -> None:
     """Remove a masked object, filling it in from other frames.
 
+    Frame numbers (--plate) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a
+    video file.
+
     Args:
         run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr).
         masks: Mask of the object in one frame, which is then tracked, or a folder or video of
-            per-frame masks (default: the masks drawn in `omni view`).
+            per-frame masks (default: the masks drawn in `omni view`). A single image belongs to the
+            frame numbered in its file name, or to the first processed frame if the name has no
+            number.
         label: Mask value of the object to remove (default: all masked objects).
         static_mask: Keep the mask at a fixed position, as for a logo. Without this option or
             --track-mask, logos are detected automatically.
         track_mask: Track the mask even if it appears to cover a static logo.
         holes: Add an alpha channel that is 0 where no frame shows the background.
-        plate: Write only the frame with this number, as a still image (a clean plate).
+        plate: Write only the frame with this number, as a still image (a clean plate). -o must then
+            name one image file, such as plate.png or plate.exr.
         video: Path of the run's source video, if it has moved.
         codec: Video codec (default: the source's codec, if the output container supports it).
         crf: Compression level of h264, hevc and vp9. Lower values give higher quality, and 0 is
@@ -149,7 +159,8 @@ def propagate(
         run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output folder, which receives one indexed PNG per frame.
         masks: Mask of one frame, or a folder of masks named after their frames (default: the masks
-            drawn in `omni view`).
+            drawn in `omni view`). A single image belongs to the frame numbered in its file name, or
+            to the first processed frame if the name has no number.
         unknown: Value to write where the label is uncertain, such as 255 (default: the most likely
             label).
         matte: Also write soft alpha mattes as EXR files, for hair and motion blur.
@@ -184,17 +195,22 @@ def stabilize(
 ) -> None:
     """Stabilize a video on the background, an object or points.
 
-    Locks onto the background unless --masks, --label, --points or --queries selects a target.
+    Locks onto the background unless --masks, --label, --points or --queries selects a target. Frame
+    numbers (--frame) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a video
+    file. The frame index T counts only processed frames, from 0.
 
     Args:
         run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
             out.####.exr). Use .csv, .parquet or .nk to write the transforms instead.
-        masks: Masks of the target object: a folder, a video or one image.
+        masks: Masks of the target object: a folder, a video or one image. A single image belongs to
+            the frame numbered in its file name, or to the first processed frame if the name has no
+            number.
         label: Mask value of the target object, in --masks or in the run's masks.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
         frame: Frame number of the reference frame to align to (default: the first frame with a mask
             or points, otherwise the first frame).
         model: Motion model to remove. warp also removes non-rigid motion.

@@ -74,7 +74,8 @@ def baseline(
             or the most reliable chain over several frame gaps, as in MFT (mft).
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
 
     Examples:
         omni baseline runs/clip -o chain.npz --method chain

@@ -64,7 +64,8 @@ def export(
             (Rerun) or .usdc (USD). With --map, use NAME.####.exr.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
         frame: Frame number in which the grid is placed (default: the first frame, plus one frame of
             each further shot).
         grid: Grid spacing in pixels (default: the setting output.grid, or 1 with --dense).
@@ -82,8 +83,10 @@ def export(
             visibility the probability of being visible.
         reference: Frame number of the reference frame for --map (default: the first).
         v_down: Make the vertical component of --map smartvector point down instead of up.
-        format: Output format, for formats without an extension of their own: cornerpin,
-            aftereffects, deeplabcut or cotracker.
+        format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
+            CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
+            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
+            array layout).
         names: Track names, one per track.
         first_frame: Renumber the frames so that the source video starts at this number.
         fps: Frame rate to record in the output (default: the video's).
@@ -182,8 +185,10 @@ def convert(
         tracks: Tracks (.npz) from omni, CoTracker or TAPIR.
         out: Output file. The extension selects the format; see `omni export --help`.
         size: Frame size in pixels, if the input file does not record it.
-        format: Output format, for formats without an extension of their own: cornerpin,
-            aftereffects, deeplabcut or cotracker.
+        format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
+            CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
+            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
+            array layout).
         names: Track names, one per track.
         first_frame: Renumber the frames so that the source video starts at this number.
         fps: Frame rate to record in the output (default: the video's).

@@ -5,10 +5,16 @@ import inspect
 import re
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated
+
+from tyro.conf import FlagCreatePairsOff, arg
 
 __all__ = ["format_overview", "list_examples", "reflow_help"]
 
 _TEXT_WIDTH_COLUMNS = 80
+
+_Switch = Annotated[bool, FlagCreatePairsOff, arg(help_behavior_hint="")]
+"""An option that is off by default, and so needs neither a --no- form nor a stated default."""
 
 _HEADER = """\
 usage: omni COMMAND [OPTIONS]
@@ -49,7 +55,11 @@ def reflow_help(command: Callable[..., None]) -> Callable[..., None]:
         command(*args, **kwargs)
 
     del wrapper.__wrapped__  # Tyro would follow it to the original docstring.
-    vars(wrapper)["__signature__"] = inspect.signature(command)
+    vars(wrapper)["__signature__"] = signature = inspect.signature(command)
+    wrapper.__annotations__ = {
+        name: _Switch if parameter.default is False else parameter.annotation
+        for name, parameter in signature.parameters.items()
+    }
     description, _, sections = (inspect.getdoc(command) or "").partition("\n\nArgs:")
     paragraphs = [
         textwrap.fill(text, _TEXT_WIDTH_COLUMNS, subsequent_indent="  ", break_on_hyphens=False)

@@ -54,7 +54,9 @@ def measure(
     """Measure speeds, distances, angles or surface strain.
 
     Point measurements include standard errors and are in pixels unless --scale or --plane
-    calibrates them. A POINT is T,Y,X: frame index (from 0), then y and x in pixels.
+    calibrates them. A POINT is T,Y,X: frame index (0 is the first processed frame), then y and x in
+    pixels. Frame numbers (--reference) are those of the source: 1001 for shot.1001.exr, or counted
+    from 0 in a video file.
 
     Args:
         run: Run folder, or a video, whose run is created or resumed automatically.
@@ -62,7 +64,8 @@ def measure(
             Strain can also be written to .npz or NAME.####.exr.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
         names: Point names, one per point, for use in --distance, --angle and --frequency.
         distance: Measure the distance between two named points, such as hip,knee.
         angle: Measure the angle at the middle of three named points, such as hip,knee,ankle.
@@ -72,8 +75,9 @@ def measure(
             order, starting at the top left, and a size such as 210x297mm.
         axis: Define the coordinate system by its origin and a point on the positive x axis
             (default: x points right and y points up).
-        still: Measure relative to a moving reference. The word camera removes the camera motion; a
-            path to masks removes the motion of the masked object.
+        still: Motion to subtract before measuring. Use `--still camera` to measure relative to the
+            background when the camera moves, or give the path of an object's masks to measure
+            relative to that object (default: subtract nothing).
         fps: Capture frame rate, if it differs from the playback rate, as in slow motion.
         cutoff: Cutoff of the low-pass filter in Hz; 0 disables it (default: estimated from the
             tracking noise).
@@ -81,7 +85,8 @@ def measure(
         region: With --strain, the rectangle to measure, in pixels (default: the whole frame).
         reference: With --strain, the frame number of the undeformed state (default: the first).
         step: With --strain, the spacing of the measured points in pixels (default: 8).
-        window: With --strain, the width of the averaging window in pixels (default: 40).
+        window: With --strain, the side length in pixels of the square around each point over which
+            strain is computed. Larger windows reduce noise but blur detail (default: 40).
         tensor: With --strain, the strain measure: Green-Lagrange or the small-strain approximation
             (default: green-lagrange).
         video: Path of the run's source video, if it has moved.
@@ -167,8 +172,11 @@ def points(
     Name the points first, in `omni view` or with `omni edit --name`.
 
     Args:
-        action: Use find to locate the points of --like in a video, save to write a run's named
-            points to a file, or label to export labeled frames to DeepLabCut.
+        action: find locates the points of --like (at least three) in a video, adds them to that
+            video's run, and prints each name and T,Y,X position. save writes a run's named points
+            and their appearance to a JSON file for --like. Both need DINOv2 features, which the
+            draft preset omits. label needs -o PROJECT and writes frames and point positions to
+            PROJECT/labeled-data as DeepLabCut training data.
         run: Run folder. The action find also accepts a video, which is then preprocessed first.
         out: Output file for save (default: RUN/points.json), or DeepLabCut project for label.
         like: Reference points for find: a run with named points, a file written by `omni points

@@ -54,9 +54,10 @@ def config(
     """List all settings with their values and descriptions.
 
     Args:
-        preset: Preset (default, cpu, draft, omnimotion) or YAML file to show (default: the built-in
-            values).
-        overrides: Override one setting, such as optim.steps=500.
+        preset: Preset or YAML file to show (default: the built-in values). Presets: default (for a
+            GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
+            method, for a GPU), omnimotion-cpu (the same, scaled down).
+        overrides: Override one setting, such as data.resolution=384.
 
     Examples:
         omni config --config draft

@@ -47,23 +47,28 @@ def optimize(
     Args:
         video: Video file, folder of frames, or pattern such as shot.####.exr.
         out: Run folder for all results (default: runs/VIDEO_NAME).
-        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
-            settings; for a new run, a preset that suits the device).
-        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
+            suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
+            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
+            scaled down).
+        overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
-            (default: the masks that the run already has).
+            (default: the masks that the run already has). A single image belongs to the frame
+            numbered in its file name, or to the first processed frame if the name has no number.
         matches: Tracks from another tracker (.npz) to use as additional correspondences.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
         frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
             sequences use the numbers in their file names; videos start at 0 (default: all).
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
             (default: the whole frame).
         colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
             values before tracking (default: auto).
-        refit_with_edits: Fit the field again, using the track positions that were corrected
-            manually in `omni view` or with `omni edit --pin`.
+        refit_with_edits: Fit a second motion field that also learns from pins, the positions
+            corrected in `omni view` or with `omni edit --pin`, so that they can influence other
+            tracks through the field. Pinned tracks are corrected even without this option.
 
     Examples:
         omni optimize clip.mp4
@@ -113,14 +118,18 @@ def track(
     Args:
         video: Video file, folder of frames, or pattern such as shot.####.exr.
         out: Run folder for all results (default: runs/VIDEO_NAME).
-        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
-            settings; for a new run, a preset that suits the device).
-        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
+            suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
+            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
+            scaled down).
+        overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
-            (default: the masks that the run already has).
+            (default: the masks that the run already has). A single image belongs to the frame
+            numbered in its file name, or to the first processed frame if the name has no number.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
-        points: Points to track, each as frame index (from 0), y and x in pixels.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
         frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
             sequences use the numbers in their file names; videos start at 0 (default: all).
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
@@ -163,11 +172,14 @@ def preprocess(
     Args:
         video: Video file, folder of frames, or pattern such as shot.####.exr.
         out: Run folder to create or resume.
-        config: Preset (default, cpu, draft, omnimotion) or YAML file (default: the run's saved
-            settings; for a new run, a preset that suits the device).
-        overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
+            suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
+            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
+            scaled down).
+        overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
-            (default: the masks that the run already has).
+            (default: the masks that the run already has). A single image belongs to the frame
+            numbered in its file name, or to the first processed frame if the name has no number.
         frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
             sequences use the numbers in their file names; videos start at 0 (default: all).
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
@@ -201,7 +213,9 @@ def fit(
 
     Args:
         run: Run folder created by `omni preprocess` or `omni track`.
-        config: Preset name or YAML file (default: the run's saved settings).
+        config: Preset name or YAML file (default: the run's saved settings). Presets: default (for
+            a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
+            method, for a GPU), omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
 
     Examples:

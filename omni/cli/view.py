@@ -57,8 +57,8 @@ def visualize(
 ) -> None:
     """Draw tracks on the video.
 
-    Without -o, rewrites the standard videos and TensorBoard summaries in the run folder. The
-    drawing options require -o.
+    Without -o, rewrites overlay.mp4 in the run folder and, for a fitted run, the motion field's
+    renderings (color.mp4, depth.mp4) and the TensorBoard summaries. The drawing options require -o.
 
     Args:
         run: Run folder created by `omni optimize` or `omni track`.
@@ -70,7 +70,8 @@ def visualize(
         stabilize: Remove the camera motion.
         numbers: Label each point with its track index.
         compare: Tracks (.npz) from another tracker to show side by side.
-        tracks: Tracks (.npz) to draw (default: points that cover every frame).
+        tracks: Tracks (.npz) to draw (default: a grid of points, with more added where new areas
+            come into view).
         device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
 
     Examples:
@@ -80,7 +81,7 @@ def visualize(
 
     if out is None:
         reject_options(
-            "without -o FILE, only the run's standard videos are written",
+            "without -o FILE, the run's overlay.mp4 is redrawn with default settings",
             video=video,
             color=color,
             trail=trail,
@@ -115,7 +116,8 @@ def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None
     Args:
         run: Run folder, or a folder that contains runs.
         port: Port to listen on.
-        host: Address to listen on. With 0.0.0.0, other machines can view and edit the runs.
+        host: Address to listen on. With 0.0.0.0, other machines can view and edit the runs
+            through the Tracks tab.
 
     Examples:
         omni board runs/clip
@@ -140,7 +142,7 @@ def explain(
 
     Args:
         run: Run folder created by `omni optimize` or `omni track`.
-        point: Point to track, as frame index (from 0), y and x in pixels.
+        point: Point to track, as frame index (0 is the first processed frame), y and x in pixels.
         out: Output PNG for the close-ups (default: RUN/explained.png).
         device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
 
@@ -168,12 +170,14 @@ def edit(
 ) -> None:
     """Correct, reject or name tracks, with undo and redo.
 
-    A track is identified by the point at which it was started, T,Y,X: frame index (from 0), then y
-    and x in pixels. Corrections apply to all later exports, edits and measurements.
+    A track is identified by the point at which it was started, T,Y,X: frame index (0 is the first
+    processed frame), then y and x in pixels. Corrections apply to all later exports, edits and
+    measurements.
 
     Args:
         run: Run folder created by `omni optimize` or `omni track`.
-        pin: Force the track of the first point to pass through the second point.
+        pin: Correct a track, as START:TARGET. The track started at the point START is forced to
+            pass through the point TARGET.
         reject: Exclude the track of this point from exports.
         name: Name the track of this point.
         undo: Undo the last change.
@@ -202,7 +206,10 @@ def edit(
     for text in pin:
         query, _, target = text.partition(":")
         if not target:
-            raise OmniError(f"--pin {text} has no target: write T,Y,X:T,Y,X")
+            raise OmniError(
+                f"--pin {text} has no target: write T,Y,X:T,Y,X, with the track's "
+                "starting point before the colon and the corrected position after the colon"
+            )
         (t, y, x), (frame, target_y, target_x) = parse_points([query, target]).tolist()
         if not frame.is_integer():
             raise OmniError(f"--pin {text} lies between two frames: use an integer frame index")
@@ -213,7 +220,9 @@ def edit(
     for text in name:
         query, _, label = text.partition(":")
         if not label.strip():
-            raise OmniError(f"--name {text} has no name: write T,Y,X:NAME")
+            raise OmniError(
+                f"--name {text} has no name: write T,Y,X:NAME, where T,Y,X starts the track"
+            )
         ((t, y, x),) = parse_points([query]).tolist()
         added.append(Edit("name", (t, y, x), text=label))
     if undo and not edits.undo():

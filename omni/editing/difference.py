@@ -144,6 +144,7 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
         detailed &= similar
 
     def estimate_sigma(error: np.ndarray) -> np.ndarray:
+        """Estimate the noise robustly: 33% of Gaussian errors lie within 0.43 sigma."""
         # The lower third tolerates large edits; it ends at 0.43 sigma of a normal distribution.
         return np.percentile(np.abs(_sample(error[detailed])), 33, axis=0) / 0.43
 
@@ -213,6 +214,7 @@ def _to_ycc(image: np.ndarray) -> np.ndarray:
 
 
 def _sample(image: np.ndarray) -> np.ndarray:
+    """Draw a reproducible random sample of pixel colors."""
     pixels = image.reshape(-1, 3)
     return pixels[np.random.default_rng(0).integers(len(pixels), size=FIT_SAMPLES)]
 
@@ -226,8 +228,10 @@ def _dilate(image: np.ndarray, radius: int) -> np.ndarray:
 
 
 def _close(mask: np.ndarray, radius: int) -> np.ndarray:
+    """Fill small gaps in a mask by morphological closing."""
     return _dilate(_dilate(mask, radius) == 0, radius) == 0
 
 
 def _local_range(image: np.ndarray) -> np.ndarray:
+    """Return the maximum minus the minimum of each 3x3 neighborhood."""
     return _dilate(image, 1) + _dilate(-image, 1)

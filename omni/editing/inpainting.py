@@ -394,6 +394,7 @@ def match_blur(source_image: np.ndarray, image: np.ndarray, context: np.ndarray)
 
 
 def _compare_energies(energy: np.ndarray, target_energy: np.ndarray) -> float:
+    """Return the squared distance between two sets of energies on a log scale."""
     return float(np.square(np.log(energy / target_energy)).sum())
 
 

@@ -62,6 +62,7 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     diagonal[1:] += vertical
 
     def apply(values: np.ndarray) -> np.ndarray:
+        """Multiply by the system matrix, which couples each pixel to its four neighbors."""
         x = values.reshape(logits.shape)
         result = diagonal * x
         result[:, :-1] -= horizontal * x[:, 1:]

@@ -199,6 +199,7 @@ class Transforms:
         )
 
         def evaluate(xy: np.ndarray) -> np.ndarray:
+            """Interpolate displacements, fading them out far from the control points."""
             points = xy.reshape(-1, 2)
             distance = np.asarray(tree.query(points)[0]) / fade_sigma
             # Clip because the spline diverges outside the anchors.

@@ -109,7 +109,7 @@ def resize_clip(clip: Clip, size: tuple[int, int], cache: Path) -> Clip:
         OmniError: The size is not positive, or the video cannot be read.
     """
     if min(size) < 1:
-        raise OmniError(f"invalid size {size[0]} x {size[1]}: use a positive height and width")
+        raise OmniError(f"invalid size {size[1]} x {size[0]} (width x height): use positive values")
     video = open_video(clip.frames)
     name = f"{clip.name}-{digest(str(clip.frames), size)}"
     frames = _open_cache(cache / name, video.fingerprint) / "frames"

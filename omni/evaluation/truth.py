@@ -94,7 +94,7 @@ def load_prediction(path: Path | str, size: tuple[int, int] | None = None) -> Tr
         }
         data["visible"] = data["visibles"]
     if "size" not in data:
-        raise OmniError(f"{path} does not contain the frame size: pass --size HEIGHT,WIDTH")
+        raise OmniError(f"{path} does not contain the frame size: pass --size HEIGHT WIDTH")
     if "query_points" not in data and {"tracks", "visible"} <= data.keys():
         data["query_points"] = _first_visible_queries(data["tracks"], data["visible"])
     return Tracks.from_arrays(path, data)

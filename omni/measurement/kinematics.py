@@ -252,6 +252,7 @@ def _estimate_frequency(positions: np.ndarray, times: np.ndarray) -> tuple[float
     span, step = float(np.ptp(t)), float(np.median(np.diff(t)))
 
     def build_basis(frequency: float) -> np.ndarray:
+        """Build the design matrix of a linear trend plus a sinusoid."""
         angle = 2 * np.pi * frequency * t
         return np.stack([np.ones_like(t), t, np.cos(angle), np.sin(angle)], -1)
 

@@ -109,7 +109,7 @@ def open_inputs(
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
-            "another folder with -o, or delete it"
+            "another folder with -o, or delete the existing run folder"
         )
     check_output_frame(config, source.num_frames)
     labels = None if masks is None else load_masks(masks, source)

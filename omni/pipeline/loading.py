@@ -68,7 +68,10 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
     if not isinstance(run, Run):
         return load(run, device)
     if device is not None and choose_device(device, "--device cpu") != run.device:
-        raise OmniError(f"the run is open on {run.device}: use omni.load(folder, {device!r})")
+        raise OmniError(
+            f"device {device!r} was requested, but the run is already open on {run.device}: "
+            f"omit the device, or reopen the run with omni.load(folder, {device!r})"
+        )
     return run
 
 

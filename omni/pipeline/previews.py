@@ -56,7 +56,8 @@ def visualize(
         run: Open run or run folder.
         video: Source video, if it is already open or has moved. If it cannot be found, the run's
             stored frames are used.
-        tracks: Tracks to draw. Defaults to points that cover every frame.
+        tracks: Tracks to draw. Defaults to a grid of points, with more added where new areas come
+            into view.
         precomputed: Uncorrected tracks of this run, which are reused if they match the default grid
             of the overlay.
         device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
@@ -115,7 +116,8 @@ def draw(
         stabilize: Whether to remove the camera motion.
         numbered: Whether to label each point with its track index.
         compare: File of another tracker's tracks to show side by side.
-        tracks: File of the tracks to draw. Defaults to points that cover every frame.
+        tracks: File of the tracks to draw. Defaults to a grid of points, with more added where new
+            areas come into view.
         device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
 
     Raises:

@@ -231,10 +231,12 @@ def _identify(path: Path) -> set[_Identity]:
 
 
 def _index(paths: Iterable[Path]) -> dict[_Identity, Path]:
+    """Map every identity key of the paths to its path."""
     return {key: path for path in dict.fromkeys(paths) for key in _identify(path)}
 
 
 def _look_up(path: Path, index: Mapping[_Identity, Path]) -> Path | None:
+    """Return the indexed path that refers to the same file as `path`, if any."""
     return next((index[key] for key in _identify(path) if key in index), None)
 
 

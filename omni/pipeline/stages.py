@@ -334,6 +334,7 @@ def _write_flow_tracks(run: Run, queries: Queries = None) -> Path:
     path, points = run.paths.chains, run.queries(queries)
 
     def compute_key() -> str:
+        """Hash the code, settings and files that determine whether the tracks are up to date."""
         # The output is hashed too, so that a damaged or replaced file is rewritten.
         stored = [run.store.manifest[part] for part in ("stages", "video")]
         files = digest_files(path, run.paths.matches, SELECTOR_WEIGHTS_PATH)

@@ -46,10 +46,12 @@ def interruptible() -> Iterator[None]:
             _thread.interrupt_main(number)
 
     def on_swallowed(number: int) -> None:
+        """Schedule the signal again, because its exception was discarded."""
         if not exited.is_set():
             threading.Thread(target=redeliver, args=(number,), daemon=True).start()
 
     def attach_finalizer(error: Interrupted) -> Interrupted:
+        """Arrange for `on_swallowed` to run when the exception is garbage collected."""
         weakref.finalize(error, on_swallowed, error.number)
         return error
 

@@ -107,6 +107,7 @@ class PairMaps:
 
 
 def _pair_spacing(pairs: np.ndarray) -> np.ndarray:
+    """Return each frame pair's sample spacing in pixels: 1 if adjacent, otherwise coarse."""
     return np.where(np.abs(pairs[:, 1] - pairs[:, 0]) > 1, COARSE_SPACING_PX, 1)
 
 
@@ -116,6 +117,7 @@ def _map_shapes(spacing: np.ndarray, size: tuple[int, int]) -> np.ndarray:
 
 
 def _map_offsets(spacing: np.ndarray, size: tuple[int, int]) -> list[int]:
+    """Return the start of each map in the packed array, followed by the total length."""
     return [0, *_map_shapes(spacing, size).prod(1).cumsum().tolist()]
 
 

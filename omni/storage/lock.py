@@ -128,7 +128,8 @@ def _acquire(path: Path, own_record: dict[str, Any], wait_for_heartbeat: bool) -
         heartbeat, owner = _read_heartbeat(path), read_json(path)
         if not _is_stale(path, owner, wait_for_heartbeat):
             raise BusyError(
-                f"run folder {path.parent} is in use by {_describe_owner(owner)}: wait for it, or "
+                f"run folder {path.parent} is in use by {_describe_owner(owner)}: wait for that "
+                "process, or "
                 f"choose another folder with -o (if that process no longer exists, delete {path})"
             )
         if _read_heartbeat(path) != heartbeat or not os.path.lexists(path):

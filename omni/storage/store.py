@@ -114,7 +114,7 @@ class Store:
         if not self._matches_manifest():
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
-                f"delete it and run `omni optimize VIDEO -o {run}` to rebuild the store"
+                f"delete the manifest and run `omni optimize VIDEO -o {run}` to rebuild the store"
             )
 
     @classmethod

@@ -185,7 +185,7 @@ def _make_grid(
     if left < 0 or top < 0 or left + width > size[1] or top + height > size[0]:
         raise OmniError(
             f"--region {left},{top},{width},{height} extends outside the {size[1]} x "
-            f"{size[0]} frame: give X,Y,WIDTH,HEIGHT inside it"
+            f"{size[0]} frame: give X,Y,WIDTH,HEIGHT inside the frame"
         )
     if min(len(x), len(y)) < 3:
         raise OmniError(

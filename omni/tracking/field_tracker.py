@@ -53,6 +53,7 @@ class FieldTracker(TrackPredictor):
         }
 
     def _trace_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Attribute every position to the field, and return the field's visibility too."""
         assert self.field_predictor is not None
         visibility = self.field_predictor.predict(queries, np.arange(self.num_frames)).visibility
         return np.broadcast_to(["field", ""], (*visibility.shape, 2)), visibility

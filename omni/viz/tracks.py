@@ -187,6 +187,7 @@ def _measure_relative_speed(
 
 
 def _enlarge(frame: np.ndarray) -> np.ndarray:
+    """Upscale a small frame by an integer factor, to a short side of about 480 pixels."""
     # Very elongated frames must not outgrow what video encoders take.
     factor = max(1, min(round(480 / min(frame.shape[:2])), 3840 // max(frame.shape[:2])))
     if factor == 1:

@@ -44,7 +44,7 @@ def test_second_process_is_rejected(tmp_path, capsys):
         .err.splitlines()[-1]
         .startswith(
             f"omni: run folder {tmp_path / 'run'} is in use by process {first.pid} on "
-            f"{socket.gethostname()}: wait for it, or choose another folder with -o"
+            f"{socket.gethostname()}: wait for that process, or choose another folder with -o"
         )
     )
     first.kill()

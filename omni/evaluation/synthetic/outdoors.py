@@ -149,6 +149,7 @@ def _bush_outline(width: float, height: float, rng: np.random.Generator) -> dict
     phase = rng.uniform(0, 6, 3)
 
     def covers(u: np.ndarray) -> np.ndarray:
+        """Test which points lie inside an ellipse with a ragged outline."""
         angle = np.arctan2(u[:, 1] / height, u[:, 0] / width)
         ragged = sum(np.sin(k * angle + p) for k, p in zip((5, 11, 23), phase, strict=True))
         return np.hypot(2 * u[:, 0] / width, 2 * u[:, 1] / height) < 0.8 + 0.07 * ragged

@@ -76,6 +76,7 @@ def star_outline(radius: float, points: int, depth: float) -> dict:
     """
 
     def covers(u: np.ndarray) -> np.ndarray:
+        """Test which points lie inside the star-shaped outline."""
         angle = np.arctan2(u[:, 1], u[:, 0])
         return np.hypot(*u.T) <= radius * (1 - depth + depth * np.cos(points * angle))
 

@@ -137,6 +137,7 @@ def _make_bars_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     """Create a scene with objects that move behind a fence of thin bars."""
 
     def covers(u: np.ndarray) -> np.ndarray:
+        """Test which points lie on a vertical or horizontal bar."""
         return (np.abs(u[:, 0] % 0.32 - 0.16) < 0.028) | (np.abs(u[:, 1] % 0.9 - 0.45) < 0.022)
 
     camera = Camera(size, Motion((-0.5, 0, 0), (0.028, 0, 0), (((0, 0.04, 0), 30, 0),)))

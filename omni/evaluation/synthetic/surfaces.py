@@ -161,7 +161,10 @@ class Ellipsoid(Surface):
 
     @property
     def radius(self) -> float:  # noqa: D102
-        return 1.1 * max(self.radii.start) + sum(max(wave[0]) for wave in self.radii.waves)
+        """Radius of a sphere that bounds the surface at all times, in scene units."""
+        return 1.1 * max(self.radii.start) + sum(
+            max(amplitude) for amplitude, *_ in self.radii.waves
+        )
 
     def intersect(  # noqa: D102
         self, origin: np.ndarray, directions: np.ndarray, t: float
@@ -193,6 +196,7 @@ class Box(Surface):
 
     @property
     def radius(self) -> float:  # noqa: D102
+        """Radius of a sphere that bounds the surface at all times, in scene units."""
         return float(np.linalg.norm(self.half_size))
 
     def intersect(  # noqa: D102
@@ -301,7 +305,10 @@ class Sheet(Surface):
 
     @property
     def radius(self) -> float:  # noqa: D102
-        return self.extent + sum(float(np.linalg.norm(wave[0])) for wave in self.ripple.waves)
+        """Radius of a sphere that bounds the surface at all times, in scene units."""
+        return self.extent + sum(
+            float(np.linalg.norm(amplitude)) for amplitude, *_ in self.ripple.waves
+        )
 
     def intersect(  # noqa: D102
         self, origin: np.ndarray, directions: np.ndarray, t: float

@@ -177,6 +177,7 @@ class Field(nn.Module):
         return rendering.composite(rays.weight, mapped), mapped
 
     def _promote_precision(self, points: Tensor) -> Tensor:
+        """Convert points to double precision, except during training."""
         return points if self.training else points.double()
 
     def surface_depth(self, times: Tensor, xy: Tensor) -> Tensor:

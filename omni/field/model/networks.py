@@ -45,6 +45,7 @@ def positional_encoding(x: Tensor, octaves: int) -> Tensor:
 
 @cache
 def _frequencies(octaves: int, device: torch.device, dtype: torch.dtype) -> Tensor:
+    """Return the angular frequencies of the positional encoding, one per octave."""
     with torch.inference_mode(False):  # the cached tensor must remain usable in training
         return math.pi * 2.0 ** torch.arange(octaves, device=device, dtype=dtype)
 

@@ -215,7 +215,8 @@ def check_replaceable(path: Path, format: str = "") -> None:
         name = file.relative_to(path).as_posix()
         if file.name != ".DS_Store" and not (arrays and exported.fullmatch(name)):
             raise OmniError(
-                f"replacing {path} would delete {name}, which omni did not write: move it, or "
+                f"replacing {path} would delete {name}, which omni did not write: move "
+                f"{name} elsewhere, or "
                 "choose another output with -o"
             )
 

@@ -460,7 +460,7 @@ def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int
     if tuple(size) != tuple(expected):
         raise OmniError(
             f"{description} is {size[1]}x{size[0]} pixels, but the video is "
-            f"{expected[1]}x{expected[0]}: resize it to match"
+            f"{expected[1]}x{expected[0]}: use images of the video's size"
         )
 
 

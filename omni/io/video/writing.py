@@ -99,6 +99,7 @@ class VideoWriter:
 
     @property
     def _is_irregular(self) -> bool:
+        """Whether the intervals between frames vary."""
         return self.seconds is not None and bool(np.ptp(np.diff(self.seconds)) > 1e-6)
 
     @property

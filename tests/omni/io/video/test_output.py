@@ -291,7 +291,7 @@ def test_editing_commands_keep_alpha():
         frame[..., 3] = np.clip(4 * (np.arange(128) + 2 * t) - 80, 0, 255)  # moves with the image
         write_plate(f"in{t}.png", frame, "uint8", **{"oiio:UnassociatedAlpha": 1})
     main(shlex.split("track in%01d.png -o run --config draft"))
-    main(shlex.split("stabilise run -o still.mkv --codec vp9 --crf 0 --model translation"))
+    main(shlex.split("stabilize run -o still.mkv --codec vp9 --crf 0 --model translation"))
     still = np.stack(list(open_video("still.mkv").native_rgba_frames()))
     assert inspect("still.mkv")[1]["codec"] == "vp9"
     assert np.abs(still[2].astype(int) - frames[0])[8:, 8:, 3].max() <= 3
