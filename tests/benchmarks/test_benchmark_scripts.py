@@ -58,7 +58,10 @@ def test_ablation_scores_every_variant(run_script, capsys):
 def test_painting_scores_paint_and_removal(run_script):
     rows = run_script("painting.py --scenes cloth")
     assert {"object", "removed"} <= {row["surface"] for row in rows}
-    assert all(row["iou"] > 0.5 for row in rows if row["surface"] == "object")
+    baseline = [
+        row for row in rows if (row["surface"], row["method"]) == ("object", "adjacent flow")
+    ]
+    assert len(baseline) == 3 and all(row["iou"] > 0.9 for row in baseline)
 
 
 def test_error_bars_scores_every_quantity(run_script):

@@ -100,6 +100,7 @@ def test_an_inverted_depth_order_restarts_the_fit_with_the_opposite_order(
     scene, write_store, small_config, tmp_path, monkeypatch, caplog
 ):
     """Initialize the moving square behind the background, and freeze the mapping."""
+    monkeypatch.setattr("omni.field.trainer.NUM_HELD_OUT", 8192)  # few of them are occluded
     # Store flow at full resolution, because subsampling would blur most of the small square.
     monkeypatch.setattr("omni.storage.codec.COARSE_SPACING_PX", 1)
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
