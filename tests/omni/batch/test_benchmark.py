@@ -79,6 +79,7 @@ def test_only_missing_work_is_done(measure, tmp_path, monkeypatch):
     assert measure("optim.steps=5", "threads=2", methods=["track"])["results"] == [row]
 
 
+@pytest.mark.slow
 def test_masks_and_flow_of_an_earlier_command_are_not_inherited(measure, clip, tmp_path):
     arrays = dict(np.load(path := tmp_path / "data" / "tiny.npz"))
     np.savez(path, **arrays | {"segmentation": clip.video[..., 0] > 128})
@@ -101,6 +102,7 @@ def test_changed_video_is_tracked_again(measure, tmp_path):
     ("stage", "output", "method"),
     [("preprocess", "store/flow.npy", "chain"), ("fit", "checkpoint.pt", "field")],
 )
+@pytest.mark.slow
 def test_code_change_recomputes_a_stage_unless_reused(
     measure, tmp_path, monkeypatch, stage, output, method
 ):

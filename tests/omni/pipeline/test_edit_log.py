@@ -91,6 +91,7 @@ def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
     assert kept == [0, 5], "the rejected track is omitted, but its split-off part remains"
 
 
+@pytest.mark.slow
 def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_path):
     points = np.array([ON_SQUARE, NEIGHBOR, ON_BACKGROUND], np.float32)
 

@@ -39,6 +39,7 @@ def mean_difference(first, second, where):
 
 
 @pytest.mark.parametrize("kind", ["stmap", "stmap_back"])
+@pytest.mark.slow
 def test_stmap_warps_between_a_frame_and_the_reference(plate_run, tmp_path, kind):
     written = export_maps(
         plate_run.folder, tmp_path / "st.####.exr", kind, 1003, 2 if kind == "stmap" else None
@@ -143,6 +144,7 @@ def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
         ("o.####.png", {"video": "plate", "trail": 0}),
     ],
 )
+@pytest.mark.slow
 def test_previews_are_written_in_each_format(plate_run, tmp_path, name, options):
     if "compare" in options:
         options = options | {"compare": plate_run.folder / "tracks.npz"}

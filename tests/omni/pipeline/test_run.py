@@ -339,6 +339,7 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
         gc.enable()
 
 
+@pytest.mark.slow
 def test_tracking_avoids_slow_imports(optimized):
     """Each of these modules would add about half a second to every command."""
     script = f"import sys, omni; omni.load({str(optimized[0].folder)!r}).tracks([[0, 20, 20]]); "

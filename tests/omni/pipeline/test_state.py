@@ -114,10 +114,17 @@ def read_status():
     return state.status(RunStage.PREPROCESS), state.status(RunStage.FIT)
 
 
-@pytest.mark.parametrize(
-    "video", [VIDEOS[0], *(pytest.param(video, marks=pytest.mark.slow) for video in VIDEOS[1:])]
-)
-@pytest.mark.parametrize("line", COMMANDS, ids=lambda line: line.split()[0])
+def list_interruption_cases():
+    """Yield every combination of command and video, of which all but two are marked slow."""
+    for line in COMMANDS:
+        command = line.split()[0]
+        for video in VIDEOS:
+            is_quick = command in ("optimize", "stabilize") and video == "clip.mp4"
+            marks = () if is_quick else pytest.mark.slow
+            yield pytest.param(line, video, marks=marks, id=f"{command}-{video}")
+
+
+@pytest.mark.parametrize(("line", "video"), list(list_interruption_cases()))
 def test_command_interrupted_in_every_stage_gives_the_uninterrupted_result(line, video):
     with chdir(shutil.copytree(".", "../reference")):
         run_command(line, video)
