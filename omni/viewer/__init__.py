@@ -1,6 +1,5 @@
-"""The page on which tracks are seen, asked for and corrected: in TensorBoard, and alone.
+"""Browser viewer to inspect, query and correct tracks, standalone or as a TensorBoard tab.
 
-`plugin` is what TensorBoard loads, `app` the WSGI application behind both, `answers` what it knows
-of the runs, `index.js` the page. This module and `plugin` import nothing, for an error here would
-stop every TensorBoard of the environment.
+`server` and `plugin` host the WSGI application in `app`, which routes requests to `api`. The
+front end in `static/` consists of plain ES modules and needs no build step; start at `main.js`.
 """

@@ -1,200 +1,144 @@
-"""What the page is told about one run: its pictures, its tracks, and answers to queries.
-
-A query is answered from the newest state: the flows while a run has no fit yet, then its newest
-checkpoint, also while the fit goes on.
-"""
+"""The viewer's operations on one run, independent of HTTP."""
 
 import io
 import json
 import subprocess
 import sys
 import tempfile
-import threading
-from concurrent.futures import Future, wait
 from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
 from PIL import Image
 
-from omni.editing.painting import PaintLayer, propagate_paint
-from omni.editing.propagation import MaskPropagator
-from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.io.images.encoding import decode_image, encode_image
-from omni.io.images.reading import read_mask
+from omni.io.images.encoding import encode_image
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format
-from omni.io.video.source import open_video
 from omni.pipeline.edit_log import parse_edit
 from omni.pipeline.exports import export
 from omni.pipeline.loading import load
-from omni.pipeline.mask_tracking import can_track_masks, track_masks
 from omni.pipeline.run import Run
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.tracking.corrections import compute_review_priority
+from omni.viewer.frames import DisplayFrames, encode_jpeg
+from omni.viewer.layers import MaskRenderer, PaintRenderer
 from omni.viz.key_frames import draw_key_frames
 
-__all__ = ["Answers"]
+__all__ = ["LayerKind", "RunApi"]
 
-_MOST_POINTS = 256
-_SOURCES = {"fit": "tracks.npz", "flow": "chains.npz", "imported": "matches.npz"}
-_SAVED = {
+LayerKind = Literal["paint", "mask"]
+
+_MAX_QUERIES = 256
+_PREVIEW_STRIDE_PX = 4
+_TRACK_FILES = {"fit": "tracks.npz", "flow": "chains.npz", "imported": "matches.npz"}
+_SAVE_COMMANDS = {
     "paint": ("paint", "painted.mp4"),
     "inpaint": ("inpaint", "clean.mp4"),
     "mask": ("propagate", "masks"),
 }
-"""The command that saves what was made on the page, and what it writes in the run folder."""
-
-_SMALL = 4
-"""Factor by which a preview is smaller."""
-
-_WEIGHTS_WAIT_S = 2.0
-"""Time to wait for the SAM 2 weights before showing a preview while they download."""
-
-Picture = Literal["paint", "mask"]
+"""CLI command and output name for each kind of output that the viewer can save."""
 
 
-class Answers:
-    """One run folder, opened while the page shows it.
+class RunApi:
+    """A run that is open in the viewer.
+
+    Queries use the latest checkpoint, even while a fit is running, or optical flow alone if there
+    is no checkpoint yet. Methods raise `OmniError` for invalid frames, queries and edits.
 
     Args:
-        folder: of the run.
+        folder: Run folder.
     """
 
     def __init__(self, folder: Path):
         self.folder = folder
         self.store = Store.open(folder)
-        self._pictures: list[bytes] = []
-        self._state: tuple[float, ...] = ()
+        self.frames = DisplayFrames(folder, self.store)
         self._run: Run | None = None
-        self._warpers: dict[Any, list[Warper]] = {}
-        self._preparing = threading.Lock()
-        self._propagations: dict[Any, tuple[MaskPropagator, Future[bool]]] = {}
-        self._saving: dict[str, subprocess.Popen] = {}
+        self._fit_mtimes: tuple[float, ...] = ()
+        self._paint = PaintRenderer()
+        self._masks = MaskRenderer(self.frames)
+        self._save_processes: dict[str, subprocess.Popen] = {}
 
     @property
     def run(self) -> Run:
-        """The run with its newest checkpoint; before there is one, its flows alone answer."""
-        files = RunPaths(self.folder).checkpoint, RunPaths(RunPaths(self.folder).refit).edit_log
-        state = tuple(file.stat().st_mtime if file.is_file() else 0.0 for file in files)
-        if self._run is None or state != self._state:
-            self._state, self._run = state, load(self.folder)
+        """The run, reloaded whenever its fit changes on disk."""
+        paths = RunPaths(self.folder)
+        files = paths.checkpoint, RunPaths(paths.refit).edit_log
+        mtimes = tuple(file.stat().st_mtime if file.is_file() else 0.0 for file in files)
+        if self._run is None or mtimes != self._fit_mtimes:
+            self._fit_mtimes, self._run = mtimes, load(self.folder)
         return self._run
 
     def info(self) -> dict[str, Any]:
-        """What the page needs before any track."""
-        store, timeline = self.store, self.store.timeline
-        masks = store.masks
+        """Return the run's metadata.
+
+        `numbers` holds the source frame numbers, and `camera` one flattened 2 x 3 affine transform
+        from each frame to the first.
+        """
+        store, masks = self.store, self.store.masks
+        height, width = store.video_size
+        camera = self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
         return {
-            "name": self.folder.name,
             "draft": store.meta("flow").get("provider") == "search",
-            "size": store.video_size,
+            "height": height,
+            "width": width,
             "frames": store.num_frames,
-            "fps": timeline.playback_fps,
-            "numbers": timeline.numbers.tolist(),
-            "sources": [name for name, file in _SOURCES.items() if (self.folder / file).is_file()],
+            "fps": store.timeline.playback_fps,
+            "numbers": store.timeline.numbers.tolist(),
+            "sources": self._list_sources(),
             "labels": [] if masks is None else np.unique(masks[::8, ::4, ::4]).tolist(),
-            "formats": [one.name for one in FORMATS],
-            "camera": self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
-            .reshape(-1, 6)
-            .tolist(),
-            "edits": self._edits(),
+            "formats": [track_format.name for track_format in FORMATS],
+            "camera": camera.reshape(-1, 6).tolist(),
+            "edits": self._list_edits(),
         }
 
-    def frame(self, index: int) -> bytes:
-        """One frame as JPEG, of the video's size where RUN/plate.mp4 holds it.
-
-        Raises:
-            OmniError: there is no such frame.
-        """
-        if not self._pictures:
-            plate = RunPaths(self.folder).plate
-            video = open_video(plate) if plate.is_file() else None
-            region, frames = self.store.region, iter(self.store.frames)
-            if video is not None and len(video) == self.store.num_frames:
-                frames = iter(video)
-            elif region.extent != region.video or region.scale > 1:  # the page enlarges the others
-                frames = map(self.store.to_video_size, frames)
-            height, width = self.store.video_size
-            # A plate of odd size was padded to an even one.
-            self._pictures = [_jpeg(frame[:height, :width]) for frame in frames]
-        if not 0 <= index < len(self._pictures):
-            raise OmniError(f"there is no frame {index}")
-        return self._pictures[index]
-
-    def tracks(self, source: str) -> bytes:
-        """Exported tracks: `fit`, `flow` or `imported`.
-
-        Raises:
-            OmniError: there are none.
-        """
-        if source not in _SOURCES or not (self.folder / _SOURCES[source]).is_file():
-            raise OmniError(f"the run has no tracks {source!r:.40}")
-        found, predictor = Tracks.load(self.folder / _SOURCES[source]), self.run.predictor
+    def load_tracks(self, source: str) -> bytes:
+        """Return the encoded tracks stored for a source: `fit`, `flow` or `imported`."""
+        if source not in (sources := self._list_sources()):
+            raise OmniError(f"unknown track source {source!r:.40}: this run has {sources}")
+        tracks = Tracks.load(self.folder / _TRACK_FILES[source])
         if source != "imported":
-            found = predictor.apply_corrections(found)
-            found = found.subset(~predictor.corrections.is_rejected(found.query_points))
-        return self._packed(found)
+            predictor = self.run.predictor
+            tracks = predictor.apply_corrections(tracks)
+            tracks = tracks.subset(~predictor.corrections.is_rejected(tracks.query_points))
+        return self._encode_tracks(tracks)
 
-    def query(self, points: list[list[float]]) -> bytes:
-        """Tracks of `(t, y, x)`, as corrected; without those that were rejected.
-
-        Raises:
-            OmniError: too many, or outside of the video.
-        """
-        queries = self._queries(points)
+    def track_points(self, points: list[list[float]]) -> bytes:
+        """Return the encoded tracks of (t, y, x) queries, omitting rejected tracks."""
+        queries = _to_queries(points)
         rejected = self.run.predictor.corrections.is_rejected(queries)
-        return self._packed(self.run.tracks(queries[~rejected]))
-
-    def _queries(self, points: list[list[float]]) -> np.ndarray:
-        if len(points) > _MOST_POINTS:
-            raise OmniError(f"ask for at most {_MOST_POINTS} points at once")
-        return np.array(points, np.float32).reshape(-1, 3)
+        return self._encode_tracks(self.run.tracks(queries[~rejected]))
 
     def explain(self, point: list[float]) -> dict[str, Any]:
-        """Why the track of `(t, y, x)` is where it is, frame by frame.
+        """Report for each frame how the position of a (t, y, x) query was chosen."""
+        explanation = self.run.explain(point)
+        return {
+            "source": explanation.source.tolist(),
+            "runnerUp": explanation.runner_up.tolist(),
+            "occlusionReason": explanation.invisible_reason.tolist(),
+            "pinned": explanation.pins.tolist(),
+        }
 
-        Raises:
-            OmniError: outside of the video.
-        """
-        found = self.run.explain(point)
-        names = "source", "runner_up", "invisible_reason", "pins"
-        return {name: getattr(found, name).tolist() for name in names}
+    def render_key_frames(self, point: list[float]) -> bytes:
+        """Return a JPEG of crops around the track of a (t, y, x) query in its key frames."""
+        frames = map(self.frames.get_array, range(self.store.num_frames))
+        return encode_jpeg(draw_key_frames(self.run.explain(point), frames))
 
-    def moments(self, point: list[float]) -> bytes:
-        """The frames that explain that track, as one JPEG; see `omni.viz.key_frames.draw_key_frames`.
-
-        Raises:
-            OmniError: outside of the video.
-        """
-        plates = map(self._plate, range(self.store.num_frames))
-        return _jpeg(draw_key_frames(self.run.explain(point), plates))
-
-    def export(self, points: list[list[float]], format: str) -> tuple[str, bytes]:
-        """Name and content of a file with the tracks of some points, for another program.
-
-        Raises:
-            OmniError: as `query`; unknown format, or a library is missing.
-        """
-        chosen = find_format(Path("tracks"), format)
-        name = f"tracks{chosen.suffixes[0] if chosen.suffixes else '.txt'}"
+    def export_tracks(self, points: list[list[float]], format: str) -> tuple[str, bytes]:
+        """Export the tracks of (t, y, x) queries, and return the file's name and content."""
+        suffixes = find_format(Path("tracks"), format).suffixes
+        name = f"tracks{suffixes[0] if suffixes else '.txt'}"
         if name.endswith(".zarr"):
-            raise OmniError("a .zarr is a folder: use omni export")
-        queries = self._queries(points)
+            raise OmniError("Zarr output is a folder and cannot be downloaded: use `omni export`")
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
-            export(self.run, path, queries, format=format)
+            export(self.run, path, _to_queries(points), format=format)
             return name, path.read_bytes()
 
-    def edit(self, change: Any) -> dict[str, Any]:
-        """Make edits, a list, or `"undo"` or `"redo"` a change; returns what holds then.
-
-        Raises:
-            OmniError: as `Edits.add`.
-            ValueError: no edits.
-        """
+    def apply_change(self, change: Any) -> dict[str, Any]:
+        """Apply a list of edits, `"undo"` or `"redo"`, and return the active edits."""
         edits = self.run.edits
         if change == "undo":
             edits.undo()
@@ -202,181 +146,115 @@ class Answers:
             edits.redo()
         else:
             edits.add(*map(parse_edit, change))
-        return {"edits": self._edits()}
+        return {"edits": self._list_edits()}
 
-    def draw(self, kind: Picture, frame: int, data: bytes) -> dict[str, Any]:
-        """Lay a PNG over a frame: paint with alpha, or labels in its red values.
+    def store_layer(self, kind: LayerKind, frame: int, png: bytes) -> dict[str, Any]:
+        """Store a drawn layer as an edit, and return the active edits.
 
-        Raises:
-            OmniError: as `Edits.add_picture`, or it is no PNG.
+        Args:
+            kind: `paint` for RGBA colors, or `mask` for labels in the red channel.
+            frame: Zero-based index of the frame that was drawn on.
+            png: Encoded image at the video's size.
         """
         try:
-            with Image.open(io.BytesIO(data), formats=("PNG",)) as image:
-                picture = np.array(image.convert("RGBA"))
+            with Image.open(io.BytesIO(png), formats=("PNG",)) as image:
+                rgba = np.array(image.convert("RGBA"))
         except (OSError, ValueError, Image.DecompressionBombError):
-            raise OmniError("the page sent no picture") from None
-        self.run.edits.add_image(kind, frame, picture if kind == "paint" else picture[..., 0])
-        return {"edits": self._edits()}
+            raise OmniError("the uploaded layer is not a valid PNG: reload the viewer") from None
+        self.run.edits.add_image(kind, frame, rgba if kind == "paint" else rgba[..., 0])
+        return {"edits": self._list_edits()}
 
-    def layer(self, kind: Picture, frame: int, fine: bool) -> tuple[bytes, bool]:
-        """What was painted, or labelled, on any frame, as it belongs on this one.
+    def render_layer(self, kind: LayerKind, frame: int, preview: bool) -> tuple[bytes, bool]:
+        """Propagate the drawn paint or masks to a frame.
 
         Args:
-            kind: `propagate_paint` or `mask`.
-            frame: counted from 0.
-            fine: whether it is worth waiting for exact borders, and for the full size.
+            kind: `paint` for RGBA colors, or `mask` for labels as gray levels.
+            frame: Zero-based index of the target frame.
+            preview: Trade resolution and border accuracy for speed.
 
         Returns:
-            a PNG, with labels in its red values; and whether asking again would give a better one.
-
-        Raises:
-            OmniError: there is no such frame, or the footage is needed and cannot be read.
+            A PNG, and whether it is provisional because background work is still running.
         """
-        if not 0 <= frame < self.store.num_frames:
-            raise OmniError(f"there is no frame {frame}")
-        given, better = self.run.edits.image_paths(kind), not fine
-        size = self.store.video_size
-        if not given:
-            picture = np.zeros((*size, 4), np.uint8)
-            better = False
+        self.frames.check_index(frame)
+        images = self.run.edits.image_paths(kind)
+        layer: np.ndarray
+        if not images:
+            layer, is_final = np.zeros((*self.store.video_size, 4), np.uint8), True
         elif kind == "paint":
-            picture, final = self._painted(frame, given)
-            better = better or not final
+            layer, is_final = self._paint.render(self.run, frame, images)
         else:
-            labels, final = self._labelled(frame, given, fine)
-            better = better or not final
-            picture = np.dstack([labels] * 3 + [np.full_like(labels, 255)])
-        if not fine and frame not in given:
-            picture = picture[::_SMALL, ::_SMALL]
-        return encode_image(picture, ".png", compress_level=1), better
+            labels, is_final = self._masks.render(self.run, frame, images, preview)
+            layer = np.dstack([labels] * 3)
+        if preview and frame not in images:
+            layer = layer[::_PREVIEW_STRIDE_PX, ::_PREVIEW_STRIDE_PX]
+        return encode_image(layer, ".png", compress_level=1), not is_final
 
-    def _painted(self, frame: int, given: dict[int, Path]) -> tuple[np.ndarray, bool]:
-        """The paint (H, W, 4) uint8 of a frame, and whether it is as `omni paint` has it."""
-        blank = np.zeros((*self.store.video_size, 3), np.uint8)
-        paintings = []
-        for t, path in given.items():
-            picture = decode_image(path.read_bytes(), "RGBA")
-            alpha = picture[..., 3].astype(np.float32) / 255
-            paintings.append(PaintLayer.from_colors(t, picture[..., :3], alpha, blank))
-        warper, final = self._warper(frozenset(given))
-        layer = propagate_paint(frame, blank, warper, paintings)
-        colors = layer[..., :3] / np.maximum(layer[..., 3:], 1e-3)
-        picture = np.dstack([colors, 255 * layer[..., 3]])
-        return np.rint(picture).clip(0, 255).astype(np.uint8), final
-
-    def _warper(self, frames: frozenset[int]) -> tuple[Warper, bool]:
-        """How pixels are carried, and whether that is final: at first the field, or flows alone.
-
-        The tracks that make it more exact take up to a minute when they are asked for first.
-        """
-        state = self._state, self.run.predictor.corrections.edits, frames
-        if state not in self._warpers:
-            found = list[Warper]()
-            self._warpers = {state: found}
-
-            def prepare() -> None:
-                with self._preparing:  # they would write the same anchors
-                    if state in self._warpers:
-                        found.append(load(self.folder).warper(frames))
-
-            threading.Thread(target=prepare, daemon=True).start()
-        ready = self._warpers[state]
-        return (ready[0], True) if ready else (self.run.warper(), False)
-
-    def _labelled(self, frame: int, given: dict[int, Path], fine: bool) -> tuple[np.ndarray, bool]:
-        """The labels (H, W) uint8 of a frame, and whether they are as `omni propagate` has them."""
-        if frame in given:
-            return read_mask(given[frame])[0], True
-        region, state = (
-            self.store.region,
-            (tuple(given.items()), self.run.predictor.corrections.edits),
-        )
-        if state not in self._propagations:
-            masks = {t: read_mask(path)[0] for t, path in given.items()}
-            propagation, uses_sam2 = self.run.propagation(masks), Future[bool]()
-            self._propagations = {state: (propagation, uses_sam2)}
-            arguments = state, propagation, uses_sam2
-            threading.Thread(target=self._follow, args=arguments, daemon=False).start()
-            wait([uses_sam2], _WEIGHTS_WAIT_S)
-        propagation, uses_sam2 = self._propagations[state]
-        final = frame in propagation.sam_logits or (uses_sam2.done() and not uses_sam2.result())
-        if fine and final:
-            return region.paste(propagation.labels(frame, region.crop(self._plate(frame)))), True
-        return region.paste(propagation.preview(frame)), final
-
-    def _follow(self, state: Any, propagation: MaskPropagator, uses_sam2: Future[bool]) -> None:
-        """Propagate masks with SAM 2, if available, until they change or the server stops."""
-        uses_sam2.set_result(can_track_masks(propagation, self.run.device, self.folder))
-        if not uses_sam2.result():
-            return
-        count = self.store.num_frames
-        frames = (self.store.region.crop(self._plate(t)) for t in range(count))
-        for _ in track_masks(propagation, frames, count, self.run.device, self.folder):
-            if state not in self._propagations or not threading.main_thread().is_alive():
-                return
-
-    def _plate(self, frame: int) -> np.ndarray:
-        """The frame (H, W, 3) uint8 as the page shows it, at the video's size."""
-        with Image.open(io.BytesIO(self.frame(frame))) as image:
-            return np.array(image.convert("RGB").resize(self.store.video_size[::-1]))
-
-    def save(self, kind: str) -> dict[str, Any]:
-        """Begin to write what was made on the page, as the command line does.
-
-        Args:
-            kind: `propagate_paint`, `mask`, or `inpaint` for the video without what is masked.
-        """
-        command, name = _SAVED[kind]
+    def start_save(self, kind: str) -> dict[str, Any]:
+        """Start writing the `paint`, `mask` or `inpaint` output, and return its status."""
+        command, name = _SAVE_COMMANDS[kind]
         arguments = [command, str(self.folder), "-o", str(self.folder / name)]
-        if kind not in self._saving or self._saving[kind].poll() is not None:
-            self._saving[kind] = subprocess.Popen(
+        if kind not in self._save_processes or self._save_processes[kind].poll() is not None:
+            self._save_processes[kind] = subprocess.Popen(
                 [sys.executable, "-m", "omni.cli", *arguments],
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 text=True,
             )
-        return self.saved(kind)
+        return self.poll_save(kind)
 
-    def saved(self, kind: str) -> dict[str, Any]:
-        """Whether that is done, and what is to be said about it."""
-        process, name = self._saving[kind], _SAVED[kind][1]
+    def poll_save(self, kind: str) -> dict[str, Any]:
+        """Return whether an output started by `start_save` is `done`, and a status `text`."""
+        process = self._save_processes[kind]
+        _, name = _SAVE_COMMANDS[kind]
         if process.poll() is None:
-            return {"done": False, "text": f"writing {name}"}
+            return {"done": False, "text": f"Writing {name}…"}
         if process.returncode:
             assert process.stderr is not None
-            return {"done": True, "text": process.stderr.read().strip().splitlines()[-1]}
-        return {"done": True, "text": f"{self.folder.name}/{name} is written"}
+            last_line = process.stderr.read().strip().rpartition("\n")[2]
+            return {"done": True, "text": last_line or f"Could not write {name}"}
+        return {"done": True, "text": f"Saved {self.folder.name}/{name}"}
 
-    def _edits(self) -> list[dict[str, Any]]:
+    def _list_sources(self) -> list[str]:
+        return [source for source, name in _TRACK_FILES.items() if (self.folder / name).is_file()]
+
+    def _list_edits(self) -> list[dict[str, Any]]:
         return [vars(edit) for edit in self.run.edits.active]
 
-    def _packed(self, tracks: Tracks) -> bytes:
-        """A line of JSON, then float32 (N, T, 8): x, y, visible, visibility, sigma, doubt, aspect
-        and correlation.
-        """
-        points, corrections = tracks.query_points, self.run.predictor.corrections
-        head = {"count": len(tracks.tracks), "queries": points.tolist()}
-        head |= {"labels": self._labels(tracks)}
-        head |= {
-            f"{kind}s": corrections.get_labels(kind, points) for kind in ("name", "group", "color")
-        }
-        values = [tracks.visible, tracks.visibility, tracks.sigma, compute_review_priority(tracks)]
-        values += [tracks.aspect, tracks.correlation]
-        table = np.concatenate([tracks.tracks, np.stack(values, -1)], axis=-1).astype("<f4")
-        line = json.dumps(head).encode()
-        # Numbers of four bytes must begin at a multiple of four.
-        return line + b" " * (-(len(line) + 1) % 4) + b"\n" + np.nan_to_num(table).tobytes()
+    def _encode_tracks(self, tracks: Tracks) -> bytes:
+        """Encode tracks for `static/track.js`: one JSON line, then (N, T, 8) float32 samples."""
+        queries, corrections = tracks.query_points, self.run.predictor.corrections
+        columns = {"query": queries.tolist(), "label": self._lookup_labels(queries)}
+        for kind in ("name", "group", "color"):
+            columns[kind] = corrections.get_labels(kind, queries)
+        rows = [{key: values[i] for key, values in columns.items()} for i in range(len(queries))]
+        header = json.dumps(rows).encode()
+        padding = b" " * (-(len(header) + 1) % 4)  # Float32Array needs 4-byte alignment
+        samples = np.dstack(
+            [
+                tracks.tracks,
+                tracks.visible,
+                tracks.visibility,
+                tracks.sigma,
+                compute_review_priority(tracks),
+                tracks.aspect,
+                tracks.correlation,
+            ]
+        )
+        return header + padding + b"\n" + np.nan_to_num(samples.astype("<f4")).tobytes()
 
-    def _labels(self, tracks: Tracks) -> list[int]:
-        """The mask label of each query, 0 without masks."""
+    def _lookup_labels(self, queries: np.ndarray) -> list[int]:
+        """Return the mask label at each (t, y, x) query, or zeros if the run has no masks."""
         if self.store.masks is None:
-            return [0] * len(tracks.tracks)
-        points = tracks.query_points
-        xy = self.store.region.to_processing(points[:, :0:-1])
-        return self.run.predictor.flow_graph.lookup_labels(
-            np.rint(points[:, 0]).astype(int), xy
-        ).tolist()
+            return [0] * len(queries)
+        frames = np.rint(queries[:, 0]).astype(int)
+        xy = self.store.region.to_processing(queries[:, [2, 1]])
+        return self.run.predictor.flow_graph.lookup_labels(frames, xy).tolist()
 
 
-def _jpeg(frame: np.ndarray) -> bytes:
-    return encode_image(frame, ".jpg", quality=88)
+def _to_queries(points: list[list[float]]) -> np.ndarray:
+    if len(points) > _MAX_QUERIES:
+        raise OmniError(
+            f"the viewer tracks at most {_MAX_QUERIES} points at once, got {len(points)}: "
+            "select fewer, or use `omni export`"
+        )
+    return np.array(points, np.float32).reshape(-1, 3)

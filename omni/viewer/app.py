@@ -1,7 +1,4 @@
-"""The WSGI application behind the page. It reads and writes inside of run folders only.
-
-Those of READ only read; those of CHANGE write, and only for the page itself.
-"""
+"""The viewer's WSGI application: routing, static files and request security."""
 
 import json
 import socket
@@ -9,7 +6,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from werkzeug.exceptions import HTTPException
@@ -18,170 +15,203 @@ from werkzeug.wrappers import Request, Response
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
 
+if TYPE_CHECKING:
+    from omni.viewer.api import LayerKind, RunApi
+
 __all__ = ["ROUTES", "Application", "find_runs", "trusted_hosts"]
 
-SCRIPTS = ("index.js", "layers.js")
-READ = ("info", "frame", "tracks", "query", "explain", "moments", "export", "layer", "saved")
-CHANGE = ("edit", "draw", "save")
-ROUTES = (*SCRIPTS, "runs", *READ, *CHANGE)
+# Not taken from `mimetypes`, which can report JavaScript as plain text on Windows.
+_MIME_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_STATIC_FILES = {
+    path.name: path
+    for path in Path(__file__).with_name("static").iterdir()
+    if path.suffix in _MIME_TYPES
+}
+_READ_ROUTES = (
+    "info",
+    "frame",
+    "tracks",
+    "query",
+    "explain",
+    "key_frames",
+    "export",
+    "layer",
+    "save_status",
+)
+_WRITE_ROUTES = ("edit", "draw", "save")
+ROUTES = (*_STATIC_FILES, "runs", *_READ_ROUTES, *_WRITE_ROUTES)
 
-_DEPTH = 4
-"""Folders below the given one in which runs are looked for."""
-_MOST_RUNS = 1000
-_LONGEST = 1 << 26
-"""Bytes of a request: a painted picture is one."""
-
-_PAGE = b"""<!doctype html><html lang="en"><meta charset="utf-8">
-<meta name="viewport" content="width=device-width"><title>omni: tracks</title>
-<body><script type="module">import {render} from "./index.js"; render();</script></body></html>"""
+_MAX_SEARCH_DEPTH = 4
+_MAX_RUNS = 1000
+_MAX_REQUEST_BYTES = 64 * 2**20
 
 
-def find_runs(folder: Path, most: int = _MOST_RUNS) -> dict[str, Path]:
-    """Run folders by their name relative to a folder: it, those below it, or the one around it.
+def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
+    """Find run folders by breadth-first search.
 
-    `omni board RUN` shows the log folder inside of a run.
+    Args:
+        folder: A run folder, its `tensorboard` subfolder, or a folder that contains runs.
+        limit: Maximum number of runs to return.
+
+    Returns:
+        Absolute run folders by display name, which is their path relative to `folder`.
     """
-    base = folder.resolve()
-    if base.name == "tensorboard" and RunPaths(base.parent).manifest.is_file():
-        base = base.parent
-    found, level = {}, [base]
-    for _ in range(_DEPTH):
-        deeper = []
-        for place in level:
-            if RunPaths(place).manifest.is_file():
-                found[place.relative_to(base).as_posix()] = place
-                if len(found) == most:
-                    return found
+    root = folder.resolve()
+    if root.name == "tensorboard" and _is_run(root.parent):
+        root = root.parent
+    if _is_run(root):
+        return {root.name: root}
+    runs, level = {}, [root]
+    for _ in range(_MAX_SEARCH_DEPTH):
+        next_level = []
+        for path in level:
+            if not _is_run(path):
+                next_level += _list_subfolders(path)
                 continue
-            try:
-                deeper += sorted(p for p in place.iterdir() if p.is_dir() and not p.is_symlink())
-            except OSError:
-                continue
-        level = deeper[:_MOST_RUNS]
-    return {name if name != "." else base.name: place for name, place in found.items()}
+            runs[path.relative_to(root).as_posix()] = path
+            if len(runs) == limit:
+                return runs
+        level = next_level[:_MAX_RUNS]
+    return runs
+
+
+def _is_run(folder: Path) -> bool:
+    return RunPaths(folder).manifest.is_file()
+
+
+def _list_subfolders(folder: Path) -> list[Path]:
+    try:
+        return sorted(path for path in folder.iterdir() if path.is_dir() and not path.is_symlink())
+    except OSError:
+        return []
 
 
 def trusted_hosts(host: str) -> set[str] | None:
-    """Return the Host names of a server that listens on `host`; None (any) unless it is local."""
+    """Return the Host headers to accept on a loopback `host`, or None (any) on other hosts."""
     return {"localhost", "127.0.0.1", "::1", host.lower()} if _is_loopback(host) else None
 
 
 def _is_loopback(host: str) -> bool:
-    """Whether an address or a name is reached from this machine only."""
     try:
         return ip_address(socket.getaddrinfo(host, None)[0][4][0]).is_loopback
-    except OSError:  # unknown: listening there fails, too
+    except OSError:  # the server cannot bind to an unknown host either
         return False
 
 
 class Application:
-    """Answers the page's requests.
+    """WSGI application that serves the viewer.
 
     Args:
-        folder: a run folder, or one with runs below it.
-        hosts: names of this server, without ports; requests to others are refused. None: any name.
-        read_anywhere: Apply `hosts` only to changes, so that a proxy can display the page.
+        folder: A run folder, or a folder that contains runs.
+        hosts: Accepted host names, without ports. None accepts any name.
+        read_anywhere: Apply `hosts` only to writes, so that a proxy can display the viewer.
     """
 
     def __init__(
         self, folder: Path, hosts: Collection[str] | None = None, read_anywhere: bool = False
     ):
+        self._folder = folder
+        self._hosts = hosts
         self._read_anywhere = read_anywhere
-        self._folder, self._hosts, self._lock = folder, hosts, threading.Lock()
-        self._runs: dict[tuple, Any] = {}
+        self._lock = threading.Lock()
+        self._open_runs: dict[tuple, RunApi] = {}
 
     def __call__(self, environ: dict, start_response: Callable) -> Iterable[bytes]:
-        """The WSGI entry."""
+        """Handle a request, reporting errors as JSON."""
         request = Request(environ)
-        request.max_content_length = _LONGEST
+        request.max_content_length = _MAX_REQUEST_BYTES
         try:
-            response = self._respond(request)
-        except (OmniError, ValueError, KeyError) as error:
-            text = str(error) if isinstance(error, OmniError) else "the request is malformed"
-            response = _json({"error": text}, 400)
+            response = self._dispatch(request)
+        except OmniError as error:
+            response = _error_response(str(error), 400)
+        except (ValueError, KeyError):
+            response = _error_response("malformed request: reload the viewer", 400)
         except HTTPException as error:
-            response = _json({"error": error.description}, error.code or 400)
+            response = _error_response(str(error.description), error.code or 400)
         response.headers["X-Content-Type-Options"] = "nosniff"
         response.headers["Cache-Control"] = "no-store"
         return response(environ, start_response)
 
-    def _respond(self, request: Request) -> Response:
-        # A hostile site can let its own name point to this machine (DNS rebinding): the browser
-        # then takes the page for a part of that site.
+    def _dispatch(self, request: Request) -> Response:
+        route = request.path.rstrip("/").rpartition("/")[2] or "index.html"
+        # Prevent DNS rebinding, in which a hostile site points its own name at this machine.
         trusted = self._hosts is None or urlsplit(f"//{request.host}").hostname in self._hosts
-        route = request.path.rstrip("/").rpartition("/")[2]
-        if not trusted and (route in CHANGE or not self._read_anywhere):
-            return _json({"error": "open the page as localhost, or serve it with --host"}, 403)
-        if route in SCRIPTS:
-            script = Path(__file__).with_name(route).read_bytes()
-            return Response(script, content_type="text/javascript; charset=utf-8")
-        if route in ("", "index.html"):
-            return Response(_PAGE, content_type="text/html; charset=utf-8")
+        if not trusted and (route in _WRITE_ROUTES or not self._read_anywhere):
+            message = "untrusted host name: open the viewer as localhost, or start it with --host"
+            return _error_response(message, 403)
         if route not in ROUTES:
-            return _json({"error": "there is no such page"}, 404)
+            return _error_response("page not found", 404)
+        if path := _STATIC_FILES.get(route):
+            return Response(path.read_bytes(), mimetype=_MIME_TYPES[path.suffix])
         runs = find_runs(self._folder)
         if route == "runs":
-            return _json({"runs": list(runs)})
+            return _json_response({"runs": list(runs)})
         if (name := request.args["run"]) not in runs:
-            raise OmniError(f"there is no run {name!r:.100}")
-        with self._lock:  # one read-out at a time: it uses the cores by itself
-            answers = self._answers(runs[name])
-            if route in CHANGE:
-                if not _is_own(request):
-                    return _json({"error": "only this page may change a run"}, 403)
-                return _json(self._change(route, request, answers))
-            return self._read(route, request, answers)
+            raise OmniError(f"unknown run {name!r:.100}: reload the viewer to update the run list")
+        if route in _WRITE_ROUTES and not _is_same_origin_post(request):
+            return _error_response("only the viewer's own page may change a run", 403)
+        with self._lock:  # a single request already uses all cores
+            handle = _handle_write if route in _WRITE_ROUTES else _handle_read
+            return handle(route, request, self._open_run(runs[name]))
 
-    def _answers(self, folder: Path) -> Any:
-        from omni.viewer.api import Answers
+    def _open_run(self, folder: Path) -> "RunApi":
+        """Return the cached run, reopening it if preprocessing has replaced its frames."""
+        from omni.viewer.api import RunApi  # imports torch, which would slow TensorBoard's start
 
-        # Preprocessing may have put other frames into the run since it was opened.
         files = RunPaths(folder).manifest, RunPaths(folder).plate
-        state = folder, *(file.stat().st_mtime_ns if file.is_file() else 0 for file in files)
-        if state not in self._runs:
-            self._runs.clear()  # one at a time: a run takes some gigabytes
-            self._runs[state] = Answers(folder)
-        return self._runs[state]
-
-    def _change(self, route: str, request: Request, answers: Any) -> Any:
-        if route == "draw":
-            kind = request.args["kind"]
-            if kind not in ("paint", "mask"):
-                raise ValueError("no such picture")
-            return answers.draw(kind, int(request.args["frame"]), request.get_data())
-        change = json.loads(request.get_data())
-        return answers.edit(change) if route == "edit" else answers.save(change)
-
-    def _read(self, route: str, request: Request, answers: Any) -> Response:
-        if route == "info":
-            return _json(answers.info())
-        if route == "frame":
-            picture = answers.frame(int(request.args["frame"]))
-            return Response(picture, content_type="image/jpeg")
-        if route == "tracks":
-            return _binary(answers.tracks(request.args["source"]))
-        if route == "saved":
-            return _json(answers.saved(request.args["kind"]))
-        if route == "layer":
-            fine = request.args.get("fine") == "1"
-            kind = "paint" if request.args["kind"] == "paint" else "mask"
-            picture, better = answers.layer(kind, int(request.args["frame"]), fine)
-            headers = {"X-Better": str(int(better))}
-            return Response(picture, content_type="image/png", headers=headers)
-        points = [[float(v) for v in part.split(",")] for part in request.args["points"].split(";")]
-        if route == "query":
-            return _binary(answers.query(points))
-        if route == "explain":
-            return _json(answers.explain(points[0]))
-        if route == "moments":
-            return Response(answers.moments(points[0]), content_type="image/jpeg")
-        name, data = answers.export(points, request.args["format"])
-        headers = {"Content-Disposition": f'attachment; filename="{name}"'}
-        return Response(data, content_type="application/octet-stream", headers=headers)
+        key = folder, *(file.stat().st_mtime_ns if file.is_file() else 0 for file in files)
+        if key not in self._open_runs:
+            self._open_runs.clear()  # an open run can take gigabytes of memory
+            self._open_runs[key] = RunApi(folder)
+        return self._open_runs[key]
 
 
-def _is_own(request: Request) -> bool:
-    """Whether a change comes from the page itself, and not from another one in the same browser."""
+def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
+    body = request.get_data()
+    if route == "draw":
+        frame = int(request.args["frame"])
+        return _json_response(api.store_layer(_parse_layer_kind(request), frame, body))
+    if route == "edit":
+        return _json_response(api.apply_change(json.loads(body)))
+    return _json_response(api.start_save(json.loads(body)))
+
+
+def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
+    args = request.args
+    if route == "info":
+        return _json_response(api.info())
+    if route == "frame":
+        return Response(api.frames.get_jpeg(int(args["frame"])), mimetype="image/jpeg")
+    if route == "tracks":
+        return _binary_response(api.load_tracks(args["source"]))
+    if route == "save_status":
+        return _json_response(api.poll_save(args["kind"]))
+    if route == "layer":
+        preview = args.get("preview") == "1"
+        png, provisional = api.render_layer(_parse_layer_kind(request), int(args["frame"]), preview)
+        return Response(png, mimetype="image/png", headers={"X-Provisional": str(int(provisional))})
+    points = [[float(value) for value in point.split(",")] for point in args["points"].split(";")]
+    if route == "query":
+        return _binary_response(api.track_points(points))
+    if route == "explain":
+        return _json_response(api.explain(points[0]))
+    if route == "key_frames":
+        return Response(api.render_key_frames(points[0]), mimetype="image/jpeg")
+    name, content = api.export_tracks(points, args["format"])
+    response = _binary_response(content)
+    response.headers["Content-Disposition"] = f'attachment; filename="{name}"'
+    return response
+
+
+def _parse_layer_kind(request: Request) -> "LayerKind":
+    kind = request.args["kind"]
+    if kind not in ("paint", "mask"):
+        raise OmniError(f"invalid layer kind {kind!r:.40}: use paint or mask")
+    return "paint" if kind == "paint" else "mask"
+
+
+def _is_same_origin_post(request: Request) -> bool:
+    """Check that a write comes from the viewer, to prevent cross-site request forgery."""
     origin = request.headers.get("Origin", "")
     return (
         request.method == "POST"
@@ -190,9 +220,13 @@ def _is_own(request: Request) -> bool:
     )
 
 
-def _json(values: Any, status: int = 200) -> Response:
-    return Response(json.dumps(values), status, content_type="application/json")
+def _json_response(value: Any, status: int = 200) -> Response:
+    return Response(json.dumps(value), status, mimetype="application/json")
 
 
-def _binary(data: bytes) -> Response:
-    return Response(data, content_type="application/octet-stream")
+def _error_response(message: str, status: int) -> Response:
+    return _json_response({"error": message}, status)
+
+
+def _binary_response(content: bytes) -> Response:
+    return Response(content, mimetype="application/octet-stream")

@@ -1,14 +1,14 @@
-"""The tab "Tracks" of TensorBoard, found by its entry point `tensorboard_plugins`.
+"""TensorBoard's Tracks tab, registered through the `tensorboard_plugins` entry point.
 
-TensorBoard imports this module in every environment where omni is installed: nothing but the
-standard library may be imported above, and the class is made when it is asked for.
+TensorBoard imports this module wherever omni is installed, so an import error here would break it.
+The module therefore imports only the standard library and creates the plugin class on first use.
 """
 
 from pathlib import Path
 
-__all__ = ["TracksPlugin"]  # noqa: F822 - made by __getattr__
+__all__ = ["TracksPlugin"]  # noqa: F822 - created by __getattr__
 
-NAME = "omni_tracks"
+PLUGIN_NAME = "omni_tracks"
 
 
 def __getattr__(name: str) -> object:
@@ -17,9 +17,9 @@ def __getattr__(name: str) -> object:
     from tensorboard.plugins import base_plugin
 
     class TracksPlugin(base_plugin.TBPlugin):
-        """Shows the runs below TensorBoard's log folder."""
+        """Plugin that shows the runs in TensorBoard's log folder."""
 
-        plugin_name = NAME
+        plugin_name = PLUGIN_NAME
 
         def __init__(self, context: base_plugin.TBContext):
             self._folder = Path(context.logdir or ".")
@@ -28,20 +28,20 @@ def __getattr__(name: str) -> object:
             self._host = getattr(flags, "host", None) or default
 
         def get_plugin_apps(self) -> dict:
-            """The same application for every route."""
+            """Map every route to the viewer application."""
             from omni.viewer.app import ROUTES, Application, trusted_hosts
 
             application = Application(self._folder, trusted_hosts(self._host), read_anywhere=True)
             return {f"/{route}": application for route in ROUTES}
 
         def is_active(self) -> bool:
-            """Polled often: looks for one run at most."""
+            """Check whether the log folder contains at least one run."""
             from omni.viewer.app import find_runs
 
-            return bool(find_runs(self._folder, 1))
+            return bool(find_runs(self._folder, limit=1))
 
         def frontend_metadata(self) -> base_plugin.FrontendMetadata:
-            """The page is one module."""
-            return base_plugin.FrontendMetadata(es_module_path="/index.js", tab_name="Tracks")
+            """Name the tab and its entry module."""
+            return base_plugin.FrontendMetadata(es_module_path="/tensorboard.js", tab_name="Tracks")
 
     return TracksPlugin

@@ -1,0 +1,134 @@
+"""Interactive propagation of the paint and masks drawn in the viewer.
+
+Accurate propagation can take a minute to prepare. It runs in a background thread, and requests
+receive a provisional result until it finishes.
+"""
+
+import threading
+from collections.abc import Hashable
+from concurrent.futures import Future, wait
+from pathlib import Path
+
+import numpy as np
+
+from omni.editing.painting import PaintLayer, propagate_paint
+from omni.editing.propagation import MaskPropagator
+from omni.editing.warper import Warper
+from omni.io.images.encoding import decode_image
+from omni.io.images.reading import read_mask
+from omni.pipeline.loading import load
+from omni.pipeline.mask_tracking import can_track_masks, track_masks
+from omni.pipeline.run import Run
+from omni.viewer.frames import DisplayFrames
+
+__all__ = ["MaskRenderer", "PaintRenderer"]
+
+_WEIGHTS_WAIT_S = 2.0
+"""Time to wait for the SAM 2 weights before showing a preview while they download."""
+
+
+class PaintRenderer:
+    """Renderer of the paint layer of any frame."""
+
+    def __init__(self) -> None:
+        self._inputs: tuple = ()
+        self._warper = Future[Warper]()
+        self._anchor_lock = threading.Lock()
+
+    def render(self, run: Run, frame: int, images: dict[int, Path]) -> tuple[np.ndarray, bool]:
+        """Warp the painted images to a frame.
+
+        Args:
+            run: Run that provides the motion.
+            frame: Zero-based index of the target frame.
+            images: Paths of the painted RGBA images by frame index.
+
+        Returns:
+            The (H, W, 4) uint8 layer with straight alpha, and whether it is final.
+        """
+        black = np.zeros((*run.store.video_size, 3), np.uint8)
+        layers = []
+        for index, path in images.items():
+            image = decode_image(path.read_bytes(), "RGBA")
+            alpha = image[..., 3].astype(np.float32) / 255
+            layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
+        accurate_warper = self._request_warper(run, frozenset(images))
+        is_final = accurate_warper.done()
+        warper = accurate_warper.result() if is_final else run.warper()
+        premultiplied = propagate_paint(frame, black, warper, layers)
+        alpha = premultiplied[..., 3:]
+        rgba = np.dstack([premultiplied[..., :3] / np.maximum(alpha, 1e-3), 255 * alpha])
+        return np.rint(rgba).clip(0, 255).astype(np.uint8), is_final
+
+    def _request_warper(self, run: Run, frames: frozenset[int]) -> Future[Warper]:
+        """Start tracking the anchors of the painted frames, unless that has already begun."""
+        inputs = run, run.predictor.corrections.edits, frames
+        if inputs != self._inputs:
+            self._warper.cancel()
+            self._inputs, self._warper = inputs, Future[Warper]()
+            arguments = run.folder, frames, self._warper
+            threading.Thread(target=self._build_warper, args=arguments, daemon=True).start()
+        return self._warper
+
+    def _build_warper(self, folder: Path, frames: frozenset[int], result: Future[Warper]) -> None:
+        with self._anchor_lock:  # concurrent threads would write the same anchor files
+            if result.set_running_or_notify_cancel():
+                result.set_result(load(folder).warper(frames))
+
+
+class MaskRenderer:
+    """Renderer of the mask labels of any frame.
+
+    Args:
+        frames: Frames of the run.
+    """
+
+    def __init__(self, frames: DisplayFrames):
+        self._frames = frames
+        # Holds only the latest job. A background thread stops when its key disappears.
+        self._jobs: dict[Hashable, tuple[MaskPropagator, Future[bool]]] = {}
+
+    def render(
+        self, run: Run, frame: int, images: dict[int, Path], preview: bool
+    ) -> tuple[np.ndarray, bool]:
+        """Propagate the drawn masks to a frame.
+
+        Args:
+            run: Run that provides the motion.
+            frame: Zero-based index of the target frame.
+            images: Paths of the drawn masks by frame index.
+            preview: Skip the refinement of mask borders.
+
+        Returns:
+            The (H, W) uint8 labels, and whether background propagation has reached this frame.
+        """
+        if frame in images:
+            return read_mask(images[frame])[0], True
+        key = tuple(images.items()), run.predictor.corrections.edits
+        if key not in self._jobs:
+            masks = {index: read_mask(path)[0] for index, path in images.items()}
+            propagator, uses_sam2 = run.propagation(masks), Future[bool]()
+            self._jobs = {key: (propagator, uses_sam2)}
+            arguments = run, key, propagator, uses_sam2
+            threading.Thread(target=self._run_sam2, args=arguments, daemon=False).start()
+            wait([uses_sam2], _WEIGHTS_WAIT_S)
+        propagator, uses_sam2 = self._jobs[key]
+        is_final = frame in propagator.sam_logits or (uses_sam2.done() and not uses_sam2.result())
+        region = run.store.region
+        if preview or not is_final:
+            return region.paste(propagator.preview(frame)), is_final
+        labels = propagator.labels(frame, region.crop(self._frames.get_array(frame)))
+        return region.paste(labels), True
+
+    def _run_sam2(
+        self, run: Run, key: Hashable, propagator: MaskPropagator, uses_sam2: Future[bool]
+    ) -> None:
+        """Propagate masks with SAM 2, if available, until they change or the server stops."""
+        uses_sam2.set_result(can_track_masks(propagator, run.device, run.folder))
+        if not uses_sam2.result():
+            return
+        count = run.store.num_frames
+        frames = (run.store.region.crop(self._frames.get_array(index)) for index in range(count))
+        for _ in track_masks(propagator, frames, count, run.device, run.folder):
+            if key not in self._jobs or not threading.main_thread().is_alive():
+                return

@@ -1,0 +1,88 @@
+// Buttons and keyboard shortcuts.
+
+import * as corrections from "./corrections.js";
+import { byId, hasCommandKey } from "./dom.js";
+import { clampToFrame } from "./geometry.js";
+import { saveOutput } from "./layer_editor.js";
+import { seek, setPlaybackRate, shuttle } from "./playback.js";
+import { exportTracks, listTracks, queryAt, trackQueries } from "./queries.js";
+import { requestRedraw, state } from "./state.js";
+import { fitToWindow, zoom } from "./viewport.js";
+
+const ZOOM_STEP = 1.25;
+const CURSOR_STEP_PX = 8;
+const ARROWS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
+
+const COMMANDS = [
+  { keys: [" "], button: "play", run: () => setPlaybackRate(state.playbackRate ? 0 : 1) },
+  { keys: ["j"], run: () => shuttle(-1) },
+  { keys: ["k"], run: () => setPlaybackRate(0) },
+  { keys: ["l"], run: () => shuttle(1) },
+  { keys: ["arrowleft"], run: () => seek(state.frame - 1) },
+  { keys: ["arrowright"], run: () => seek(state.frame + 1) },
+  { keys: ["home"], run: () => seek(0) },
+  { keys: ["end"], run: () => seek(state.info.frames - 1) },
+  { keys: ["+"], run: () => zoom(ZOOM_STEP) },
+  { keys: ["-"], run: () => zoom(1 / ZOOM_STEP) },
+  { keys: ["0"], run: fitToWindow },
+  { keys: ["m"], run: toggleMarkers },
+  { keys: ["enter"], run: () => state.cursor && trackQueries([queryAt(state.cursor)]) },
+  { keys: ["escape"], button: "clear", run: clearList },
+  { keys: ["p"], run: () => state.cursor && corrections.pinSelected(state.cursor) },
+  { keys: ["n"], button: "review", run: corrections.reviewNext },
+  { keys: ["s"], button: "split", run: corrections.splitSelected },
+  { keys: ["h"], button: "hide", run: () => corrections.setVisibleFromHere(false) },
+  { keys: ["v"], button: "show", run: () => corrections.setVisibleFromHere(true) },
+  { keys: ["delete"], button: "reject", run: () => corrections.editSelected("reject") },
+  { keys: ["ctrl+z", "u"], button: "undo", run: () => corrections.applyChange("undo") },
+  { keys: ["ctrl+y", "ctrl+shift+z"], button: "redo", run: () => corrections.applyChange("redo") },
+  { button: "export", run: exportTracks },
+  { button: "save", run: () => saveOutput(state.mode) },
+  { button: "inpaint", run: () => saveOutput("inpaint") },
+];
+
+export function bindCommands() {
+  addEventListener("keydown", onKeyDown);
+  for (const { button, run } of COMMANDS) {
+    if (button) byId(button).addEventListener("click", () => state.info && run());
+  }
+}
+
+function onKeyDown(event) {
+  if (!state.info || isHandledByControl(event)) return;
+  if (event.shiftKey && event.key in ARROWS) {
+    moveCursor(ARROWS[event.key], event.ctrlKey ? 1 : CURSOR_STEP_PX);
+  } else {
+    const command = COMMANDS.find(({ keys }) => keys?.includes(shortcutName(event)));
+    if (!command) return;
+    command.run();
+  }
+  event.preventDefault();
+}
+
+function shortcutName(event) {
+  const key = event.key.toLowerCase();
+  if (!hasCommandKey(event)) return key;
+  return event.shiftKey ? `ctrl+shift+${key}` : `ctrl+${key}`;
+}
+
+function isHandledByControl({ target, key }) {
+  if (target.matches("input, select")) return key !== "Escape";
+  return target.matches("button, summary") && (key === " " || key === "Enter");
+}
+
+function moveCursor([dx, dy], step) {
+  const { x, y } = state.cursor ?? { x: state.info.width / 2, y: state.info.height / 2 };
+  state.cursor = clampToFrame({ x: x + step * dx, y: y + step * dy }, state.info);
+  requestRedraw();
+}
+
+function toggleMarkers() {
+  state.showMarkers = !state.showMarkers;
+  requestRedraw();
+}
+
+function clearList() {
+  state.cursor = null;
+  listTracks([]);
+}

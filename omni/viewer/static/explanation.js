@@ -1,0 +1,46 @@
+// The sidebar's explanation of how the selected track's position was chosen.
+
+import { get, getJson } from "./api.js";
+import { byId, withStatus } from "./dom.js";
+import { state } from "./state.js";
+import { formatQuery } from "./track.js";
+
+const DEBOUNCE_MS = 400;
+
+// Maps a Track to the promise of its explanation. Edits replace all Track objects.
+const explanations = new WeakMap();
+
+const isOnlySelection = (track) => state.selected.length === 1 && state.selected[0] === track;
+
+export async function showExplanation() {
+  const [track] = state.selected;
+  byId("explanation").textContent = "";
+  if (!explanations.has(track)) await new Promise((resolve) => setTimeout(resolve, DEBOUNCE_MS));
+  if (!isOnlySelection(track)) return;
+  if (!explanations.has(track)) {
+    explanations.set(track, getJson("explain", { points: formatQuery(track.query) }));
+  }
+  try {
+    const explanation = await explanations.get(track);
+    if (isOnlySelection(track)) byId("explanation").textContent = describe(explanation, state.frame);
+  } catch {
+    explanations.delete(track); // retry when the frame or selection changes
+  }
+}
+
+function describe({ source, runnerUp, occlusionReason, pinned }, frame) {
+  if (pinned[frame]) return "Pinned manually.";
+  const text = `Source: ${source[frame]} (runner-up: ${runnerUp[frame]}).`;
+  return occlusionReason[frame] ? `${text} Not visible: ${occlusionReason[frame]}.` : text;
+}
+
+export async function showKeyFrames() {
+  const image = byId("key-frames-image");
+  URL.revokeObjectURL(image.src);
+  image.removeAttribute("src");
+  if (!byId("key-frames").open || state.selected.length !== 1) return;
+  await withStatus("Loading key frames…", async () => {
+    const response = await get("key_frames", { points: formatQuery(state.selected[0].query) });
+    image.src = URL.createObjectURL(await response.blob());
+  });
+}

@@ -1,0 +1,57 @@
+// Seeking and playback.
+
+import { byId } from "./dom.js";
+import { showExplanation } from "./explanation.js";
+import { clamp, isInFrame } from "./geometry.js";
+import { drawGraph } from "./graph.js";
+import { layerEditor } from "./layer_editor.js";
+import { requestRedraw, state } from "./state.js";
+import { formatQuery } from "./track.js";
+import { updateUrl } from "./url.js";
+
+const MAX_LAG_MS = 100; // playback does not try to catch up on longer stalls
+
+let nextFrameDueMs = 0;
+
+export function seek(frame) {
+  state.frame = clamp(frame, 0, state.info.frames - 1);
+  byId("time").value = state.frame;
+  showPosition();
+  requestRedraw();
+  layerEditor.showCurrentFrame();
+  if (state.playbackRate) return;
+  updateUrl();
+  drawGraph();
+  showExplanation();
+}
+
+/** Show the source frame number, and the mouse position in the format of --points. */
+export function showPosition() {
+  const { frame, pointer, info } = state;
+  let text = `Frame ${info.numbers[frame]}`;
+  if (pointer && isInFrame(pointer, info)) {
+    text += `, t,y,x ${formatQuery([frame, pointer.y, pointer.x])}`;
+  }
+  byId("number").textContent = text;
+}
+
+export function setPlaybackRate(rate) {
+  state.playbackRate = rate;
+  nextFrameDueMs = performance.now();
+  byId("play").textContent = rate ? "❚❚" : "▶";
+  if (!rate) seek(state.frame);
+}
+
+/** Play forward (1) or in reverse (-1), doubling the speed if already playing that way. */
+export function shuttle(direction) {
+  setPlaybackRate(Math.sign(state.playbackRate) === direction ? 2 * state.playbackRate : direction);
+}
+
+/** Step to the next frame if it is due, looping at either end. */
+export function advancePlayback(nowMs) {
+  const { playbackRate, frame, info } = state;
+  if (!playbackRate || nowMs < nextFrameDueMs) return;
+  const intervalMs = 1000 / (info.fps * Math.abs(playbackRate));
+  nextFrameDueMs = Math.max(nextFrameDueMs + intervalMs, nowMs - MAX_LAG_MS);
+  seek((frame + Math.sign(playbackRate) + info.frames) % info.frames);
+}

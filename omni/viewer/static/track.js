@@ -1,0 +1,57 @@
+// Tracks, queries and their wire formats.
+
+const VALUES_PER_SAMPLE = 8;
+const NEWLINE = 10;
+
+/** The trajectory of one query through all frames. */
+class Track {
+  #values;
+
+  constructor({ query, label, name, group, color }, values) {
+    Object.assign(this, { query, label, name, group, color });
+    this.#values = values;
+    const samples = this.samples();
+    this.visibleFraction = samples.filter((sample) => sample.visible).length / samples.length;
+    this.maxPriority = samples.reduce((max, sample) => Math.max(max, sample.priority), 0);
+  }
+
+  /** Return the sample at a frame. The value order matches RunApi._encode_tracks in api.py. */
+  at(frame) {
+    const [x, y, visible, visibility, sigma, priority, aspect, correlation] =
+      this.#values.subarray(frame * VALUES_PER_SAMPLE);
+    return { frame, x, y, visible: visible > 0, visibility, sigma, priority, aspect, correlation };
+  }
+
+  samples() {
+    const length = this.#values.length / VALUES_PER_SAMPLE;
+    return Array.from({ length }, (_, frame) => this.at(frame));
+  }
+
+  /** Check whether a query is this track's, to within half a frame and half a pixel. */
+  hasQuery([t, y, x]) {
+    const [ownT, ownY, ownX] = this.query;
+    return Math.abs(t - ownT) < 0.5 && Math.hypot(y - ownY, x - ownX) < 0.5;
+  }
+}
+
+/** Decode a response that holds one line of JSON followed by float32 samples. */
+export async function decodeTracks(response) {
+  const buffer = await response.arrayBuffer();
+  const headerLength = new Uint8Array(buffer).indexOf(NEWLINE);
+  const headers = JSON.parse(new TextDecoder().decode(buffer.slice(0, headerLength)));
+  const values = new Float32Array(buffer, headerLength + 1);
+  const stride = values.length / headers.length;
+  return headers.map((header, i) => new Track(header, values.subarray(i * stride, (i + 1) * stride)));
+}
+
+/** Check whether a sample's position is meaningful. It is not after a cut, where sigma is huge. */
+export function hasPosition(sample, { width, height }) {
+  return sample.visible || sample.sigma <= Math.min(width, height) / 4;
+}
+
+/** Format a query as "t,y,x". All requests round alike, so that the text identifies a track. */
+export const formatQuery = (query) => query.map((value) => Number(value.toFixed(2))).join(",");
+
+export const formatQueries = (queries) => queries.map(formatQuery).join(";");
+
+export const parseQueries = (text) => text.split(";").map((query) => query.split(",").map(Number));
