@@ -1,4 +1,4 @@
-"""Print how well a demo run follows its known motion, beside following the flow chain alone."""
+"""Score the demo run and two baselines against the clip's ground truth."""
 
 import argparse
 from pathlib import Path
@@ -10,28 +10,30 @@ from omni.pipeline.loading import load
 
 
 def main() -> None:
-    """Score the run in DEMO/run against DEMO/demo_truth.npz."""
+    """Print the scores of DEMO/run against DEMO/demo_truth.npz."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("demo", type=Path, help="folder that scripts/make_demo.py wrote")
+    parser.add_argument("demo", type=Path, help="Output folder of scripts/make_demo.py.")
     folder = parser.parse_args().demo
     run = load(folder / "run")
     truth = load_truth(folder / "demo_truth.npz")
-    scores = {"omni": evaluate(run.tracks(truth.query_points), truth, "given")}
-    for method in ("chain", "mft"):
-        scores[method] = evaluate(
-            predict_baseline(run.store, truth.query_points, method), truth, "given"
-        )
-    print(f"\nagainst the known motion ({len(truth.query_points)} points):")
-    print(f"{'':22}{'AJ':>7}{'delta':>7}{'OA':>7}{'TC px':>7}")
-    names = {"omni": "omni", "chain": "flow chain alone", "mft": "best flow over gaps"}
-    for key, name in names.items():
-        row = scores[key]
-        percent = "".join(f"{100 * row[k]:7.1f}" for k in ("AJ", "delta_avg", "OA"))
-        print(f"{name:22}{percent}{row['TC']:7.2f}")
+    queries = truth.query_points
+    predictions = {
+        "omni": run.tracks(queries),
+        "Frame-to-frame flow": predict_baseline(run.store, queries, "chain"),
+        "Multi-gap flow (MFT)": predict_baseline(run.store, queries, "mft"),
+    }
+    print(f"\nAccuracy on {len(queries)} ground-truth tracks:")
+    print(f"{'':22}{'AJ':>7}{'delta':>7}{'OA':>7}{'TC':>7}")
+    for name, tracks in predictions.items():
+        scores = evaluate(tracks, truth, "given")
+        percentages = "".join(f"{100 * scores[key]:7.1f}" for key in ("AJ", "delta_avg", "OA"))
+        print(f"{name:22}{percentages}{scores['TC']:7.2f}")
+    print("AJ: Average Jaccard, delta: position accuracy, OA: occlusion accuracy (all in percent)")
+    print("TC: temporal coherence error in pixels (lower is better)")
     seconds = sum(stage["seconds"] for stage in run.report["stages"].values())
-    print(f"\ntook         {seconds:.0f} s")
-    print(f"tracks       {run.folder / 'tracks.npz'}")
-    print(f"video        {run.folder / 'overlay.mp4'}")
+    print(f"\nTime         {seconds:.0f} s")
+    print(f"Tracks       {run.folder / 'tracks.npz'}")
+    print(f"Preview      {run.folder / 'overlay.mp4'}")
     print(f"TensorBoard  .venv/bin/omni board {run.folder}")
 
 

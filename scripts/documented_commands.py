@@ -1,168 +1,139 @@
-"""Run every `omni` command of documents on a small generated video, as a new user would.
+"""Run the `omni` commands and Python examples of Markdown documents on a short generated clip.
 
-    python scripts/documented_commands.py README.md docs/own_video.md --folder /tmp/new_user
+    python scripts/documented_commands.py README.md docs/how-to/*.md --folder build/examples
 
-The `omni` that this Python imports is run, in a folder of its own. Servers are asked for a page and
-stopped; commands that need a cluster, an unreachable host or a long fit are only listed. The exit
-code is 1 if a command fails.
+Code blocks run in order and in this process, with reduced settings. Servers are started, asked for
+a page and stopped. The exit code is 1 if an example fails.
 """
 
 import argparse
+import io
 import re
 import shlex
-import socket
 import subprocess
 import sys
 import time
-import urllib.request
-from collections.abc import Iterator, Sequence
+import traceback
+from collections.abc import Iterator
+from contextlib import chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
+from urllib.request import urlopen
 
-import numpy as np
 from PIL import Image, ImageDraw
 
+from omni.cli.main import main as run_cli
+from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
 from omni.io.video.writing import write_video
-from omni.tracking.keypoint_transfer import KeypointSet
+from omni.pretrained.weights import find_weights
 
-COMPLETE = ("config", "doctor", "weights")
-"""Commands that need no argument; the others, named without any, are only mentioned."""
-
-ELSEWHERE = ("srun", "--engine")
-"""Words of commands that need a cluster."""
-
-HOSTS = {"gmflow": "s3.eu-central-1.amazonaws.com"}
-"""Of weights that machines without the internet, such as those of continuous integration, cannot
-get."""
-
-STANDS_FOR = {
-    "VIDEO": "clip.mp4",
-    "VIDEOS": "clip.mp4",
-    "RUN": "runs/clip",
-    "RUNS": "runs",
-    "runs/VIDEO": "runs/clip",
-    "runs/OTHER": "points.json",
-    "DATASET": "dataset.npz",
-    "LIST.csv": "list.csv",
-}
-"""What a reader would put in place of the words that documents use."""
-
-PORT = "6123"
+FAST_SETTINGS = ("data.resolution=96", "optim.steps=20", "output.grid=32", "output.render_side=32")
+CONFIGURABLE_COMMANDS = ("optimize", "track", "batch")
+TUTORIAL_PATHS = {"runs/demo/demo.mp4": "clip.mp4", "runs/demo/run": "runs/clip"}
+"""Substitutions that let the tutorial share the run of the other documents."""
 
 
 def main() -> None:
-    """Find the commands, prepare what they read, run them one after the other."""
+    """Create the input files, run each distinct example and report failures."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("documents", type=Path, nargs="+")
-    parser.add_argument("--folder", type=Path, required=True, help="to work in; made where missing")
+    parser.add_argument("documents", type=Path, nargs="+", help="Markdown files, in running order.")
+    parser.add_argument("--folder", type=Path, required=True, help="Working folder to create.")
     options = parser.parse_args()
-    commands = list(
-        dict.fromkeys(
-            command
-            for document in options.documents
-            for command in commands_of(document.read_text(encoding="utf-8"))
-        )
-    )
-    prepare(options.folder)
-    failed = 0
-    for words in commands:
-        line = shlex.join(words)
-        if set(ELSEWHERE) & set(words):
-            print(f"needs a cluster  {line}", flush=True)
+    text = "\n".join(path.read_text(encoding="utf-8") for path in options.documents)
+    for tutorial_path, shared_path in TUTORIAL_PATHS.items():
+        text = text.replace(tutorial_path, shared_path)
+    examples = dict.fromkeys(extract_examples(text))
+    write_inputs(options.folder)
+    with chdir(options.folder):
+        outcomes = [run_example(language, code) for language, code in examples]
+    print(", ".join(f"{outcomes.count(name)} {name}" for name in ("passed", "skipped", "failed")))
+    sys.exit("failed" in outcomes)
+
+
+def extract_examples(text: str) -> Iterator[tuple[str, str]]:
+    """Yield (language, code) for each Python block and each `omni` command in a shell block."""
+    for language, block in re.findall(r"^```(sh|python)\n(.*?)^```", text, re.S | re.M):
+        if language == "python":
+            yield language, block
             continue
-        if {"omnimotion", "omnimotion-cpu"} & set(words):
-            print(f"needs RAFT weights and a long fit  {line}", flush=True)
-            continue
-        if words[1:3] == ("weights", "get") and not is_known(HOSTS.get(words[-1], "localhost")):
-            print(f"needs the internet  {line}", flush=True)
-            continue
-        start = time.monotonic()
-        error = attempt(words, options.folder)
-        failed += bool(error)
-        state = "failed" if error else "ok"
-        print(f"{state:6} {time.monotonic() - start:6.1f} s  {line}", flush=True)
-        if error:
-            print(error, flush=True)
-    print(f"{len(commands)} commands, {failed} failed")
-    sys.exit(failed > 0)
+        for line in block.replace("\\\n", " ").splitlines():
+            if line.startswith("omni "):
+                yield language, shlex.join(shlex.split(line, comments=True))
 
 
-def is_known(host: str) -> bool:
-    """Whether this machine can find a host by its name."""
-    try:
-        return bool(socket.gethostbyname(host))
-    except OSError:
-        return False
-
-
-def commands_of(text: str) -> Iterator[tuple[str, ...]]:
-    """The words of each `omni` command in a document, from code blocks and from running text."""
-    blocks = re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
-    spans = re.findall(
-        r"`([^`\n]+)`", re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
-    )
-    for line in [line for block in blocks for line in block.splitlines()] + spans:
-        words = [STANDS_FOR.get(word, word) for word in shlex.split(line, comments=True)]
-        if words[:1] not in (["omni"], ["srun"]):
-            continue
-        if len(words) > 2 or words[-1] in COMPLETE:
-            yield tuple(words)
-
-
-def prepare(folder: Path) -> None:
-    """Write the files that the commands name: a video, points, a list, tracks, pictures."""
-    folder.mkdir(parents=True, exist_ok=True)
-    clip = make_clip("demo", 12, (96, 128), 0)
-    write_video(folder / "clip.mp4", clip.video, 24.0)
-    clip.save_clip(folder / "dataset.npz", points=8)
-    points = np.array([[0, 20.5, 30.5], [4, 40.5, 60.5]], np.float32)
-    tracks, visible = clip.track(points)
-    for name in ("q.npz", "queries.npz"):
-        np.savez(folder / name, query_points=points)
-    for name in ("other.npz", "tracks.npz"):
-        facts = {"query_points": points, "size": np.array(clip.size)}
-        np.savez(folder / name, tracks=tracks.astype(np.float32), visible=visible, **facts)
-    (folder / "masks").mkdir(exist_ok=True)
-    for t in range(len(clip.video)):
-        mask = np.zeros(clip.size, np.uint8)
-        mask[30:50, 20 + 2 * t : 40 + 2 * t] = 1
-        Image.fromarray(mask).save(folder / "masks" / f"{t:05d}.png")
-    (folder / "first.png").write_bytes((folder / "masks" / "00000.png").read_bytes())
-    edit = Image.fromarray(clip.video[0])
-    ImageDraw.Draw(edit).rectangle((20, 20, 50, 40), (255, 0, 255))
+def write_inputs(folder: Path) -> None:
+    """Write the videos, images and tables that the examples refer to."""
+    (folder / "videos").mkdir(parents=True, exist_ok=True)
+    frames = make_clip("demo", 8, (192, 256), 0).video
+    write_video(folder / "clip.mp4", frames, 24.0)
+    for name in ("other.mp4", "videos/first.mp4"):
+        write_video(folder / name, frames[1:4], 24.0)
+    edit = Image.fromarray(frames[0])
+    ImageDraw.Draw(edit).rectangle((20, 20, 50, 40), "magenta")
     edit.save(folder / "edit.png")
-    looks = np.random.default_rng(0).normal(size=(4, 384)).astype(np.float32)
-    corners = np.array([[20, 20], [90, 20], [90, 70], [20, 70]], np.float64)
-    KeypointSet(("head", "tail", "paw", "knee"), corners, looks).save(folder / "points.json")
-    (folder / "list.csv").write_text("video,frames\nclip.mp4,0-5\n", encoding="utf-8")
+    mask = Image.new("L", edit.size)
+    ImageDraw.Draw(mask).ellipse((68, 79, 122, 128), 1)
+    mask.save(folder / "first.png")
+    (folder / "points.csv").write_text("t,y,x\n0,103,95\n4,40,60\n", encoding="utf-8")
 
 
-def attempt(words: Sequence[str], folder: Path) -> str:
-    """Run one command in a folder; returns what it said at last where it failed, else nothing."""
-    command = [sys.executable, "-m", "omni.cli", *words[1:]]
-    if words[1] in ("board", "view"):
-        return serve([*command, "--port", PORT], folder)
-    result = subprocess.run(command, cwd=folder, capture_output=True, text=True, encoding="utf-8")
-    return result.stderr[-2000:] if result.returncode else ""
-
-
-def serve(command: Sequence[str], folder: Path) -> str:
-    """Ask a server for its page and stop it; returns what went wrong."""
-    quiet = [] if "board" in command else ["--no-browser"]
-    with open(folder / "server.log", "w+", encoding="utf-8") as log:
-        server = subprocess.Popen([*command, *quiet], cwd=folder, stdout=log, stderr=log)
+def find_missing_requirement(code: str) -> str | None:
+    """Return what an example needs that this machine lacks, if anything."""
+    if "--engine" in code:
+        return "a cluster"
+    if code.startswith("omni points"):
         try:
-            for _ in range(120):
-                try:
-                    with urllib.request.urlopen(f"http://127.0.0.1:{PORT}/") as page:
-                        return "" if b"<html" in page.read().lower() else "no page"
-                except OSError:
-                    time.sleep(0.5)
-            log.seek(0)
-            return f"no answer: {log.read()[-2000:]}"
+            find_weights("dinov2")
+        except OmniError:
+            return "the DINOv2 weights"
+    return None
+
+
+def run_example(language: str, code: str) -> str:
+    """Run one example, log it, and return `passed`, `skipped` or `failed`."""
+    title = code.splitlines()[-1]
+    if requirement := find_missing_requirement(code):
+        print(f"skipped (needs {requirement})  {title}", flush=True)
+        return "skipped"
+    output, start = io.StringIO(), time.monotonic()
+    try:
+        with redirect_stdout(output), redirect_stderr(output):
+            if language == "python":
+                exec(code, {})
+            else:
+                run_command(shlex.split(code)[1:])
+    except (Exception, SystemExit) as error:
+        if not isinstance(error, SystemExit) or error.code:
+            print(f"failed  {title}\n{output.getvalue()}{traceback.format_exc()}", flush=True)
+            return "failed"
+    print(f"passed {time.monotonic() - start:5.1f} s  {title}", flush=True)
+    return "passed"
+
+
+def run_command(arguments: list[str]) -> None:
+    """Run an `omni` command, with fast settings if it accepts any."""
+    command = arguments[0]
+    if command == "view":
+        check_server([*arguments, "--no-browser"])
+    elif command == "board":
+        check_server(arguments)
+    elif command in CONFIGURABLE_COMMANDS and "status" not in arguments:
+        run_cli([*arguments, *(word for setting in FAST_SETTINGS for word in ("--set", setting))])
+    else:
+        run_cli(arguments)
+
+
+def check_server(arguments: list[str]) -> None:
+    """Start a server on a free port, check that it serves the viewer's page, and stop it."""
+    command = [sys.executable, "-m", "omni.cli", *arguments, "--port", "0"]
+    page = "data/plugin/omni_tracks/index.html" if arguments[0] == "board" else "index.html"
+    with subprocess.Popen(command, stdout=subprocess.PIPE, encoding="utf-8") as server:
+        try:
+            url = re.search(r"http://[^/\s]+", server.stdout.readline())[0]
+            with urlopen(f"{url}/{page}", timeout=60) as response:
+                assert b"<canvas" in response.read(), f"{url}/{page} is not the viewer"
         finally:
             server.terminate()
-            server.wait()
 
 
 if __name__ == "__main__":

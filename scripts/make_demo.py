@@ -17,36 +17,36 @@ from omni.geometry.coords import grid_queries
 from omni.io.video.writing import write_video
 
 FPS = 24.0
-STRIDE = 16
-"""pixels between the truth's query points"""
+QUERY_STRIDE_PX = 16
+"""Spacing of the ground-truth query grid."""
 
 
-def frame_size(text: str) -> tuple[int, int]:
-    """Read `HEIGHTxWIDTH`."""
+def parse_size(text: str) -> tuple[int, int]:
+    """Parse `HEIGHTxWIDTH` into (height, width)."""
     height, width = (int(part) for part in text.split("x"))
     if min(height, width) < 16:
-        raise ValueError("at least 16x16 pixels")
+        raise argparse.ArgumentTypeError(f"{text} is too small: use at least 16x16")
     return height, width
 
 
-def truth_queries(clip: SyntheticClip) -> np.ndarray:
-    """(N, 3) t, y, x: a grid on the first, the last and two frames between."""
+def make_queries(clip: SyntheticClip) -> np.ndarray:
+    """Return (N, 3) queries (t, y, x) on a grid in four evenly spaced frames."""
     last = len(clip.video) - 1
     frames = sorted({0, last // 3, 2 * last // 3, last})
-    return np.concatenate([grid_queries(clip.size, frame, STRIDE) for frame in frames])
+    return np.concatenate([grid_queries(clip.size, frame, QUERY_STRIDE_PX) for frame in frames])
 
 
 def main() -> None:
-    """Parse the command line, render, write."""
+    """Render the clip and write it with its ground truth."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("out", type=Path, help="folder to write to")
+    parser.add_argument("out", type=Path, help="Output folder.")
     parser.add_argument("--scene", choices=list(SCENES), default="demo")
     parser.add_argument("--frames", type=int, default=32)
-    parser.add_argument("--size", type=frame_size, default="192x256", help="HEIGHTxWIDTH")
+    parser.add_argument("--size", type=parse_size, default="192x256", help="HEIGHTxWIDTH")
     parser.add_argument("--seed", type=int, default=0)
     arguments = parser.parse_args()
     clip = make_clip(arguments.scene, arguments.frames, arguments.size, arguments.seed)
-    queries = truth_queries(clip)
+    queries = make_queries(clip)
     tracks, visible = clip.track(queries)
     arguments.out.mkdir(parents=True, exist_ok=True)
     video = arguments.out / f"{clip.name}.mp4"
@@ -58,7 +58,7 @@ def main() -> None:
         query_points=queries,
         size=np.array(clip.size),
     )
-    print(f"{video}: {len(clip.video)} frames, {len(queries)} true tracks beside it")
+    print(f"{video}: {len(clip.video)} frames, {len(queries)} ground-truth tracks")
 
 
 if __name__ == "__main__":
