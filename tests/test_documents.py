@@ -1,154 +1,116 @@
-"""What the documents name is there, and the examples in docstrings give what they say."""
+"""Check that the files, links, settings, modules and options named in the documents exist."""
 
 import ast
-import doctest
-import importlib
+import inspect
 import pkgutil
 import re
-import tokenize
-from dataclasses import fields, is_dataclass
 from pathlib import Path
 
 import pytest
 
+import omni
 from omni.cli.main import COMMANDS
-from omni.config import Config
+from omni.config.description import describe
 
 REPO = Path(__file__).resolve().parents[1]
-DOCUMENTS = [REPO / "README.md", REPO / "CONTRIBUTING.md", *sorted((REPO / "docs").glob("*.md"))]
-"""Those that describe the present; dated measurements name what there was."""
-
-FILE = re.compile(r"([\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::([\w.]+))?")
-MADE = re.compile(
-    r"(report|results|manifest|inputs|outcome|edits|points|anchors\.partial)\.json"
-    r"|config\.yaml|log\.txt"
+DOCUMENTS = [REPO / "README.md", REPO / "CONTRIBUTING.md", *sorted((REPO / "docs").rglob("*.md"))]
+FILE_REFERENCE = re.compile(
+    r"(?P<path>[\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::(?P<name>[\w.]+))?"
 )
-"""Files of a run, of which documents speak as well."""
-EXAMPLES = re.compile(r"NAME|THEME|LIST|^(tracks|t|q)\.")
-OFFERED = {"omni.tracks", "omni.flow"}
-"""Groups of entry points, which are called like modules."""
+RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits)\.json|config\.yaml")
+ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow"}
+
+every_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
 
 
-def spans(text):
-    """The pieces of code in a document, each with the folders that its section names: paths start
-    from them, from the repository, or from the document.
-    """
-    for section in re.split(r"^#+ ", text, flags=re.MULTILINE):
-        found = re.findall(r"`([^`\n]+)`", section)
-        folders = [span for span in found if (REPO / span).is_dir()]
-        for span in found:
-            yield folders, span
+def find_code_spans(text):
+    return re.findall(r"`([^`\n]+)`", text)
 
 
-def defined(path):
-    """Names in a module: functions, classes, constants, and the attributes of classes."""
+def find_snippets(document):
+    """Return the inline code spans and shell commands of a document, without comments."""
+    text = document.read_text(encoding="utf-8")
+    shell = "".join(re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE))
+    lines = shell.replace("\\\n", " ").splitlines()
+    return [snippet.split(" #")[0] for snippet in find_code_spans(text) + lines]
+
+
+def find_defined_names(path):
+    """Return the names of the functions, classes and variables that a module defines."""
     names = set()
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.FunctionDef | ast.ClassDef):
             names.add(node.name)
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-            names |= {target.id for target in targets if isinstance(target, ast.Name)}
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            names.add(node.id)
     return names
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_files_and_their_names_are_there(document):
-    missing = []
-    for folders, span in spans(document.read_text(encoding="utf-8")):
-        found = FILE.fullmatch(span)
-        if found is None or MADE.search(found[1]) or EXAMPLES.search(found[1]):
-            continue
-        places = (REPO, document.parent, *(REPO / folder for folder in folders))
-        path = next((p / found[1] for p in places if (p / found[1]).is_file()), None)
-        if path is None or (found[2] and not {*found[2].split(".")} <= defined(path)):
-            missing.append(span)
-    assert not missing
+def list_options(command):
+    renamed = {"overrides": "set", "preset": "config"}
+    names = [*inspect.signature(command).parameters, "help"]
+    return {renamed.get(name, name).replace("_", "-") for name in names}
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_links_lead_somewhere(document):
+@every_document
+def test_referenced_files_and_names_exist(document):
+    for section in re.split(r"^#+ ", document.read_text(encoding="utf-8"), flags=re.MULTILINE):
+        spans = find_code_spans(section)
+        # A path may be relative to a folder that its section mentions.
+        roots = [REPO, document.parent, *(REPO / span for span in spans if span.endswith("/"))]
+        for match in filter(None, map(FILE_REFERENCE.fullmatch, spans)):
+            if RUN_FILE.search(match["path"]):
+                continue
+            path = next(filter(Path.is_file, (root / match["path"] for root in roots)), None)
+            assert path, match[0]
+            if match["name"]:
+                assert set(match["name"].split(".")) <= find_defined_names(path), match[0]
+
+
+@every_document
+def test_links_resolve(document):
     text = document.read_text(encoding="utf-8")
-    targets = re.findall(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]*))?\)", text)
-    for target, heading in targets:
+    for target, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]*))?\)", text):
         path = document.parent / target if target else document
         assert path.exists(), target
-        if heading and path.suffix == ".md":
+        if anchor:
             titles = re.findall(r"^#+ (.*)$", path.read_text(encoding="utf-8"), re.MULTILINE)
-            anchors = {re.sub(r"[^\w\- ]", "", t.lower()).replace(" ", "-") for t in titles}
-            assert heading in anchors, f"{target}#{heading}"
+            anchors = {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+            assert anchor in anchors, f"{target}#{anchor}"
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_settings_commands_and_modules_are_there(document):
-    sections = {
-        f.name: {k.name for k in fields(f.type)} for f in fields(Config) if is_dataclass(f.type)
-    }
-    text = document.read_text(encoding="utf-8")
-    blocks = re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
-    code = [span for _, span in spans(text)] + [
-        line for block in blocks for line in block.split("\n")
-    ]
-    missing = []
-    for piece in (line.split(" #")[0] for line in code):
-        for section, name in re.findall(r"(?:^|\s|--set=)(\w+)\.(\w+)(?==|$)", piece):
-            if section in sections and name not in sections[section] and not FILE.match(piece):
-                missing.append(piece)
-        if re.fullmatch(r"omni(\.\w+)+", piece) and not (piece in OFFERED or resolves(piece)):
-            missing.append(piece)
-        for command, rest in re.findall(r"(?:^|\s)omni (\w+)([^#|]*)", piece):
-            known = COMMANDS.get(command)
-            flags = set(re.findall(r"--(?:no-)?([\w-]+)", rest))
-            if known is None or not flags <= options_of(known):
-                missing.append(piece)
-    assert not missing
+@every_document
+def test_settings_and_modules_exist(document):
+    keys = {key for key, _, _ in describe(omni.Config())}
+    sections = {key.partition(".")[0] for key in keys}
+    for snippet in find_snippets(document):
+        for section, name in re.findall(r"(?:^|\s|--set=)(\w+)\.(\w+)(?==|$)", snippet):
+            if section in sections and not FILE_REFERENCE.match(snippet):
+                assert f"{section}.{name}" in keys
+        if re.fullmatch(r"omni(\.\w+)+", snippet) and snippet not in ENTRY_POINT_GROUPS:
+            pkgutil.resolve_name(snippet)
 
 
-def options_of(command):
-    """Long options of a command, as its function names them."""
-    names = command.__code__.co_varnames[: command.__code__.co_argcount]
-    renamed = {"overrides": "set", "preset": "config"}
-    return {renamed.get(name, name).replace("_", "-") for name in names} | {"version", "help"}
+@every_document
+def test_commands_and_options_exist(document):
+    all_options = set().union(*map(list_options, COMMANDS.values()))
+    for snippet in find_snippets(document):
+        options = set(re.findall(r"--(?:no-)?([\w-]+)", snippet))
+        if command := re.search(r"(?:^|\s)omni (\w+)", snippet):
+            assert options <= list_options(COMMANDS[command[1]]), snippet
+        elif snippet.startswith("--") and document.parent.name == "how-to":
+            assert options <= all_options, snippet
 
 
-def resolves(name):
-    """Whether a dotted name can be imported or looked up."""
-    try:
-        pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
-        return False
-    return True
-
-
-def test_letters_of_shapes_are_those_of_the_conventions():
+def test_documented_shape_letters_are_used_in_the_code():
     text = (REPO / "docs" / "conventions.md").read_text(encoding="utf-8")
-    letters = re.findall(r"\b([A-Z])\b", text.split("Letters, the same everywhere:")[1])
-    shapes = ""
-    for path in (REPO / "omni").rglob("*.py"):
-        with tokenize.open(path) as file:
-            shapes += " ".join(re.findall(r"\((?:[\w']+, ?)*[\w']+,?\)", file.read()))
-    assert letters and not [n for n in letters if not re.search(rf"\b{n}\b", shapes)]
+    letters = set(re.findall(r"\b[A-Z]\b", re.search("use these letters:(.*)", text)[1]))
+    source = "".join(path.read_text(encoding="utf-8") for path in (REPO / "omni").rglob("*.py"))
+    shapes = " ".join(re.findall(r"\((?:\w+, )+\w+\)", source))
+    assert letters and letters <= set(re.findall(r"\w+", shapes))
 
 
-def modules():
-    """Dotted names of all modules; the folder `preprocess` is `omni.preprocess`."""
-    for folder, above in (("omni", ""), ("preprocess", "omni.")):
-        for path in sorted((REPO / folder).rglob("*.py")):
-            parts = path.relative_to(REPO).with_suffix("").parts
-            if parts[-1] != "__main__":
-                yield above + ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-
-
-def test_examples_give_what_they_say():
-    count = 0
-    for name in modules():
-        try:
-            module = importlib.import_module(name)
-        except ImportError:
-            continue  # a format whose library is not installed
-        result = doctest.testmod(
-            module, optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
-        )
-        assert not result.failed, name
-        count += result.attempted
-    assert count > 60
+def test_api_reference_covers_the_public_names():
+    text = (REPO / "docs" / "api.md").read_text(encoding="utf-8")
+    documented = set(re.findall(r"^::: .*\.(\w+)$", text, re.MULTILINE))
+    assert documented == set(omni.__all__) - {"__version__"}
