@@ -126,7 +126,7 @@ def run_command(arguments: list[str]) -> None:
 def check_server(arguments: list[str]) -> None:
     """Start a server on a free port, check that it serves the viewer's page, and stop it."""
     command = [sys.executable, "-m", "omni.cli", *arguments, "--port", "0"]
-    page = "data/plugin/omni_tracks/index.html" if arguments[0] == "board" else "index.html"
+    page = "data/plugin/omni_tracks/markup" if arguments[0] == "board" else "index.html"
     with subprocess.Popen(command, stdout=subprocess.PIPE, encoding="utf-8") as server:
         try:
             url = re.search(r"http://[^/\s]+", server.stdout.readline())[0]

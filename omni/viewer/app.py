@@ -39,7 +39,7 @@ _READ_ROUTES = (
     "save_status",
 )
 _WRITE_ROUTES = ("edit", "draw", "save")
-ROUTES = (*_STATIC_FILES, "runs", *_READ_ROUTES, *_WRITE_ROUTES)
+ROUTES = (*_STATIC_FILES, "markup", "runs", *_READ_ROUTES, *_WRITE_ROUTES)
 
 _MAX_SEARCH_DEPTH = 4
 _MAX_RUNS = 1000
@@ -141,6 +141,8 @@ class Application:
             return _error_response(message, 403)
         if route not in ROUTES:
             return _error_response("page not found", 404)
+        if route == "markup":  # as plain text, since TensorBoard restricts HTML from plugins
+            return Response(_STATIC_FILES["index.html"].read_bytes(), mimetype="text/plain")
         if path := _STATIC_FILES.get(route):
             return Response(path.read_bytes(), mimetype=_MIME_TYPES[path.suffix])
         runs = find_runs(self._folder)
