@@ -154,6 +154,8 @@ def draw_names(run_folder: str, first_frame: np.ndarray) -> np.ndarray:
     run, image = omni.load(run_folder), Image.fromarray(first_frame)
     draw = ImageDraw.Draw(image)
     for edit in run.edits.active:
+        if edit.kind != "name":
+            continue
         x, y = run.tracks([edit.query]).tracks[0, 0].tolist()
         draw.circle((x, y), 3, "cyan", "black")
         draw.text((x + 6, y - 7), edit.text, font_size=12, stroke_width=2, stroke_fill="black")
