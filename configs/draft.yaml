@@ -3,3 +3,4 @@
 data: {resolution: 144}
 flow: {provider: search, resolution: 256}
 descriptors: {provider: none}
+objects: {provider: none}

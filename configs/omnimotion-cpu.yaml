@@ -47,3 +47,4 @@ optim:
   evaluate_every: 500
   patience: 0
 output: {source: field, chunk: 2048}
+objects: {provider: none}

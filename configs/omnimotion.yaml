@@ -46,3 +46,4 @@ optim:
   evaluate_every: 1000
   patience: 0
 output: {source: field, render_side: 256}
+objects: {provider: none}

@@ -15,6 +15,7 @@ __all__ = [
     "FlowConfig",
     "LossConfig",
     "ModelConfig",
+    "ObjectConfig",
     "OptimConfig",
     "OutputConfig",
     "RenderConfig",
@@ -116,6 +117,15 @@ class DescriptorConfig:
     weights: str = ""
     """Path of a DINOv2 checkpoint without registers, .pth or .safetensors. Empty downloads the
     published weights."""
+
+
+@settings_section("objects.")
+class ObjectConfig:
+    """Segmentation of moving objects, which are then also tracked without their background."""
+
+    provider: Annotated[Literal["auto", "sam2", "none"], _NULL_AS_NONE] = "auto"
+    """Segmentation network. auto selects sam2, and continues without automatic objects if its
+    weights cannot be downloaded. none disables segmentation and per-object tracking."""
 
 
 @settings_section("model.")
@@ -293,6 +303,7 @@ class Config:
     data: DataConfig = field(default_factory=DataConfig)
     flow: FlowConfig = field(default_factory=FlowConfig)
     descriptors: DescriptorConfig = field(default_factory=DescriptorConfig)
+    objects: ObjectConfig = field(default_factory=ObjectConfig)
     model: ModelConfig = field(default_factory=ModelConfig)
     render: RenderConfig = field(default_factory=RenderConfig)
     sampling: SamplingConfig = field(default_factory=SamplingConfig)

@@ -52,7 +52,16 @@ RESTART_CHECK_FRACTION = 0.2
 """Fraction of the steps after which a failed fit is restarted, at most once."""
 
 
-_UNHASHED_SETTINGS = ("data", "flow", "descriptors", "tracking", "output", "device", "threads")
+_UNHASHED_SETTINGS = (
+    "data",
+    "flow",
+    "descriptors",
+    "objects",
+    "tracking",
+    "output",
+    "device",
+    "threads",
+)
 """Settings that affect a fit only through the store, or not at all."""
 
 

@@ -7,6 +7,7 @@
     RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
     RUN/store/descriptors.npy  (T, C, r, c) int8 appearance features (optional)
+    RUN/store/objects.npy      (T, h, w) uint8 labels of the segmented objects (optional)
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
 
@@ -174,6 +175,7 @@ class Store:
             expected: dict[str, tuple[tuple[int, ...], Any]] = {
                 "frames": ((*video_shape, 3), np.uint8),
                 "masks": (video_shape, np.uint8),
+                "objects": (video_shape, np.uint8),
                 "flow": ((num_pixels, 2), np.int16),
                 "chained": ((num_pixels, 2), np.int16),
                 "evidence": ((num_pixels,), np.uint8),
@@ -309,6 +311,11 @@ class Store:
     def masks(self) -> np.ndarray | None:
         """Object labels (T, h, w), uint8, with 255 for unknown; None if no masks were given."""
         return self._load_array("masks") if self.has("masks") else None
+
+    @property
+    def objects(self) -> np.ndarray | None:
+        """Segmented object labels (T, h, w), uint8, 0 for background; None without that stage."""
+        return self._load_array("objects") if "objects" in self.manifest["stages"] else None
 
     @property
     def flow(self) -> PairMaps:
