@@ -106,7 +106,8 @@ def inpaint(
             number.
         label: Mask value of the object to remove (default: all masked objects).
         static_mask: Keep the mask at a fixed position, as for a logo. Without this option or
-            --track-mask, logos are detected automatically.
+            --track-mask, the mask that you give stays fixed if it appears to cover a logo, and is
+            tracked otherwise.
         track_mask: Track the mask even if it appears to cover a static logo.
         holes: Add an alpha channel that is 0 where no frame shows the background.
         plate: Write only the frame with this number, as a still image (a clean plate). -o must then

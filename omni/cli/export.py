@@ -66,8 +66,9 @@ def export(
             or an .npz file with the array query_points.
         points: Points to track, each as frame index (0 is the first processed frame), y and x in
             pixels.
-        frame: Frame number in which the grid is placed (default: the first frame, plus one frame of
-            each further shot).
+        frame: Frame number in which the grid is placed (default: the first frame). Cuts in the
+            video are detected automatically, and by default each shot after a cut gets its own
+            grid.
         grid: Grid spacing in pixels (default: the setting output.grid, or 1 with --dense).
         label: Track only grid points on the object that has this value in the run's masks.
         cover: Add points in other frames, so that newly visible areas are tracked too.

@@ -74,7 +74,8 @@ def measure(
         plane: Correct for perspective with a rectangle of known size. Give its four corners in
             order, starting at the top left, and a size such as 210x297mm.
         axis: Define the coordinate system by its origin and a point on the positive x axis
-            (default: x points right and y points up).
+            (default: x points right and y points up from the bottom-left corner of the frame, or of
+            the --plane rectangle).
         still: Motion to subtract before measuring. Use `--still camera` to measure relative to the
             background when the camera moves, or give the path of an object's masks to measure
             relative to that object (default: subtract nothing).

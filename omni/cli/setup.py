@@ -23,7 +23,8 @@ def weights(
 
     Args:
         action: Use list to show the weights and their locations, or get to download them.
-        networks: Names of the networks, as shown by `omni weights`.
+        networks: Names of the networks, as shown by `omni weights`. get requires at least one name;
+            list shows all networks by default.
 
     Examples:
         omni weights
@@ -55,8 +56,8 @@ def config(
 
     Args:
         preset: Preset or YAML file to show (default: the built-in values). Presets: default (for a
-            GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
-            method, for a GPU), omnimotion-cpu (the same, scaled down).
+            GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (OmniMotion as
+            published by Wang et al., 2023, for a GPU), omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as data.resolution=384.
 
     Examples:

@@ -49,8 +49,8 @@ def optimize(
         out: Run folder for all results (default: runs/VIDEO_NAME).
         config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
             suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
-            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
-            scaled down).
+            less accurate), omnimotion (OmniMotion as published by Wang et al., 2023, for a GPU),
+            omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
@@ -67,8 +67,10 @@ def optimize(
         colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
             values before tracking (default: auto).
         refit_with_edits: Fit a second motion field that also learns from pins, the positions
-            corrected in `omni view` or with `omni edit --pin`, so that they can influence other
-            tracks through the field. Pinned tracks are corrected even without this option.
+            corrected in `omni view` or with `omni edit --pin`, so that they can affect distant
+            tracks. Later commands use this fit until one of its pins is changed or removed; the
+            first fit is kept. Even without this option, a pin corrects its own track and nearby
+            ones.
 
     Examples:
         omni optimize clip.mp4
@@ -120,8 +122,8 @@ def track(
         out: Run folder for all results (default: runs/VIDEO_NAME).
         config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
             suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
-            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
-            scaled down).
+            less accurate), omnimotion (OmniMotion as published by Wang et al., 2023, for a GPU),
+            omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
@@ -174,8 +176,8 @@ def preprocess(
         out: Run folder to create or resume.
         config: Preset or YAML file (default: the run's saved settings; for a new run, a preset that
             suits the device). Presets: default (for a GPU), cpu (lower resolution), draft (fastest,
-            less accurate), omnimotion (the paper's method, for a GPU), omnimotion-cpu (the same,
-            scaled down).
+            less accurate), omnimotion (OmniMotion as published by Wang et al., 2023, for a GPU),
+            omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as data.resolution=384. `omni config` lists them all.
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
@@ -214,8 +216,8 @@ def fit(
     Args:
         run: Run folder created by `omni preprocess` or `omni track`.
         config: Preset name or YAML file (default: the run's saved settings). Presets: default (for
-            a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (the paper's
-            method, for a GPU), omnimotion-cpu (the same, scaled down).
+            a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (OmniMotion
+            as published by Wang et al., 2023, for a GPU), omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
 
     Examples:

@@ -123,7 +123,9 @@ def _read_yaml(name: str) -> dict:
         with open(path, encoding="utf-8") as file:
             text = file.read(_MAX_YAML_CHARACTERS + 1)
     except (OSError, UnicodeDecodeError) as error:
-        raise OmniError(f"config {path} cannot be read: {error}") from None
+        raise OmniError(
+            f"config {path} cannot be read: {error}; give a readable UTF-8 YAML file"
+        ) from None
     if len(text) > _MAX_YAML_CHARACTERS:
         raise OmniError(
             f"config {path} has more than {_MAX_YAML_CHARACTERS} characters: "

@@ -279,7 +279,10 @@ def read_arrays(
         raise
     except Exception as error:  # a damaged or hostile archive can fail anywhere in its readers
         reason = " ".join(str(error).split())[:200] or type(error).__name__
-        raise OmniError(f"{path} is not a readable .npz of plain arrays ({reason})") from None
+        raise OmniError(
+            f"{path} is not a readable .npz of plain arrays ({reason}): copy it again from "
+            "its source, or write it with numpy.savez without object arrays"
+        ) from None
     require_arrays(path, arrays, required)
     return arrays
 

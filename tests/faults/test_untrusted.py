@@ -209,7 +209,7 @@ def test_a_video_whose_frames_do_not_fit_in_memory_is_refused(tmp_path, monkeypa
     write_video(clip, iter(np.zeros((3, 64, 64, 3), np.uint8)), 10.0)
     monkeypatch.setattr(decoding, "require_memory", lambda *_: None)
     monkeypatch.setattr(decoding, "available_memory", lambda: 12 * 64 * 64 - 1)
-    with pytest.raises(OmniError, match="no frame decodes"):
+    with pytest.raises(OmniError, match="no frame can be decoded"):
         open_video(clip)  # simulates frames larger than the header declares
     monkeypatch.undo()
     monkeypatch.setattr(memory, "available_memory", lambda: 12 * 64 * 64 - 1)

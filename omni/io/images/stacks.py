@@ -104,7 +104,11 @@ def _open_tiff(path: Path) -> Iterator[tifffile.TiffFile]:
         raise
     except Exception as error:  # a damaged or hostile file can fail anywhere in its decoder
         reason = " ".join(str(error).split())[:200]
-        remedy = "pip install imagecodecs" if "imagecodecs" in reason else "save it again"
+        remedy = (
+            "pip install imagecodecs"
+            if "imagecodecs" in reason
+            else "the file may be damaged; copy it again from its source, or re-export it as a TIFF"
+        )
         raise OmniError(f"{path} cannot be read ({reason}): {remedy}") from None
 
 
@@ -158,7 +162,10 @@ def _load_frame_array(path: Path) -> np.ndarray:
             candidates = [np.load(path, mmap_mode="r", allow_pickle=False)]
         except Exception as error:  # a hostile header can fail anywhere in numpy's parser
             reason = " ".join(str(error).split())[:200]
-            raise OmniError(f"{path} cannot be read ({reason}): save it with numpy again") from None
+            raise OmniError(
+                f"{path} cannot be read ({reason}): write the frames as one numeric array "
+                "with numpy.save"
+            ) from None
     frame_arrays = [array for array in candidates if _holds_frames(array)]
     if len(frame_arrays) != 1:
         raise OmniError(
@@ -223,4 +230,7 @@ def _open_animation(path: Path) -> Iterator[Image.Image]:
         raise
     except Exception as error:  # a damaged or hostile file can fail anywhere in its decoder
         reason = " ".join(str(error).split())[:200]
-        raise OmniError(f"{path} cannot be read ({reason}): save it again") from None
+        raise OmniError(
+            f"{path} cannot be read ({reason}): the file may be damaged; copy it again from its "
+            "source, or export its frames to a folder of PNG images"
+        ) from None

@@ -139,7 +139,10 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
         origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
         has_audio = bool(container.streams.audio)
     if size is None:
-        raise OmniError(f"{path} is not a readable video (no frame decodes): give another file")
+        raise OmniError(
+            f"{path} is not a readable video (no frame can be decoded): check that it plays in a "
+            "video player, then convert it with `ffmpeg -i INPUT output.mp4`"
+        )
     reached_end = len(timestamps.seconds) != stop
     timeline = _build_timeline(timestamps, min(tick_seconds, _MAX_ROUNDING_SECONDS), declared_fps)
     if damage.first_position is not None and reached_end:
@@ -200,7 +203,10 @@ def open_container(path: Path) -> InputContainer:
         )
     except (av.FFmpegError, OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
-        raise OmniError(f"{path} is not a readable video ({reason}): give another file") from None
+        raise OmniError(
+            f"{path} is not a readable video ({reason}): check that it plays in a "
+            "video player, then convert it with `ffmpeg -i INPUT output.mp4`"
+        ) from None
 
 
 @contextmanager
@@ -227,7 +233,10 @@ def _select_main_stream(path: Path, container: InputContainer) -> VideoStream:
     streams = [] if container.format.name == "tty" else list(container.streams.video)
     videos = [stream for stream in streams if not stream.disposition & Disposition.attached_pic]
     if not videos:
-        raise OmniError(f"{path} holds no video stream: give another file")
+        raise OmniError(
+            f"{path} holds no video stream: it may be audio only; give a video file "
+            "or a folder of frames"
+        )
     decodable = [stream for stream in videos if stream.codec_context is not None]
     if not decodable:
         raise OmniError(

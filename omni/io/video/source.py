@@ -446,7 +446,7 @@ def _select_by_position(path: Path, total: int, start: int, stop: int, stride: i
     if len(range(start, stop or total, stride)) < 2:
         raise OmniError(
             f"{path}: fewer than 2 frames are selected (start {start}, stop {stop or total}, "
-            f"stride {stride}): select more frames"
+            f"stride {stride}): select more frames with a wider range or a smaller stride"
         )
     return slice(start, stop or total, stride)
 
