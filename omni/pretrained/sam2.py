@@ -1,4 +1,4 @@
-"""Propagate object masks through a video with SAM 2.
+"""Segment prompted objects and propagate their masks through a video with SAM 2.
 
 The network keeps a memory of each object's appearance, which lets it distinguish similar objects
 and recover from occlusions.
@@ -10,10 +10,11 @@ Shapes: L objects, T frames, S x S network input size.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import Any
 
 import cv2
 import numpy as np
@@ -23,7 +24,7 @@ from omni.geometry.coords import resize_frame
 from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
 from omni.pretrained.weights import read_weights, wrap_load_errors
 
-__all__ = ["propagate_object_masks"]
+__all__ = ["Embedding", "Sam2", "propagate_object_masks"]
 
 GPU_INPUT_SIDE_PX = 1024
 """Input size on a GPU; the network was trained at this size."""
@@ -33,6 +34,108 @@ CPU_INPUT_SIDE_PX = 512
 
 MEMORY_FRAMES = 16
 """Number of past frames that the network attends to. Older outputs are freed."""
+
+_CORNER_LABELS = (2, 3)
+"""Point labels that stand for the top-left and bottom-right corners of a box."""
+
+
+@dataclass(frozen=True)
+class Embedding:
+    """Encoded image, which serves any number of prompts and objects.
+
+    Attributes:
+        levels: (N, 1, C) float16 features of the N pixels at strides 4, 8 and 16.
+        size: (H, W) of the image.
+    """
+
+    levels: tuple[torch.Tensor, ...]
+    size: tuple[int, int]
+
+
+class Sam2:
+    """SAM 2, loaded onto a device.
+
+    Args:
+        weights: Weights file. Its folder must also contain `config.json`.
+        device: Device to run the network on.
+        side: Input size S in pixels, a multiple of 32. The default depends on the device.
+
+    Raises:
+        OmniError: The weights are corrupt or belong to another network.
+    """
+
+    def __init__(self, weights: Path, device: torch.device, side: int | None = None):
+        self.device = device
+        self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
+        self._network: Any = _load_network(weights, self.side).to(device)
+
+    @torch.inference_mode()
+    def embed(self, image: np.ndarray) -> Embedding:
+        """Encode an (H, W, 3) uint8 RGB image. This takes far longer than a prompt."""
+        pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
+        features = self._network.get_image_features(pixels, return_dict=True).fpn_hidden_states
+        return Embedding(tuple(level.half() for level in features), image.shape[:2])
+
+    def segment(
+        self,
+        embedding: Embedding,
+        points: Sequence[Sequence[float]] = (),
+        positive: Sequence[bool] | None = None,
+        box: Sequence[float] | None = None,
+    ) -> np.ndarray:
+        """Return the best (H, W) bool mask for a prompt; see `propose` for the arguments."""
+        logits, quality = self.propose(embedding, points, positive, box)
+        return cv2.resize(logits[quality.argmax()], embedding.size[::-1]) > 0
+
+    @torch.inference_mode()
+    def propose(
+        self,
+        embedding: Embedding,
+        points: Sequence[Sequence[float]] = (),
+        positive: Sequence[bool] | None = None,
+        box: Sequence[float] | None = None,
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Predict candidate masks of one object from points, a box, or both.
+
+        Args:
+            embedding: The encoded image.
+            points: (x, y) positions in image pixels.
+            positive: Whether each point is on the object or off it. By default, all are on it.
+            box: (x0, y0, x1, y1) around the object, in image pixels.
+
+        Returns:
+            (M, S / 4, S / 4) float32 mask logits and their predicted IoU (M,). A single point or a
+            box alone is ambiguous and yields M = 3 masks; other prompts yield one.
+        """
+        network = self._network
+        corners = [] if box is None else [box[:2], box[2:]]
+        kinds = [1] * len(points) if positive is None else list(map(int, positive))
+        xy = np.array([*corners, *points]) * self.side / embedding.size[::-1] - 0.5
+        sparse, dense = network.get_prompt_embeddings(
+            torch.from_numpy(xy).float()[None, None].to(self.device),
+            torch.tensor([[[*_CORNER_LABELS[: len(corners)], *kinds]]], device=self.device),
+        )
+        levels = [level.float() for level in embedding.levels]
+        levels[-1] = levels[-1] + network.no_memory_embedding
+        *fine, coarse = (
+            level.permute(1, 2, 0).unflatten(2, size)
+            for level, size in zip(levels, network.backbone_feature_sizes, strict=True)
+        )
+        logits, quality, *_ = network.mask_decoder(
+            image_embeddings=coarse,
+            image_positional_embeddings=network.get_image_wide_positional_embeddings(),
+            sparse_prompt_embeddings=sparse,
+            dense_prompt_embeddings=dense,
+            multimask_output=len(points) + (box is not None) == 1,
+            high_resolution_features=fine,
+        )
+        return logits[0, 0].cpu().numpy(), quality[0, 0].cpu().numpy()
+
+
+def _normalize(image: np.ndarray) -> torch.Tensor:
+    """Convert an (S, S, 3) uint8 image to the network's (3, S, S) input."""
+    colors = torch.from_numpy(np.array(image)) / 255
+    return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(2, 0, 1)
 
 
 @dataclass(frozen=True)
@@ -45,10 +148,7 @@ class _LazyFrames:
         return len(self.resized)
 
     def __getitem__(self, t: int) -> torch.Tensor:
-        colors = torch.from_numpy(np.array(self.resized[t])) / 255
-        return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(
-            2, 0, 1
-        )
+        return _normalize(self.resized[t])
 
 
 def propagate_object_masks(
