@@ -73,8 +73,10 @@ def _fit_affine(store: Store, k: int, threshold: float) -> np.ndarray:
         normal, rhs = np.hsplit(np.einsum("ijn,n->ij", products, weight), [3])
         solution = np.linalg.lstsq(normal, rhs, rcond=None)[0]
         residual = (((solution.T @ design - values[3:]) * pixel_scale[:, None]) ** 2).sum(0)
+        # Cauchy weights: `residual` is squared, so the weight halves at an error of 0.5 px.
         weight = 1 / (1 + residual / 0.25)
     matrix = np.eye(3)
     matrix[:2] = solution.T
+    # Reject a fit that halves or doubles the image area.
     plausible = 0.5 < np.linalg.det(matrix) < 2
     return matrix if plausible and np.isfinite(matrix).all() else np.eye(3)

@@ -67,6 +67,7 @@ def render_stabilized_frame(
         fill_xy = cv2.perspectiveTransform(source_xy, maps.pop(best))
         fill_image, usable = sample_image(frames[best], fill_xy)
         if background is not None:
+            # A value near 1 means that all interpolated pixels are background.
             usable &= sample_image(background(best).astype(np.float32), fill_xy)[0] > 0.99
         region = usable & ~filled
         seam = usable & filled & (cv2.dilate(region.astype(np.uint8), SEAM_KERNEL) > 0)

@@ -31,8 +31,10 @@ def smooth_path(
     for t, time in enumerate(times):
         near = np.abs(times - time) <= 4 * sigma
         offsets = times[near] - time
+        # Square root of the Gaussian weight, because least squares squares it.
         root = np.exp(-0.25 * (offsets / sigma) ** 2)[:, None]
         design = np.stack([np.ones_like(offsets), offsets], -1)
+        # The intercept of the fitted line is its value at this frame's time.
         smooth[t] = np.linalg.lstsq(root * design, root * parameters[near], rcond=None)[0][0]
     return _compose(smooth, pivot)
 
@@ -59,8 +61,9 @@ def _decompose(matrices: np.ndarray, pivot: np.ndarray) -> np.ndarray:
 
 def _compose(parameters: np.ndarray, pivot: np.ndarray) -> np.ndarray:
     """Invert `_decompose`."""
-    similarity = np.exp(parameters[:, 2] + 1j * parameters[:, 3])
-    shear = parameters[:, 4] + 1j * parameters[:, 5]
+    log_scale, angle, shear_real, shear_imag = parameters[:, 2:6].T
+    similarity = np.exp(log_scale + 1j * angle)
+    shear = shear_real + 1j * shear_imag
     columns = similarity[:, None] * np.stack([1 + shear, 1j * (1 - shear)], -1)
     matrices = np.tile(np.eye(3), (len(parameters), 1, 1))
     matrices[:, :, :2] = np.stack([columns.real, columns.imag, parameters[:, 6:]], 1)

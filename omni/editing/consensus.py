@@ -4,6 +4,9 @@ Each proposes a position for every pixel, weighted by its photometric error. Onl
 weighted mode are averaged, which keeps motion boundaries sharp. Tracks are extrapolated with a
 locally affine model, as in EpicFlow (Revaud et al., 2015).
 
+An anchor is a grid point that the full tracker has tracked, and from which nearby pixels are
+interpolated.
+
 Shapes: N pixels, M tracks, K proposals per pixel. Positions are in processing pixels.
 """
 

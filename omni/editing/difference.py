@@ -149,6 +149,7 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
         return np.percentile(np.abs(_sample(error[detailed])), 33, axis=0) / 0.43
 
     noise = estimate_sigma(difference)[0]
+    # Find a JPEG quality whose luma artifacts explain at least 90% of the observed noise.
     for quality in JPEG_QUALITIES:
         artifacts = _simulate_jpeg_error(expected, quality)
         if estimate_sigma(artifacts)[0] >= 0.9 * noise:
@@ -162,6 +163,7 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
         local = _dilate(np.abs(_blur(artifacts, sigma)), 4)
         limit = floor + 1.5 * local + 2 * estimate_sigma(_blur(difference, sigma))
         score = (np.abs(error) / np.maximum(limit, 2 * ringing / (1 + sigma) ** 1.5)).max(-1)
+        # Hysteresis: grow from pixels above the limit into those above 60% of it.
         edited |= _grow_seeds(score > 1, score > 0.6)
     # Compressing the copy on a shifted block grid predicts the ringing around painted strokes.
     padded = np.pad(copy, ((3, 0), (3, 0), (0, 0)), "edge")

@@ -179,6 +179,7 @@ class Inpainter:
         x, y = np.moveaxis(coordinates.astype(np.float32) - np.float32(0.5), -1, 0)
         static = cv2.resize(self._speed(s), size[::-1]) < MAX_STATIC_SPEED_PX
         background = (static & ~source_hole).astype(np.float32)
+        # A value near 1 means that all interpolated pixels are background.
         usable = cv2.remap(background, x, y, cv2.INTER_LINEAR, borderValue=0) > 0.99
         return _Alignment((x, y), usable)
 
@@ -218,6 +219,7 @@ def find_extra_sources(
         best = int((free @ weight).argmax())
         if free[best].any():
             chosen.add(best)
+            # Discount the pixels that this frame reveals, so that the next one reveals others.
             weight[free[best]] *= 0.1
             free[best] = False
     return chosen - tried

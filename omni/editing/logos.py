@@ -22,6 +22,9 @@ MIN_FIXED_FRACTION = 0.06
 OPPONENT_COLORS = np.array([[0.3, 0.59, 0.11], [0.5, -0.5, 0], [0.25, 0.25, -0.5]])
 """Luma, red-green and yellow-blue: a colored logo can be as bright as the scene."""
 
+ZERO_SHIFT = 4
+"""Index of the center among the 3 x 3 one-pixel shifts."""
+
 
 def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
     """Test whether the edges under a mask stay in place while the rest of the scene moves.
@@ -75,13 +78,17 @@ def _stays_aligned(gradients: np.ndarray, logo: np.ndarray, directions: np.ndarr
     shifted = np.stack([padded[:, y + dy, x + dx] for dy, dx in np.ndindex(3, 3)])
     # Saturation keeps strong edges of the scene from outweighing a faint logo.
     shifted /= np.linalg.norm(shifted, axis=-1, keepdims=True) + MIN_GRADIENT
-    matches, strengths = (shifted * directions).sum(-1), np.linalg.norm(shifted[4], axis=-1)
+    matches, strengths = (
+        (shifted * directions).sum(-1),
+        np.linalg.norm(shifted[ZERO_SHIFT], axis=-1),
+    )
     for half in np.array_split(np.argsort(x if np.ptp(x) > np.ptp(y) else y), 2):
         scores = matches[..., half].mean(-1)
-        unshifted = scores[4]
+        unshifted = scores[ZERO_SHIFT]
         # White on white leaves no edges at all, which is no evidence of motion.
         contrast = strengths[:, half].mean(-1)
         visible = contrast > 0.6 * np.median(contrast)
+        # The edges moved if a shift matches better, or if their directions no longer match.
         moved = (unshifted < scores.max(0)) | (unshifted < 0.4 * contrast)
         if (moved & visible).any():
             return False

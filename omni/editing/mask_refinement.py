@@ -61,7 +61,7 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     diagonal[:-1] += vertical
     diagonal[1:] += vertical
 
-    def apply(values: np.ndarray) -> np.ndarray:
+    def multiply_system(values: np.ndarray) -> np.ndarray:
         """Multiply by the system matrix, which couples each pixel to its four neighbors."""
         x = values.reshape(logits.shape)
         result = diagonal * x
@@ -73,7 +73,7 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
 
     system_shape = (logits.size, logits.size)
     solution, _ = cg(
-        LinearOperator(system_shape, apply, dtype=np.float32),
+        LinearOperator(system_shape, multiply_system, dtype=np.float32),
         DATA_WEIGHT * unary.ravel(),
         x0=unary.ravel(),
         M=LinearOperator(system_shape, lambda x: x.ravel() / diagonal.ravel(), dtype=np.float32),

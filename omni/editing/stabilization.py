@@ -1,5 +1,7 @@
 """Estimate stabilizing transforms from point tracks.
 
+An anchor is a tracked point that serves as a control point of the non-rigid warp's spline.
+
 Shapes: N points, T frames. Positions are in original pixels.
 """
 

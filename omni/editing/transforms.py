@@ -1,5 +1,7 @@
 """Per-frame stabilizing transforms and their application to points, tracks and images.
 
+An anchor is a tracked point that serves as a control point of the non-rigid warp's spline.
+
 Shapes: N points, T frames, H x W frame size. Positions are in original pixels.
 """
 
@@ -198,7 +200,7 @@ class Transforms:
             FADE_SIGMA_SPACINGS * spacing, MIN_FADE_RATIO * float(length(displacements).max())
         )
 
-        def evaluate(xy: np.ndarray) -> np.ndarray:
+        def interpolate_displacements(xy: np.ndarray) -> np.ndarray:
             """Interpolate displacements, fading them out far from the control points."""
             points = xy.reshape(-1, 2)
             distance = np.asarray(tree.query(points)[0]) / fade_sigma
@@ -206,7 +208,7 @@ class Transforms:
             offsets = spline(points).clip(displacements.min(0), displacements.max(0))
             return (np.exp(-0.5 * distance[:, None] ** 2) * offsets).reshape(xy.shape)
 
-        return evaluate
+        return interpolate_displacements
 
 
 def sample_image(image: np.ndarray, source_xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

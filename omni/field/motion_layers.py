@@ -126,14 +126,14 @@ def find_layers(
         return identity, np.full((store.num_frames, cells, cells), layers - 1, np.uint8)
     visible = np.ascontiguousarray(tracks.visible.numpy()[selected].T > 0)
 
-    def positions(t: int) -> np.ndarray:
+    def normalize_positions(t: int) -> np.ndarray:
         return normalize(tracks.xy.numpy()[selected, t].astype(np.float64), store.size)
 
     stabilized = _Tracks(
         np.ones((len(visible), 3, len(selected)), np.float32), visible, _pixels_per_unit(store)
     )
     for t, points in enumerate(stabilized.points):
-        points[:2] = global_maps[t, :2, :2] @ positions(t).T + global_maps[t, :2, 2:]
+        points[:2] = global_maps[t, :2, :2] @ normalize_positions(t).T + global_maps[t, :2, 2:]
     label = _cluster_tracks(stabilized, layers)
     members = (stabilized.subset(label == p) for p in range(layers))
     maps = np.stack(
@@ -146,7 +146,7 @@ def find_layers(
 
     def layer_map(t: int) -> np.ndarray:
         return _label_cells(
-            store, t, to_reference, positions(t)[visible[t]], label[visible[t]], cells
+            store, t, to_reference, normalize_positions(t)[visible[t]], label[visible[t]], cells
         )
 
     with progress_bar("layer maps", store.num_frames, unit="frames") as bar:

@@ -3,6 +3,8 @@
 Flows are memory-mapped on a CPU, and copied to the GPU if they fit. Sampling is vectorized and runs
 on the model's device without synchronizing with the host.
 
+A flow chain is a track made by composing optical flows from frame to frame.
+
 Shapes: K frame pairs, N points per pair, M tracks, T frames. Positions are in pixels at the
 processing resolution.
 """
@@ -262,6 +264,7 @@ class CorrespondenceSampler:
         flat, index = self.residual.view(-1), index.flatten()
         count = torch.zeros_like(flat).index_add_(0, index, weight)
         mean = torch.zeros_like(flat).index_add_(0, index, weight * value) / count.clamp(min=1)
+        # Update an exponential moving average, which spans about ten visits to an entry.
         flat.copy_(torch.where(count > 0, 0.9 * flat + 0.1 * mean, flat))
 
     def state_dict(self) -> dict[str, Tensor]:

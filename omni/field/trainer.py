@@ -1,4 +1,7 @@
-"""The training loop, with checkpointing and recovery from divergence and memory errors."""
+"""The training loop, with checkpointing and recovery from divergence and memory errors.
+
+A pin is a position that the user has set manually for one track in one frame.
+"""
 
 import copy
 import logging

@@ -203,7 +203,8 @@ class CapturedUpdate:
         stream.wait_stream(torch.cuda.current_stream())
         with torch.cuda.stream(stream):
             for _ in range(WARMUP_STEPS):
-                self.update.apply(self.update.compute_gradients(*inputs)[2])
+                _, _, is_finite = self.update.compute_gradients(*inputs)
+                self.update.apply(is_finite)
         torch.cuda.current_stream().wait_stream(stream)
         optimizer.zero_grad(set_to_none=True)
         self._graph = torch.cuda.CUDAGraph()

@@ -111,6 +111,7 @@ class _SubsetBatch:
             residuals = (values - self.values[active]) * self.contrast[active, None]
             rhs = (residuals[:, None] @ self.jacobian[active])[:, 0].astype(np.float64)
             step = (self.inverse_hessian[active] @ rhs[..., None])[..., 0]
+            # A step is (u, du/dx, du/dy, v, dv/dx, dv/dy) for the translation (u, v) in pixels.
             increment = np.tile(np.eye(3), (len(active), 1, 1))
             increment[:, :2] += step.reshape(-1, 2, 3)[..., [1, 2, 0]]
             warps[active] = warps[active] @ np.linalg.inv(increment)

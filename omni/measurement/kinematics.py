@@ -260,6 +260,8 @@ def _estimate_frequency(positions: np.ndarray, times: np.ndarray) -> tuple[float
         terms = build_basis(frequency)
         return float(((values - terms @ np.linalg.lstsq(terms, values, rcond=None)[0]) ** 2).sum())
 
+    # Search from 0.7 cycles per recording to the Nyquist frequency. A peak is about 1 / span wide,
+    # so steps of a tenth of that cannot miss it.
     grid = np.arange(0.7 / span, 0.5 / step, 0.1 / span)
     best = grid[np.argmin([compute_cost(candidate) for candidate in grid])]
     bounds = best - 0.1 / span, best + 0.1 / span

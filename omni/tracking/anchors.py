@@ -3,6 +3,9 @@
 Most pixels move like the anchors around them. Where the four nearest anchors agree, a pixel needs
 no candidate selection of its own.
 
+A node is a point of a coarse regular grid in the query frame. A candidate is one hypothesis for a
+point's whole track.
+
 Shapes: N pixels, T frames. Positions are in processing pixels.
 """
 
@@ -62,7 +65,8 @@ def interpolate_anchors(
         The interpolated tracks, and an (N, T) mask of the positions that need no refinement because
         the anchors agree or none of them is likely to be visible.
     """
-    position = (xy / make_node_grid(flow_graph.size)[1] - 0.5)[:, None]
+    _, spacing = make_node_grid(flow_graph.size)
+    position = (xy / spacing - 0.5)[:, None]
     cell, frames = np.floor(position).astype(int) + CORNER_OFFSETS, np.full(len(xy), anchors.frame)
     index, offset, valid = lookup_nodes(cell, flow_graph, frames, xy)
     weight = valid * np.maximum(1 - np.abs(position - cell), 0).prod(-1).astype(np.float32)

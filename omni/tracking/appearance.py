@@ -1,5 +1,7 @@
 """Hand-crafted photometric features that compare a track with the patch around its query.
 
+A candidate is one hypothesis for a point's whole track.
+
 Shapes: N points, T frames, K candidates, P samples per patch. Positions are in processing pixels,
 and color errors in 8-bit gray levels.
 """
@@ -7,7 +9,7 @@ and color errors in 8-bit gray levels.
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, rotate_and_scale
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, rotate_and_scale
 from omni.tracking.gaps import NO_FRAME, find_known_neighbors
 
 __all__ = [
@@ -45,6 +47,9 @@ GRADIENT_ENERGY_FLOOR = 0.6
 _LINE_SAMPLES = 8
 
 _LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], np.float32)
+
+COLOR_ERROR_CHANNELS = [0, 1, 3]
+"""Channels of `compute_appearance_features` that hold color errors: all but the correlation."""
 
 
 def compute_frame_contrast(frames: np.ndarray) -> np.ndarray:
@@ -242,7 +247,9 @@ def compute_distinctness(
     angle = 2 * np.pi * np.arange(NUM_RING_DIRECTIONS) / NUM_RING_DIRECTIONS
     ring = np.stack([np.cos(angle), np.sin(angle)], axis=-1)
     ring_offsets = (
-        np.multiply.outer(RING_RADII_PX, ring).reshape(-1, 2) * min(frames.shape[1:3]) / 256
+        np.multiply.outer(RING_RADII_PX, ring).reshape(-1, 2)
+        * min(frames.shape[1:3])
+        / REFERENCE_SIDE_PX
     )
     own = _sample_query_frames(frames, query_frames, xy[:, None], offsets)
     others = _sample_query_frames(frames, query_frames, xy[:, None] + ring_offsets, offsets)
@@ -261,7 +268,11 @@ def _sample_query_frames(
 
 def _make_patch_offsets(frames: np.ndarray, radius: int) -> np.ndarray:
     """Return the (P, 2) offsets of a square patch, one pixel apart at a 256 px short side."""
-    ticks = np.arange(-radius, radius + 1, dtype=np.float32) * min(frames.shape[1:3]) / 256
+    ticks = (
+        np.arange(-radius, radius + 1, dtype=np.float32)
+        * min(frames.shape[1:3])
+        / REFERENCE_SIDE_PX
+    )
     return np.stack(np.meshgrid(ticks, ticks), -1).reshape(-1, 2)
 
 

@@ -1,5 +1,8 @@
 """Track all pixels of a frame: cache its anchors on disk and stream the tracks to a file.
 
+An anchor is a grid point that the full tracker has tracked, and from which nearby pixels are
+interpolated.
+
 Shapes: R x C anchors, H' x W' grid points, T frames or times.
 """
 

@@ -64,7 +64,9 @@ class FieldPredictor:
         for index in _group_by_time(query_points[:, 0], max(1, self.chunker.size // 4)):
             values[index] = self._map_queries(query_points[index], times)
             progress(len(index))
-        return FieldEstimate(values[..., :2].copy(), values[..., 2], values[..., 3])
+        return FieldEstimate(
+            xy=values[..., :2].copy(), visibility=values[..., 2], cycle_error=values[..., 3]
+        )
 
     @torch.no_grad()
     def render(self, time: float, short_side: int = 0) -> tuple[np.ndarray, np.ndarray]:

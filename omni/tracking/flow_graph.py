@@ -269,12 +269,12 @@ def _sample_bilinear(
     # One pixel is one machine word: gathering words is several times faster than gathering rows.
     packed = values.view(np.int32 if values.dtype == np.int16 else np.int64)[:, 0]
 
-    def gather(offset: np.ndarray) -> np.ndarray:
+    def read_flow(offset: np.ndarray) -> np.ndarray:
         """Read flow vectors as complex numbers, so that x and y are weighted in one pass."""
         return as_complex(packed.take(offset, mode="clip")[..., None].view(values.dtype))
 
     upper, lower = (
-        gather(offset) * (1 - right) + gather(offset + 1) * right
+        read_flow(offset) * (1 - right) + read_flow(offset + 1) * right
         for offset in (index, index + width)
     )
     flow = (upper * (1 - down) + lower * down)[..., None].view(np.float32)

@@ -4,6 +4,8 @@ A flow chain has subpixel accuracy while its links are cycle consistent, and it 
 lost. Its gaps are bridged by the field's track, shifted to meet the chain at both ends, or linearly
 if there is no field.
 
+A flow chain is a track made by composing optical flows from frame to frame. Each flow is one link.
+
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 

@@ -5,6 +5,8 @@ supporters, points around it. Between two keypoints, the corrected track average
 favoring confident tracks that connect the two. A pinned point on a textureless rod can thus move
 with the object that holds the rod.
 
+A pin is a position that the user has set manually for one track in one frame.
+
 Sources: H. Grabner et al., "Tracking the Invisible: Learning Where the Object Might Be", 2010
 (supporters); G. Grisetti et al., "A Tutorial on Graph-Based SLAM", 2010 (loop closure).
 
@@ -137,6 +139,7 @@ def track_with_supporters(
         K tracks, of which the first S start at the keypoints.
     """
     own, steps, short_side = track(keypoints), np.arange(1, 1 + NUM_SUPPORTERS), min(region.extent)
+    # Keypoints are (t, y, x), so `[:, :0:-1]` gives their (x, y).
     time_index = own.timeline.times.searchsorted(keypoints[:, 0].round())
     if (
         length(own.tracks[:, time_index] - keypoints[:, :0:-1]).max()
@@ -185,6 +188,7 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
         path[start:], keypoint_index[start:] = tracks.tracks[pair[1], start:], pair[1]
         path[start:end] = xy[0] + steps.cumsum(0) - steps
         keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
+        # Mark the frames in which supporters have more than half of the weight.
         uses_supporters[start + 1 : end] = (weight[pair].sum(0) * step_variance)[:-1, 0] < 0.5
     corrected = {
         name: array[keypoint_index, np.arange(len(keypoint_index))][None]
@@ -213,6 +217,8 @@ def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
     Returns:
         (K,) unnormalized weights.
     """
+    # A track that moves with the point has the same offset at both keypoints. The closure error is
+    # the change in that offset, with a floor of 1 px that bounds the weights.
     closure_error = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
     needed = min(closure_error[own].min(), np.median(closure_error)) > MIN_CLOSURE_ERROR_PX
     used = needed | np.isin(np.arange(len(offset)), own)
@@ -226,8 +232,9 @@ def snap_to_static_scene(
 ) -> PinnedTrack:
     """Replace a pinned track by its reprojection if the point appears to be static.
 
-    The track is left unchanged if it already met its pins to within one pixel at a 256 px short
-    side, because a slowly moving object can look static.
+    `pinned` is returned as is if the uncorrected track already passes within one pixel of every
+    pin, at a 256 px short side. Such pins confirm the track, so there is nothing to gain, and a
+    slowly moving point could pass the static test and lose its real motion.
     """
     corrected, times = pinned.corrected, pinned.corrected.timeline.times
     frames, key_frames = (
@@ -279,6 +286,7 @@ def fit_static_path(
     known[0, frames], scale = True, min(reconstruction.size) / REFERENCE_SIDE_PX
     # Keypoints get full weight even while the camera pauses.
     unweighted = replace(reconstruction, weights=reconstruction.weights > 0)
+    # Take the first depth hypothesis, which is triangulated from the keypoints.
     static = unweighted.static_hypotheses(path[None], known, np.zeros(known.shape), frames[:1])[
         0, :, 0
     ]
@@ -340,6 +348,7 @@ def propagate_pin(tracks: Tracks, pinned: PinnedTrack, region: Region, frames: n
     edge = compute_color_contrast(
         frames, query_xy, frame.astype(int), region.scale * offset.swapaxes(0, 1)
     )
+    # Require the same motion near the query, and no color edge on the line between the points.
     weight *= (deviation[:, near_query].max(1, keepdims=True) < 1) & (
         edge[0, :, :1] < EDGE_GRAY_LEVELS
     )

@@ -8,6 +8,9 @@ The model is projective, so focal length and zoom need not be known. Frame t sho
 (x, y, 1, p)` at `P_t X`, where (x, y) lies on a reference plane and p is the parallax relative to
 that plane.
 
+A flow chain is a track made by composing optical flows from frame to frame. A frame weight measures
+how much motion a frame adds, so that pauses count little.
+
 Source: R. Hartley and A. Zisserman, "Multiple View Geometry in Computer Vision", 2004: plane plus
 parallax (13.3) and bundle adjustment (A6.3).
 
@@ -109,6 +112,12 @@ CHAIN_DEVIATION_WEIGHT = 8.0
 CHAIN_DEVIATION_CAP_PX = 2.0
 """Deviation from the flow chain at which the penalty saturates."""
 
+PARALLAX = 3
+"""Index of the parallax in a point (x, y, 1, p), and of the camera column that multiplies it."""
+
+FREE_COORDINATES = [0, 1, PARALLAX]
+"""Indices of the point coordinates that are optimized."""
+
 
 class ReconstructionCache:
     """Reconstructions of a video, computed on first use and cached in its store.
@@ -201,13 +210,13 @@ class Reconstruction:
         weight[rows, frames] = 1 / QUERY_SIGMA_PX**2
         parallax = self._gather_neighbor_parallax(query, frames)
         points = self._unproject(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
-        prior = points[:, 3].copy()
+        prior = points[:, PARALLAX].copy()
         for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
             residuals = _Residuals.compute(points, self.cameras, observed, weight, robust_scale)
             jacobian = residuals.point_jacobian(self.cameras)
-            normal, rhs = residuals.point_normal_equations(jacobian, points[:, 3] - prior)
+            normal, rhs = residuals.point_normal_equations(jacobian, points[:, PARALLAX] - prior)
             points = _update_points(points, np.linalg.solve(normal, rhs[..., None])[..., 0])
-        depths = np.concatenate([points[:, 3:], parallax], 1)
+        depths = np.concatenate([points[:, PARALLAX:], parallax], 1)
         paths = _to_pixels(
             _project(self.cameras, self._unproject(query, frames, depths)), self.size
         )
@@ -222,16 +231,15 @@ class Reconstruction:
         parallax = np.empty((len(query), NUM_DEPTH_NEIGHBORS))
         for t in np.unique(frames):
             rows, projected = frames == t, _project(self.cameras[t : t + 1], self.points)[:, 0]
-            parallax[rows] = self.points[
-                cKDTree(projected).query(query[rows], NUM_DEPTH_NEIGHBORS)[1], 3
-            ]
+            _, nearest = cKDTree(projected).query(query[rows], NUM_DEPTH_NEIGHBORS)
+            parallax[rows] = self.points[nearest, PARALLAX]
         return parallax
 
     def _unproject(self, query: np.ndarray, frames: np.ndarray, parallax: np.ndarray) -> np.ndarray:
         """Lift normalized queries (N, 2) to scene points (N, D, 4) with a given parallax (N, D)."""
         to_plane = np.linalg.inv(self.cameras[frames, :, :3])
         on_plane = np.einsum("nij,nj->ni", to_plane, np.insert(query, 2, 1, axis=1))[:, None]
-        shift = np.einsum("nij,nj->ni", to_plane, self.cameras[frames, :, 3])[:, None]
+        shift = np.einsum("nij,nj->ni", to_plane, self.cameras[frames, :, PARALLAX])[:, None]
         shift = shift * parallax[..., None]
         points = on_plane * ((1 + shift[..., 2:]) / on_plane[..., 2:]) - shift
         return np.concatenate([points, parallax[..., None]], -1)
@@ -287,8 +295,10 @@ class _Residuals:
 
     Attributes:
         projected: (N, T, 2) projections in normalized coordinates.
-        factor: (N, T, 1) square root of the weight, divided by the projective depth.
-        value: (N, T, 2) weighted residuals.
+        factor: (N, T, 1) square root of the weight, divided by the projective depth. It scales
+            derivatives of homogeneous coordinates to the units of `value`.
+        value: (N, T, 2) observed minus projected positions, in robustly weighted standard
+            deviations.
     """
 
     projected: np.ndarray
@@ -310,7 +320,7 @@ class _Residuals:
             points: (N, 4) scene points.
             cameras: (T, 3, 4) projection matrices.
             observed: (N, T, 2) observations in normalized coordinates.
-            weight: (N, T) inverse variances of the observations.
+            weight: (N, T) inverse variances of the observations, in 1/px^2 at a 256 px short side.
             robust_scale: Scale of the robust loss, in pixels at a 256 px short side.
         """
         homogeneous = _project_homogeneous(cameras, points)
@@ -318,13 +328,17 @@ class _Residuals:
         error = length(observed - projected) * REFERENCE_SIDE_PX / robust_scale
         sqrt_weight = (np.sqrt(weight) * REFERENCE_SIDE_PX / (1 + error**2))[..., None]
         return cls(
-            projected, sqrt_weight / homogeneous[..., 2:], sqrt_weight * (observed - projected)
+            projected=projected,
+            factor=sqrt_weight / homogeneous[..., 2:],
+            value=sqrt_weight * (observed - projected),
         )
 
     def point_jacobian(self, cameras: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 3) with respect to x, y and parallax."""
-        free = [0, 1, 3]
-        jacobian = cameras[:, :2, free] - self.projected[..., None] * cameras[:, 2:, free]
+        jacobian = (
+            cameras[:, :2, FREE_COORDINATES]
+            - self.projected[..., None] * cameras[:, 2:, FREE_COORDINATES]
+        )
         return jacobian * self.factor[..., None]
 
     def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
@@ -367,7 +381,7 @@ def _load_or_reconstruct(
     weights = motion.weights * (store.shots == store.shots[first]) * (nearest == times)
     weights /= weights.max()
 
-    def compute() -> tuple[np.ndarray, np.ndarray]:
+    def reconstruct_span() -> tuple[np.ndarray, np.ndarray]:
         observed, weight = _collect_observations(FlowGraph(store, span), weights[span])
         return _reconstruct(observed, weight, motion.subset(span), weights[span])
 
@@ -380,7 +394,7 @@ def _load_or_reconstruct(
             f"structure-{first}-{end}",
             {"cameras": (end - first, 3, 4), "points": (-1, 4)},
         )
-        cameras, points = store.load_or_compute(name, CACHE_VERSION, shapes, compute)
+        cameras, points = store.load_or_compute(name, CACHE_VERSION, shapes, reconstruct_span)
     return Reconstruction(cameras[nearest - first], points, store.size, store.frames, weights)
 
 
@@ -436,10 +450,13 @@ def _reconstruct(
     residual = np.where(known[..., None], observed - _project(cameras, points), 0).reshape(
         len(points), -1
     )
-    # Limit the influence of lost chains.
+    # Limit the influence of lost chains: cap each chain's residual norm at 0.1 short sides.
     residual *= np.minimum(1, 0.1 / np.maximum(length(residual), 1e-9))[:, None]
     parallax, values, directions = np.linalg.svd(residual, full_matrices=False)
-    points[:, 3], cameras[:, :2, 3] = parallax[:, 0] * values[0], directions[0].reshape(count, 2)
+    points[:, PARALLAX], cameras[:, :2, PARALLAX] = (
+        parallax[:, 0] * values[0],
+        directions[0].reshape(count, 2),
+    )
     return _bundle_adjust(points, cameras, observed, weight, keyframes)
 
 
@@ -457,7 +474,8 @@ def _bundle_adjust(
     """
     cameras, active = cameras.copy(), cameras[keyframes]
     for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
-        scale = np.append(np.ones(3), max(float(np.std(points[:, 3])), 1e-9))
+        # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
+        scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
         points, active = points / scale, active * scale
         residuals = _Residuals.compute(
             points, active, observed[:, keyframes], weight[:, keyframes], robust_scale
@@ -495,7 +513,7 @@ def _schur_step(
         residuals.point_jacobian(cameras),
         residuals.camera_jacobian(points),
     )
-    point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, 3])
+    point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
     camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
     coupling = np.stack([(camera_jacobian * point_jacobian[..., [k]]).sum(2) for k in range(3)], -1)
     coupling = coupling.reshape(len(points), camera_rhs.size, 3)
@@ -519,13 +537,14 @@ def _schur_step(
 
 def _update_points(points: np.ndarray, step: np.ndarray) -> np.ndarray:
     """Add a step (N, 3) in x, y and parallax to points (N, 4)."""
-    x, y, parallax = (points[:, [0, 1, 3]] + step).T
+    x, y, parallax = (points[:, FREE_COORDINATES] + step).T
     return np.stack([x, y, points[:, 2], parallax.clip(-MAX_PARALLAX, MAX_PARALLAX)], -1)
 
 
 def _update_cameras(cameras: np.ndarray, step: np.ndarray) -> np.ndarray:
     """Add a step to cameras (T, 3, 4) and normalize their scale."""
     cameras = cameras + step.reshape(cameras.shape)
+    # sqrt(3) is the norm of the identity camera, so depths stay near 1.
     return cameras * (np.sqrt(3) / np.linalg.norm(cameras, axis=(1, 2), keepdims=True))
 
 

@@ -1,4 +1,8 @@
-"""Build long-range supervision for the fit from flow chains, imported tracks and pins."""
+"""Build long-range supervision for the fit from flow chains, imported tracks and pins.
+
+A flow chain is a track made by composing optical flows from frame to frame. A pin is a position
+that the user has set manually for one track in one frame.
+"""
 
 import numpy as np
 import torch

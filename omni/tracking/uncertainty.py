@@ -63,6 +63,7 @@ def compute_error_features(
         sigma.
     """
     scale, query = min(video.shape[1:3]) / REFERENCE_SIDE_PX, (np.arange(len(xy)), frames, None)
+    confidence, visibility, sigma = quality
     gap = (np.arange(xy.shape[1]) - frames[:, None]).astype(np.float32)
     shift, edge, texture, color_error = measure_alignment(video, xy, frames)
     velocity = np.gradient(xy, axis=1)
@@ -71,16 +72,17 @@ def compute_error_features(
     axes = np.stack([*(vectors**2 / (abs(vectors) ** 2 + MIN_LENGTH_PX**2)), edge])
     # The offsets keep the logarithms finite. Changing them requires retraining.
     magnitudes = np.minimum(
-        [*(1 - quality[:2]), *abs(vectors), abs(gap) + 1, color_error + 0.2], MAX_MAGNITUDE
+        [1 - confidence, 1 - visibility, *abs(vectors), abs(gap) + 1, color_error + 0.2],
+        MAX_MAGNITUDE,
     )
     values = np.vstack(
-        [np.log([quality[2] / scale, texture, *(magnitudes + 0.005)]), axes.real, axes.imag]
+        [np.log([sigma / scale, texture, *(magnitudes + 0.005)]), axes.real, axes.imag]
     )
     # In both directions, the sums exclude the query frame.
     cumulative = values.cumsum(-1)
     sums = np.where(gap > 0, cumulative - values[:, *query], cumulative - values)
     mean_since_query = (sums - sums[:, *query]) / np.where(gap == 0, 1, gap)
-    weight = (quality[0] + 0.02) * (gap != 0)
+    weight = (confidence + 0.02) * (gap != 0)
     moving_mean = uniform_filter1d(values * weight, WINDOW_FRAMES) / uniform_filter1d(
         weight, WINDOW_FRAMES
     )

@@ -73,7 +73,7 @@ def compute_flows(
         stored = (draft or {}).get(tuple(pairs[k].tolist()))
         return None if stored is None else resize_flow(decode_flow(stored), frames.shape[1:3])
 
-    def work(group: Sequence[int]) -> None:
+    def compute_group(group: Sequence[int]) -> None:
         if draft and isinstance(provider, DisFlow):
             estimated = [provider.estimate(*prepare_pair(k), load_draft(k)) for k in group]
         else:
@@ -85,4 +85,4 @@ def compute_flows(
                 stored = background.zero_static_flow(source, target, stored)
             flow[k] = encode_flow(stored)
 
-    run_items(stage, levels_by_gap(pairs), work, provider.workers, bar, provider.batch)
+    run_items(stage, levels_by_gap(pairs), compute_group, provider.workers, bar, provider.batch)

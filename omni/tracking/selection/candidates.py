@@ -3,6 +3,11 @@
 The first candidate is always the point's own flow chain. The others come from the field, the static
 scene and the tracks of nearby grid nodes. `omni.tracking.selection.network` selects among them.
 
+A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
+optical flows from frame to frame. A node is a point of a coarse regular grid in the query frame. An
+anchor is a node whose final track has already been selected. A frame weight measures how much
+motion a frame adds, so that pauses count little.
+
 Shapes: N points, T frames, K candidates, C neighbors, U source tracks, E track features. Positions
 are in processing pixels. `_PX` constants apply at a 256 px short side.
 """
@@ -53,6 +58,11 @@ TRACK_FEATURES = (
 )
 """Per-frame features that a candidate inherits from its source track, in order."""
 
+RELIABLE = TRACK_FEATURES.index("reliable")
+VISIBLE = TRACK_FEATURES.index("visible")
+LOG_SIGMA = TRACK_FEATURES.index("log_sigma")
+LOG_ERROR = TRACK_FEATURES.index("log_error")
+
 MIN_BASELINE_PX = 2.0
 """Minimum distance between two nodes that are used to estimate rotation and scale."""
 
@@ -68,6 +78,12 @@ of the longest training clips; over hundreds of frames, even good candidates dri
 
 MAX_DISTANCE_PX = 20.0
 """Value at which distance features are clamped, which is also the error of a lost chain."""
+
+LOG_OFFSET_PX = 0.1
+"""Added to a distance to keep its logarithm finite. Changing it requires retraining."""
+
+MAX_GAP_FRAMES = 30
+"""Value at which the time to the nearest reliable frame is clamped."""
 
 
 @dataclass
@@ -93,6 +109,7 @@ class SourceTracks(ArrayRecord):
             np.where(known, [chains.sigma.T, chains.error.T], np.inf) * scale
         )
         values = strict, known, level >= UNVERIFIED, sigma, error, _log_gap(strict)
+        # The limits bound the network inputs. Changing them requires retraining.
         link_statistics = (
             chains.occluded,
             np.log(chains.stretch.clip(1, 8)),
@@ -109,15 +126,15 @@ class SourceTracks(ArrayRecord):
         confidence, visibility, sigma = quality
         error = _log_length(sigma * (REFERENCE_SIDE_PX / min(size)))
         values = (
-            confidence,
+            confidence,  # reliable
             visibility,
-            1,
-            error,
-            error,
+            1,  # reached
+            error,  # log_sigma
+            error,  # log_error
             _log_gap(confidence > 0.5),
-            1 - visibility,
-            0,
-            0,
+            1 - visibility,  # occluded
+            0,  # log_stretch
+            0,  # num_fused
         )
         return cls(xy, np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32))
 
@@ -179,8 +196,8 @@ def gather_candidates(
     direct = [(OWN, own.xy, own.features)]
     if source == NODE:
         unknown = np.zeros_like(own.features)
-        unknown[..., 3:5] = np.log(MAX_DISTANCE_PX + 0.1)
-        reliable, sigma = own.features[..., 0] > 0, np.exp(own.features[..., 3])
+        unknown[..., [LOG_SIGMA, LOG_ERROR]] = np.log(MAX_DISTANCE_PX + LOG_OFFSET_PX)
+        reliable, sigma = own.features[..., RELIABLE] > 0, np.exp(own.features[..., LOG_SIGMA])
         reprojected = np.moveaxis(
             reconstructions.static_hypotheses(own.xy, reliable, sigma, frames), 2, 0
         )
@@ -188,14 +205,14 @@ def gather_candidates(
         direct += [(STATIC, fixed, unknown), *((CAMERA, path, unknown) for path in reprojected)]
         if field is not None:
             field_features = unknown.copy()
-            field_features[..., 1] = field.visibility
+            field_features[..., VISIBLE] = field.visibility
             direct.append((FIELD, field.xy, field_features))
     sources, xy, features = zip(*direct, strict=True)
     node_xy, node_features = (
         values[neighbors.index].swapaxes(1, 2) for values in (nodes.xy, nodes.features)
     )
     offset = camera.propagate_offsets(neighbors.offset, frames)
-    known = (node_features[..., 1] > 0.5) & neighbors.valid[:, None]
+    known = (node_features[..., VISIBLE] > 0.5) & neighbors.valid[:, None]
     similarity = estimate_local_similarity(node_xy, known, offset, scale)
     all_xy = np.concatenate(
         [np.stack(xy, 2), node_xy - rotate_and_scale(offset, similarity)], 2, dtype=np.float32
@@ -249,6 +266,7 @@ def estimate_local_similarity(
         (usable & (np.abs(observed - factor * baseline) < tolerance)).sum(-1)
         for factor in (1, median)
     )
+    # Require over half of the usable pairs, and over a quarter of all pairs.
     majority = np.maximum(count, len(first) / 2) / 2
     agreed = (median_votes > camera_votes) & (median_votes > majority)
     return np.where(agreed, median[..., 0], 1).astype(np.complex64)
@@ -256,9 +274,9 @@ def estimate_local_similarity(
 
 def _log_length(pixels: np.ndarray) -> np.ndarray:
     """Encode a distance in pixels as a bounded logarithm."""
-    return np.log(np.minimum(pixels, MAX_DISTANCE_PX) + 0.1)
+    return np.log(np.minimum(pixels, MAX_DISTANCE_PX) + LOG_OFFSET_PX)
 
 
 def _log_gap(reliable: np.ndarray) -> np.ndarray:
     """Encode the time to the nearest reliable frame as a bounded logarithm."""
-    return np.log1p(np.minimum(count_frames_to_known(reliable), 30))
+    return np.log1p(np.minimum(count_frames_to_known(reliable), MAX_GAP_FRAMES))

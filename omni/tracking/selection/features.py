@@ -4,6 +4,10 @@ They cover each candidate's track statistics, appearance, source, and distance f
 chain and from the field. Lengths are scaled to a 256 px short side and time is measured in frame
 weights, so features do not depend on resolution or pauses. The trained weights fix their order.
 
+A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
+optical flows from frame to frame. The point's own chain starts at its query. A frame weight
+measures how much motion a frame adds, so that pauses count little.
+
 Shapes: N points, T frames, K candidates, F features.
 """
 
@@ -12,8 +16,21 @@ import torch
 
 from omni.geometry.coords import length
 from omni.geometry.frame_weights import weighted_time_offsets
-from omni.tracking.appearance import compute_appearance_features, compute_distinctness
-from omni.tracking.selection.candidates import FIELD, MAX_DISTANCE_PX, OWN, SOURCES, Candidates
+from omni.tracking.appearance import (
+    COLOR_ERROR_CHANNELS,
+    compute_appearance_features,
+    compute_distinctness,
+)
+from omni.tracking.selection.candidates import (
+    FIELD,
+    LOG_OFFSET_PX,
+    MAX_DISTANCE_PX,
+    OWN,
+    RELIABLE,
+    SOURCES,
+    VISIBLE,
+    Candidates,
+)
 
 __all__ = ["compute_candidate_features"]
 
@@ -25,7 +42,7 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
     """Compute the (N, T, K, F) float32 features of candidates in a (T, h, w, 3) uint8 video."""
     xy, track_features, weights = candidates.xy, candidates.features, candidates.weights
     frames, scale, points = candidates.frames, np.float32(candidates.scale), np.arange(len(xy))
-    reliable = track_features[:, :, OWN, 0]
+    reliable = track_features[:, :, OWN, RELIABLE]
     chain_distance = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, MAX_DISTANCE_PX)
     reliable_weights, normalized_weights = (
         reliable * weights,
@@ -45,6 +62,7 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
         )
         for gap in DIVERGENCE_GAPS_FRAMES
     ]
+    # Without a field candidate, the field counts as far away and undecided about visibility.
     field_distance, field_visibility = (
         np.full_like(chain_distance, MAX_DISTANCE_PX),
         np.full_like(reliable, 0.5),
@@ -52,12 +70,12 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
     for k in np.flatnonzero(candidates.source == FIELD):
         field_distance, field_visibility = (
             np.minimum(length(xy - xy[:, :, [k]]) / scale, MAX_DISTANCE_PX),
-            track_features[:, :, k, 1],
+            track_features[:, :, k, VISIBLE],
         )
     appearance = compute_appearance_features(
         video, xy, frames, reliable > 0.5, candidates.similarity
     )
-    appearance[..., [0, 1, 3]] = np.log1p(appearance[..., [0, 1, 3]])
+    appearance[..., COLOR_ERROR_CHANNELS] = np.log1p(appearance[..., COLOR_ERROR_CHANNELS])
     per_track = [
         *np.log(
             np.stack(
@@ -67,7 +85,7 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
                     np.einsum("ntk,nt->nk", field_distance, normalized_weights),
                 ]
             )
-            + 0.1
+            + LOG_OFFSET_PX
         ),
         np.log1p(length(candidates.offset) / scale),
         *np.log(candidates.contrast.transpose(2, 0, 1) + 2),
@@ -76,7 +94,7 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
     ]
     per_frame = [
         *np.moveaxis(np.concatenate([track_features, appearance], -1), -1, 0),
-        *np.log(np.stack([chain_distance, field_distance]) + 0.1),
+        *np.log(np.stack([chain_distance, field_distance]) + LOG_OFFSET_PX),
         *np.stack([np.log1p(np.abs(elapsed)), field_visibility])[..., None],
     ]
     values = np.broadcast_arrays(*per_frame, *(value[:, None] for value in per_track))

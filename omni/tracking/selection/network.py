@@ -9,6 +9,10 @@ The network accepts any number of candidates in any order, as long as the point'
 first. Its weights, `network.safetensors`, are trained on synthetic clips by
 `scripts/train_selection.py`.
 
+A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
+optical flows from frame to frame. A frame weight measures how much motion a frame adds, so that
+pauses count little.
+
 Shapes: N points, T frames, K candidates, F features, C message channels, R pooling radii.
 """
 
@@ -60,6 +64,9 @@ DILATIONS = (1, 4)
 """Dilation of each temporal convolution, in frames."""
 
 SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
+
+SIGMA_RANGE_PX = 0.05, 128.0
+"""Limits of the predicted standard deviation, at a 256 px short side."""
 
 
 @dataclass
@@ -225,7 +232,8 @@ class SelectionNetwork(nn.Module):
         weight = weight * (length(xy - best) < AVERAGING_RADIUS_PX * scale)
         mean = np.einsum("ntk,ntkd->ntd", weight, xy) / weight.sum(-1, keepdims=True)
         confidence, visibility = predicted[..., :2].sigmoid().movedim(-1, 0).numpy()
-        sigma = predicted[..., 2].clamp(math.log(0.05), math.log(128.0)).exp().numpy() * scale
+        log_sigma = predicted[..., 2]
+        sigma = log_sigma.clamp(*map(math.log, SIGMA_RANGE_PX)).exp().numpy() * scale
         return Selection(mean, confidence, visibility, sigma, source.astype(np.uint8))
 
     def _pool_candidates(self, embedding: Tensor, valid: Tensor, xy: Tensor) -> Tensor:

@@ -4,6 +4,8 @@ A track that slides across a motion boundary often remains cycle consistent and 
 consistent, while a track a few pixels away stays on the right surface. Nearby points share their
 nodes, and with them the cost of tracking.
 
+A candidate is one hypothesis for a point's whole track.
+
 Shapes: N points, C neighbors. Positions are in processing pixels.
 """
 
@@ -80,12 +82,14 @@ def find_neighbors(
         frames: (N,) query frames.
         xy: (N, 2) query positions.
     """
-    cell = np.floor(xy / make_node_grid(flow_graph.size)[1]).astype(int)[:, None] + SEARCH_OFFSETS
+    _, spacing = make_node_grid(flow_graph.size)
+    cell = np.floor(xy / spacing).astype(int)[:, None] + SEARCH_OFFSETS
     index, offset, valid = lookup_nodes(cell, flow_graph, frames, xy)
     contrast = compute_color_contrast(video, xy, frames, offset)
+    max_line_contrast = contrast[..., 0]
     cost = (
         length(offset) * (REFERENCE_SIDE_PX / min(flow_graph.size)) / DISTANCE_SCALE_PX
-        + contrast[..., 0] / COLOR_SCALE_GRAY_LEVELS
+        + max_line_contrast / COLOR_SCALE_GRAY_LEVELS
     )
     best = np.argsort(np.where(valid, cost, np.inf), axis=1, kind="stable")[:, :NUM_NEIGHBORS]
     chosen = np.arange(len(xy))[:, None], best

@@ -6,6 +6,8 @@ the patch grid. Flow defines the transitions. The likelihood combines the simila
 with the existing track, weighted by its confidence. The forward-backward algorithm gives the
 posterior in every frame.
 
+A flow chain is a track made by composing optical flows from frame to frame.
+
 Sources: L. Rabiner, "A Tutorial on Hidden Markov Models", 1989; the histogram filter in Thrun,
 Burgard and Fox, "Probabilistic Robotics", 2005.
 
