@@ -20,7 +20,7 @@ def find_known_neighbors(known: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     Returns:
         Two (N, T) arrays of frame indices, with `-NO_FRAME` and `NO_FRAME` where there is none.
 
-    >>> [frames.tolist() for frames in known_around(np.array([[False, True, False]]))]
+    >>> [row.tolist() for row in find_known_neighbors(np.array([[False, True, False]]))]
     [[[-1000000, 1, 1]], [[1, 1, 1000000]]]
     """
     times = np.arange(known.shape[1])
@@ -32,7 +32,7 @@ def find_known_neighbors(known: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 def count_frames_to_known(known: np.ndarray) -> np.ndarray:
     """Count the frames from each entry of an (N, T) mask to the nearest True entry in its row.
 
-    >>> frames_away(np.array([[True, False, False, True]])).tolist()
+    >>> count_frames_to_known(np.array([[True, False, False, True]])).tolist()
     [[0, 1, 1, 0]]
     """
     times, (before, after) = np.arange(known.shape[1]), find_known_neighbors(known)
