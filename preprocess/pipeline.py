@@ -10,7 +10,8 @@ import os
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cached_property
+from dataclasses import replace
+from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -20,7 +21,7 @@ import cv2
 import numpy as np
 from tqdm import tqdm
 
-from omni.config import Config
+from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
 from omni.geometry.coords import pixel_centers, resize_frame
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource, open_configured_video
@@ -40,6 +41,12 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.flow.static_background import StaticBackground
+from omni.preprocess.objects.cutouts import (
+    choose_cutout_side,
+    hash_cutout,
+    plan_cutouts,
+    render_cutout,
+)
 from omni.preprocess.parallel import run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
 from omni.pretrained.weights import Weights
@@ -78,6 +85,7 @@ def prepare(
     masks: Labels | Path | str | None = None,
     progress: bool = True,
     on_start: Callable[[], None] = lambda: None,
+    cutouts: bool = True,
 ) -> Store:
     """Preprocess a video into the store of a run folder.
 
@@ -92,6 +100,7 @@ def prepare(
             previously stored masks.
         progress: Whether to show progress bars on a terminal.
         on_start: Called once inputs, weights and disk space are checked, before any stage changes.
+        cutouts: Whether to compute the flow of the objects' cutouts, or to leave it pending.
 
     Returns:
         The finished store.
@@ -115,6 +124,8 @@ def prepare(
     job.write_flow()
     job.write_consistency()
     job.write_chained()
+    if cutouts:
+        job.write_cutouts()
     store.check()
     return store
 
@@ -144,6 +155,7 @@ class _PreprocessingJob:
             filtered = self.keys["evidence"], self.keys["descriptors"], threshold
             self.keys["evidence"] = digest(*filtered)
         self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
+        self.keys["cutouts"] = self._cutouts_key()
         self.extractor: FeatureExtractor | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
             self.extractor = load_feature_extractor(weights, self._device)
@@ -199,6 +211,12 @@ class _PreprocessingJob:
     def _hash_descriptors(self, name: str | None) -> str:
         inputs = self.source.fingerprint, name, *self._crop_key()
         return digest("descriptors", *inputs) if name else ""
+
+    def _cutouts_key(self) -> str:
+        if not (self.keys.get("objects") and self.config.objects.cutouts):
+            return ""
+        inputs = [self.keys[name] for name in ("objects", "evidence", "descriptors")]
+        return digest("cutouts", inputs, self.config.objects.cutouts)
 
     def _compute_stage_keys(self) -> dict[str, str]:
         """Hash the inputs and settings of each stage; an empty key means the stage is skipped."""
@@ -332,7 +350,7 @@ class _PreprocessingJob:
                     frames[t] = self._crop_and_resize(image, self.size)
                     stage.mark_done(t)
                     bar.update()
-            stage.meta["cuts"] = cuts = find_cuts(frames)
+            stage.meta["cuts"] = cuts = self._find_cuts(frames)
             stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
         source = self.source
@@ -504,9 +522,61 @@ class _PreprocessingJob:
         metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
         self.store.update_manifest()
 
+    def write_cutouts(self) -> None:
+        """Preprocess the cutout of each object that is hard to track, as a video of its own."""
+        key = self.keys["cutouts"]
+        if not key or self.store.has("cutouts", key):
+            return
+        cutouts = {
+            hash_cutout(cutout, self.store): cutout
+            for cutout in plan_cutouts(self.store, self.config.objects.cutouts)
+        }
+        side = choose_cutout_side(self.store)
+        for number, (name, cutout) in enumerate(cutouts.items(), 1):
+            logger.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)
+            render = partial(render_cutout, cutout, self.store)
+            video = self._enhanced_source.derive(cutout.frames, (side, side), render, name)
+            _CutoutJob(video, self.store.file("cutouts") / name, self).run()
+        self.store.record_cutouts(key, cutouts)
+
+    def _find_cuts(self, frames: np.ndarray) -> list[int]:
+        return find_cuts(frames)
+
     def _crop_and_resize(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
         """Crop a source frame to the processed region and resize it to `size` (h, w)."""
         return resize_frame(self.region.crop(image), size)
+
+
+class _CutoutJob(_PreprocessingJob):
+    """Preprocessing of a cutout, which is a single shot and already contrast-enhanced."""
+
+    def __init__(self, video: VideoSource, folder: Path, parent: _PreprocessingJob):
+        config = replace(
+            parent.config,
+            data=DataConfig(resolution=0),
+            flow=replace(parent.config.flow, resolution=0, chain=False),
+            objects=ObjectConfig(provider="none"),
+        )
+        if parent.store.descriptors is None:
+            config = replace(config, descriptors=DescriptorConfig(provider="none"))
+        super().__init__(video, Store.create(folder), config, None, parent.progress)
+
+    @cached_property
+    def _enhanced_source(self) -> VideoSource:
+        return self.source
+
+    def _find_cuts(self, frames: np.ndarray) -> list[int]:
+        return []
+
+    def run(self) -> None:
+        """Run or resume the stages that the tracker needs."""
+        self.check_resources()
+        self.drop_outdated_stages()
+        self.record_plan()
+        self.write_frames()
+        self.write_descriptors()
+        self.write_flow()
+        self.write_consistency()
 
 
 def _checksum_masks(labels: Labels) -> list[list[int]]:

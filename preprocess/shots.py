@@ -5,7 +5,8 @@ brightness and contrast, so it ignores fast motion, fades and flicker. On 16 con
 dissimilarity was at most 0.13; between different clips it was at least 0.46.
 
 Adjacent frames of a dissolve are similar, so dissolves are found by matching the patch descriptors
-of more distant frames.
+of more distant frames. Fast camera motion also changes the content, but only a blend of two shots
+loses detail and then regains it.
 """
 
 from itertools import pairwise
@@ -113,10 +114,26 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
             if _descriptor_similarity(descriptors[t], descriptors[after])
             >= _descriptor_similarity(descriptors[t], descriptors[before])
         )
-        dissolves.append(start)
+        if _is_blend(frames, start):
+            dissolves.append(start)
         disjoint = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
         pairs, similarity = pairs[disjoint], similarity[disjoint]
     return dissolves
+
+
+def _is_blend(frames: np.ndarray, center: int) -> bool:
+    """Return whether the detail energy dips near frame `center`, as it does in a dissolve.
+
+    Blending uncorrelated images with energies a and b reaches a minimum of ab / (a + b). The energy
+    must fall at least halfway from min(a, b) to that value.
+    """
+    first = max(0, center - _DISSOLVE_GAP_FRAMES)
+    window = frames[first : center + _DISSOLVE_GAP_FRAMES + 1]
+    energy = np.array([cv2.Laplacian(_make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in window])
+    before, after = np.maximum.accumulate(energy), np.maximum.accumulate(energy[::-1])[::-1]
+    threshold = (np.minimum(before, after) + before * after / (before + after)) / 2
+    nearby = np.abs(first + np.arange(len(window)) - center) <= _CONTEXT_FRAMES
+    return bool((energy < threshold)[nearby].any())
 
 
 def _descriptor_similarity(first: np.ndarray, second: np.ndarray) -> float:

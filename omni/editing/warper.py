@@ -1,7 +1,8 @@
 """Dense backward warping between any two frames.
 
-The initial estimate comes from the motion field, or from chained flows if the run has no field. It
-is refined by `MotionConsensus` and by manual corrections.
+The initial estimate comes from the motion field, or from chained flows if the run has no field.
+Where it loses an object, the flow of the object's cutout replaces it. It is then refined by
+`MotionConsensus` and by manual corrections.
 
 Shapes: H x W is the original size, h x w the processing size, N the number of pixels. Positions are
 in processing pixels unless stated otherwise.
@@ -17,6 +18,7 @@ import numpy as np
 from omni.editing.consensus import MotionConsensus, log_odds
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.tracking.anchors import Anchors
+from omni.tracking.objects import assign_objects
 from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["Warp", "Warper"]
@@ -184,6 +186,18 @@ class Warper:
         return motion, logits
 
     def _predict_initial(
+        self, points: np.ndarray, target: int, source: int
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Predict source positions (N, 2) and visibility (N,) before any refinement."""
+        xy, visibility = self._predict_whole_frame(points, target, source)
+        frames = np.full(len(points), target)
+        for tracker, rows in assign_objects(self.predictor.objects, frames, points):
+            xy[rows], visibility[rows] = tracker.refine_pair(
+                target, source, points[rows], xy[rows], visibility[rows]
+            )
+        return xy, visibility
+
+    def _predict_whole_frame(
         self, points: np.ndarray, target: int, source: int
     ) -> tuple[np.ndarray, np.ndarray]:
         """Predict source positions (N, 2) and visibility (N,) with the field or chained flows."""

@@ -63,11 +63,31 @@ class _DescriptorsMeta(_Record):
     network: str
 
 
+class _CutoutRecord(_Record):
+    key: Annotated[str, Field(pattern=r"^[0-9a-f]{1,64}$")]
+    label: Annotated[int, Field(gt=0, lt=255)]
+    frames: Annotated[list[_Index], Field(min_length=2)]
+    corners: list[Annotated[list[_Number], Field(min_length=2, max_length=2)]]
+    zoom: list[Annotated[float, Field(gt=1e-6, lt=1e6)]]
+
+    @model_validator(mode="after")
+    def _check_frames(self) -> Self:
+        ascending = self.frames == sorted(set(self.frames))
+        if not (ascending and len(self.frames) == len(self.corners) == len(self.zoom)):
+            raise ValueError("expected ascending frames with one crop each")
+        return self
+
+
+class _CutoutsMeta(_Record):
+    cutouts: list[_CutoutRecord]
+
+
 _META_BY_STAGE: dict[str, type[_Record]] = {
     "frames": _FramesMeta,
     "flow": _FlowMeta,
     "evidence": _ConsistencyMeta,
     "descriptors": _DescriptorsMeta,
+    "cutouts": _CutoutsMeta,
 }
 
 

@@ -8,6 +8,7 @@
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
     RUN/store/descriptors.npy  (T, C, r, c) int8 appearance features (optional)
     RUN/store/objects.npy      (T, h, w) uint8 labels of the segmented objects (optional)
+    RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
 
@@ -31,6 +32,7 @@ from typing import Any
 import cv2
 import numpy as np
 
+from omni.core.cutout import Cutout
 from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.errors import DamagedError, OmniError
@@ -38,6 +40,7 @@ from omni.runtime.files import (
     is_intact,
     load_cached_arrays,
     make_write_error,
+    remove,
     save_cached_arrays,
 )
 from omni.runtime.hashing import digest
@@ -154,13 +157,50 @@ class Store:
         record = self.manifest["stages"].get(stage)
         if record is None or (key is not None and record["key"] != key):
             return False
+        if stage == "cutouts":
+            return self._has_intact_cutouts()
         return all(
             is_intact(self.folder / name, file["bytes"], file["crc32"])
             for name, file in record["files"].items()
         )
 
+    def _has_intact_cutouts(self) -> bool:
+        """Return whether every recorded cutout has a valid store that matches its frames."""
+        try:
+            for cutout, store in self.open_cutouts():
+                if self.objects is None or "cutouts" in store.manifest["stages"]:
+                    return False
+                store.check()
+                if store.num_frames != len(cutout.frames) or cutout.frames[-1] >= self.num_frames:
+                    return False
+        except OmniError:
+            return False
+        return True
+
+    def open_cutouts(self) -> list[tuple[Cutout, "Store"]]:
+        """Return the geometry and the store of each object cutout."""
+        records = self.meta("cutouts")["cutouts"] if "cutouts" in self.manifest["stages"] else []
+        return [
+            (
+                Cutout(r["label"], *(np.array(r[name]) for name in ("frames", "corners", "zoom"))),
+                Store(self.file("cutouts") / r["key"]),
+            )
+            for r in records
+        ]
+
+    def record_cutouts(self, key: str, cutouts: Mapping[str, Cutout]) -> None:
+        """Finish the stage `cutouts`, given the cutouts by the name of their finished folder."""
+        records = [{"key": name, **cutout.to_json()} for name, cutout in cutouts.items()]
+        self._record_stage("cutouts", key, {}, {"cutouts": records})
+        for path in self.file("cutouts").glob("*"):
+            if path.name not in cutouts and not path.parent.is_symlink():
+                with suppress(OSError, OmniError):  # on Windows, a viewer may have it mapped
+                    remove(path)
+
     def file(self, name: str) -> Path:
-        """Return the path of the array written by the stage `name`."""
+        """Return the path of the array, or the folder of cutouts, that the stage `name` writes."""
+        if name == "cutouts":
+            return self.folder / name
         record = self.manifest["stages"].get(name, {"files": {}})
         matches = (file for file in record["files"] if file.partition(".")[0] == name)
         return self.folder / next(matches, f"{name}.npy")

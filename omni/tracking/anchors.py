@@ -16,7 +16,7 @@ import numpy as np
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.selection.candidates import ANCHOR, SourceTracks
+from omni.tracking.selection.candidates import ANCHOR, CUTOUT, SourceTracks
 from omni.tracking.selection.network import Selection
 from omni.tracking.selection.nodes import lookup_nodes, make_node_grid
 
@@ -51,7 +51,11 @@ class Anchors:
 
 
 def interpolate_anchors(
-    anchors: Anchors, xy: np.ndarray, camera: GlobalAffineMotion, flow_graph: FlowGraph
+    anchors: Anchors,
+    xy: np.ndarray,
+    camera: GlobalAffineMotion,
+    flow_graph: FlowGraph,
+    labels: np.ndarray | None = None,
 ) -> tuple[Selection, np.ndarray]:
     """Interpolate the four anchors around each pixel bilinearly, which is exact for affine motion.
 
@@ -60,10 +64,12 @@ def interpolate_anchors(
         xy: (N, 2) pixel positions in that frame.
         camera: Global motion, which rotates and scales the offsets from pixels to anchors.
         flow_graph: Provides the mask labels; anchors on another object are ignored.
+        labels: (h, w) segmented objects of the query frame, if any were tracked in a cutout.
 
     Returns:
         The interpolated tracks, and an (N, T) mask of the positions that need no refinement because
-        the anchors agree or none of them is likely to be visible.
+        the anchors agree or none of them is likely to be visible, or because they come from a
+        cutout.
     """
     _, spacing = make_node_grid(flow_graph.size)
     position = (xy / spacing - 0.5)[:, None]
@@ -81,4 +87,18 @@ def interpolate_anchors(
     resolved = (agreed | (selected.confidence.max(1) < MIN_CONFIDENCE)) & (total > 0)[:, None]
     confidence, visibility, sigma = np.einsum("nk,vnkt->vnt", weight, selected.quality)
     source = np.full((*mean.shape[:2], 2), ANCHOR, np.uint8)
-    return Selection(mean, confidence, visibility, sigma, source), resolved
+    interpolated = Selection(mean, confidence, visibility, sigma, source)
+    if labels is not None:
+        # Refinement uses whole-frame flow, so it would lose the objects that needed a cutout. Their
+        # pixels move with the nearest anchor on the same object instead.
+        own_label = labels[flow_graph.locate_pixels(xy)][:, None]
+        same_object = valid & (labels[flow_graph.locate_pixels(xy[:, None] + offset)] == own_label)
+        rows, corner = np.arange(len(xy)), np.where(same_object, weight, -1).argmax(1)
+        nearest = anchors.selected.subset(index[rows, corner])
+        nearest.xy = predicted[rows, :, corner]
+        on_object = (own_label > 0) & same_object.any(1, keepdims=True)
+        from_cutout = on_object & (nearest.source[..., 0] == CUTOUT)
+        interpolated.update(rows, from_cutout & ~resolved, nearest)
+        source[from_cutout, 0] = CUTOUT
+        resolved |= from_cutout
+    return interpolated, resolved

@@ -15,8 +15,8 @@ from omni.tracking.selection.candidates import SOURCES
 
 __all__ = ["TRACK_SOURCES", "PINNED_NEIGHBOR", "Explanation"]
 
-TRACK_SOURCES = (*SOURCES, "re-detected")
-"""Names of the values of `Selection.source`: the candidate sources, then re-detection."""
+TRACK_SOURCES = (*SOURCES, "re-detected", "object cutout")
+"""Names of the values of `Selection.source`."""
 
 PINNED_NEIGHBOR = "pinned neighbor"
 """Source name for positions that were moved by the pin of a nearby track."""

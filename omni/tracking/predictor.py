@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from omni.config import TrackingConfig
+from omni.core.cutout import Cutout
 from omni.core.records import ArrayRecord
 from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
 from omni.field.model.field import Field
@@ -31,6 +32,7 @@ from omni.tracking.explanation import PINNED_NEIGHBOR, TRACK_SOURCES, Explanatio
 from omni.tracking.field_predictor import FieldPredictor
 from omni.tracking.fusion import FieldEstimate, smooth_positions
 from omni.tracking.imported import ImportedTracks
+from omni.tracking.objects import ObjectTracker, assign_objects
 from omni.tracking.pins import (
     ControlPoints,
     PinnedTrack,
@@ -41,6 +43,7 @@ from omni.tracking.pins import (
 from omni.tracking.scene import SceneAnalysis
 from omni.tracking.selection.candidates import (
     ANCHOR,
+    CUTOUT,
     NODE,
     SOURCES,
     Candidates,
@@ -100,6 +103,7 @@ class TrackPredictor:
     Attributes:
         field_predictor: Predictor for the field alone, or None without a field.
         scene: Cached query-independent properties of the video.
+        objects: Trackers of the objects that have a cutout.
         anchors: Anchors set by `with_anchors`, or None.
         corrections: Manual corrections set by `with_corrections`; initially empty.
     """
@@ -132,6 +136,13 @@ class TrackPredictor:
         self.corrections = Corrections()
         self._imported = None if matches is None else ImportedTracks(matches, store)
         self._store, self._network, self._output_guard = store, network, output_guard
+        self.objects = [self._open_object(*cutout) for cutout in store.open_cutouts()]
+
+    def _open_object(self, cutout: Cutout, store: Store) -> ObjectTracker:
+        """Create the tracker of a cutout, which uses flow alone."""
+        assert self._store.objects is not None
+        predictor = TrackPredictor(store, None, self.chunk, settings=self.settings)
+        return ObjectTracker(cutout, self._store.objects, predictor.flow_graph, predictor.select)
 
     def with_anchors(self, anchors: Anchors) -> Self:
         """Return a view that tracks queries in the anchors' frame by interpolating the anchors.
@@ -369,6 +380,7 @@ class TrackPredictor:
             list(self._find_unobservable(queries, positions, nearest).values()), axis=0
         )
         lost = self.scene.components[nearest] != self.scene.components[query_frames]
+        lost &= selected.source[:, nearest, 0] != CUTOUT
         at_query = query_weight[..., 0] > 0.999
         drift = (
             lost * LOST_SIGMA_FRACTION * min(self.size) * np.sqrt(np.abs(nearest - query_frames))
@@ -432,6 +444,9 @@ class TrackPredictor:
         )
         if self.scene.redetector:
             self.scene.redetector.correct(selected, points.frames, points.xy)
+        for tracker, rows in assign_objects(self.objects, points.frames, points.xy):
+            refined = tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
+            selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
         return self._smooth(points, selected), selected
 
     def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
@@ -443,11 +458,12 @@ class TrackPredictor:
         row, column = self.flow_graph.locate_pixels(xy)
         unique, inverse = np.unique(row * self.size[1] + column, return_inverse=True)
         pixels = pixel_centers(self.size).reshape(-1, 2)[unique]
+        labels = self.objects[0].labels[anchors.frame] if self.objects else None
 
         def predict_batch(rows: slice) -> _Prediction:
             points = _Points(np.full(len(pixels[rows]), anchors.frame), pixels[rows])
             selected, resolved = interpolate_anchors(
-                anchors, points.xy, self.camera, self.flow_graph
+                anchors, points.xy, self.camera, self.flow_graph, labels
             )
             unresolved = np.flatnonzero(~resolved.all(1))
             if len(unresolved):

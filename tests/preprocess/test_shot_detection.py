@@ -100,9 +100,10 @@ def make_descriptors(seed, count):
     return np.stack([wide[..., t // 2 : t // 2 + 12] for t in range(count)])
 
 
-def detect_dissolves(descriptors, brightness=1.0, cuts=()):
-    """Run `find_dissolves` with noise frames of the given brightness."""
-    noise = np.random.default_rng(0).integers(0, 255, (len(descriptors), 8, 8, 3))
+def detect_dissolves(descriptors, brightness=1.0, cuts=(), blend=0.0):
+    """Run `find_dissolves` with a blend of two noise images of the given brightness."""
+    first, second = np.random.default_rng(0).integers(0, 255, (2, 64, 96, 3))
+    noise = (1 - blend) * first + blend * second
     brightness = np.broadcast_to(brightness, len(descriptors))[:, None, None, None]
     frames = (noise * brightness).astype(np.uint8)
     return find_dissolves(frames, np.stack([*map(encode_descriptors, descriptors)]), list(cuts))
@@ -112,9 +113,15 @@ def detect_dissolves(descriptors, brightness=1.0, cuts=()):
 def test_a_new_shot_begins_in_the_middle_of_a_dissolve(length):
     weight = ((np.arange(60) - 30 + length / 2) / length).clip(0, 1)[:, None, None, None]
     descriptors = (1 - weight) * make_descriptors(0, 60) + weight * make_descriptors(1, 60)
-    (boundary,) = detect_dissolves(descriptors)
+    (boundary,) = detect_dissolves(descriptors, blend=weight)
     assert abs(boundary - 30) <= 3
-    assert detect_dissolves(descriptors, cuts=[boundary]) == []
+    assert detect_dissolves(descriptors, cuts=[boundary], blend=weight) == []
+
+
+def test_a_fast_change_of_content_without_blending_is_not_a_dissolve():
+    weight = ((np.arange(60) - 27) / 6).clip(0, 1)[:, None, None, None]
+    descriptors = (1 - weight) * make_descriptors(0, 60) + weight * make_descriptors(1, 60)
+    assert detect_dissolves(descriptors) == []
 
 
 def test_pans_fades_and_flashes_are_not_dissolves():

@@ -14,6 +14,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import compress, islice
 from pathlib import Path
 
 import cv2
@@ -194,6 +195,30 @@ class VideoSource:
             return replace(self, media=replace(self.media, read=read))
 
         return select([0, 1, 2]), select([3, 3, 3])
+
+    def derive(
+        self,
+        indices: np.ndarray,
+        size: tuple[int, int],
+        render: Callable[[Iterator[np.ndarray]], Iterator[np.ndarray]],
+        fingerprint: str,
+    ) -> "VideoSource":
+        """Return a video that is rendered on demand from some frames of this one.
+
+        Args:
+            indices: Ascending indices of the frames to use.
+            size: Size (H, W) of the rendered frames.
+            render: Maps those uint8 RGB frames to as many new ones.
+            fingerprint: Hash that identifies the rendered content.
+        """
+        span = replace(self, frames=self.frames[indices[0] : indices[-1] + 1])
+        used = np.isin(indices[0] + np.arange(len(span)), indices)
+
+        def read(frames: range) -> Iterator[np.ndarray]:
+            return islice(render(compress(span, used)), frames.start, frames.stop, frames.step)
+
+        media = _Media(self.path, size, self.timeline.subset(indices), read, [])
+        return VideoSource(media, size, range(len(indices)), fingerprint, None)
 
     def native_frames(self) -> Iterator[np.ndarray]:
         """Decode the selected (H, W, 3) frames in their native uint8, uint16 or float32 values.

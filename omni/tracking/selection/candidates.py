@@ -28,6 +28,8 @@ from omni.tracking.reconstruction import ReconstructionCache
 from omni.tracking.selection.nodes import Neighbors
 
 __all__ = [
+    "CUTOUT",
+    "REDETECTED",
     "ANCHOR",
     "CAMERA",
     "TRACK_FEATURES",
@@ -44,6 +46,12 @@ SOURCES = ("flow chain", "field", "camera motion", "static", "neighbor", "anchor
 scene; a fixed image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
 
 OWN, FIELD, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
+
+REDETECTED = len(SOURCES)
+"""Source of a position that re-detection replaced after the selection."""
+
+CUTOUT = len(SOURCES) + 1
+"""Source of a position that was tracked in an object's cutout."""
 
 TRACK_FEATURES = (
     "reliable",  # the point is visible and accurately located

@@ -79,7 +79,7 @@ class Selection(ArrayRecord):
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 indices into `SOURCES` of the best and second-best candidates.
-            `len(SOURCES)` marks a re-detected position.
+            `REDETECTED` and `CUTOUT` mark positions that were replaced afterward.
     """
 
     xy: np.ndarray

@@ -30,7 +30,7 @@ from omni.runtime.threads import run_in_slices
 from omni.storage.codec import decode_flow
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.selection.candidates import SOURCES
+from omni.tracking.selection.candidates import REDETECTED
 from omni.tracking.selection.network import Selection
 
 __all__ = ["Redetector"]
@@ -156,7 +156,7 @@ class Redetector:
         replaced[points] &= length((new_xy - xy[points]) / self._patch_size) > MIN_SHIFT_PATCHES
         xy[replaced], sigma[replaced] = new_xy[replaced[points]], new_sigma[replaced[points]]
         confidence[replaced] *= CONFIDENCE_FACTOR
-        source[replaced, 1], source[replaced, 0] = source[replaced, 0], len(SOURCES)
+        source[replaced, 1], source[replaced, 0] = source[replaced, 0], REDETECTED
 
     @torch.inference_mode()
     def _redetect(

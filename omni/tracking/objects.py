@@ -1,0 +1,146 @@
+"""Track points in an object's cutout, and combine the result with whole-frame tracks.
+
+A cutout shows one segmented object without its background and occluders. Its tracks are better
+where the mask is right, but masks can be wrong, so they compete with the whole-frame tracks by
+confidence. Every decision depends on one query alone.
+
+Shapes: N points, T frames of the video, S frames of a cutout. Positions are in processing pixels.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from omni.core.cutout import Cutout
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside
+from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.fusion import bridge_gaps
+from omni.tracking.selection.candidates import CUTOUT
+from omni.tracking.selection.network import Selection
+
+__all__ = ["ObjectTracker", "assign_objects", "combine_tracks"]
+
+MASK_TOLERANCE_PX = 2.0
+"""Distance from a mask within which a point counts as on the object, at a 256 px short side."""
+
+OCCLUDED_SIGMA_PX = 16.0
+"""Standard deviation of a position while the whole object is occluded, at a 256 px short side."""
+
+_PROBE_OFFSETS = np.stack(np.meshgrid((-1, 0, 1), (-1, 0, 1)), -1).reshape(-1, 2)
+
+
+@dataclass(frozen=True)
+class ObjectTracker:
+    """Runs the ordinary tracker on one cutout, in the coordinates of the whole video.
+
+    Attributes:
+        cutout: Geometry of the cutout.
+        labels: (T, h, w) object labels of the video.
+        flow_graph: Flows between the cutout's frames.
+        select: Tracks (N, 3) queries (t, y, x) through the cutout, in its own frames and pixels.
+    """
+
+    cutout: Cutout
+    labels: np.ndarray
+    flow_graph: FlowGraph
+    select: Callable[[np.ndarray], Selection]
+
+    @property
+    def scale(self) -> float:
+        """Processing pixels per pixel at a 256 px short side."""
+        return min(self.labels.shape[1:]) / REFERENCE_SIDE_PX
+
+    def measure_coverage(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return the fraction (...) of the neighborhood of points (..., 2) that is on the mask."""
+        height, width = self.labels.shape[1:]
+        hits = np.zeros(xy.shape[:-1], np.float32)
+        for offset in _PROBE_OFFSETS * max(1.0, MASK_TOLERANCE_PX * self.scale):
+            probe = np.nan_to_num(xy + offset).clip(0, (width - 1, height - 1)).astype(int)
+            hits += self.labels[frames, probe[..., 1], probe[..., 0]] == self.cutout.label
+        return hits * inside(xy, (height, width)) / len(_PROBE_OFFSETS)
+
+    def contains(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the points whose frame and position are inside the crop."""
+        index = np.searchsorted(self.cutout.frames[:-1], frames)
+        in_crop = inside(self.cutout.to_cutout(xy, index), self.flow_graph.size)
+        return (self.cutout.frames[index] == frames) & in_crop
+
+    def track(self, frames: np.ndarray, xy: np.ndarray) -> Selection:
+        """Track points that `contains` accepts through all T frames.
+
+        Positions off the mask get zero confidence. Those in frames that the cutout omits are
+        interpolated linearly.
+        """
+        cutout, shape = self.cutout, (len(xy), len(self.labels))
+        index = np.searchsorted(cutout.frames, frames)
+        local = self.select(np.column_stack([index, cutout.to_cutout(xy, index)[:, ::-1]]))
+        path = cutout.to_processing(local.xy, np.arange(len(cutout.frames)))
+        on_mask = self.measure_coverage(cutout.frames, path) > 0
+
+        def expand(values: np.ndarray, fill: float = 0) -> np.ndarray:
+            expanded = np.full((*shape, *values.shape[2:]), fill, np.float32)
+            expanded[:, cutout.frames] = values
+            return expanded
+
+        return Selection(
+            xy=bridge_gaps(expand(path), expand(np.ones_like(on_mask)) > 0, None),
+            confidence=expand(local.confidence * on_mask),
+            visibility=expand(local.visibility * on_mask),
+            sigma=expand(local.sigma / cutout.zoom, OCCLUDED_SIGMA_PX * self.scale),
+            source=np.full((*shape, 2), CUTOUT, np.uint8),
+        )
+
+    def refine(self, whole: Selection, frames: np.ndarray, xy: np.ndarray) -> Selection:
+        """Combine the whole-frame tracks of queries on this object with the cutout's tracks."""
+        times = np.arange(len(self.labels))
+        in_span = (times >= self.cutout.frames[0]) & (times <= self.cutout.frames[-1])
+        on_mask = self.measure_coverage(times, whole.xy) > 0
+        return combine_tracks(whole, self.track(frames, xy), on_mask, in_span, self.scale)
+
+    def refine_pair(
+        self, source: int, target: int, xy: np.ndarray, estimate: np.ndarray, visibility: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Replace correspondences that lose the object by the cutout's flow, where it is reliable.
+
+        Args:
+            source: Index of the frame that contains the points.
+            target: Index of the frame that they move to.
+            xy: (N, 2) points that `contains` accepts.
+            estimate: (N, 2) whole-frame estimate of their positions in the target frame.
+            visibility: (N,) visibility of that estimate, in [0, 1].
+
+        Returns:
+            The new positions (N, 2) and visibility (N,).
+        """
+        if target not in self.cutout.frames:
+            return estimate, visibility
+        first, second = np.searchsorted(self.cutout.frames, [source, target]).tolist()
+        moved, confidence = self.flow_graph.compose(first, second, self.cutout.to_cutout(xy, first))
+        moved = self.cutout.to_processing(moved, second)
+        reliable = (confidence > 0.5) & (self.measure_coverage(target, moved) > 0.5)
+        lost = (visibility <= 0.5) | (self.measure_coverage(target, estimate) == 0)
+        use = reliable & lost & (self.measure_coverage(source, xy) > 0.5)
+        return np.where(use[:, None], moved, estimate), np.where(use, confidence, visibility)
+
+
+def assign_objects(
+    objects: Sequence[ObjectTracker], frames: np.ndarray, xy: np.ndarray
+) -> list[tuple[ObjectTracker, np.ndarray]]:
+    """Assign points (N, 2) in `frames` (N,) to the objects that cover most of their neighborhood.
+
+    Returns:
+        Each object that has points, with their indices. Background points are omitted.
+    """
+    coverage = [item.measure_coverage(frames, xy) * item.contains(frames, xy) for item in objects]
+    owner = np.argmax([np.zeros(len(xy)), *coverage], 0) - 1
+    return [(objects[k], np.flatnonzero(owner == k)) for k in np.unique(owner[owner >= 0])]
+
+
+def combine_tracks(
+    whole: Selection, cutout: Selection, on_mask: np.ndarray, in_span: np.ndarray, scale: float
+) -> Selection:
+    """Take the track with the higher mean confidence."""
+    use = (cutout.confidence.mean(1) > whole.confidence.mean(1))[:, None] & in_span
+    whole.update(np.arange(len(use)), use, cutout)
+    return whole

@@ -1,0 +1,1 @@
+"""Segmentation of moving objects, and cutouts that show each without its background."""

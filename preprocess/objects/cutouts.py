@@ -1,0 +1,187 @@
+"""Plan and render cutouts: videos that show one object on a uniform background.
+
+Optical flow on an object is dragged along by the background and by occluders. A cutout removes
+both, cancels most of the object's translation and scaling, and magnifies small objects.
+
+Shapes: S frames of a cutout, h x w processing size.
+"""
+
+import zlib
+from collections.abc import Iterable, Iterator
+
+import cv2
+import numpy as np
+from scipy.ndimage import find_objects, gaussian_filter1d
+
+from omni.core.cutout import Cutout
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale
+from omni.runtime.hashing import digest
+from omni.storage.codec import decode_flow, unpack_consistency
+from omni.storage.store import Store
+
+__all__ = ["choose_cutout_side", "hash_cutout", "plan_cutouts", "render_cutout"]
+
+MASK_MARGIN_PX = 2.0
+"""Dilation of the mask, which preserves the object's outline, at a 256 px short side."""
+
+CROP_FACTOR = 1.3
+"""Side of the crop relative to the longer side of the object's bounding box."""
+
+MAX_ZOOM = 4.0
+"""Largest magnification of the processed frames."""
+
+CENTER_SIGMA_FRAMES = 1.5
+"""Gaussian smoothing of the crop's center."""
+
+SIZE_SIGMA_FRAMES = 4.0
+"""Gaussian smoothing of the crop's size."""
+
+MIN_AREA_PX = 16
+"""Area below which an object counts as absent from a frame, in processing pixels."""
+
+MIN_FRAMES = 3
+"""Number of frames below which an object gets no cutout."""
+
+PROBE_GAP_FRAMES = 4
+"""Frame gap at which the reliability of whole-frame flow on an object is measured."""
+
+MIN_UNRELIABLE_FRACTION = 0.1
+"""Fraction of an object's pixels whose whole-frame flow must be unreliable to justify a cutout."""
+
+
+def choose_cutout_side(store: Store) -> int:
+    """Return the side of a store's cutouts in pixels: 256, or less for smaller frames."""
+    return min(REFERENCE_SIDE_PX, *store.size)
+
+
+def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
+    """Choose the objects that whole-frame flow tracks worst, and a crop that follows each.
+
+    Args:
+        store: Store with finished flow, consistency maps and object labels.
+        max_per_frame: Limit on the total length of all cutouts, in multiples of the video's length.
+
+    Returns:
+        At most one cutout per object and shot, in order of decreasing expected benefit.
+    """
+    unreliable, probed = _count_unreliable_pixels(store)
+    candidates = []
+    for (label, _), boxes in _find_boxes(store).items():
+        frames = np.array(list(boxes))
+        failures = unreliable[frames, label].sum()
+        is_hard = failures >= MIN_UNRELIABLE_FRACTION * probed[frames, label].sum()
+        has_gaps = frames[-1] - frames[0] >= len(frames)
+        if len(frames) >= MIN_FRAMES and (is_hard or has_gaps):
+            cutout = _fit_crop(
+                label, frames, np.array([*boxes.values()]), choose_cutout_side(store)
+            )
+            candidates.append((failures / len(frames), cutout))
+    cutouts, budget = [], max_per_frame * store.num_frames
+    for _, cutout in sorted(candidates, key=lambda candidate: -candidate[0]):
+        if len(cutout.frames) <= budget:
+            cutouts.append(cutout)
+            budget -= len(cutout.frames)
+    return cutouts
+
+
+def _find_boxes(store: Store) -> dict[tuple[int, int], dict[int, list[float]]]:
+    """Return bounding boxes (x0, y0, x1, y1), indexed by (label, shot) and then by frame."""
+    assert store.objects is not None
+    boxes: dict[tuple[int, int], dict[int, list[float]]] = {}
+    for t, (labels, shot) in enumerate(zip(store.objects, store.shots, strict=True)):
+        for label, box in enumerate(find_objects(labels), 1):
+            if box and np.count_nonzero(labels[box] == label) >= MIN_AREA_PX:
+                y, x = box
+                boxes.setdefault((label, shot), {})[t] = [x.start, y.start, x.stop, y.stop]
+        store.release()
+    return boxes
+
+
+def _count_unreliable_pixels(store: Store) -> np.ndarray:
+    """Count pixels whose flow is inconsistent or leaves their object, and all probed pixels.
+
+    Returns:
+        (2, T, 256) both counts by source frame and label.
+    """
+    objects, pairs = store.objects, store.pairs
+    assert objects is not None
+    gaps, counts = np.abs(pairs[:, 1] - pairs[:, 0]), np.zeros((2, store.num_frames, 256))
+    for k in np.flatnonzero(gaps == gaps[gaps <= PROBE_GAP_FRAMES].max(initial=0)).tolist():
+        (source, target), step = pairs[k], store.flow.spacing[k]
+        labels, checks = objects[source, ::step, ::step], unpack_consistency(store.consistency[k])
+        ends = pixel_centers(store.size)[::step, ::step] + decode_flow(store.flow[k])
+        x, y = np.moveaxis(ends - np.float32(0.5), -1, 0)
+        strays = cv2.remap(objects[target], x, y, cv2.INTER_NEAREST) != labels
+        failed = strays | (checks.error > store.meta("evidence")["threshold"])
+        counts[0, source] += np.bincount(labels[failed], minlength=256)
+        counts[1, source] += np.bincount(labels.ravel(), minlength=256)
+        store.release()
+    return counts
+
+
+def _fit_crop(label: int, frames: np.ndarray, boxes: np.ndarray, side: int) -> Cutout:
+    """Smooth bounding boxes (S, 4) into square crops that are resampled to `side` pixels."""
+    span = np.arange(frames[0], frames[-1] + 1)
+
+    def smooth(values: np.ndarray, sigma: float) -> np.ndarray:
+        # Smoothing in video time keeps the crop on the object at both ends of an occlusion.
+        filled = np.interp(span, frames, values)
+        return gaussian_filter1d(filled, sigma, mode="nearest")[frames - frames[0]]
+
+    low, high = boxes[:, :2], boxes[:, 2:]
+    centers = np.stack([smooth(axis, CENTER_SIGMA_FRAMES) for axis in (low + high).T / 2], -1)
+    extent = CROP_FACTOR * smooth((high - low).max(1), SIZE_SIGMA_FRAMES)
+    extent = np.maximum(extent, side / MAX_ZOOM)
+    return Cutout(label, frames, centers - extent[:, None] / 2, side / extent)
+
+
+def hash_cutout(cutout: Cutout, store: Store) -> str:
+    """Hash a cutout's frames, crops and masks, so that changes to other objects keep its flow."""
+    assert store.objects is not None
+    checksum = 0
+    for t in cutout.frames:
+        checksum = zlib.crc32((store.objects[t] == cutout.label).tobytes(), checksum)
+        store.release()
+    return digest(store.manifest["stages"]["frames"]["key"], cutout.to_json(), checksum)
+
+
+def render_cutout(
+    cutout: Cutout, store: Store, images: Iterable[np.ndarray]
+) -> Iterator[np.ndarray]:
+    """Yield a cutout's square uint8 RGB frames, with the object's mean color as background.
+
+    Args:
+        cutout: Crop to render.
+        store: Store of the whole video, with object labels.
+        images: The (H, W, 3) uint8 source frames `cutout.frames`, at their original size.
+    """
+    assert store.objects is not None
+    side, background = choose_cutout_side(store), _average_color(cutout, store)
+    margin = max(1, round(MASK_MARGIN_PX * min(store.size) / REFERENCE_SIDE_PX))
+    kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
+    for index, (t, image) in enumerate(zip(cutout.frames, images, strict=True)):
+        mask = cv2.dilate((store.objects[t] == cutout.label).astype(np.float32), kernel)
+        xy = cutout.to_processing(pixel_centers((side, side)), index)
+        alpha = _resample(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy, cv2.INTER_LINEAR)
+        alpha = (alpha * inside(xy, store.size))[..., None]
+        crop, scale = store.region.crop(image), cutout.zoom[index] * store.region.scale
+        if scale < 1:  # interpolation alone would alias
+            crop = cv2.GaussianBlur(crop, (0, 0), 0.5 * np.sqrt(scale**-2 - 1))
+        colors = _resample(crop, rescale(xy, store.size, store.region.extent), cv2.INTER_CUBIC)
+        yield np.rint(alpha * colors + (1 - alpha) * background).astype(np.uint8)
+        store.release()
+
+
+def _average_color(cutout: Cutout, store: Store) -> np.ndarray:
+    """Return the object's mean RGB color (3,) over all frames of its cutout."""
+    assert store.objects is not None
+    colors = []
+    for t in cutout.frames:
+        colors.append(store.frames[t][store.objects[t] == cutout.label].mean(0))
+        store.release()
+    return np.mean(colors, 0)
+
+
+def _resample(image: np.ndarray, xy: np.ndarray, interpolation: int) -> np.ndarray:
+    x, y = np.moveaxis((xy - 0.5).astype(np.float32), -1, 0)
+    return cv2.remap(image, x, y, interpolation, borderMode=cv2.BORDER_REPLICATE)
