@@ -55,7 +55,12 @@ def main() -> None:
     options = parser.parse_args()
     if options.device.type == "cuda" and not torch.cuda.is_available():
         sys.exit("gpu: no CUDA device is available; pass --device cpu to try the script itself")
-    settings = ["flow.provider=dis", "descriptors.provider=none", "data.resolution=0"]
+    settings = [
+        "flow.provider=dis",
+        "descriptors.provider=none",
+        "objects.provider=none",
+        "data.resolution=0",
+    ]
     config = load_config(options.config, [*settings, *options.set])
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         video, run = Path(folder) / "clip.npy", Path(folder) / "run"

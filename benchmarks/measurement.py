@@ -31,7 +31,7 @@ WALL_COLORS = [(0.28, 0.33, 0.31), (0.56, 0.54, 0.47), (0.76, 0.72, 0.64)]
 CAMERA_PAN = Motion((0, -0.08, 0), (0, 0.004, 0))
 """Camera rotation in radians, about one pixel per frame at 30 frames per second."""
 
-SETTINGS = ["threads=1", "flow.workers=1", "descriptors.provider=none"]
+SETTINGS = ["threads=1", "flow.workers=1", "descriptors.provider=none", "objects.provider=none"]
 
 MOTION_CLIPS = {
     "wheel": (30, 36, 1.0),

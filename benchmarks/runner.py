@@ -140,7 +140,7 @@ def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
     Finished runs are not reopened, because that would add to their recorded preprocessing time.
     """
     settings = to_dict(config)
-    relevant = [settings[name] for name in ("data", "flow", "descriptors", "device")]
+    relevant = [settings[name] for name in ("data", "flow", "descriptors", "objects", "device")]
     folder = cache / f"{clip.name}-{digest(str(clip.frames.resolve()), *relevant)}"
     if not Store(folder).has("evidence"):
         preprocess_video(clip.frames, folder, config)

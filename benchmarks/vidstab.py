@@ -125,7 +125,12 @@ def compare_methods(video: Path, options: argparse.Namespace) -> list[dict]:
         seconds[name] = time_once(folder / f"{name}.json", work)
         for preset in options.configs:
             run, name = folder / preset, f"omni-{preset}-{window}"
-            settings = ["descriptors.provider=none", "threads=1", "flow.workers=1"]
+            settings = [
+                "descriptors.provider=none",
+                "objects.provider=none",
+                "threads=1",
+                "flow.workers=1",
+            ]
             flow = partial(preprocess_video, folder / "input", run, preset, settings)
             out = folder / name / "####.png"
             render = partial(stabilize_video, run, out, smooth=str(window), crop=True)

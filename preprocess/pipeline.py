@@ -1,4 +1,4 @@
-"""Run the preprocessing stages: frames, masks, descriptors, flow and consistency maps.
+"""Run the preprocessing stages: frames, masks, descriptors, flow, consistency maps and objects.
 
 Each stage has a key that hashes its inputs and settings. A repeated call skips finished stages,
 resumes interrupted ones, and recomputes only the stages whose key changed. In the store, the stage
@@ -47,9 +47,15 @@ from omni.preprocess.objects.cutouts import (
     plan_cutouts,
     render_cutout,
 )
+from omni.preprocess.objects.given import is_complete
+from omni.preprocess.objects.stage import (
+    load_segmentation_network,
+    segmentation_weights,
+    write_object_labels,
+)
 from omni.preprocess.parallel import run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
-from omni.pretrained.weights import Weights
+from omni.pretrained.weights import Weights, published_name
 from omni.runtime.device import choose_device
 from omni.runtime.files import is_intact
 from omni.runtime.hashing import digest
@@ -71,7 +77,7 @@ logger = logging.getLogger(__name__)
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
 
-_PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors"), "frames")
+_PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
 StageWriter = Callable[[Stage, tqdm], None]
@@ -95,7 +101,7 @@ def prepare(
     Args:
         video: An open video, or the path of a video or image sequence.
         run: Run folder, created if missing.
-        config: Settings; `data`, `flow`, `descriptors` and `device` are used.
+        config: Settings; `data`, `flow`, `descriptors`, `objects` and `device` are used.
         masks: Object labels for some or all frames, or a path to load them from. None keeps
             previously stored masks.
         progress: Whether to show progress bars on a terminal.
@@ -124,6 +130,7 @@ def prepare(
     job.write_flow()
     job.write_consistency()
     job.write_chained()
+    job.write_objects()
     if cutouts:
         job.write_cutouts()
     store.check()
@@ -155,6 +162,7 @@ class _PreprocessingJob:
             filtered = self.keys["evidence"], self.keys["descriptors"], threshold
             self.keys["evidence"] = digest(*filtered)
         self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
+        self.keys["objects"], self.segmentation_weights = self._plan_objects()
         self.keys["cutouts"] = self._cutouts_key()
         self.extractor: FeatureExtractor | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
@@ -212,6 +220,29 @@ class _PreprocessingJob:
         inputs = self.source.fingerprint, name, *self._crop_key()
         return digest("descriptors", *inputs) if name else ""
 
+    def _plan_objects(self) -> tuple[str, Weights | None]:
+        """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
+        config, keys = self.config.objects, self.keys
+        if config.provider == "none":
+            return "", None
+        inputs = (
+            (keys["masks"], keys["flow"]) if keys["masks"] else (keys["evidence"], config.limit)
+        )
+        key = digest("objects", published_name("sam2"), inputs)
+        if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
+            return key, None
+        # Repeating a run that finished offline must neither wait for a download nor warn again.
+        is_repeat = self.store.has("evidence", keys["evidence"])
+        was_planned = "objects" in self.store.manifest.get("planned", ())
+        weights = segmentation_weights(config, download=was_planned or not is_repeat)
+        return key if weights else "", weights
+
+    def _has_complete_masks(self) -> bool:
+        """Return whether the given or stored masks leave nothing to propagate."""
+        masks = self.labels.values() if self.labels else self.store.masks
+        assert masks is not None
+        return len(masks) == self.source.num_frames and all(map(is_complete, masks))
+
     def _cutouts_key(self) -> str:
         if not (self.keys.get("objects") and self.config.objects.cutouts):
             return ""
@@ -250,6 +281,8 @@ class _PreprocessingJob:
         }
         if self.config.flow.chain:
             arrays["chained"] = arrays["flow"]
+        if self.keys["objects"]:
+            arrays["objects"] = shape, np.uint8
         if self.extractor:
             descriptor_shape = self.source.num_frames, *self.extractor.shape(self.region.extent)
             arrays["descriptors"] = descriptor_shape, np.int8
@@ -521,6 +554,15 @@ class _PreprocessingJob:
         cuts = sorted([*metadata["cuts"], *dissolves])
         metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
         self.store.update_manifest()
+
+    def write_objects(self) -> None:
+        """Label the given objects in every frame or, without masks, find the moving ones."""
+        if not self.keys["objects"]:
+            return
+        weights = self.segmentation_weights
+        load = partial(load_segmentation_network, weights, self._device) if weights else None
+        fill = partial(write_object_labels, self.store, load, self.config.objects.limit)
+        self._run_stage("objects", self.source.num_frames, fill)
 
     def write_cutouts(self) -> None:
         """Preprocess the cutout of each object that is hard to track, as a video of its own."""

@@ -43,7 +43,10 @@ def main() -> None:
     parser.add_argument("--frames", type=int, default=36)
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     options = parser.parse_args()
-    config = load_config("cpu", ["flow.provider=dis", "descriptors.provider=none", *options.set])
+    config = load_config(
+        "cpu",
+        ["flow.provider=dis", "descriptors.provider=none", "objects.provider=none", *options.set],
+    )
     command = f"scenes {' '.join(options.scenes)}, seeds {options.seeds}, {options.frames} frames"
     command += "".join(f", {setting}" for setting in options.set)
     command = command.replace(config.flow.weights, Path(config.flow.weights).name)

@@ -119,11 +119,12 @@ def _count_gpus(batch: Batch, resources: Resources, available: bool) -> float:
 
 
 def _prefetch_weights(batch: Batch) -> None:
-    """Download descriptor weights and default flow weights if the batch has new clips.
+    """Download descriptor, segmentation and default flow weights if the batch has new clips.
 
     Workers log to files, where the user would see neither the download nor the offline warning.
     """
     from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.objects.stage import segmentation_weights
     from omni.pretrained.weights import optional_weights
 
     waiting = (
@@ -137,6 +138,7 @@ def _prefetch_weights(batch: Batch) -> None:
     except OmniError:  # the settings may name a device that only the workers have
         return
     descriptor_weights(config.descriptors)
+    segmentation_weights(config.objects)
     uses_cuda = config.device != "cpu" and torch.cuda.is_available()
     if uses_cuda and config.flow.provider == "auto" and not config.flow.weights:
         optional_weights(f"raft-{config.flow.raft}")

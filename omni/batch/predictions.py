@@ -94,7 +94,8 @@ class Experiment:
         settings: Resolved configuration.
         methods: Names from METHODS.
         modes: Query modes.
-        resolved: The `device` type, and the `flow` and `descriptors` providers with their weights.
+        resolved: The `device` type, and the `flow`, `descriptors` and `objects` providers with
+            their weights.
         code: Hash of the source code of each stage.
         reuse: Stages to keep even if other code computed them.
     """
@@ -122,6 +123,7 @@ def define_experiment(
     """
     from omni.preprocess.descriptors import descriptor_weights
     from omni.preprocess.flow.registry import resolve_provider
+    from omni.preprocess.objects.stage import segmentation_weights
 
     for option, given, known in (("methods", methods, METHODS), ("modes", modes, get_args(Mode))):
         if not given or not set(given) <= set(known):
@@ -129,10 +131,12 @@ def define_experiment(
     device, weights = choose_device(config.device), descriptor_weights(config.descriptors)
     if weights is None:
         config = replace(config, descriptors=replace(config.descriptors, provider="none"))
+    segmentation = segmentation_weights(config.objects)
     resolved = {
         "device": device.type,
         "flow": resolve_provider(config.flow, str(device)).name,
         "descriptors": weights.name if weights else "none",
+        "objects": segmentation.name if segmentation else "none",
     }
     code = {stage: _hash_sources(patterns) for stage, patterns in _STAGE_SOURCES.items()}
     return Experiment(
@@ -292,6 +296,8 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
     outdated = {"masks"} & stages.keys() if not masks else set()
     if "flow" in stages and store.meta("flow")["provider"] != cache.experiment.resolved["flow"]:
         outdated.add("flow")
+    if cache.experiment.resolved["objects"] == "none" and not masks:
+        outdated |= {"objects"} & stages.keys()  # preprocessing would keep them without weights
     for name in outdated:
         del stages[name]
         store.update_manifest()

@@ -83,10 +83,16 @@ def keep_preprocessing_settings(
     flow = replace(
         stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
     )
-    merged = replace(requested, data=stored.data, flow=flow, descriptors=stored.descriptors)
+    merged = replace(
+        requested,
+        data=stored.data,
+        flow=flow,
+        descriptors=stored.descriptors,
+        objects=stored.objects,
+    )
     explicit = {text.partition("=")[0].strip() for text in overrides}
     wanted, actual, defaults = asdict(requested), asdict(merged), asdict(Config())
-    for section in ("data", "flow", "descriptors"):
+    for section in ("data", "flow", "descriptors", "objects"):
         for name, value in wanted[section].items():
             key, used = f"{section}.{name}", actual[section][name]
             if value != used and (key in explicit or value != defaults[section][name]):

@@ -153,7 +153,10 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
         return False
     saved = load_config(str(paths.config))
     return (
-        all(getattr(saved, k) == getattr(config, k) for k in ("data", "flow", "descriptors"))
+        all(
+            getattr(saved, k) == getattr(config, k)
+            for k in ("data", "flow", "descriptors", "objects")
+        )
         and get_source_record(read_json(paths.manifest)).get("name") == video.name
         and RunState(paths, config).is_complete(RunStage.PREPROCESS)
     )

@@ -24,7 +24,7 @@ from omni.geometry.coords import resize_frame
 from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
 from omni.pretrained.weights import read_weights, wrap_load_errors
 
-__all__ = ["Embedding", "Sam2", "propagate_object_masks"]
+__all__ = ["Embedding", "Memory", "Sam2", "propagate_object_masks"]
 
 GPU_INPUT_SIDE_PX = 1024
 """Input size on a GPU; the network was trained at this size."""
@@ -37,6 +37,10 @@ MEMORY_FRAMES = 16
 
 _CORNER_LABELS = (2, 3)
 """Point labels that stand for the top-left and bottom-right corners of a box."""
+
+
+Memory = dict[str, torch.Tensor]
+"""What the network remembers of one object in one frame."""
 
 
 @dataclass(frozen=True)
@@ -68,13 +72,15 @@ class Sam2:
         self.device = device
         self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
         self._network: Any = _load_network(weights, self.side).to(device)
+        self._positions: torch.Tensor | None = None
 
     @torch.inference_mode()
     def embed(self, image: np.ndarray) -> Embedding:
         """Encode an (H, W, 3) uint8 RGB image. This takes far longer than a prompt."""
         pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
-        features = self._network.get_image_features(pixels, return_dict=True).fpn_hidden_states
-        return Embedding(tuple(level.half() for level in features), image.shape[:2])
+        output = self._network.get_image_features(pixels, return_dict=True)
+        self._positions = output.fpn_position_encoding[-1]  # the same for all images
+        return Embedding(tuple(level.half() for level in output.fpn_hidden_states), image.shape[:2])
 
     def segment(
         self,
@@ -131,6 +137,57 @@ class Sam2:
         )
         return logits[0, 0].cpu().numpy(), quality[0, 0].cpu().numpy()
 
+    @torch.inference_mode()
+    def memorize(self, embedding: Embedding, mask: np.ndarray) -> Memory:
+        """Encode an object's bool mask of any size, so that `track` can find the object again."""
+        session = self._open_session(embedding, 0)
+        resized = resize_frame(mask.astype(np.float32), (self.side, self.side)) >= 0.5
+        session.add_mask_inputs(0, 0, torch.from_numpy(resized)[None, None])
+        session.obj_with_new_inputs = [0]
+        self._network(session, frame_idx=0)
+        return session.output_dict_per_obj[0]["cond_frame_outputs"][0]
+
+    @torch.inference_mode()
+    def track(
+        self, embedding: Embedding, anchors: Sequence[Memory], recent: Sequence[Memory] = ()
+    ) -> tuple[np.ndarray, Memory]:
+        """Find an object in an image. The time grows with the number of memories.
+
+        Args:
+            embedding: The encoded image.
+            anchors: At least one memory of a trusted mask.
+            recent: Memories of the frames that lead up to this one, nearest last.
+
+        Returns:
+            (S / 4, S / 4) float32 mask logits, negative everywhere if the object is hidden, and
+            the memory of this frame.
+        """
+        t = len(anchors) + len(recent)
+        session = self._open_session(embedding, t)
+        outputs = session.output_dict_per_obj[0]
+        outputs["cond_frame_outputs"].update(enumerate(anchors))
+        outputs["non_cond_frame_outputs"].update(enumerate(recent, len(anchors)))
+        logits = self._network(session, frame_idx=t).pred_masks[0, 0]
+        return logits.cpu().numpy(), outputs["non_cond_frame_outputs"][t]
+
+    def _open_session(self, embedding: Embedding, t: int) -> Any:
+        """Create an inference session of one object in which frame `t` is already encoded."""
+        session = _create_session(self.device)
+        session.processed_frames = range(MEMORY_FRAMES)  # only the length is used
+        session.obj_id_to_idx(0)
+        levels = [level.float() for level in embedding.levels]
+        features = {"vision_feats": levels, "vision_pos_embeds": [self._positions]}
+        session.cache.cache_vision_features(t, features)
+        return session
+
+
+def _create_session(device: torch.device) -> Any:
+    from transformers.models.sam2_video.modeling_sam2_video import Sam2VideoInferenceSession
+
+    return Sam2VideoInferenceSession(
+        inference_device=device, inference_state_device=device, dtype=torch.float32
+    )
+
 
 def _normalize(image: np.ndarray) -> torch.Tensor:
     """Convert an (S, S, 3) uint8 image to the network's (3, S, S) input."""
@@ -174,18 +231,14 @@ def propagate_object_masks(
     Raises:
         OmniError: The weights are corrupt or belong to another network.
     """
-    from transformers.models.sam2_video.modeling_sam2_video import Sam2VideoInferenceSession
-
     side = CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX
     network = _load_network(weights, side).to(device)
     with TemporaryFile() as file:
         resized = np.memmap(file, np.uint8, "w+", shape=(count, side, side, 3))
         for t, frame in enumerate(frames):
             resized[t] = resize_frame(frame, (side, side))
-        session = Sam2VideoInferenceSession(
-            inference_device=device, inference_state_device=device, dtype=torch.float32
-        )
-        session.processed_frames = _LazyFrames(resized)  # type: ignore[assignment]
+        session = _create_session(device)
+        session.processed_frames = _LazyFrames(resized)
         for t, object_masks in masks.items():
             for k, mask in enumerate(object_masks.astype(np.float32)):
                 resized_mask = cv2.resize(mask, (side, side), interpolation=cv2.INTER_AREA) >= 0.5

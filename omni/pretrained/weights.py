@@ -238,12 +238,12 @@ PUBLISHED: dict[str, Published] = {
         "BSD-3-Clause", 4, "https://download.pytorch.org/models/raft_small_C_T_V2-01064c6d.pth"
     ),
     "sam2": Published(
-        "mask propagation",
+        "object segmentation",
         "Apache-2.0",
         156,
         HubSource(
             "facebook/sam2.1-hiera-tiny", "de431c4043854a71d8101e17995dfe596bf101a5", "48c14467"
         ),
-        "masks will be propagated by optical flow, which is less accurate",
+        "moving objects will not be found, and masks will be propagated by optical flow",
     ),
 }

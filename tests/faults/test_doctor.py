@@ -39,7 +39,7 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
 def test_doctor_explains_missing_weights():
     missing = [str(finding) for finding in diagnose_pipeline() if "not cached" in finding.message]
     assert "re-detection" in missing[0]
-    assert "mask propagation" in missing[1] and "omni weights get sam2" in missing[1]
+    assert "object segmentation" in missing[1] and "omni weights get sam2" in missing[1]
 
 
 def test_doctor_accepts_unfitted_run(small_store):

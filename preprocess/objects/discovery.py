@@ -1,0 +1,158 @@
+"""Find the moving objects in the key frames of a window.
+
+Proposals are followed through the key frames, best first. A proposal is rejected if its masks do
+not keep moving, and joins a known object if it keeps moving with it.
+"""
+
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+
+import numpy as np
+
+from omni.preprocess.objects.motion import MotionEvidence
+from omni.preprocess.objects.proposals import Proposal, move_together, propose_objects
+from omni.preprocess.objects.regions import (
+    dilate,
+    erode,
+    fraction_inside,
+    resize_mask,
+    split_regions,
+)
+from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+
+__all__ = ["KeyMasks", "discover_objects", "find_moving_frames"]
+
+KeyMasks = dict[int, np.ndarray]
+"""(r, c) bool masks of one object by key frame."""
+
+MIN_MOVING_FRACTION = 0.4
+"""Part of a followed mask that must move for a key frame to support it."""
+
+MIN_SUPPORTING_FRACTION = 0.4
+"""Part of the key frames showing an object that must support it."""
+
+MIN_RELATIVE_PROMINENCE = 0.15
+"""Smallest prominence relative to the frame's most prominent object. It excludes bystanders."""
+
+MAX_REJECTIONS = 3
+"""Number of rejected proposals that ends the search."""
+
+
+def discover_objects(
+    segmenter: Segmenter,
+    evidence: Mapping[int, MotionEvidence],
+    known: Sequence[KeyMasks],
+    limit: int,
+) -> list[KeyMasks]:
+    """Segment the motion that known objects do not explain.
+
+    SAM 2 is used only if such motion lasts for two consecutive key frames.
+
+    Args:
+        segmenter: SAM 2 on the video.
+        evidence: Motion evidence by key frame, in temporal order.
+        known: Objects that continue from earlier windows.
+        limit: Largest number of objects, including the known ones.
+
+    Returns:
+        The known objects, completed by any parts that they missed, followed by the new ones.
+    """
+    objects, rejected = list(known), list[KeyMasks]()
+    proposals = [
+        proposal
+        for t, regions in _find_unexplained_regions(evidence, known).items()
+        for region in regions[:limit]
+        for proposal in propose_objects(segmenter, t, region, evidence[t])
+    ]
+    for _ in range(2 * limit):
+        least = {
+            t: MIN_RELATIVE_PROMINENCE * max((frame.prominence(o[t]) for o in objects), default=0)
+            for t, frame in evidence.items()
+        }
+        trimmed = (_trim(p, objects + rejected, evidence[p.t]) for p in proposals)
+        proposals = [p for p in trimmed if p and evidence[p.t].prominence(p.mask) >= least[p.t]]
+        proposals.sort(key=lambda proposal: -proposal.score)
+        if len(objects) >= limit:
+            proposals = [
+                p
+                for p in proposals
+                if any(move_together(p.mask, masks[p.t], evidence[p.t]) for masks in objects)
+            ]
+        if not proposals or len(rejected) == MAX_REJECTIONS:
+            break
+        masks = _follow_proposal(segmenter, proposals.pop(0), list(evidence))
+        owners = [k for k, other in enumerate(objects) if _belong_together(masks, other, evidence)]
+        if not _is_supported(masks, evidence):
+            rejected.append(masks)
+        elif owners:
+            objects[owners[0]] = {t: mask | objects[owners[0]][t] for t, mask in masks.items()}
+        elif len(objects) < limit and _is_prominent(masks, evidence, least):
+            objects.append(masks)
+        else:
+            rejected.append(masks)
+    return objects
+
+
+def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
+    """List the key frames in which the motion supports an object's mask."""
+    return [
+        t for t in masks if fraction_inside(masks[t], evidence[t].moving) >= MIN_MOVING_FRACTION
+    ]
+
+
+def _find_unexplained_regions(
+    evidence: Mapping[int, MotionEvidence], known: Sequence[KeyMasks]
+) -> dict[int, list[np.ndarray]]:
+    """Return the moving regions outside `known`, for the key frames whose neighbor has some too."""
+    regions = {}
+    for t, frame in evidence.items():
+        moving = frame.moving & ~np.any([dilate(masks[t], 2) for masks in known], 0)
+        found = split_regions(dilate(erode(moving, 1), 1))
+        regions[t] = sorted(found, key=frame.prominence, reverse=True)
+    return {
+        t: regions[t] for pair in pairwise(regions) if all(map(regions.get, pair)) for t in pair
+    }
+
+
+def _trim(
+    proposal: Proposal, followed: Sequence[KeyMasks], evidence: MotionEvidence
+) -> Proposal | None:
+    """Return the part of a proposal that has not been followed yet, if it is large and moves."""
+    new = proposal.mask & ~np.any([masks[proposal.t] for masks in followed], 0)
+    if fraction_inside(proposal.mask, new) > 0.9:
+        return proposal
+    new &= np.any(split_regions(dilate(erode(new, 1), 1)), 0)
+    if fraction_inside(new, evidence.moving) < MIN_MOVING_FRACTION:
+        return None
+    return Proposal(proposal.t, new, proposal.score * fraction_inside(proposal.mask, new) ** 0.5)
+
+
+def _follow_proposal(segmenter: Segmenter, proposal: Proposal, keys: list[int]) -> KeyMasks:
+    """Follow a proposal forward and backward through the key frames."""
+    anchors = [segmenter.memorize(FrameMask(proposal.t, proposal.mask))]
+    masks, start = {proposal.t: proposal.mask}, keys.index(proposal.t)
+    for frames in keys[start + 1 :], keys[:start][::-1]:
+        for t, logits in segmenter.follow(frames, anchors):
+            masks[t] = resize_mask(logits, proposal.mask.shape)
+    return {t: masks[t] for t in keys}
+
+
+def _is_supported(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> bool:
+    visible = sum(mask.any() for mask in masks.values())
+    return len(find_moving_frames(masks, evidence)) >= max(2, MIN_SUPPORTING_FRACTION * visible)
+
+
+def _belong_together(
+    first: KeyMasks, second: KeyMasks, evidence: Mapping[int, MotionEvidence]
+) -> bool:
+    """Return whether two objects move together in most of the key frames that show both."""
+    shared = [t for t in evidence if first[t].any() and second[t].any()]
+    return sum(move_together(first[t], second[t], evidence[t]) for t in shared) > len(shared) / 2
+
+
+def _is_prominent(
+    masks: KeyMasks, evidence: Mapping[int, MotionEvidence], least: Mapping[int, float]
+) -> bool:
+    """Return whether an object has the `least` prominence in most key frames in which it moves."""
+    moving = find_moving_frames(masks, evidence)
+    return sum(evidence[t].prominence(masks[t]) >= least[t] for t in moving) > len(moving) / 2

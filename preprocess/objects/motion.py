@@ -1,0 +1,180 @@
+"""Find pixels whose flow cannot be explained by a camera that moves through a static scene.
+
+The flow of a static scene is a homography plus parallax along the epipolar lines. A pixel moves
+independently if it leaves its epipolar line, or if it moves along that line much farther than the
+parallax of the rest of the scene allows. The second test is needed because a camera that only
+rotates has no epipole, so the fitted one follows the object.
+
+Source: Irani and Anandan, A Unified Approach to Moving Object Detection in 2D and 3D Scenes, 1998.
+
+Maps have the shape (r, c) of a reduced grid, and lengths are in the pixels of that grid.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+
+from omni.preprocess.objects.regions import dilate, erode, split_regions
+from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow, upsample_map
+from omni.storage.store import Store
+
+__all__ = ["MotionDetector", "MotionEvidence"]
+
+GRID_SIDE_PX = 128
+"""Short side of the grid, unless the frames are smaller."""
+
+MIN_RESIDUAL_PX_BY_GAP = {1: 0.3, 4: 0.8}
+"""Smallest residual that counts as motion, for each frame gap that is examined."""
+
+EPIPOLAR_MEDIANS = 8.0
+"""Distance from the epipolar line that counts as motion, in multiples of the frame's median."""
+
+PARALLAX_MEDIANS = 16.0
+"""Distance from the homography that counts as motion, in multiples of the frame's median."""
+
+MAX_CYCLE_ERROR_PX = 0.75
+"""Largest forward-backward error of reliable flow."""
+
+MIN_COLOR_GAIN_LEVELS = 4.0
+"""Margin by which the flow must match colors better than a static scene to confirm motion."""
+
+MIN_CONFIRMED_FRACTION = 0.3
+"""Part of a moving region that must be confirmed; other regions are errors of the flow."""
+
+_SAMPLE_SPACING_PX = 5
+_MIN_SAMPLES = 32
+
+
+@dataclass(frozen=True)
+class MotionEvidence:
+    """Independent motion in one frame.
+
+    Attributes:
+        moving: (r, c) bool pixels whose flow contradicts a static scene.
+        confirmed: (r, c) bool subset whose flow is also consistent and supported by the colors.
+        velocity: (r, c, 2) flow per frame relative to the dominant homography.
+    """
+
+    moving: np.ndarray
+    confirmed: np.ndarray
+    velocity: np.ndarray
+
+    def prominence(self, mask: np.ndarray) -> float:
+        """Return the area that the moving part of a mask sweeps per frame: size times speed."""
+        speed = np.hypot(*self.velocity[mask & self.moving].T)
+        return float(speed.sum() / max(1, len(speed)) ** 0.5)
+
+
+class MotionDetector:
+    """Measure independent motion from the flows and consistency maps of a store.
+
+    Attributes:
+        size: (r, c) of the grid.
+    """
+
+    def __init__(self, store: Store):
+        self._store = store
+        self._scale = min(1.0, GRID_SIDE_PX / min(store.size))
+        self.size = round(store.size[0] * self._scale), round(store.size[1] * self._scale)
+        self._grid = np.dstack(list(np.indices(self.size, np.float32)[::-1]))
+        self._pairs: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
+        for k, (source, target) in enumerate(store.pairs.tolist()):
+            if (gap := abs(target - source)) in MIN_RESIDUAL_PX_BY_GAP:
+                self._pairs[source, gap].append((k, target))
+
+    def measure(self, t: int) -> MotionEvidence:
+        """Combine the evidence of the flows that start in frame `t`."""
+        moving, confirmed = np.zeros((2, *self.size), bool)
+        velocity = np.zeros_like(self._grid)
+        for gap in MIN_RESIDUAL_PX_BY_GAP:
+            measured = (self._measure_pair(k, t, target) for k, target in self._pairs[t, gap])
+            pairs = [pair for pair in measured if pair is not None]
+            if len(pairs) < (1 if gap == 1 else 2):
+                continue
+            # Background next to an object is occluded, and has wrong flow, in one direction only.
+            agreed = np.logical_and.reduce([pair.moving for pair in pairs])
+            if gap == 1:
+                velocity = np.mean([pair.velocity for pair in pairs], 0)
+            moving |= agreed
+            confirmed |= agreed & np.logical_or.reduce([pair.confirmed for pair in pairs])
+        kept = np.zeros_like(moving)
+        for region in split_regions(dilate(erode(moving, 1), 1)):
+            if confirmed[region].mean() >= MIN_CONFIRMED_FRACTION:
+                kept |= region
+        moving &= dilate(kept, 3)
+        return MotionEvidence(moving, confirmed & moving, velocity)
+
+    def _measure_pair(self, k: int, source: int, target: int) -> MotionEvidence | None:
+        """Examine flow `k`; return None if too little of it is reliable to fit a camera motion."""
+        store, gap = self._store, abs(target - source)
+        flow = self._reduce(upsample_map(decode_flow(store.flow[k]), store.size))
+        end = self._grid + flow * self._scale
+        codes = cv2.resize(store.consistency[k], self.size[::-1], interpolation=cv2.INTER_NEAREST)
+        valid = CONSISTENCY_BY_CODE.valid[codes]
+        reliable = valid & (CONSISTENCY_BY_CODE.error[codes] * self._scale < MAX_CYCLE_ERROR_PX)
+        fit = _fit_static_scene(self._grid, end, reliable)
+        if fit is None:
+            return None
+        on_plane, on_line = fit
+        images = [self._reduce(store.frames[t]) for t in (source, target)]
+        flow_error = _measure_color_error(images, end)
+        parallax, deviation = (cv2.magnitude(*cv2.split(end - static)) for static in fit)
+        off_plane, off_line = (
+            residual > max(MIN_RESIDUAL_PX_BY_GAP[gap], medians * np.median(residual[reliable]))
+            for residual, medians in ((parallax, PARALLAX_MEDIANS), (deviation, EPIPOLAR_MEDIANS))
+        )
+        for region in split_regions(off_plane):
+            if off_line[region].mean() < 0.25 and _is_attached(region, parallax, reliable):
+                off_plane &= ~region
+        moving, confirmed = off_plane | off_line, np.zeros_like(valid)
+        for static, outlier in (on_plane, off_plane), (on_line, off_line):
+            static_error = _measure_color_error(images, static)
+            confirmed |= outlier & (static_error > 1.5 * flow_error + MIN_COLOR_GAIN_LEVELS)
+        # Inconsistent adjacent flow is typical of fast limbs; over longer gaps it occurs anywhere.
+        moving &= valid if gap == 1 else reliable
+        return MotionEvidence(moving, confirmed & reliable, (end - on_plane) / (target - source))
+
+    def _reduce(self, values: np.ndarray) -> np.ndarray:
+        return cv2.resize(values, self.size[::-1], interpolation=cv2.INTER_AREA)
+
+
+def _fit_static_scene(
+    start: np.ndarray, end: np.ndarray, reliable: np.ndarray
+) -> tuple[np.ndarray, np.ndarray] | None:
+    """Predict where the pixels at `start` (r, c, 2) would go in a static scene.
+
+    Returns:
+        Their positions under the dominant homography and the points of their epipolar lines that
+        are closest to `end`, or None if the fit fails.
+    """
+    sample = np.s_[::_SAMPLE_SPACING_PX, ::_SAMPLE_SPACING_PX]
+    first, second = (xy[sample][reliable[sample]] for xy in (start, end))
+    if len(first) < _MIN_SAMPLES:
+        return None
+    homography = cv2.findHomography(first, second, cv2.LMEDS)[0]
+    if not isinstance(homography, np.ndarray):
+        return None
+    on_line = on_plane = cv2.perspectiveTransform(start, homography)
+    fundamental = cv2.findFundamentalMat(first, second, cv2.FM_LMEDS)[0]
+    if fundamental is not None:  # exactly planar motion is degenerate
+        lines = cv2.computeCorrespondEpilines(start.reshape(-1, 2), 1, fundamental)
+        a, b, c = lines.reshape(-1, 3).T.reshape(3, *reliable.shape)
+        distance = a * end[..., 0] + b * end[..., 1] + c
+        on_line = end - np.dstack([a * distance, b * distance])
+    return on_plane, on_line
+
+
+def _is_attached(region: np.ndarray, parallax: np.ndarray, reliable: np.ndarray) -> bool:
+    """Return whether a region's parallax continues around it, as that of a static surface does."""
+    around = parallax[dilate(region, 4) & ~dilate(region, 1) & reliable]
+    return len(around) > 0 and bool(np.quantile(around, 0.75) > 0.25 * np.median(parallax[region]))
+
+
+def _measure_color_error(images: list[np.ndarray], end: np.ndarray) -> np.ndarray:
+    """Return the local mean difference (r, c) between the first image and the second at `end`."""
+    x, y = cv2.split(end)
+    warped = cv2.remap(images[1], x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    difference = cv2.cvtColor(cv2.absdiff(images[0], warped), cv2.COLOR_RGB2GRAY)
+    return cv2.blur(difference.astype(np.float32), (5, 5))

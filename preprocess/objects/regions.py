@@ -1,0 +1,49 @@
+"""Operations on masks."""
+
+from collections.abc import Mapping
+
+import cv2
+import numpy as np
+
+__all__ = ["dilate", "erode", "fraction_inside", "merge_labels", "resize_mask", "split_regions"]
+
+MIN_AREA_FRACTION = 0.002
+"""Smallest region that is worth segmenting, as a fraction of the frame."""
+
+
+def dilate(mask: np.ndarray, radius: int) -> np.ndarray:
+    """Grow a bool mask by `radius` pixels along both axes."""
+    return cv2.dilate(mask.astype(np.uint8), np.ones((2 * radius + 1,) * 2, np.uint8)) > 0
+
+
+def split_regions(mask: np.ndarray) -> list[np.ndarray]:
+    """Return the connected regions of a bool mask that are large enough, largest first."""
+    _, labels, statistics, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
+    areas = statistics[1:, cv2.CC_STAT_AREA]
+    order = np.argsort(-areas, kind="stable")
+    return [labels == k + 1 for k in order if areas[k] >= MIN_AREA_FRACTION * mask.size]
+
+
+def erode(mask: np.ndarray, radius: int) -> np.ndarray:
+    """Shrink a bool mask by `radius` pixels along both axes."""
+    return ~dilate(~mask, radius)
+
+
+def fraction_inside(mask: np.ndarray, other: np.ndarray) -> float:
+    """Return the fraction of `mask` that lies in `other`; 0 if `mask` is empty."""
+    return float(np.count_nonzero(mask & other) / max(1, np.count_nonzero(mask)))
+
+
+def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:
+    """Convert float32 mask logits to a bool mask of `size` (h, w)."""
+    return cv2.resize(logits, size[::-1]) > 0
+
+
+def merge_labels(logits: Mapping[int, np.ndarray], size: tuple[int, ...]) -> np.ndarray:
+    """Combine float32 mask logits by label into uint8 labels of `size`; the largest one wins."""
+    labels, best = np.zeros(size, np.uint8), np.zeros(size, np.float32)
+    for label, values in logits.items():
+        resized = cv2.resize(values, size[::-1])
+        labels[resized > best] = label
+        best = np.maximum(best, resized)
+    return labels

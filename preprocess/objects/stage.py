@@ -1,0 +1,82 @@
+"""Select the weights of the segmentation stage, and write its labels."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from tqdm import tqdm
+
+from omni.config import ObjectConfig
+from omni.preprocess.objects.automatic import label_moving_objects
+from omni.preprocess.objects.given import label_given_objects
+from omni.preprocess.objects.segmenter import Segmenter
+from omni.pretrained.weights import Weights, cached_weights, find_weights, optional_weights
+from omni.storage.stage import Stage
+from omni.storage.store import Store
+
+if TYPE_CHECKING:
+    from omni.pretrained.sam2 import Sam2
+
+__all__ = ["load_segmentation_network", "segmentation_weights", "write_object_labels"]
+
+CPU_INPUT_SIDE_PX = 448
+"""Input size of SAM 2 on a CPU. Its attention windows tile this size without padding."""
+
+
+def segmentation_weights(config: ObjectConfig, download: bool = True) -> Weights | None:
+    """Return SAM 2's weights, or None if segmentation is disabled or `auto` has none.
+
+    Args:
+        config: Object settings.
+        download: Whether `auto` tries to download missing weights, and warns once if it cannot.
+
+    Raises:
+        OmniError: The weights were explicitly requested and are unavailable.
+    """
+    if config.provider == "auto":
+        return optional_weights("sam2") if download else cached_weights("sam2")
+    return None if config.provider == "none" else find_weights(config.provider)
+
+
+def load_segmentation_network(weights: Weights, device: str) -> "Sam2":
+    """Load SAM 2 onto a torch device.
+
+    Raises:
+        OmniError: The weights are unreadable or belong to another network.
+    """
+    import torch
+
+    from omni.pretrained.sam2 import Sam2
+
+    return Sam2(weights.path, torch.device(device), CPU_INPUT_SIDE_PX if device == "cpu" else None)
+
+
+def write_object_labels(
+    store: Store, load_network: Callable[[], "Sam2"] | None, limit: int, stage: Stage, bar: tqdm
+) -> None:
+    """Write or resume the labels of the given objects, or else those of the moving ones.
+
+    Args:
+        store: Store with finished masks, flow and consistency maps.
+        load_network: Function that loads SAM 2; None if the store has complete masks.
+        limit: Largest number of simultaneous automatic objects.
+        stage: Stage with the (T, h, w) uint8 array `objects` and one item per frame.
+        bar: Progress bar over the frames.
+    """
+    labels, counted = stage.arrays["objects"], stage.done.copy()
+
+    def count(t: int) -> None:
+        """Advance when a frame is encoded or finished, because a window takes many seconds."""
+        bar.update(int(not counted[t]))
+        counted[t] = True
+
+    segmenter = Segmenter(store.frames, load_network, count) if load_network else None
+    if segmenter is None or store.masks is not None:
+        windows = label_given_objects(store, segmenter, labels, stage.done)
+    else:
+        windows = label_moving_objects(store, segmenter, limit, labels, stage.done)
+    for frames in windows:
+        for t in frames:
+            stage.mark_done(t)
+            count(t)
+        stage.flush()
+        store.release()
