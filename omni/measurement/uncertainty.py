@@ -166,9 +166,10 @@ def _measure_roughness(
 
 
 def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
-    """Find the lowest cutoff, in cycles per unit of time, whose residuals the errors explain.
+    """Find the strongest low-pass filter that removes no more than the expected tracking noise.
 
-    Returns the maximum over all points, or 0 (no filter) if a point moves too fast for any cutoff.
+    Each track gets the lowest such cutoff. The highest of these is returned, in cycles per unit of
+    time, so that no track is oversmoothed; 0 (no filter) if a point moves too fast for any cutoff.
 
     Source: the discrepancy principle (Morozov, 1966).
     """
@@ -176,9 +177,9 @@ def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) ->
     for cutoff in CANDIDATE_CUTOFFS:
         weights = -impulse_response(cutoff)
         weights[len(weights) // 2] += 1
-        limits.append(
-            RESIDUAL_TOLERANCE * _filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0]
-        )
+        # Variance that this filter removes from tracking noise of unit variance.
+        removed_variance = _filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0]
+        limits.append(RESIDUAL_TOLERANCE * removed_variance)
     for track, track_sigma in zip(raw, sigma[..., None], strict=True):
         # Filtering spreads errors into the query frame, whose own sigma is near zero.
         error = np.maximum(track_sigma, np.median(track_sigma[np.isfinite(track[:, 0])]))

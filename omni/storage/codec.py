@@ -77,9 +77,9 @@ class PairMaps:
 
     def __init__(self, values: np.ndarray, pairs: np.ndarray, size: tuple[int, int]):
         self.values = np.asarray(values)  # a plain view is faster to index than np.memmap
-        self.spacing = _pair_spacing(pairs)
+        self.spacing = _pair_spacing(pairs)  # pixel stride of each map
         self.starts = _map_offsets(self.spacing, size)
-        self._shapes, self._starts = _map_shapes(self.spacing, size), np.array(self.starts)
+        self._shapes, self._starts_array = _map_shapes(self.spacing, size), np.array(self.starts)
 
     @staticmethod
     def layout(pairs: np.ndarray, size: tuple[int, int]) -> list[int]:
@@ -99,7 +99,7 @@ class PairMaps:
 
     def locate(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Return the offsets (...), shapes (2, ...) and spacings (...) of the maps `k` (...)."""
-        return self._starts[k], self._shapes.T[:, k], self.spacing[k]
+        return self._starts_array[k], self._shapes.T[:, k], self.spacing[k]
 
     def __setitem__(self, k: int, values: np.ndarray) -> None:
         """Store full-resolution values (h, w, ...) as map k, subsampling them if necessary."""

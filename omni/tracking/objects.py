@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
+from scipy.ndimage import gaussian_filter1d
 
 from omni.core.cutout import Cutout
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.fusion import bridge_gaps
 from omni.tracking.selection.candidates import CUTOUT
@@ -26,6 +27,15 @@ MASK_TOLERANCE_PX = 2.0
 
 OCCLUDED_SIGMA_PX = 16.0
 """Standard deviation of a position while the whole object is occluded, at a 256 px short side."""
+
+AGREEMENT_RADIUS_PX = 3.0
+"""Distance within which two positions are the same hypothesis, at a 256 px short side."""
+
+PROTECTED_CONFIDENCE = 0.8
+"""Mean confidence above which a whole-frame track yields only to a more confident cutout track."""
+
+CHOICE_SIGMA_FRAMES = 3.0
+"""Gaussian smoothing of the confidence difference that decides between the two tracks."""
 
 _PROBE_OFFSETS = np.stack(np.meshgrid((-1, 0, 1), (-1, 0, 1)), -1).reshape(-1, 2)
 
@@ -95,8 +105,10 @@ class ObjectTracker:
         """Combine the whole-frame tracks of queries on this object with the cutout's tracks."""
         times = np.arange(len(self.labels))
         in_span = (times >= self.cutout.frames[0]) & (times <= self.cutout.frames[-1])
-        on_mask = self.measure_coverage(times, whole.xy) > 0
-        return combine_tracks(whole, self.track(frames, xy), on_mask, in_span, self.scale)
+        coverage = self.measure_coverage(times, whole.xy)
+        at_border = self.measure_coverage(frames, xy) < 0.5
+        cutout = self.track(frames, xy)
+        return combine_tracks(whole, cutout, coverage > 0, at_border, in_span, self.scale)
 
     def refine_pair(
         self, source: int, target: int, xy: np.ndarray, estimate: np.ndarray, visibility: np.ndarray
@@ -138,9 +150,43 @@ def assign_objects(
 
 
 def combine_tracks(
-    whole: Selection, cutout: Selection, on_mask: np.ndarray, in_span: np.ndarray, scale: float
+    whole: Selection,
+    cutout: Selection,
+    on_mask: np.ndarray,
+    at_border: np.ndarray,
+    in_span: np.ndarray,
+    scale: float,
 ) -> Selection:
-    """Take the track with the higher mean confidence."""
-    use = (cutout.confidence.mean(1) > whole.confidence.mean(1))[:, None] & in_span
-    whole.update(np.arange(len(use)), use, cutout)
-    return whole
+    """Take the more confident position in each frame, and average both where they agree.
+
+    A whole-frame position off the mask has usually been dragged away by the background, so it is
+    vetoed. Three exceptions guard against wrong masks: both tracks agree there; the whole-frame
+    track is confident throughout; or the query lies just outside the mask and its whole-frame track
+    is the more confident one.
+
+    Args:
+        whole: Tracks from whole-frame flow.
+        cutout: Tracks of the same queries in the cutout.
+        on_mask: (N, T) whether each whole-frame position lies on the object's mask.
+        at_border: (N,) whether each query lies mostly outside the mask.
+        in_span: (T,) mask of the frames from the object's first appearance to its last.
+        scale: Processing pixels per pixel at a 256 px short side.
+    """
+    whole_mean, cutout_mean = (tracks.confidence[:, in_span].mean(1) for tracks in (whole, cutout))
+    agree = length(whole.xy - cutout.xy) < AGREEMENT_RADIUS_PX * scale
+    protected = (whole_mean > cutout_mean) & (at_border | (whole_mean > PROTECTED_CONFIDENCE))
+    contested = in_span & ~protected[:, None]
+    vetoed = contested & ~on_mask & ~agree
+    # Smoothing the advantage keeps a track from alternating between two distant hypotheses.
+    advantage = cutout.confidence - whole.confidence * ~vetoed
+    advantage = gaussian_filter1d(advantage, CHOICE_SIGMA_FRAMES, axis=1)
+    use_cutout = vetoed | (contested & (advantage >= 0) & (cutout.confidence > 0))
+    rows = np.arange(len(agree))
+    combined = whole.subset(rows)
+    combined.update(rows, use_cutout, cutout)
+    combined.source[use_cutout, 1] = whole.source[use_cutout, 0]
+    weight = whole.sigma / (whole.sigma + cutout.sigma)
+    averaged = whole.xy + weight[..., None] * (cutout.xy - whole.xy)
+    blend = agree & (cutout.confidence > 0) & ~(protected & at_border)[:, None]
+    combined.xy[blend] = averaged[blend]
+    return combined
