@@ -28,7 +28,10 @@ KeyMasks = dict[int, np.ndarray]
 MIN_MOVING_FRACTION = 0.4
 """Part of a followed mask that must move for a key frame to support it."""
 
-MIN_SUPPORTING_FRACTION = 0.4
+MIN_CONFIRMED_FRACTION = 0.2
+"""Part of that mask whose motion must also be confirmed. It excludes blank areas like the sky."""
+
+MIN_SUPPORTING_FRACTION = 0.3
 """Part of the key frames showing an object that must support it."""
 
 MIN_RELATIVE_PROMINENCE = 0.15
@@ -96,7 +99,10 @@ def discover_objects(
 def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
     """List the key frames in which the motion supports an object's mask."""
     return [
-        t for t in masks if fraction_inside(masks[t], evidence[t].moving) >= MIN_MOVING_FRACTION
+        t
+        for t in masks
+        if fraction_inside(masks[t], evidence[t].moving) >= MIN_MOVING_FRACTION
+        and fraction_inside(masks[t], evidence[t].confirmed) >= MIN_CONFIRMED_FRACTION
     ]
 
 

@@ -16,7 +16,7 @@ from random_weights import make_dinov2
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
-from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
+from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
 from omni.errors import OmniError
 from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.dis import DisFlow
@@ -357,7 +357,9 @@ def test_weights_are_downloaded_only_for_unfinished_work(
     monkeypatch.setattr(published, "download_once", lambda *_: downloads.append(1) or dinov2)
     prepare(clip, shutil.copytree(finished, tmp_path / "offline"), make_config(), progress=False)
     assert not downloads
-    config = replace(make_config(), descriptors=DescriptorConfig(provider))
+    config = replace(
+        make_config(), descriptors=DescriptorConfig(provider), objects=ObjectConfig("none")
+    )
     for _ in range(2):
         assert prepare(clip, tmp_path / "run", config, progress=False).descriptors is not None
         assert len(downloads) == 1
