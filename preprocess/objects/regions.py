@@ -31,7 +31,7 @@ def erode(mask: np.ndarray, radius: int) -> np.ndarray:
 
 def fraction_inside(mask: np.ndarray, other: np.ndarray) -> float:
     """Return the fraction of `mask` that lies in `other`; 0 if `mask` is empty."""
-    return float(np.count_nonzero(mask & other) / max(1, np.count_nonzero(mask)))
+    return float(np.count_nonzero(mask & other) / (np.count_nonzero(mask) or 1))
 
 
 def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:
