@@ -50,6 +50,7 @@ nav:
       - how-to/correct.md
       - how-to/export.md
       - how-to/paint.md
+      - how-to/segment.md
       - how-to/masks.md
       - how-to/remove.md
       - how-to/stabilize.md

@@ -23,7 +23,7 @@ from tqdm import tqdm
 
 from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
 from omni.geometry.coords import pixel_centers, resize_frame
-from omni.io.masks import load_masks
+from omni.io.masks import is_partial, load_masks
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
 from omni.preprocess.consistency.chaining import FlowChainer
@@ -47,7 +47,6 @@ from omni.preprocess.objects.cutouts import (
     plan_cutouts,
     render_cutout,
 )
-from omni.preprocess.objects.given import is_complete
 from omni.preprocess.objects.stage import (
     load_segmentation_network,
     segmentation_weights,
@@ -241,7 +240,7 @@ class _PreprocessingJob:
         """Return whether the given or stored masks leave nothing to propagate."""
         masks = self.labels.values() if self.labels else self.store.masks
         assert masks is not None
-        return len(masks) == self.source.num_frames and all(map(is_complete, masks))
+        return len(masks) == self.source.num_frames and not any(map(is_partial, masks))
 
     def _cutouts_key(self) -> str:
         if not (self.keys.get("objects") and self.config.objects.cutouts):

@@ -86,6 +86,11 @@ def find_missing_requirement(code: str) -> str | None:
             find_weights("dinov2")
         except OmniError:
             return "the DINOv2 weights"
+    if code.startswith("omni segment") or "--object" in code:
+        try:
+            find_weights("sam2")
+        except OmniError:
+            return "the SAM 2 weights"
     return None
 
 

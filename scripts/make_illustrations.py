@@ -26,6 +26,7 @@ from omni.cli.main import main as run_cli
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.viewer.app import Application
+from omni.viz.labels import draw_objects
 
 IMAGE_FOLDER = Path(__file__).resolve().parents[1] / "docs" / "images"
 PANEL_SIZE_PX = (384, 288)
@@ -88,6 +89,20 @@ def illustrate_masks() -> Frames:
     masks = np.array([Image.open(path) for path in sorted(Path("labels").glob("*.png"))]) > 0
     frames[masks] = 0.4 * frames[masks] + 0.6 * np.array([0, 255, 120])
     return join_panels(frames[:1], frames)
+
+
+def illustrate_segment() -> Frames:
+    """Show a click, the object that it selects, and the automatically found objects."""
+    frames = read_frames()[:12]
+    write_video(Path("excerpt.mp4"), frames, 24.0, crf=8)
+    run_omni(f"propagate excerpt.mp4 --object {QUERIES['ball']} -o selected")
+    run_omni("segment excerpt.mp4 -o objects")
+    _, y, x = map(int, QUERIES["ball"].split(","))
+    clicked = Image.fromarray(frames[0])
+    ImageDraw.Draw(clicked).circle((x, y), 5, "cyan", "black")
+    masks = (np.array(Image.open(path)) for path in sorted(Path("selected").glob("*.png")))
+    selected = list(map(draw_objects, frames, masks))
+    return join_panels([np.array(clicked)], selected, read_frames("objects/preview.mp4"))
 
 
 def illustrate_remove() -> Frames:
@@ -181,6 +196,7 @@ ILLUSTRATIONS = {
     "tracks": illustrate_tracks,
     "viewer": illustrate_viewer,
     "paint": illustrate_paint,
+    "segment": illustrate_segment,
     "masks": illustrate_masks,
     "remove": illustrate_remove,
     "stabilize": illustrate_stabilize,

@@ -88,6 +88,7 @@ def sam2(weights_of_the_user, monkeypatch):
         pytest.skip("needs the published weights: omni weights get sam2")
     hub = weights.path.parents[3]
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(hub))
+    monkeypatch.setenv("HF_HUB_CACHE", str(hub))
 
 
 @dataclass(frozen=True)

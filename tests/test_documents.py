@@ -47,7 +47,7 @@ def find_defined_names(path):
 
 
 def list_options(command):
-    renamed = {"overrides": "set", "preset": "config"}
+    renamed = {"overrides": "set", "objects": "object", "preset": "config"}
     names = [*inspect.signature(command).parameters, "help"]
     return {renamed.get(name, name).replace("_", "-") for name in names}
 

@@ -28,6 +28,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
 from omni.errors import BusyError, OmniError
+from omni.pipeline.clicks import Click
 from omni.pipeline.inputs import default_folder
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.stages import optimize, track
@@ -78,6 +79,7 @@ class Task:
         masks: Path of the object masks, or empty.
         queries: Path of the query file, or empty.
         frames: Frame range such as `1001-1096`, or empty for all frames.
+        objects: Values of `--object` separated by spaces, or empty.
     """
 
     video: str
@@ -85,6 +87,7 @@ class Task:
     masks: str = ""
     queries: str = ""
     frames: str = ""
+    objects: str = ""
 
 
 @dataclass(frozen=True)
@@ -169,8 +172,8 @@ def read_task_list(path: Path, runs: Path) -> list[Task]:
     """Read clips from a CSV file.
 
     Args:
-        path: File with the column video and optionally run, masks, queries and frames. Input paths
-            are relative to this file.
+        path: File with the column video and optionally run, masks, objects, queries and frames.
+            Input paths are relative to this file.
         runs: Parent of the run folders, whose default names derive from the video and frames.
 
     Raises:
@@ -181,12 +184,12 @@ def read_task_list(path: Path, runs: Path) -> list[Task]:
             rows = list(csv.DictReader(file))
     except (OSError, UnicodeDecodeError, csv.Error) as error:
         raise OmniError(f"{path} cannot be read ({error}): give a CSV file in UTF-8") from None
-    allowed = {"video", "run", "masks", "queries", "frames"}
-    columns = set(rows[0]) if rows else set()
+    allowed = {"video", "run", "masks", "objects", "queries", "frames"}
+    columns = set(rows[0]) - {None} if rows else set()
     if "video" not in columns or not columns <= allowed:
         raise OmniError(
             f"invalid video list {path}: it needs at least one row and the column video; "
-            "the only other columns allowed are run, masks, queries and frames"
+            "the only other columns allowed are run, masks, objects, queries and frames"
         )
     clips = []
     for row in rows:
@@ -196,6 +199,10 @@ def read_task_list(path: Path, runs: Path) -> list[Task]:
         values["run"] = str(
             runs / (values["run"] or _make_run_name(values["video"], values["frames"]))
         )
+        if None in row:
+            raise OmniError(f"a row of {path} has too many cells: quote values that contain commas")
+        for text in values["objects"].split():
+            Click.parse(text)
         clips.append(Task(**values))
     return clips
 
@@ -372,7 +379,7 @@ def _run_command(batch: Batch, clip: Task, threads: int) -> str:
                 predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
             else:
                 command = track if batch.command == "track" else optimize
-                command(*inputs, queries=clip.queries or None)
+                command(*inputs, queries=clip.queries or None, objects=clip.objects.split())
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others

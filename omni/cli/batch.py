@@ -38,8 +38,8 @@ def batch(
     Run the same command again to resume. `omni batch status RUNS` reports the progress.
 
     Args:
-        videos: Videos, or one CSV file with the column video and optionally run, masks, queries and
-            frames.
+        videos: Videos, or one CSV file with the column video and optionally run, masks, objects,
+            queries and frames.
         out: Parent folder of the run folders (default: runs).
         command: Command to run on each video (default: optimize).
         jobs: Number of videos processed at once (default: half the number of CPU cores).

@@ -10,6 +10,7 @@ from omni.cli.options import (
     Device,
     Duration,
     MotionModel,
+    Objects,
     OptionalInt,
     OptionalPath,
     OutputFile,
@@ -19,7 +20,7 @@ from omni.cli.options import (
 )
 from omni.errors import OmniError
 
-__all__ = ["inpaint", "paint", "propagate", "stabilize"]
+__all__ = ["inpaint", "paint", "propagate", "segment", "stabilize"]
 
 
 def paint(
@@ -81,6 +82,7 @@ def inpaint(
     /,
     out: OutputFile,
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     label: OptionalInt = None,
     static_mask: bool = False,
     track_mask: bool = False,
@@ -91,7 +93,7 @@ def inpaint(
     crf: OptionalInt = None,
     device: Device = None,
 ) -> None:
-    """Remove a masked object, filling it in from other frames.
+    """Remove an object, filling it in from other frames.
 
     Frame numbers (--plate) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a
     video file.
@@ -104,7 +106,11 @@ def inpaint(
             per-frame masks (default: the masks drawn in `omni view`). A single image belongs to the
             frame numbered in its file name, or to the first processed frame if the name has no
             number.
-        label: Mask value of the object to remove (default: all masked objects).
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
+        label: Mask value of the object to remove (default: all masked objects). Without masks, it
+            selects one of the run's objects, as numbered by `omni segment`.
         static_mask: Keep the mask at a fixed position, as for a logo. Without this option or
             --track-mask, the mask that you give stays fixed if it appears to cover a logo, and is
             tracked otherwise.
@@ -119,6 +125,7 @@ def inpaint(
         device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
 
     Examples:
+        omni inpaint clip.mp4 --object 0,240,400 -o clean.mp4
         omni inpaint runs/clip --masks mask.png -o clean.mp4
     """
     from omni.tasks.inpaint import inpaint_video
@@ -130,6 +137,7 @@ def inpaint(
         run,
         out,
         masks=masks,
+        objects=objects,
         label=label,
         holes=holes,
         plate=plate,
@@ -149,6 +157,7 @@ def propagate(
     /,
     out: Annotated[Path, arg(aliases=["-o"], metavar="FOLDER")],
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     unknown: OptionalInt = None,
     matte: bool = False,
     video: OptionalPath = None,
@@ -162,6 +171,9 @@ def propagate(
         masks: Mask of one frame, or a folder of masks named after their frames (default: the masks
             drawn in `omni view`). A single image belongs to the frame numbered in its file name, or
             to the first processed frame if the name has no number.
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
         unknown: Value to write where the label is uncertain, such as 255 (default: the most likely
             label).
         matte: Also write soft alpha mattes as EXR files, for hair and motion blur.
@@ -170,11 +182,53 @@ def propagate(
 
     Examples:
         omni propagate runs/clip --masks mask.png -o masks
+        omni propagate clip.mp4 --object 0,240,400 --object 12,50,80,200,160 -o masks
     """
     from omni.tasks.propagate import propagate_masks
 
-    propagate_masks(run, out, masks=masks, unknown=unknown, matte=matte, video=video, device=device)
+    propagate_masks(
+        run,
+        out,
+        masks=masks,
+        objects=objects,
+        unknown=unknown,
+        matte=matte,
+        video=video,
+        device=device,
+    )
     print(out)
+
+
+def segment(
+    run: RunOrVideo,
+    /,
+    out: Annotated[Path, arg(aliases=["-o"], metavar="FOLDER")],
+    video: OptionalPath = None,
+    device: Device = None,
+) -> None:
+    """Find the moving objects and write their masks.
+
+    Needs no annotation. The output can be passed to --masks, and the numbers in the preview to
+    --label N. To choose the objects yourself, use `omni propagate --object`.
+
+    Args:
+        run: Run folder, or a video, whose run is created or resumed automatically.
+        out: Output folder, which receives one indexed PNG per frame and preview.mp4.
+        video: Path of the run's source video, if it has moved.
+        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+
+    Examples:
+        omni segment clip.mp4 -o labels
+    """
+    from omni.tasks.segment import PREVIEW_NAME, segment_video
+
+    labels = segment_video(run, out, video=video, device=device)
+    print(f"masks    {out}")
+    print(f"preview  {out / PREVIEW_NAME}")
+    if labels:
+        print(f"labels   {', '.join(map(str, labels))}")
+    else:
+        print("no moving objects were found: select one with `omni propagate --object T,Y,X`")
 
 
 def stabilize(
@@ -182,6 +236,7 @@ def stabilize(
     /,
     out: OutputFile,
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     label: OptionalInt = None,
     queries: OptionalPath = None,
     points: Points = (),
@@ -196,9 +251,9 @@ def stabilize(
 ) -> None:
     """Stabilize a video on the background, an object or points.
 
-    Locks onto the background unless --masks, --label, --points or --queries selects a target. Frame
-    numbers (--frame) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a video
-    file. The frame index T counts only processed frames, from 0.
+    Locks onto the background unless --object, --masks, --label, --points or --queries selects a
+    target. Frame numbers (--frame) are those of the source: 1001 for shot.1001.exr, or counted from
+    0 in a video file. The frame index T counts only processed frames, from 0.
 
     Args:
         run: Run folder, or a video, whose run is created or resumed automatically.
@@ -207,7 +262,10 @@ def stabilize(
         masks: Masks of the target object: a folder, a video or one image. A single image belongs to
             the frame numbered in its file name, or to the first processed frame if the name has no
             number.
-        label: Mask value of the target object, in --masks or in the run's masks.
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
+        label: Mask value of the target object, in --masks or among the run's objects.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
         points: Points to track, each as frame index (0 is the first processed frame), y and x in
@@ -234,6 +292,7 @@ def stabilize(
         run,
         out,
         masks=masks,
+        objects=objects,
         label=label,
         queries=select_queries(queries, points),
         frame=frame,

@@ -70,7 +70,8 @@ def export(
             video are detected automatically, and by default each shot after a cut gets its own
             grid.
         grid: Grid spacing in pixels (default: the setting output.grid, or 1 with --dense).
-        label: Track only grid points on the object that has this value in the run's masks.
+        label: Track only grid points on the object with this label, in the run's masks or as
+            numbered by `omni segment`.
         cover: Add points in other frames, so that newly visible areas are tracked too.
         dense: Track every pixel of one frame, or every Nth pixel with --grid N.
         exact: With --dense, run the full tracker on each pixel instead of refining a coarse grid of

@@ -25,7 +25,7 @@ COMMAND_GROUPS: dict[str, tuple[Callable[..., None], ...]] = {
     "Track": (track.optimize, track.track, track.preprocess, track.fit, batch.batch),
     "View and correct": (view.view, view.visualize, view.board, view.explain, view.edit),
     "Export": (export.export, export.convert),
-    "Edit video": (edit.paint, edit.inpaint, edit.propagate, edit.stabilize),
+    "Edit video": (edit.paint, edit.inpaint, edit.segment, edit.propagate, edit.stabilize),
     "Measure": (measure.measure, measure.points),
     "Evaluate": (evaluate.evaluate, evaluate.baseline, benchmark.benchmark),
     "Set up": (setup.config, setup.weights, setup.doctor),

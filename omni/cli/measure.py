@@ -77,8 +77,8 @@ def measure(
             (default: x points right and y points up from the bottom-left corner of the frame, or of
             the --plane rectangle).
         still: Motion to subtract before measuring. Use `--still camera` to measure relative to the
-            background when the camera moves, or give the path of an object's masks to measure
-            relative to that object (default: subtract nothing).
+            background when the camera moves, or give an object's masks, a point on it or a box
+            T,Y0,X0,Y1,X1 to measure relative to that object (default: subtract nothing).
         fps: Capture frame rate, if it differs from the playback rate, as in slow motion.
         cutoff: Cutoff of the low-pass filter in Hz; 0 disables it (default: estimated from the
             tracking noise).

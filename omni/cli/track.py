@@ -9,6 +9,7 @@ from omni.cli.options import (
     ColorSpace,
     ConfigSource,
     FrameRange,
+    Objects,
     OptionalOutput,
     OptionalPath,
     Overrides,
@@ -30,6 +31,7 @@ def optimize(
     config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006 - tyro reads the default, it is never mutated
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     matches: OptionalPath = None,
     queries: OptionalPath = None,
     points: Points = (),
@@ -55,6 +57,9 @@ def optimize(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
         matches: Tracks from another tracker (.npz) to use as additional correspondences.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
@@ -86,6 +91,7 @@ def optimize(
         config=config,
         overrides=_merge_overrides(overrides, frames, colorspace, region),
         masks=masks,
+        objects=objects,
         matches=matches,
         queries=select_queries(queries, points),
         refit=refit_with_edits,
@@ -106,6 +112,7 @@ def track(
     config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     queries: OptionalPath = None,
     points: Points = (),
     frames: FrameRange = "",
@@ -128,6 +135,9 @@ def track(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
         points: Points to track, each as frame index (0 is the first processed frame), y and x in
@@ -151,6 +161,7 @@ def track(
         config=config,
         overrides=_merge_overrides(overrides, frames, colorspace, region),
         masks=masks,
+        objects=objects,
         queries=select_queries(queries, points),
     )
     print(path)
@@ -163,6 +174,7 @@ def preprocess(
     config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
     masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
     frames: FrameRange = "",
     region: Region = "",
     colorspace: ColorSpace = None,
@@ -182,6 +194,9 @@ def preprocess(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
         frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
             sequences use the numbers in their file names; videos start at 0 (default: all).
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
@@ -200,6 +215,7 @@ def preprocess(
         config=config,
         overrides=_merge_overrides(overrides, frames, colorspace, region),
         masks=masks,
+        objects=objects,
     )
 
 

@@ -15,6 +15,7 @@ from omni.editing.mask_refinement import refine_logits
 from omni.editing.motion_cues import compute_motion_logits, suppress_boundary_logits
 from omni.editing.warper import Warp
 from omni.geometry.coords import inside, pixel_centers, rescale
+from omni.io.masks import is_partial
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.pins import ControlPoints
@@ -48,7 +49,7 @@ class MaskPropagator:
 
     Args:
         annotated: One or more (H, W) uint8 label maps by frame index. 0 is the background and 255
-            is unknown.
+            is unknown. A map without background says nothing about the objects that it lacks.
         flow_graph: Stored flows. Required for frames that have no entry in `sam_logits`.
         pinned: Manually corrected tracks that override the flow. Required with `flow_graph`.
 
@@ -74,9 +75,19 @@ class MaskPropagator:
         values = self.values[1:, None, None]
         return {t: labels == values for t, labels in self.annotated.items()}
 
+    def group_objects(self) -> dict[tuple[int, ...], list[int]]:
+        """Group the indices of the objects by the frames that annotate their mask or absence."""
+        groups: dict[tuple[int, ...], list[int]] = {}
+        for k, value in enumerate(self.values[1:]):
+            frames = (
+                t for t, mask in self.annotated.items() if value in mask or not is_partial(mask)
+            )
+            groups.setdefault(tuple(frames), []).append(k)
+        return groups
+
     def preview(self, t: int) -> np.ndarray:
         """Predict the (H, W) uint8 labels of frame `t` quickly, without edge refinement."""
-        return self._to_labels(self._compute_coarse_logits(t))
+        return self._to_labels(t, self._compute_coarse_logits(t))
 
     def labels(self, t: int, frame: np.ndarray, unknown: int | None = None) -> np.ndarray:
         """Predict the (H, W) uint8 labels of a frame. Annotated frames keep their annotation.
@@ -86,7 +97,7 @@ class MaskPropagator:
             frame: (H, W, 3) uint8 RGB image of the frame.
             unknown: Label for uncertain pixels. If None, they get the most likely label.
         """
-        if t in self.annotated:
+        if t in self.annotated and not is_partial(self.annotated[t]):
             return self.annotated[t]
         logits = self._compute_coarse_logits(t)
         for label_logits in logits:
@@ -104,15 +115,19 @@ class MaskPropagator:
                 )
                 distractors = _find_distractors(label_logits > 0, cv2.resize(motion, size))
                 label_logits[distractors] = np.log(MIN_PROBABILITY)
-        labels = self._to_labels(logits)
-        if unknown is not None:
+        labels = self._to_labels(t, logits)
+        if unknown is not None and t not in self.annotated:
             threshold = np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
             labels[np.abs(logits).min(0) < threshold] = unknown
         return labels
 
-    def _to_labels(self, logits: np.ndarray) -> np.ndarray:
-        """Convert (L - 1, H, W) logits to the most likely (H, W) uint8 labels."""
-        return np.where(logits.max(0) > 0, self.values[1:][logits.argmax(0)], 0).astype(np.uint8)
+    def _to_labels(self, t: int, logits: np.ndarray) -> np.ndarray:
+        """Convert (L - 1, H, W) logits to (H, W) uint8 labels that agree with the annotation."""
+        labels = np.where(logits.max(0) > 0, self.values[1:][logits.argmax(0)], 0)
+        if (given := self.annotated.get(t)) is not None:
+            labels[np.isin(labels, np.unique(given))] = 0
+            labels = np.where(given == UNKNOWN_LABEL, labels, given)
+        return labels.astype(np.uint8)
 
     def _compute_coarse_logits(self, t: int) -> np.ndarray:
         """Return the (L - 1, H, W) float32 object logits of frame `t` from SAM 2 or flow."""

@@ -22,8 +22,9 @@ from omni.io.images.stacks import read_animation, read_tiff_shape
 from omni.io.video.source import VideoSource, check_size, open_video
 from omni.runtime.files import make_write_error, write_atomic
 from omni.runtime.memory import require_memory
+from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["load_masks", "match_files_to_frames", "write_labels"]
+__all__ = ["is_partial", "list_mask_names", "load_masks", "match_files_to_frames", "write_labels"]
 
 _MAX_OBJECTS = 254
 """Label 0 is reserved for the background and 255 for unknown pixels."""
@@ -81,6 +82,23 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
         check_size(f"mask {file}", raw[index][0].shape, source.size)
     lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files_by_index.values())
     return _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION * lossy)
+
+
+def is_partial(labels: np.ndarray) -> bool:
+    """Return whether (H, W) labels have unknown pixels in place of a background.
+
+    Such a mask outlines the objects that it contains and says nothing about the others.
+    """
+    return bool(labels.all() and UNKNOWN_LABEL in labels)
+
+
+def list_mask_names(source: VideoSource) -> list[str]:
+    """Return a file stem for each selected frame, which `load_masks` matches to that frame."""
+    timeline = source.timeline
+    return [
+        Path(name).stem if name else f"{position:05.0f}"
+        for name, position in zip(timeline.names.tolist(), timeline.positions, strict=True)
+    ]
 
 
 def write_labels(path: Path, labels: np.ndarray) -> None:

@@ -18,12 +18,13 @@ from pydantic import BaseModel, BeforeValidator, Field, StrictBool, ValidationEr
 from omni.core.tracks import check_queries
 from omni.errors import OmniError
 from omni.io.images.encoding import write_png
+from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels
 from omni.io.video.source import check_size
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.corrections import Edit, EditKind
 
 __all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
@@ -233,6 +234,21 @@ class EditLog:
         """Return the paths of the current paint layers or masks by frame index."""
         files = {edit.first: edit.text for edit in self.active if edit.kind == kind}
         return {frame: self._image_folder / name for frame, name in sorted(files.items())}
+
+    def read_masks(self) -> dict[int, np.ndarray]:
+        """Read the current (H, W) uint8 masks by frame index.
+
+        A mask says nothing about objects that were introduced after it was saved, so its background
+        then becomes unknown.
+        """
+        saved = {edit.first: k for k, edit in enumerate(self.active) if edit.kind == "mask"}
+        masks = {t: read_mask(path)[0] for t, path in self.image_paths("mask").items()}
+        unseen = {label for mask in masks.values() for label in np.unique(mask).tolist()}
+        for t in sorted(masks, key=saved.__getitem__):
+            unseen -= {0, UNKNOWN_LABEL, *np.unique(masks[t]).tolist()}
+            if unseen:
+                masks[t] = np.where(masks[t] == 0, np.uint8(UNKNOWN_LABEL), masks[t])
+        return masks
 
     def overwrite(self, edits: Sequence[Edit]) -> None:
         """Replace the whole history with one change, such as the pins that a refit used."""

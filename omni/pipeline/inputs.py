@@ -12,10 +12,10 @@ from omni.core.tracks import check_queries
 from omni.errors import OmniError
 from omni.evaluation.truth import load_prediction
 from omni.io.images.numbering import list_sequence_files
-from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.io.video.source import VideoSource, open_configured_video
+from omni.pipeline.clicks import Objects, resolve_masks
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.settings import resolve_settings
 from omni.pipeline.state import RunStage, RunState, get_source_record
@@ -49,11 +49,13 @@ class Inputs:
         video: Source video, or None if it no longer exists but the run is fully preprocessed.
         masks: (H, W) uint8 labels by frame index, or None.
         sources: The masks, queries and matches as passed in, for `record_inputs`.
+        objects: The clicks that the masks were made from, if any.
     """
 
     video: VideoSource | None
     masks: dict[int, np.ndarray] | None
     sources: dict[str, object] = field(default_factory=dict)
+    objects: Objects = ()
 
 
 def default_folder(video: Path | str, run: Path | str | None) -> Path:
@@ -82,6 +84,7 @@ def open_inputs(
     masks: Path | str | None = None,
     queries: Queries = None,
     matches: Path | str | None = None,
+    objects: Objects = (),
 ) -> Inputs:
     """Open a video and its masks, and validate the other inputs against it.
 
@@ -92,6 +95,7 @@ def open_inputs(
         masks: Object masks of some or all frames.
         queries: Points to track.
         matches: Tracks from another tracker.
+        objects: Clicked objects, as an alternative to `masks`.
 
     Raises:
         OmniError: An input is missing, unreadable or inconsistent with the video, or the folder
@@ -101,8 +105,9 @@ def open_inputs(
     ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
     path = Path(video)
     if _can_resume_without_video(path, folder, config):
-        if masks is not None:
-            raise OmniError(f"{path} does not exist, but --masks needs it: restore the video")
+        if masks is not None or objects:
+            option = "--object" if objects else "--masks"
+            raise OmniError(f"{path} does not exist, but {option} needs it: restore the video")
         log.warning("%s no longer exists: using the frames stored in %s", path, folder)
         return Inputs(None, None)
     source = open_configured_video(path, config.data)
@@ -112,13 +117,13 @@ def open_inputs(
             "another folder with -o, or delete the existing run folder"
         )
     check_output_frame(config, source.num_frames)
-    labels = None if masks is None else load_masks(masks, source)
     if queries is not None:
         points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     if matches is not None:
         load_matches(matches, source.num_frames, source.size)
-    return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches})
+    labels = resolve_masks(masks, objects, source, folder, config.device)
+    return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches}, objects)
 
 
 def check_output_frame(config: Config, num_frames: int) -> None:
@@ -158,7 +163,7 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
             for k in ("data", "flow", "descriptors", "objects")
         )
         and get_source_record(read_json(paths.manifest)).get("name") == video.name
-        and RunState(paths, config).is_complete(RunStage.PREPROCESS)
+        and RunState(paths, config).is_complete(RunStage.CUTOUTS)
     )
 
 

@@ -55,6 +55,12 @@ def load(
     opened = Run(folder, config, inference_device(config, device), video)
     if opened.fitted is None:
         log.warning("%s has no fit: only tracks from optical flow are available", folder)
+    if "cutouts" in opened.store.pending:
+        log.warning(
+            "the objects have no optical flow of their own yet: for more accurate tracks, run "
+            "`omni preprocess VIDEO -o %s`",
+            folder,
+        )
     opened.apply_thread_limit()
     return opened
 

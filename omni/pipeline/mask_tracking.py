@@ -1,7 +1,7 @@
 """Propagate object masks through a video with SAM 2, and cache its output in the run."""
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
@@ -66,8 +66,11 @@ def propagate_labels(
     """
     region = video.region(0)
     if can_track_masks(propagator, device, run):
-        with progress_bar("tracking masks", len(video), unit="frames") as bar:
-            for _ in track_masks(propagator, map(region.crop, video), len(video), device, run):
+        total = len(video) * len(propagator.group_objects())
+        with progress_bar("tracking masks", total, unit="frames") as bar:
+            for _ in track_masks(
+                propagator, lambda: map(region.crop, video), len(video), device, run
+            ):
                 bar.update()
 
     def label_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
@@ -79,7 +82,7 @@ def propagate_labels(
 
 def track_masks(
     propagator: MaskPropagator,
-    frames: Iterable[np.ndarray],
+    read_frames: Callable[[], Iterable[np.ndarray]],
     num_frames: int,
     device: torch.device,
     run: Path | None = None,
@@ -88,13 +91,14 @@ def track_masks(
 
     Args:
         propagator: Propagator with the annotated masks.
-        frames: All (H, W, 3) uint8 RGB frames, at the size of the masks.
+        read_frames: Returns all (H, W, 3) uint8 RGB frames, at the size of the masks.
         num_frames: Number of frames.
         device: Device on which SAM 2 runs.
         run: Run folder that caches the output. None disables the cache.
 
     Yields:
-        The index of each frame as it is completed.
+        The index of each frame as it is processed. Objects that are annotated in different frames
+        take separate passes, so that each is tracked outward from its own masks.
     """
     from omni.pretrained.sam2 import propagate_object_masks
     from omni.pretrained.weights import find_weights
@@ -107,11 +111,16 @@ def track_masks(
         logits_by_frame.update(enumerate(logits))
         yield from logits_by_frame
         return
-    for t, frame_logits in propagate_object_masks(
-        find_weights("sam2").path, device, frames, num_frames, masks
-    ):
-        logits_by_frame[t] = frame_logits
-        yield t
+    by_object: list[dict[int, np.ndarray]] = [{} for _ in range(num_frames)]
+    for times, objects in propagator.group_objects().items():
+        prompts = {t: masks[t][objects] for t in times}
+        for t, group_logits in propagate_object_masks(
+            find_weights("sam2").path, device, read_frames(), num_frames, prompts
+        ):
+            by_object[t].update(zip(objects, group_logits, strict=True))
+            if len(by_object[t]) == len(propagator.values) - 1:
+                logits_by_frame[t] = np.stack([by_object[t].pop(k) for k in sorted(by_object[t])])
+            yield t
     if run is not None:
         logits = np.stack([logits_by_frame[t] for t in range(num_frames)])
         save_cached_arrays(RunPaths(run).mask_logits, key, {"odds": logits})
@@ -126,4 +135,6 @@ def _hash_inputs(propagator: MaskPropagator, device: torch.device, run: Path) ->
         for t, mask in propagator.object_masks.items()
     }
     video = read_json(RunPaths(run).manifest)["stages"].get("frames")
-    return digest(published_name("sam2"), device.type, masks, video)
+    return digest(
+        published_name("sam2"), device.type, masks, list(propagator.group_objects()), video
+    )

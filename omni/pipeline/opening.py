@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from omni.config import DataConfig
+from omni.config import Config, DataConfig
 from omni.errors import OmniError
 from omni.io.video.source import VideoSource, expand_video_glob, open_configured_video
 from omni.pipeline.inputs import (
@@ -29,8 +29,15 @@ __all__ = ["locate_run", "is_preprocessed", "open_run"]
 
 log = logging.getLogger(__name__)
 
+
+def _preprocess(run: Run, cutouts: bool = False) -> None:
+    preprocess_video(Inputs(run.video, None), run, cutouts=cutouts)
+
+
 _RUNNERS: dict[RunStage, Callable[[Run], object]] = {
-    RunStage.PREPROCESS: lambda run: preprocess_video(Inputs(run.video, None), run),
+    RunStage.PREPROCESS: _preprocess,
+    RunStage.OBJECTS: _preprocess,
+    RunStage.CUTOUTS: lambda run: _preprocess(run, cutouts=True),
     RunStage.FIT: fit,
 }
 
@@ -108,7 +115,7 @@ def open_run(
     Args:
         path: The run folder or video that was passed to `locate_run`.
         source: The video that `locate_run` returned.
-        needs: Stage to complete, with its prerequisites.
+        needs: Stage to complete, with its prerequisites. FIT also completes CUTOUTS.
         device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
 
     Raises:
@@ -120,17 +127,28 @@ def open_run(
     if device:
         choose_device(device, "--device cpu")  # the settings would suggest --set instead
     config = resolve_settings(folder, None, [f"device={device}"] if device else [])
+    if needs is RunStage.OBJECTS:
+        config = _require_segmentation(config)
     run = Run(folder, config, inference_device(config, device), source)
-    target = RunStage.PREPROCESS if is_run and needs is RunStage.FIT else needs
-    if pending := run.state.list_pending(target):
+    targets = [needs]
+    if needs is RunStage.FIT:
+        targets = [RunStage.CUTOUTS] if is_run else [RunStage.CUTOUTS, RunStage.FIT]
+    if pending := run.state.list_pending(*targets):
         ProtectedInputs(source.path).check_run_folders(folder)
         check_output_frame(config, len(source))
         with lock_run(folder):
             for stage in pending:
                 if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
                     log.info("the %s stage of %s is %s: updating it", stage, folder, status)
-                _RUNNERS[stage](run)
+                if status is not Status.COMPLETE:  # an earlier runner may have completed it
+                    _RUNNERS[stage](run)
     if needs is RunStage.FIT:
         return load(folder, str(run.device), source)
     run.apply_thread_limit()
     return run
+
+
+def _require_segmentation(config: Config) -> Config:
+    """Make segmentation mandatory. If it was off, cutouts stay off so that no track changes."""
+    cutouts = 0 if config.objects.provider == "none" else config.objects.cutouts
+    return replace(config, objects=replace(config.objects, provider="sam2", cutouts=cutouts))

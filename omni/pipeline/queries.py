@@ -1,6 +1,6 @@
 """Select points to track: from text, on a masked object, or covering the whole video."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -11,14 +11,17 @@ from omni.geometry.coords import rescale
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
-from omni.storage.store import UNKNOWN_LABEL
+from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = [
     "concatenate_tracks",
     "cover_video",
+    "get_labels",
     "label_queries",
+    "lookup_labels",
     "object_queries",
     "parse_points",
+    "require_label",
     "select_object_masks",
 ]
 
@@ -51,11 +54,41 @@ def parse_points(texts: Sequence[str]) -> np.ndarray:
     return points.astype(np.float32)
 
 
+def get_labels(store: Store) -> np.ndarray:
+    """Return the (T, h, w) labels of a run's objects, or raise `OmniError` if it has none."""
+    if store.labels is None:
+        raise OmniError(
+            f"{store.run} has no masks: run `omni segment {store.run} -o FOLDER`, or track the "
+            "video again with --object or --masks"
+        )
+    return store.labels
+
+
+def lookup_labels(run: Run, queries: np.ndarray) -> np.ndarray:
+    """Return the (N,) object labels at (N, 3) queries (t, y, x); see `get_labels`."""
+    pixels = run.predictor.flow_graph.locate_pixels(run.store.region.query_positions(queries))
+    return np.asarray(get_labels(run.store)[np.rint(queries[:, 0]).astype(int), *pixels])
+
+
+def require_label(masks: Iterable[np.ndarray], label: int | None) -> None:
+    """Raise `OmniError` if a label is given and none of the (H, W) masks contains it."""
+    present: set[int] = set()
+    for labels in masks:
+        if label is None or label in labels:
+            return
+        present.update(np.unique(labels).tolist())
+    available = ", ".join(map(str, sorted(present - {0, UNKNOWN_LABEL}))) or "none"
+    raise OmniError(
+        f"label {label} is not in any mask (objects: {available}): choose another --label, or "
+        "select the object with --object"
+    )
+
+
 def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
     """Return the (N, 3) grid queries of one frame that lie on a masked object.
 
     Args:
-        run: Run that was preprocessed with masks.
+        run: Run with masks or segmented objects.
         label: Mask value of the object.
         frame: Frame index of the grid.
         stride: Grid spacing in original pixels.
@@ -64,13 +97,10 @@ def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
         OmniError: The run has no masks, or no grid point lies on the object.
     """
     store = run.store
-    if store.masks is None:
-        raise OmniError(f"{run.folder} has no masks: track the video again with --masks")
     points = store.region.grid_queries(frame, stride)
-    xy = store.region.to_processing(points[:, :0:-1])
-    selected = points[run.predictor.flow_graph.lookup_labels(frame, xy) == label]
+    selected = points[lookup_labels(run, points) == label]
     if not len(selected):
-        available = ", ".join(map(str, np.unique(store.masks[frame])))
+        available = ", ".join(map(str, np.unique(get_labels(store)[frame])))
         number = store.timeline.numbers[frame]
         raise OmniError(
             f"no grid point of frame {number:g} has label {label} (the mask has {available}): "
@@ -116,7 +146,7 @@ def object_queries(
 
     Args:
         run: Preprocessed run.
-        masks: (H, W) labels by frame index. None uses the run's masks.
+        masks: (H, W) labels by frame index. None uses the run's objects.
         label: Mask value of the object. None selects all objects.
         frame: Index of the most densely sampled frame. Defaults to the first with the object.
 
@@ -125,9 +155,7 @@ def object_queries(
     """
     store, region = run.store, run.store.region
     if masks is None:
-        if store.masks is None:
-            raise OmniError(f"{run.folder} has no masks: track the video again with --masks")
-        object_masks = select_object_masks(dict(enumerate(store.masks)), label)
+        object_masks = select_object_masks(dict(enumerate(get_labels(store))), label)
     else:
         object_masks = {
             t: region.crop(mask) for t, mask in select_object_masks(masks, label).items()

@@ -20,6 +20,7 @@ from omni.field.trainer import Trainer, read_fit_progress
 from omni.io.tracks.api import Tracks
 from omni.pipeline.arrays import Video, locate_video
 from omni.pipeline.checks import keep_preprocessing_settings
+from omni.pipeline.clicks import Objects, cache_clicked_masks
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.exports import export
 from omni.pipeline.inputs import Inputs, Queries, load_matches, open_inputs
@@ -72,6 +73,7 @@ def optimize(
     matches: Path | str | None = None,
     queries: Queries = None,
     refit: bool = False,
+    objects: Objects = (),
 ) -> Run:
     """Run the full pipeline on a video: preprocess, fit, export tracks and visualize.
 
@@ -90,6 +92,8 @@ def optimize(
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
             to `tracks.npz`. Defaults to a grid.
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 
     Returns:
         The finished run, which can track any point of any frame.
@@ -99,7 +103,7 @@ def optimize(
     """
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
-        inputs = open_inputs(video, folder, settings, masks, queries, matches)
+        inputs = open_inputs(video, folder, settings, masks, queries, matches, objects)
     if settings.device == "auto" and has_unusable_gpu():
         log.warning(
             "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
@@ -132,10 +136,13 @@ def preprocess_video(
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
     masks: Path | str | None = None,
+    objects: Objects = (),
+    cutouts: bool = True,
 ) -> Run:
     """Compute and store frames, masks, optical flow and consistency maps.
 
     See `optimize` for the arguments. `config` and `overrides` are not allowed with an open run.
+    With `cutouts=False`, the optical flow of the individual objects is left for a later call.
 
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
@@ -146,8 +153,18 @@ def preprocess_video(
         reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
     folder = run.folder if isinstance(run, Run) else Path(run)
     settings = run.config if isinstance(run, Run) else resolve_settings(folder, config, overrides)
-    inputs = video if isinstance(video, Inputs) else open_inputs(video, folder, settings, masks)
+    inputs = (
+        video
+        if isinstance(video, Inputs)
+        else open_inputs(video, folder, settings, masks, objects=objects)
+    )
     with open_locked(run, lambda folder: create_run(folder, settings)) as opened:
+
+        def on_start() -> None:
+            opened.write_settings()
+            if inputs.objects and inputs.masks and inputs.video:
+                cache_clicked_masks(inputs.masks, inputs.objects, inputs.video, folder)
+
         with record_stage(folder, "preprocess") as record:
             if inputs.video is None:
                 opened.write_settings()
@@ -159,7 +176,7 @@ def preprocess_video(
                     )
                 # Settings whose weights are unavailable must not replace those of a finished run.
                 prepare(
-                    inputs.video, folder, settings, inputs.masks, on_start=opened.write_settings
+                    inputs.video, folder, settings, inputs.masks, on_start=on_start, cutouts=cutouts
                 )
             opened.reload()
             plate, frames = opened.paths.plate, opened.store.file("frames")
@@ -296,6 +313,7 @@ def track(
     overrides: Sequence[str] = (),
     masks: Path | str | None = None,
     queries: Queries = None,
+    objects: Objects = (),
 ) -> Path:
     """Track points by chaining optical flow, without fitting a motion field.
 
@@ -306,6 +324,8 @@ def track(
         overrides: Settings of the form `section.key=value`, applied last.
         masks: Object masks as a folder, a video or one image. None keeps the run's masks.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 
     Returns:
         The path of the tracks, `chains.npz` in the run folder. `overlay.mp4` is written beside it.
@@ -315,7 +335,7 @@ def track(
     """
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
-        inputs = open_inputs(video, folder, settings, masks, queries)
+        inputs = open_inputs(video, folder, settings, masks, queries, objects=objects)
     with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         preprocess_video(inputs, opened)
         path = _write_flow_tracks(opened, queries)

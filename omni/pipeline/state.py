@@ -34,9 +34,16 @@ log = logging.getLogger(__name__)
 
 
 class RunStage(StrEnum):
-    """A resumable stage that commands can depend on."""
+    """A resumable stage that commands can depend on.
+
+    PREPROCESS is all the preprocessing that the settings ask for, except the optical flow of the
+    objects' CUTOUTS, which only tracking needs. OBJECTS requires object labels even if the settings
+    do not.
+    """
 
     PREPROCESS = auto()
+    OBJECTS = auto()
+    CUTOUTS = auto()
     FIT = auto()
 
 
@@ -94,7 +101,7 @@ class RunState:
     def open_store(self) -> Store:
         """Open the preprocessed data, with a warning if some of it is unfinished."""
         store = Store.open(self.paths.folder)
-        if store.pending:
+        if store.pending - {"cutouts"}:
             log.warning(
                 "preprocessing is unfinished (%s): run `omni preprocess VIDEO -o %s`",
                 ", ".join(sorted(store.pending)),
@@ -137,10 +144,16 @@ class RunState:
             current = self.video.fingerprint
             if get_source_record(store.manifest).get("fingerprint", current) != current:
                 return Status.STALE
-        if store.pending:
+        if store.pending - {"cutouts"}:
             return Status.PARTIAL
         store.check()
         return Status.COMPLETE
+
+    def _inspect_objects(self) -> Status:
+        return Status.COMPLETE if Store(self.paths.folder).has("objects") else Status.MISSING
+
+    def _inspect_cutouts(self) -> Status:
+        return Status.MISSING if "cutouts" in Store(self.paths.folder).pending else Status.COMPLETE
 
     def _inspect_fit(self) -> Status:
         checkpoint = load_checkpoint(self.paths.checkpoint)
@@ -165,6 +178,12 @@ class _StageSpec(NamedTuple):
 
 _STAGES = {
     RunStage.PREPROCESS: _StageSpec((), lambda paths: paths.manifest, RunState._inspect_store),
+    RunStage.OBJECTS: _StageSpec(
+        (RunStage.PREPROCESS,), lambda paths: paths.manifest, RunState._inspect_objects
+    ),
+    RunStage.CUTOUTS: _StageSpec(
+        (RunStage.PREPROCESS,), lambda paths: paths.manifest, RunState._inspect_cutouts
+    ),
     RunStage.FIT: _StageSpec(
         (RunStage.PREPROCESS,), lambda paths: paths.checkpoint, RunState._inspect_fit
     ),

@@ -27,6 +27,7 @@ class RunPaths:
         edit_log: History of the manual corrections.
         edit_images: Folder of the paint layers and masks drawn in the viewer.
         mask_logits: Cached output of SAM 2.
+        clicked_masks: Cached masks of the objects that the run was given as clicks.
         overlay: Video with the tracks drawn on it.
         color_video: Color rendered from the field.
         depth_video: Pseudo-depth rendered from the field.
@@ -55,6 +56,7 @@ class RunPaths:
         self.edit_log = folder / "edits.json"
         self.edit_images = folder / "edits"
         self.mask_logits = folder / "followed.npz"
+        self.clicked_masks = folder / "clicks.npz"
         self.overlay = folder / "overlay.mp4"
         self.color_video = folder / "color.mp4"
         self.depth_video = folder / "depth.mp4"

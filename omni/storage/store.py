@@ -358,6 +358,11 @@ class Store:
         return self._load_array("objects") if "objects" in self.manifest["stages"] else None
 
     @property
+    def labels(self) -> np.ndarray | None:
+        """Labels (T, h, w) by which users select objects: `objects`, or else `masks`."""
+        return self.masks if self.objects is None else self.objects
+
+    @property
     def flow(self) -> PairMaps:
         """Encoded int16 flow of each frame pair; see `decode_flow`."""
         return self._load_pair_maps("flow")
@@ -408,6 +413,16 @@ class Store:
         """Resize a processed frame to the original size, with black outside the region."""
         size = self.region.extent[::-1]
         return self.region.paste(cv2.resize(frame, size, interpolation=cv2.INTER_CUBIC))
+
+    def labels_to_video_size(self, labels: np.ndarray) -> np.ndarray:
+        """Resize (h, w) uint8 labels to the original size, with 0 outside the region."""
+        extent = self.region.extent
+        resized, best = np.zeros(extent, np.uint8), np.zeros(extent, np.float32)
+        for label in np.unique(labels):  # interpolating each object gives smooth outlines
+            coverage = cv2.resize((labels == label).astype(np.float32), extent[::-1])
+            resized[coverage > best] = label
+            np.maximum(best, coverage, out=best)
+        return self.region.paste(resized)
 
     @property
     def num_frames(self) -> int:

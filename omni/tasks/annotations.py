@@ -8,16 +8,17 @@ import numpy as np
 
 from omni.editing.propagation import MaskPropagator
 from omni.errors import OmniError
-from omni.io.images.reading import read_mask
 from omni.io.video.source import VideoSource
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.mask_tracking import can_track_masks, propagate_labels
 from omni.pipeline.opening import is_preprocessed, open_run
+from omni.pipeline.queries import get_labels, require_label
+from omni.pipeline.run import Run
 from omni.pipeline.settings import inference_device, resolve_settings
 from omni.pipeline.state import RunStage
 from omni.runtime.device import choose_device
 
-__all__ = ["list_viewer_images", "propagate_annotations", "read_viewer_masks"]
+__all__ = ["list_viewer_images", "open_labeled_run", "propagate_annotations", "read_viewer_masks"]
 
 
 def propagate_annotations(
@@ -57,7 +58,7 @@ def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int
     """
     paths = EditLog(folder).image_paths(kind)
     if not paths:
-        option = "--image" if kind == "paint" else "--masks"
+        option = "--image" if kind == "paint" else "--masks or --object"
         raise OmniError(
             f"no {kind} is saved in {folder}: pass {option}, or draw in `omni view {folder}`"
         )
@@ -66,4 +67,16 @@ def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int
 
 def read_viewer_masks(folder: Path) -> dict[int, np.ndarray]:
     """Read the (H, W) uint8 label maps drawn in the viewer, by frame index."""
-    return {t: read_mask(path)[0] for t, path in list_viewer_images(folder, "mask").items()}
+    list_viewer_images(folder, "mask")  # raises if there are none
+    return EditLog(folder).read_masks()
+
+
+def open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
+    """Preprocess a run without fitting it, and check that it has an object with this label.
+
+    Raises:
+        OmniError: The run cannot be opened, or it has no such object.
+    """
+    run = open_run(path, video, RunStage.PREPROCESS, device)
+    require_label(get_labels(run.store), label)
+    return run

@@ -9,15 +9,16 @@ import numpy as np
 
 from omni.editing.logos import covers_static_logo
 from omni.errors import OmniError
-from omni.io.masks import load_masks
 from omni.io.video.output import EditOutput, check_output_format
 from omni.io.video.source import VideoSource
+from omni.pipeline.clicks import Objects, resolve_masks
+from omni.pipeline.edit_log import EditLog
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run, open_run
-from omni.pipeline.queries import select_object_masks
+from omni.pipeline.queries import get_labels, require_label, select_object_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
-from omni.tasks.annotations import propagate_annotations, read_viewer_masks
+from omni.tasks.annotations import open_labeled_run, propagate_annotations, read_viewer_masks
 
 __all__ = ["inpaint_video"]
 
@@ -40,6 +41,7 @@ def inpaint_video(
     crf: int | None = None,
     static_mask: bool | None = None,
     device: str | None = None,
+    objects: Objects = (),
 ) -> float:
     """Replace masked objects with the background from other frames and write the result.
 
@@ -48,7 +50,8 @@ def inpaint_video(
         out: Output video file, or image sequence pattern `NAME.####.EXT`.
         masks: A single mask, which is propagated to all frames, or a folder or video with a mask
             for every frame that shows the object. Defaults to the masks drawn in the viewer.
-        label: Mask label of the object to remove. Defaults to all masked objects.
+        label: Mask label of the object to remove. Defaults to all masked objects. Without masks,
+            it selects one of the run's objects.
         holes: Write an alpha channel that is 0 where no frame reveals the background.
         plate: Source frame number of a single clean plate to write. `out` is then an image file.
         video: Path of the source video, if it has moved since the run was created.
@@ -58,6 +61,8 @@ def inpaint_video(
         static_mask: True applies the union of the masks to every frame without tracking it; False
             tracks it. By default, a single mask over a fixed logo is detected and kept static.
         device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 
     Returns:
         The fraction of masked pixels that no frame reveals. They are inpainted spatially.
@@ -73,17 +78,26 @@ def inpaint_video(
     indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
     still = None if plate is None else indices[0]
     output = EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
-    label_maps = read_viewer_masks(folder) if masks is None else load_masks(masks, source)
+    label_maps = resolve_masks(masks, objects, source, folder, device)
+    is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
+    if label_maps is None and label is not None and not EditLog(folder).image_paths("mask"):
+        store = open_labeled_run(run, source, label, device).store
+        label_maps = dict(enumerate(map(store.labels_to_video_size, get_labels(store))))
+        is_sparse = False
+    label_maps = label_maps or read_viewer_masks(folder)
+    require_label(label_maps.values(), label)
     object_masks = select_object_masks(label_maps, label)
     masked_fraction = float(np.mean([mask.mean() for mask in object_masks.values()]))
     if not 0 < masked_fraction < MAX_MASKED_FRACTION:
         problem = "cover nearly everything" if masked_fraction else "are empty"
-        raise OmniError(f"the masks in {masks or folder} {problem}: mask only the object to remove")
+        origin = "from --object" if objects else f"in {masks or folder}"
+        raise OmniError(f"the masks {origin} {problem}: mask only the object to remove")
+    opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
     if static_mask or (static_mask is None and _is_logo_mask(object_masks, source)):
         object_masks = dict.fromkeys(
             range(len(source)), reduce(np.logical_or, object_masks.values())
         )
-    elif static_mask is False or masks is None or len(label_maps) == 1:
+    elif static_mask is False or is_sparse:
         object_masks = select_object_masks(
             dict(
                 enumerate(
@@ -99,7 +113,7 @@ def inpaint_video(
         log.warning(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
-    opened, unseen = open_run(run, source, device=device), 0
+    unseen = 0
 
     def render_frames() -> Iterator[np.ndarray]:
         nonlocal unseen

@@ -12,13 +12,13 @@ from omni.core.tracks import check_queries
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError, reject_options
 from omni.io.images.numbering import format_frame_path
-from omni.io.masks import load_masks
 from omni.io.tables import TABLE_SUFFIXES, write_table
 from omni.io.tracks.queries import read_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.measurement.filtering import MIN_SEGMENT_FRAMES, check_cutoff
 from omni.measurement.kinematics import NamedTracks, check_names, measure_kinematics
 from omni.measurement.plane import Plane
+from omni.pipeline.clicks import resolve_masks
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run, open_run
 from omni.pipeline.queries import object_queries, parse_points
@@ -116,7 +116,8 @@ def measure_points(
         plane: Corners of a rectangle, clockwise from the top left, and its size, as
             `T,Y,X:T,Y,X:T,Y,X:T,Y,X=210x297mm`.
         axis: Origin and a point on the positive x axis, as `T,Y,X:T,Y,X`.
-        still: Motion to subtract: `camera`, or the path of the masks of a reference object.
+        still: Motion to subtract: `camera`, or that of a reference object, given as the path of its
+            masks, a point `T,Y,X` or a box `T,Y0,X0,Y1,X1`.
         fps: Recording frame rate, if it differs from the rate in the file.
         cutoff: Low-pass cutoff in Hz, or in cycles per frame if the frame rate is unknown. 0
             disables the filter, and None selects the cutoff automatically.
@@ -152,7 +153,6 @@ def measure_points(
         raise OmniError(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
-    masks = load_masks(still, source) if still not in ("", "camera") else None
     points, file_names = (
         read_queries(queries) if isinstance(queries, Path | str) else (queries, None)
     )
@@ -173,6 +173,11 @@ def measure_points(
     times, time_unit = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
     check_cutoff(cutoff, times, time_unit)
     _build_plane(source.size, Transforms.identity(len(source)), length, rectangle, direction)
+    masks = None
+    if re.fullmatch(r"[-\d.]+(,[-\d.]+)+", still):
+        masks = resolve_masks(None, [still], source, folder, device)
+    elif still not in ("", "camera"):
+        masks = resolve_masks(still, (), source, folder)
     opened = open_run(run, source, device=device)
     tracks, transforms = opened.tracks(points), _estimate_reference_motion(opened, still, masks)
     calibrated_plane = _build_plane(source.size, transforms, length, rectangle, direction)

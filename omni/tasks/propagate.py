@@ -8,8 +8,9 @@ import numpy as np
 from omni.editing.mask_refinement import estimate_matte
 from omni.errors import OmniError
 from omni.io.images.writing import write_image
-from omni.io.masks import load_masks, write_labels
+from omni.io.masks import list_mask_names, write_labels
 from omni.pipeline.checks import check_label
+from omni.pipeline.clicks import Objects, resolve_masks
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run
 from omni.runtime.arguments import validate_arguments
@@ -31,6 +32,7 @@ def propagate_masks(
     matte: bool = False,
     video: Path | str | None = None,
     device: str | None = None,
+    objects: Objects = (),
 ) -> None:
     """Propagate the masks of one or more annotated frames and write a mask for every frame.
 
@@ -43,6 +45,8 @@ def propagate_masks(
         matte: Also write alpha mattes as `NAME.exr`, or `LABEL/NAME.exr` for several objects.
         video: Path of the source video, if it has moved since the run was created.
         device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 
     Raises:
         OmniError: The masks are missing or uniform, the output would overwrite an input, `matte` is
@@ -57,7 +61,7 @@ def propagate_masks(
     if matte and find_spec("pymatting") is None:
         raise OmniError('--matte requires pymatting: pip install "omni-motion[matting]"')
     folder, source = locate_run(run, video)
-    annotated = read_viewer_masks(folder) if masks is None else load_masks(masks, source)
+    annotated = resolve_masks(masks, objects, source, folder, device) or read_viewer_masks(folder)
     label_values = set().union(*(np.unique(labels).tolist() for labels in annotated.values())) - {
         UNKNOWN_LABEL
     }
@@ -73,11 +77,7 @@ def propagate_masks(
         labels, image = frame
         return labels, [estimate_matte(image, labels == value) for value in object_labels]
 
-    timeline = source.timeline
-    names = [
-        Path(name).stem if name else f"{position:05.0f}"
-        for name, position in zip(timeline.names.tolist(), timeline.positions, strict=True)
-    ]
+    names = list_mask_names(source)
     matte_folders = [out / str(value) if len(object_labels) > 1 else out for value in object_labels]
     for directory in (out, *(matte_folders if matte else [])):
         make_folder(directory)

@@ -10,19 +10,20 @@ from omni.editing.motion_models import MotionModel
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError, reject_options
 from omni.geometry.coords import transform_points
-from omni.io.masks import load_masks
 from omni.io.tables import write_table
 from omni.io.tracks.cornerpin import format_corner_pin
 from omni.io.video.output import EditOutput, check_output_format
 from omni.io.video.source import VideoSource
+from omni.pipeline.clicks import Objects, resolve_masks
 from omni.pipeline.inputs import Queries
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run, open_run
-from omni.pipeline.queries import object_queries
+from omni.pipeline.queries import object_queries, require_label
 from omni.pipeline.state import RunStage
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
+from omni.tasks.annotations import open_labeled_run
 
 __all__ = ["stabilize_video"]
 
@@ -45,6 +46,7 @@ def stabilize_video(
     codec: str | None = None,
     crf: int | None = None,
     device: str | None = None,
+    objects: Objects = (),
 ) -> float:
     """Stabilize a video on the background, a masked object or tracked points.
 
@@ -66,6 +68,8 @@ def stabilize_video(
             output extension.
         crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
         device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 
     Returns:
         The fraction of output pixels that remain black because no frame covers them.
@@ -75,7 +79,7 @@ def stabilize_video(
             file cannot be read or written.
     """
     if queries is not None:
-        reject_options("the points already select the target", label=label)
+        reject_options("the points already select the target", label=label, object=objects)
     protect_inputs(out, run, masks, queries, video)
     out, is_table = Path(out), Path(out).suffix.lower() in TRANSFORM_SUFFIXES
     if is_table and model == "warp":
@@ -94,8 +98,12 @@ def stabilize_video(
     output = None if is_table else EditOutput(out, source, "warped", codec, crf)
     window = _parse_window(smooth, source.timeline)
     reference = None if frame is None else source.timeline.index(frame)
-    label_maps = None if masks is None else load_masks(masks, source)
-    tracks_object = any(option is not None for option in (masks, label, queries))
+    label_maps = resolve_masks(masks, objects, source, folder, device)
+    if label_maps is not None:
+        require_label(label_maps.values(), label)
+    elif label is not None:
+        open_labeled_run(run, source, label, device)
+    tracks_object = any(option is not None for option in (label_maps, label, queries))
     opened = open_run(
         run, source, RunStage.FIT if tracks_object else RunStage.PREPROCESS, device=device
     )

@@ -13,17 +13,21 @@ from PIL import Image
 
 from omni.errors import OmniError
 from omni.io.images.encoding import encode_image
+from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format
+from omni.pipeline.clicks import Click
 from omni.pipeline.edit_log import parse_edit
 from omni.pipeline.exports import export
 from omni.pipeline.loading import load
+from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
 from omni.storage.layout import RunPaths
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.corrections import compute_review_priority
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.layers import MaskRenderer, PaintRenderer
+from omni.viewer.selection import ObjectSelector
 from omni.viz.key_frames import draw_key_frames
 
 __all__ = ["LayerKind", "RunApi"]
@@ -59,6 +63,7 @@ class RunApi:
         self._fit_mtimes: tuple[float, ...] = ()
         self._paint = PaintRenderer()
         self._masks = MaskRenderer(self.frames)
+        self._selector = ObjectSelector(self.frames)
         self._save_processes: dict[str, subprocess.Popen] = {}
 
     @property
@@ -77,7 +82,7 @@ class RunApi:
         `numbers` holds the source frame numbers, and `camera` one flattened 2 x 3 affine transform
         from each frame to the first.
         """
-        store, masks = self.store, self.store.masks
+        store, masks = self.store, self.store.labels
         height, width = store.video_size
         camera = self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
         return {
@@ -88,7 +93,7 @@ class RunApi:
             "fps": store.timeline.playback_fps,
             "numbers": store.timeline.numbers.tolist(),
             "sources": self._list_sources(),
-            "labels": [] if masks is None else np.unique(masks[::8, ::4, ::4]).tolist(),
+            "labels": [] if masks is None else np.unique(masks[:, ::4, ::4]).tolist(),
             "formats": [track_format.name for track_format in FORMATS],
             "camera": camera.reshape(-1, 6).tolist(),
             "edits": self._list_edits(),
@@ -162,6 +167,32 @@ class RunApi:
         except (OSError, ValueError, Image.DecompressionBombError):
             raise OmniError("the uploaded layer is not a valid PNG: reload the viewer") from None
         self.run.edits.add_image(kind, frame, rgba if kind == "paint" else rgba[..., 0])
+        return {"edits": self._list_edits()}
+
+    def select_object(self, position: str, label: int, remove: bool) -> dict[str, Any]:
+        """Change a frame's mask with a click, store it as an edit, and return the active edits.
+
+        Args:
+            position: Point `T,Y,X` or box `T,Y0,X0,Y1,X1`.
+            label: Label of the object to change.
+            remove: Whether to remove the clicked region from the object instead of adding it.
+        """
+        if not 0 < label < UNKNOWN_LABEL:
+            raise OmniError(f"invalid label {label}: use 1 to {UNKNOWN_LABEL - 1}")
+        click, edits = Click.parse(position), self.run.edits
+        self.frames.check_index(click.frame)
+        masks = edits.read_masks()
+        blank = np.full(self.store.video_size, UNKNOWN_LABEL if masks else 0, np.uint8)
+        labels = shown = masks.get(click.frame, blank)
+        if any(label in mask for mask in masks.values()):
+            shown, _ = self._masks.render(self.run, click.frame, edits.image_paths("mask"), False)
+        mask = self._selector.apply_click(self.run, click, shown == label, remove)
+        # A partial mask leaves the other objects to propagation, but cannot record an absence.
+        labels = (labels if mask.any() else shown).copy()
+        background = UNKNOWN_LABEL if is_partial(labels) else 0
+        labels[labels == label] = background
+        labels[mask] = label
+        edits.add_image("mask", click.frame, labels)
         return {"edits": self._list_edits()}
 
     def render_layer(self, kind: LayerKind, frame: int, preview: bool) -> tuple[bytes, bool]:
@@ -243,12 +274,10 @@ class RunApi:
         return header + padding + b"\n" + np.nan_to_num(samples.astype("<f4")).tobytes()
 
     def _lookup_labels(self, queries: np.ndarray) -> list[int]:
-        """Return the mask label at each (t, y, x) query, or zeros if the run has no masks."""
-        if self.store.masks is None:
+        """Return the object label at each (t, y, x) query, or zeros if the run has none."""
+        if self.store.labels is None:
             return [0] * len(queries)
-        frames = np.rint(queries[:, 0]).astype(int)
-        xy = self.store.region.to_processing(queries[:, [2, 1]])
-        return self.run.predictor.flow_graph.lookup_labels(frames, xy).tolist()
+        return lookup_labels(self.run, queries).tolist()
 
 
 def _to_queries(points: list[list[float]]) -> np.ndarray:

@@ -38,7 +38,7 @@ _READ_ROUTES = (
     "layer",
     "save_status",
 )
-_WRITE_ROUTES = ("edit", "draw", "save")
+_WRITE_ROUTES = ("edit", "draw", "select", "save")
 ROUTES = (*_STATIC_FILES, "markup", "runs", *_READ_ROUTES, *_WRITE_ROUTES)
 
 _MAX_SEARCH_DEPTH = 4
@@ -173,6 +173,9 @@ def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
     if route == "draw":
         frame = int(request.args["frame"])
         return _json_response(api.store_layer(_parse_layer_kind(request), frame, body))
+    if route == "select":
+        label, remove = int(request.args["label"]), request.args.get("remove") == "1"
+        return _json_response(api.select_object(str(json.loads(body)), label, remove))
     if route == "edit":
         return _json_response(api.apply_change(json.loads(body)))
     return _json_response(api.start_save(json.loads(body)))

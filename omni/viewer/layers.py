@@ -5,7 +5,7 @@ receive a provisional result until it finishes.
 """
 
 import threading
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from concurrent.futures import Future, wait
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from omni.editing.painting import PaintLayer, propagate_paint
 from omni.editing.propagation import MaskPropagator
 from omni.editing.warper import Warper
 from omni.io.images.encoding import decode_image
-from omni.io.images.reading import read_mask
+from omni.io.masks import is_partial
 from omni.pipeline.loading import load
 from omni.pipeline.mask_tracking import can_track_masks, track_masks
 from omni.pipeline.run import Run
@@ -102,12 +102,13 @@ class MaskRenderer:
         Returns:
             The (H, W) uint8 labels, and whether background propagation has reached this frame.
         """
-        if frame in images:
-            return read_mask(images[frame])[0], True
+        if frame in images and not is_partial(drawn := run.edits.read_masks()[frame]):
+            return drawn, True
         key = tuple(images.items()), run.predictor.corrections.edits
         if key not in self._jobs:
-            masks = {index: read_mask(path)[0] for index, path in images.items()}
-            propagator, uses_sam2 = run.propagation(masks), Future[bool]()
+            propagator, uses_sam2 = run.propagation(run.edits.read_masks()), Future[bool]()
+            if len(propagator.values) == 1:  # every object has been erased
+                return np.zeros(run.store.video_size, np.uint8), True
             self._jobs = {key: (propagator, uses_sam2)}
             arguments = run, key, propagator, uses_sam2
             threading.Thread(target=self._run_sam2, args=arguments, daemon=False).start()
@@ -128,7 +129,10 @@ class MaskRenderer:
         if not uses_sam2.result():
             return
         count = run.store.num_frames
-        frames = (run.store.region.crop(self._frames.get_array(index)) for index in range(count))
-        for _ in track_masks(propagator, frames, count, run.device, run.folder):
+
+        def read_frames() -> Iterator[np.ndarray]:
+            return (run.store.region.crop(self._frames.get_array(index)) for index in range(count))
+
+        for _ in track_masks(propagator, read_frames, count, run.device, run.folder):
             if key not in self._jobs or not threading.main_thread().is_alive():
                 return

@@ -5,17 +5,13 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from omni.io.masks import is_partial
 from omni.preprocess.objects.regions import merge_labels
 from omni.preprocess.objects.segmenter import FrameMask, Segmenter
 from omni.preprocess.objects.windows import split_windows
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["is_complete", "label_given_objects"]
-
-
-def is_complete(labels: np.ndarray) -> bool:
-    """Return whether a frame's labels account for all objects, even if outlines are unknown."""
-    return not labels.all() or UNKNOWN_LABEL not in labels
+__all__ = ["label_given_objects"]
 
 
 def label_given_objects(
@@ -101,7 +97,7 @@ def _follow(
     for t in frames:
         if label in masks[t]:
             runs.append((t, [], []))
-        elif not is_complete(masks[t]):
+        elif is_partial(masks[t]):
             runs[-1][1].append(t)
     if anchor in frames:  # the object's first mask: the frames before it are followed backward
         runs[0] = anchor, runs[0][1][::-1], []

@@ -15,12 +15,12 @@ export const get = (route, parameters) => request(route, parameters);
 export const getJson = async (route, parameters) => (await get(route, parameters)).json();
 
 /** Send a Blob or a JSON value. Return the server's reply, or undefined after showing an error. */
-export function post(route, payload, parameters) {
+export function post(route, payload, parameters, status = "Saving…") {
   const body = payload instanceof Blob
     ? payload
     : new Blob([JSON.stringify(payload)], { type: "application/json" });
   const { info } = state;
-  return withStatus("Saving…", async () => {
+  return withStatus(status, async () => {
     const reply = await (await request(route, parameters, { method: "POST", body })).json();
     if (reply.edits) info.edits = reply.edits;
     return reply;

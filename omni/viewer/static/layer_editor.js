@@ -17,6 +17,7 @@ class LayerEditor {
   #stroke = null; // { tool, points, ready, layer }; layer is set once it has loaded
   #refineTimer = 0;
   #isLoading = false;
+  #lastClick = Promise.resolve();
 
   get #current() {
     return this.#cache.get(state.frame);
@@ -112,6 +113,16 @@ class LayerEditor {
     if (!stroke.layer) return this.showCurrentFrame();
     if (stroke.tool === "outline") stroke.layer.apply(polygonShape(stroke.points));
     await this.#upload(stroke.layer);
+  }
+
+  /** Add the region at [y, x] or in [y0, x0, y1, x1] to the current label, or remove it. */
+  selectObject(coordinates, remove) {
+    const position = [state.frame, ...coordinates].join();
+    const parameters = { run: state.run, label: byId("mask-label").value, remove: Number(remove) };
+    // Each click changes the result of the previous one, so they are sent in order.
+    this.#lastClick = this.#lastClick.then(async () => {
+      if (await post("select", position, parameters, "Segmenting…")) this.reload();
+    });
   }
 
   async dropImage(file, point) {

@@ -69,6 +69,7 @@ function updateMode() {
   for (const element of document.querySelectorAll(".tracks, .paint, .mask")) {
     element.hidden = !element.classList.contains(state.mode);
   }
+  if (state.mode === "mask") byId("tool").value = "object";
   if (byId("tool").selectedOptions[0].hidden) byId("tool").value = "brush";
   layerEditor.reload();
   fitToWindow();

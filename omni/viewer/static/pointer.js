@@ -1,7 +1,7 @@
 // Mouse, pen and touch gestures on the video.
 //
-// state.drag.kind is "pan", "stroke", "pin" or "select". The last two gain an `end` point once
-// the pointer has moved; without one, the gesture is a click.
+// state.drag.kind is "pan", "stroke", "pin", "select" or "object". The last three gain an `end`
+// point once the pointer has moved; without one, the gesture is a click.
 
 import { pinSelected } from "./corrections.js";
 import { filterTracks } from "./display.js";
@@ -43,6 +43,8 @@ function onPointerDown(event) {
   event.target.setPointerCapture(event.pointerId);
   if (event.shiftKey || event.button !== 0) {
     state.drag = { kind: "pan", start };
+  } else if (state.mode === "mask" && byId("tool").value === "object") {
+    state.drag = { kind: "object", start, remove: hasCommandKey(event) || event.altKey };
   } else if (state.mode !== "tracks") {
     state.drag = { kind: "stroke" };
     layerEditor.beginStroke(start);
@@ -68,11 +70,16 @@ function onPointerMove(event) {
 }
 
 function onPointerUp() {
-  const { kind, start, end, append } = state.drag ?? {};
+  const { kind, start, end, append, remove } = state.drag ?? {};
   state.drag = null;
   requestRedraw();
   if (kind === "stroke") {
     layerEditor.endStroke();
+  } else if (kind === "object" && end) {
+    const box = boxBetween(clampToFrame(start, state.info), clampToFrame(end, state.info));
+    layerEditor.selectObject([box.top, box.left, box.bottom, box.right], remove);
+  } else if (kind === "object" && isInFrame(start, state.info)) {
+    layerEditor.selectObject([start.y, start.x], remove);
   } else if (kind === "pin" && end) {
     pinSelected(end);
   } else if (kind === "select") {

@@ -14,6 +14,7 @@ import pytest
 from PIL import Image
 
 import omni
+from omni.io.video.writing import write_video
 from omni.pipeline.edit_log import EditLog
 
 pytestmark = pytest.mark.slow
@@ -309,6 +310,42 @@ def test_draw_propagate_and_save_paint_and_masks(page):
     wait_for_status(page, "Saved run/masks")
     masks = sorted((page.run / "masks").glob("*.png"))
     assert len(masks) == 8 and 300 < (np.array(Image.open(masks[-1])) == 1).sum() < 1500
+
+
+def test_clicks_select_extend_and_trim_an_object(sam2, page):
+    mouse, keys = page.tab.mouse, page.tab.keyboard
+
+    def await_mask(action):
+        """Perform an action, and return the saved mask once the viewer has fetched it."""
+        with page.tab.expect_response(re.compile(r"layer\?.*preview=1"), timeout=120000):
+            action()
+        return EditLog(page.run).read_masks()[0] == 1
+
+    def drag_box():
+        mouse.move(*to_screen(page, 39, 19))
+        mouse.down()
+        mouse.move(*to_screen(page, 71, 51), steps=3)
+        mouse.up()
+
+    # The plate is noise, so show the viewer two distinct objects instead.
+    frame = np.full((96, 128, 3), 150, np.uint8)
+    frame[20:50, 40:70], frame[60:85, 90:115] = (0, 60, 200), (0, 160, 40)
+    write_video(page.run / "plate.mp4", [frame] * 8, 24.0)
+    blue, green = frame[..., 2] == 200, frame[..., 2] == 40
+    with page.tab.expect_response(re.compile(r"layer\?")):
+        page.locator("#mode").select_option("mask")
+    page.locator("#view").focus()
+    x, y = to_screen(page, 100, 70)
+    pixel = {"x": x, "y": y, "width": 1, "height": 1}
+    before = page.tab.screenshot(clip=pixel)
+    assert (await_mask(lambda: mouse.click(x, y)) ^ green).sum() < 100
+    assert any(page.tab.screenshot(clip=pixel) != before for _ in range(20))
+    both = await_mask(drag_box)
+    assert (both ^ (blue | green)).sum() < 200
+    keys.down("Alt")
+    assert (await_mask(lambda: mouse.click(x, y)) ^ blue).sum() < 100
+    keys.up("Alt")
+    np.testing.assert_array_equal(await_mask(lambda: keys.press("Control+z")), both)
 
 
 def test_pin_while_a_fit_is_running(page):
