@@ -329,11 +329,12 @@ class Run:
         """Build a warper, which maps the pixels of any frame to any other frame.
 
         Args:
-            frames: Indices of the key frames that will be warped to or from. In a fitted run,
-                tracks that start in these frames refine the motion field.
+            frames: Indices of the key frames that will be warped to or from. If the run has a fit
+                or object cutouts, tracks that start in these frames refine the warps.
         """
         check_frames(frames, self.store)
-        anchor_frames = select_anchor_frames(frames, self.store.num_frames) if self.fitted else []
+        refined = self.fitted or self.predictor.objects
+        anchor_frames = select_anchor_frames(frames, self.store.num_frames) if refined else []
         grids = (self.dense_predictor(frame).anchors for frame in anchor_frames)
         return Warper(self.predictor, [anchors for anchors in grids if anchors is not None])
 
