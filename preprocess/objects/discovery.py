@@ -25,6 +25,9 @@ __all__ = ["KeyMasks", "discover_objects", "find_moving_frames"]
 KeyMasks = dict[int, np.ndarray]
 """(r, c) bool masks of one object by key frame."""
 
+MIN_DECISIVE_FRACTION = 0.25
+"""Part of a region whose motion must be decisive to start a search."""
+
 MIN_MOVING_FRACTION = 0.4
 """Part of a followed mask that must move for a key frame to support it."""
 
@@ -49,7 +52,7 @@ def discover_objects(
 ) -> list[KeyMasks]:
     """Segment the motion that known objects do not explain.
 
-    SAM 2 is used only if such motion lasts for two consecutive key frames.
+    SAM 2 is used only if such motion is decisive in two consecutive key frames.
 
     Args:
         segmenter: SAM 2 on the video.
@@ -109,15 +112,14 @@ def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) 
 def _find_unexplained_regions(
     evidence: Mapping[int, MotionEvidence], known: Sequence[KeyMasks]
 ) -> dict[int, list[np.ndarray]]:
-    """Return the moving regions outside `known`, for the key frames whose neighbor has some too."""
-    regions = {}
+    """Return the moving regions outside `known` by key frame; none without lasting motion."""
+    regions, is_decisive = {}, []
     for t, frame in evidence.items():
         moving = frame.moving & ~np.any([dilate(masks[t], 2) for masks in known], 0)
         found = split_regions(dilate(erode(moving, 1), 1))
         regions[t] = sorted(found, key=frame.prominence, reverse=True)
-    return {
-        t: regions[t] for pair in pairwise(regions) if all(map(regions.get, pair)) for t in pair
-    }
+        is_decisive.append(any(frame.decisive[r].mean() >= MIN_DECISIVE_FRACTION for r in found))
+    return regions if any(map(all, pairwise(is_decisive))) else {}
 
 
 def _trim(

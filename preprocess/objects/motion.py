@@ -54,11 +54,14 @@ class MotionEvidence:
     Attributes:
         moving: (r, c) bool pixels whose flow contradicts a static scene.
         confirmed: (r, c) bool subset whose flow is also consistent and supported by the colors.
+        decisive: (r, c) bool subset that is confirmed both forward and backward. It excludes slow
+            drift from the epipolar lines, which also occurs where static edges cross in depth.
         velocity: (r, c, 2) flow per frame relative to the dominant homography.
     """
 
     moving: np.ndarray
     confirmed: np.ndarray
+    decisive: np.ndarray
     velocity: np.ndarray
 
     def prominence(self, mask: np.ndarray) -> float:
@@ -86,7 +89,7 @@ class MotionDetector:
 
     def measure(self, t: int) -> MotionEvidence:
         """Combine the evidence of the flows that start in frame `t`."""
-        moving, confirmed = np.zeros((2, *self.size), bool)
+        moving, confirmed, decisive = np.zeros((3, *self.size), bool)
         velocity = np.zeros_like(self._grid)
         for gap in MIN_RESIDUAL_PX_BY_GAP:
             measured = (self._measure_pair(k, t, target) for k, target in self._pairs[t, gap])
@@ -99,12 +102,13 @@ class MotionDetector:
                 velocity = np.mean([pair.velocity for pair in pairs], 0)
             moving |= agreed
             confirmed |= agreed & np.logical_or.reduce([pair.confirmed for pair in pairs])
+            decisive |= np.logical_and.reduce([pair.decisive for pair in pairs])
         kept = np.zeros_like(moving)
         for region in split_regions(dilate(erode(moving, 1), 1)):
             if confirmed[region].mean() >= MIN_CONFIRMED_FRACTION:
                 kept |= region
         moving &= dilate(kept, 3)
-        return MotionEvidence(moving, confirmed & moving, velocity)
+        return MotionEvidence(moving, confirmed & moving, decisive & moving, velocity)
 
     def _measure_pair(self, k: int, source: int, target: int) -> MotionEvidence | None:
         """Examine flow `k`; return None if too little of it is reliable to fit a camera motion."""
@@ -134,7 +138,9 @@ class MotionDetector:
             confirmed |= outlier & (static_error > 1.5 * flow_error + MIN_COLOR_GAIN_LEVELS)
         # Inconsistent adjacent flow is typical of fast limbs; over longer gaps it occurs anywhere.
         moving &= valid if gap == 1 else reliable
-        return MotionEvidence(moving, confirmed & reliable, (end - on_plane) / (target - source))
+        confirmed &= reliable
+        decisive = confirmed if gap == 1 else confirmed & off_plane
+        return MotionEvidence(moving, confirmed, decisive, (end - on_plane) / (target - source))
 
     def _reduce(self, values: np.ndarray) -> np.ndarray:
         return cv2.resize(values, self.size[::-1], interpolation=cv2.INTER_AREA)

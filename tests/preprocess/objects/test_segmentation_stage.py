@@ -143,7 +143,7 @@ def test_mask_is_rejected_unless_it_keeps_moving(sam2):
     segmenter, velocity = Segmenter(frames, lambda: network), np.ones((*SIZE, 2))
     for num_moving, num_objects in (2, 0), (6, 1):
         moving = [(truth[t] == 1) & (t < num_moving) for t in range(6)]
-        evidence = {t: MotionEvidence(mask, mask, velocity) for t, mask in enumerate(moving)}
+        evidence = {t: MotionEvidence(mask, mask, mask, velocity) for t, mask in enumerate(moving)}
         assert len(discover_objects(segmenter, evidence, [], 4)) == num_objects
 
 
