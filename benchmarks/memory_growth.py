@@ -1,0 +1,61 @@
+"""Measure how the peak memory of `omni track` grows with the length of a video. Requires Linux.
+
+    python benchmarks/memory_growth.py --frames 150 600 -o memory_growth.json
+
+Each length is a prefix of one generated clip, processed from scratch in a process of its own. The
+peak resident size includes memory-mapped files.
+"""
+
+import argparse
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+import numpy as np
+from record import format_markdown, write_record
+
+from omni.evaluation.synthetic.clip import make_clip
+from omni.storage.store import Store
+
+
+def measure_run(video: Path, run: Path, frames: int) -> dict[str, float]:
+    """Track the first `frames` frames of a video, and return the cost and the objects found."""
+    settings = f"data.stop={frames}", "data.resolution=0", "descriptors.provider=none", "threads=1"
+    command = [sys.executable, "-m", "omni.cli", "track", str(video), "-o", str(run)]
+    command += ["--config=cpu", "--set=flow.workers=1", *(f"--set={item}" for item in settings)]
+    _, status, usage = os.wait4(os.posix_spawn(sys.executable, command, os.environ), 0)
+    if status:
+        sys.exit(f"omni track failed on {frames} frames")
+    store = Store.open(run)
+    return {
+        "frames": frames,
+        "peak_gb": round(usage.ru_maxrss * 1024 / 1e9, 2),
+        "cpu_seconds": round(usage.ru_utime + usage.ru_stime),
+        "objects": 0 if store.objects is None else int(store.objects.max()),
+        "cutout_frames": sum(len(cutout.frames) for cutout, _ in store.open_cutouts()),
+    }
+
+
+def main() -> None:
+    """Measure each length, print a table and write the record."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--frames", type=int, nargs="+", default=[150, 600], help="video lengths")
+    parser.add_argument("--size", type=int, nargs=2, default=[64, 96], help="height and width")
+    parser.add_argument("--scene", default="walk", help="name of the generated scene")
+    parser.add_argument("-o", "--out", type=Path, help="JSON file to write")
+    options = parser.parse_args()
+    # Playing a short clip back and forth keeps its objects moving and in view at any length.
+    clip = make_clip(options.scene, 32, tuple(options.size)).video
+    order = np.pad(np.arange(len(clip)), (0, max(options.frames)), "reflect")
+    with tempfile.TemporaryDirectory() as folder:
+        video = Path(folder, "clip.npy")
+        np.save(video, clip[order])
+        rows = [measure_run(video, Path(folder, str(count)), count) for count in options.frames]
+    print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
+    if options.out:
+        write_record(options.out, results=rows)
+
+
+if __name__ == "__main__":
+    main()
