@@ -102,7 +102,7 @@ def prepare(
         run: Run folder, created if missing.
         config: Settings; `data`, `flow`, `descriptors`, `objects` and `device` are used.
         masks: Object labels for some or all frames, or a path to load them from. None keeps
-            previously stored masks.
+            previously stored masks, and an empty dict drops them.
         progress: Whether to show progress bars on a terminal.
         on_start: Called once inputs, weights and disk space are checked, before any stage changes.
         cutouts: Whether to compute the flow of the objects' cutouts, or to leave it pending.
@@ -255,13 +255,18 @@ class _PreprocessingJob:
         if self.labels is None and self.store.has("masks"):
             if self.store.has("frames", frames):  # keep the stored masks
                 masks = self.store.manifest["stages"]["masks"]["key"]
+                logger.info(
+                    "reusing the run's masks or clicks (`omni preprocess --masks none` drops them)"
+                )
             else:
                 logger.warning(
-                    "the frames changed, so the stored masks are dropped: pass --masks again"
+                    "the frames changed, so the stored masks are dropped: "
+                    "pass --masks or --object again"
                 )
         elif self.labels is None and "masks" in self.store.pending:
             logger.warning(
-                "the run was interrupted before its masks were stored: pass --masks again"
+                "the run was interrupted before its masks were stored: "
+                "pass --masks or --object again"
             )
         name = self.provider.name if self.provider else self._finished_provider()
         flow = self._flow_key(name)
@@ -352,7 +357,11 @@ class _PreprocessingJob:
                 images, video, self._schedule_pairs(), missing, self.provider, self.extractor
             )
             count = self.source.num_frames
-            logger.info("preprocessing %d frames at %dx%d: %s", count, *self.size, cost)
+            # Their cost depends on the objects, which are not known yet.
+            untimed = {"objects": "segmentation", "cutouts": "object cutouts"}
+            pending = [text for name, text in untimed.items() if self.keys[name] and not done[name]]
+            extra = f", plus the time for {' and '.join(pending)}" if pending else ""
+            logger.info("preprocessing %d frames at %dx%d: %s%s", count, *self.size, cost, extra)
 
     def _run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.
@@ -556,12 +565,19 @@ class _PreprocessingJob:
 
     def write_objects(self) -> None:
         """Label the given objects in every frame or, without masks, find the moving ones."""
-        if not self.keys["objects"]:
+        if not self.keys["objects"] or self.store.has("objects", self.keys["objects"]):
             return
         weights = self.segmentation_weights
         load = partial(load_segmentation_network, weights, self._device) if weights else None
         fill = partial(write_object_labels, self.store, load, self.config.objects.limit)
         self._run_stage("objects", self.source.num_frames, fill)
+        objects, found = self.store.objects, set[int]()
+        assert objects is not None
+        for labels in objects:
+            found.update(np.unique(labels).tolist())
+            self.store.release()
+        kind = "selected" if self.keys["masks"] else "moving"
+        logger.info("%s objects found: %d", kind, len(found - {0, UNKNOWN_LABEL}))
 
     def write_cutouts(self) -> None:
         """Preprocess the cutout of each object that is hard to track, as a video of its own."""
@@ -600,7 +616,8 @@ class _CutoutJob(_PreprocessingJob):
         )
         if parent.store.descriptors is None:
             config = replace(config, descriptors=DescriptorConfig(provider="none"))
-        super().__init__(video, Store.create(folder), config, None, parent.progress)
+        with _hide_info_messages():  # every cutout would announce the same networks again
+            super().__init__(video, Store.create(folder), config, None, parent.progress)
 
     @cached_property
     def _enhanced_source(self) -> VideoSource:
@@ -618,6 +635,18 @@ class _CutoutJob(_PreprocessingJob):
         self.write_descriptors()
         self.write_flow()
         self.write_consistency()
+
+
+@contextmanager
+def _hide_info_messages() -> Iterator[None]:
+    """Restrict omni's log to warnings and errors."""
+    package = logging.getLogger("omni")
+    level = package.level
+    package.setLevel(max(package.getEffectiveLevel(), logging.WARNING))
+    try:
+        yield
+    finally:
+        package.setLevel(level)
 
 
 def _checksum_masks(labels: Labels) -> list[list[int]]:

@@ -31,6 +31,7 @@ from omni.evaluation.metrics import Mode, sample_queries
 from omni.evaluation.truth import load_truth
 from omni.field.trainer import read_fit_progress
 from omni.geometry.coords import rescale
+from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_configured_video
 from omni.pipeline.inputs import open_inputs
@@ -284,7 +285,9 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
     """Discard outdated preprocessing, and compute the missing part."""
     folder, code, previous = run.folder, cache.code, _read_provenance(run.folder)
     # First, because it refuses the run of another video before anything is discarded.
-    inputs = open_inputs(video, folder, run.config, masks or None)
+    inputs = open_inputs(video, folder, run.config)
+    if masks and inputs.video:  # unlike a user's masks, the ground truth may have no objects
+        inputs = replace(inputs, masks=load_masks(masks, inputs.video), sources={"masks": masks})
     if previous.get("preprocess", code["preprocess"]) != code["preprocess"]:
         for path in (run.paths.checkpoint, run.paths.manifest, run.paths.store, run.paths.report):
             remove(path)

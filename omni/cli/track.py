@@ -57,6 +57,7 @@ def optimize(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+            `none` drops the run's masks or clicks and returns to automatic objects.
         objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
             T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
             Repeat the option for more objects, which get the labels 1, 2, and so on.
@@ -135,6 +136,7 @@ def track(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+            `none` drops the run's masks or clicks and returns to automatic objects.
         objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
             T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
             Repeat the option for more objects, which get the labels 1, 2, and so on.
@@ -194,6 +196,7 @@ def preprocess(
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: the masks that the run already has). A single image belongs to the frame
             numbered in its file name, or to the first processed frame if the name has no number.
+            `none` drops the run's masks or clicks and returns to automatic objects.
         objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
             T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
             Repeat the option for more objects, which get the labels 1, 2, and so on.

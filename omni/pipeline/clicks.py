@@ -88,7 +88,7 @@ class Click:
         xy = np.reshape(self.yx, (-1, 2))[:, ::-1]
         if not region.contains(xy).all():
             (left, top), (height, width) = region.corner, region.extent
-            area = "frame" if region.extent == region.video else "processed region"
+            area = _name_area(region)
             raise OmniError(
                 f"the object {self} is outside the {area}: give Y from {top} to {top + height}, "
                 f"then X from {left} to {left + width}"
@@ -117,11 +117,11 @@ def resolve_masks(
         clicked, their remaining pixels are unknown, because they may show the other objects.
 
     Raises:
-        OmniError: Both are given, either is invalid, a click selects nothing, or SAM 2 is needed
-            but unavailable.
+        OmniError: Both are given, either is invalid or selects nothing, or SAM 2 is needed but
+            unavailable.
     """
     if not objects:
-        return None if masks is None else load_masks(masks, source)
+        return None if masks is None else _load_object_masks(masks, source)
     if masks is not None:
         raise OmniError("--masks and --object cannot be combined: give one of them")
     if len(objects) >= UNKNOWN_LABEL:
@@ -165,6 +165,22 @@ def load_segmenter(device: torch.device) -> Sam2:
     return Sam2(weights.path, device)
 
 
+def _name_area(region: Region) -> str:
+    return "frame" if region.extent == region.video else "processed region"
+
+
+def _load_object_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
+    """Load masks, of which at least one must show an object in the processed region."""
+    masks, region = load_masks(path, source), source.region(0)
+    crops = map(region.crop, masks.values())
+    if not any(((labels != 0) & (labels != UNKNOWN_LABEL)).any() for labels in crops):
+        raise OmniError(
+            f"the masks in {path} are empty: mark an object inside the {_name_area(region)}, "
+            "in white on black or with a label from 1 to 254"
+        )
+    return masks
+
+
 def _hash_clicks(objects: Objects, source: VideoSource) -> str:
     return digest([str(Click.parse(value)) for value in objects], source.fingerprint, source.crop)
 
@@ -189,7 +205,8 @@ def _segment_frame(network: Sam2, source: VideoSource, t: int, clicks: list[Clic
                 other |= mask
                 break
         else:
-            log.info("object %d at %s covers %.1f %% of the frame", label, click, 100 * mask.mean())
+            percent, area = 100 * mask.mean(), _name_area(region)
+            log.info("object %d at %s covers %.1f %% of the %s", label, click, percent, area)
             masks[label] = mask
     labels = np.zeros(region.extent, np.uint8)
     # Smaller objects go on top, so that a rider is not lost in the mask of the horse.

@@ -47,7 +47,7 @@ class Inputs:
 
     Attributes:
         video: Source video, or None if it no longer exists but the run is fully preprocessed.
-        masks: (H, W) uint8 labels by frame index, or None.
+        masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
         sources: The masks, queries and matches as passed in, for `record_inputs`.
         objects: The clicks that the masks were made from, if any.
     """
@@ -92,7 +92,7 @@ def open_inputs(
         video: Video file, folder of frames or pattern.
         folder: Run folder, which need not exist.
         config: Settings of the run.
-        masks: Object masks of some or all frames.
+        masks: Object masks of some or all frames, or "none" to drop those of the run.
         queries: Points to track.
         matches: Tracks from another tracker.
         objects: Clicked objects, as an alternative to `masks`.
@@ -122,7 +122,11 @@ def open_inputs(
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     if matches is not None:
         load_matches(matches, source.num_frames, source.size)
-    labels = resolve_masks(masks, objects, source, folder, config.device)
+    labels: dict[int, np.ndarray] | None
+    if str(masks) == "none" and not objects:
+        masks, labels = None, {}
+    else:
+        labels = resolve_masks(masks, objects, source, folder, config.device)
     return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches}, objects)
 
 

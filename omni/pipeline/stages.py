@@ -87,7 +87,8 @@ def optimize(
         config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
             new run, to the preset `default` with CUDA and `cpu` without.
         overrides: Settings of the form `section.key=value`, applied last.
-        masks: Object masks as a folder, a video or one image. None keeps the run's masks.
+        masks: Object masks as a folder, a video or one image. None keeps the run's masks
+            or clicks, and "none" drops them to return to automatic objects.
         matches: File of another tracker's tracks, used as additional correspondences.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
             to `tracks.npz`. Defaults to a grid.
@@ -322,7 +323,8 @@ def track(
         run: Run folder. Defaults to `runs/VIDEO_NAME`.
         config: Settings, preset name or YAML file; see `optimize` for the default.
         overrides: Settings of the form `section.key=value`, applied last.
-        masks: Object masks as a folder, a video or one image. None keeps the run's masks.
+        masks: Object masks as a folder, a video or one image. None keeps the run's masks
+            or clicks, and "none" drops them to return to automatic objects.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.

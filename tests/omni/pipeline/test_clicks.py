@@ -55,6 +55,8 @@ def workspace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("omni.pretrained.sam2.CPU_INPUT_SIDE_PX", 256)
     write_frames(range(NUM_FRAMES))
+    Image.fromarray(true_labels(0)).save("balls.png")
+    Image.fromarray(np.zeros(SIZE, np.uint8)).save("empty.png")
 
 
 @pytest.mark.parametrize(
@@ -72,6 +74,11 @@ def workspace(tmp_path, monkeypatch):
         ("stabilize -o out.mp4 --object 0,28,30", "omni weights get sam2"),
         ("optimize --object 0,28,30", "omni weights get sam2"),
         ("measure -o out.csv --points 0,1,1 --still 0,28,300", "outside the frame"),
+        ("track --masks empty.png", "empty.png are empty"),
+        ("stabilize -o out.mp4 --masks empty.png", "empty.png are empty"),
+        ("measure -o out.csv --points 0,1,1 --still empty.png", "empty.png are empty"),
+        ("track --masks balls.png --region 64,0,64,40", "inside the processed region"),
+        ("track --masks none --object 0,28,30", "cannot be combined"),
         ("segment -o out", "omni weights get sam2"),
         ("segment -o clip", "would overwrite the input"),
     ],
@@ -81,6 +88,28 @@ def test_errors_come_before_any_work(capsys, line, message):
     assert run_cli(command, "clip", *options) == 2
     assert message in capsys.readouterr().err
     assert not [*Path().rglob("*.npy"), *Path().rglob("config.yaml"), *Path().glob("out*")]
+
+
+def test_masks_are_reused_until_they_are_dropped(caplog):
+    caplog.set_level("INFO", "omni")
+    automatic = preprocess_video("clip", "run", "draft", SETTINGS).store.manifest["stages"]
+    preprocess_video("clip", "run", masks="balls.png")
+    assert run_cli("preprocess", "clip", "-o", "run") == 0
+    assert caplog.text.count("reusing the run's masks") == 1
+    caplog.clear()
+    for options in (["--masks", "none"], []):
+        assert run_cli("preprocess", "clip", "-o", "run", *options) == 0
+        assert "--masks" not in caplog.text
+        assert Store.open("run").manifest["stages"] == automatic
+
+
+def test_log_reports_untimed_stages_and_the_number_of_objects(caplog):
+    caplog.set_level("INFO", "omni")
+    np.save("masks.npy", [true_labels(t) for t in range(NUM_FRAMES)])
+    preprocess_video("clip", "run", "cpu", SETTINGS, masks="masks.npy")
+    assert caplog.text.count("plus the time for segmentation and object cutouts") == 1
+    assert "selected objects found: 2" in caplog.text
+    assert "cutout 1 of" in caplog.text and caplog.text.count("flow: DIS") == 1
 
 
 def test_batch_lists_take_quoted_objects():

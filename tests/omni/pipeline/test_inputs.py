@@ -33,7 +33,7 @@ def test_a_run_folder_is_named_after_the_path():
     [
         (["nothere.mp4"], "nothere.mp4 does not exist"),
         (["a/*.mov"], "does not exist"),
-        (["clip.mp4", "--masks", "none"], "none does not exist"),
+        (["clip.mp4", "--masks", "missing"], "missing does not exist"),
         (["clip.mp4", "--queries", "q.npz"], "lies outside the time"),
         (["clip.mp4", "--points", "0,5,5", "--region", "8,8,16,16"], "outside the region"),
         (["clip.mp4", "--frames", "90-99"], "has frames 0 to 3"),
