@@ -18,12 +18,16 @@ from record import format_markdown, write_record
 from omni.evaluation.synthetic.clip import make_clip
 from omni.storage.store import Store
 
+SETTINGS = (
+    "data.resolution=0 descriptors.provider=none objects.limit=1 threads=1 flow.workers=1".split()
+)
+"""Overrides that keep the measurement short."""
+
 
 def measure_run(video: Path, run: Path, frames: int) -> dict[str, float]:
     """Track the first `frames` frames of a video, and return the cost and the objects found."""
-    settings = f"data.stop={frames}", "data.resolution=0", "descriptors.provider=none", "threads=1"
     command = [sys.executable, "-m", "omni.cli", "track", str(video), "-o", str(run)]
-    command += ["--config=cpu", "--set=flow.workers=1", *(f"--set={item}" for item in settings)]
+    command += ["--config=cpu", *(f"--set={item}" for item in (*SETTINGS, f"data.stop={frames}"))]
     _, status, usage = os.wait4(os.posix_spawn(sys.executable, command, os.environ), 0)
     if status:
         sys.exit(f"omni track failed on {frames} frames")
