@@ -67,7 +67,7 @@ def attach_anchors(predictor: TrackPredictor, store: Store, frame: int, key: str
             make_folder(cache)
             stage = open_anchor_stage(cache, key, store.size, store.num_frames)
         except (OSError, OmniError) as error:
-            log.warning("continuing without caching the anchors of dense tracking: %s", error)
+            log.warning("continuing without caching the anchors of dense tracking: %s", str(error))
             stage = open_anchor_stage(Path(temporary), key, store.size, store.num_frames)
         with progress_bar("anchors", count_anchors(store), unit="tracks") as bar:
             anchors = track_anchors(predictor, frame, stage, bar.update)

@@ -167,7 +167,10 @@ def optional_weights(network: str) -> Weights | None:
         return find_weights(network)
     except OmniError as error:
         _unavailable.add(network)
-        logger.warning("warning: %s. Continuing without: %s.", error, PUBLISHED[network].fallback)
+        # A handler that keeps the record must not keep the traceback and its callers' mapped files.
+        logger.warning(
+            "warning: %s. Continuing without: %s.", str(error), PUBLISHED[network].fallback
+        )
         return None
 
 
