@@ -149,13 +149,18 @@ class VideoWriter:
                 packet.duration = durations.pop(packet.pts, 0)
                 yield packet
 
+        t = 0
         for t, planes in enumerate(frames):
             frame = self.target.pixels.make_frame(planes)
             frame.pts, frame.time_base = to_ticks(t), time_base
             durations[frame.pts] = to_ticks(t + 1) - to_ticks(t)
             self._tag_colors(frame)
             yield from encode(frame)
-        yield from encode(None)
+        for packet in encode(None):
+            # x265 leaves the DTS uninitialized for one or two frames, which are never reordered.
+            if t < 2:
+                packet.dts = packet.pts
+            yield packet
 
 
 def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf: int = 18) -> None:
