@@ -40,7 +40,7 @@ _CORNER_LABELS = (2, 3)
 
 
 Memory = dict[str, torch.Tensor]
-"""What the network remembers of one object in one frame."""
+"""SAM 2's encoded memory of one object in one frame."""
 
 
 @dataclass(frozen=True)
