@@ -10,12 +10,12 @@ flow:
   chain: true
 descriptors: {provider: dinov2}
 model:
+  type: neural
   couplings: 6
   hidden: 48
   layers: 2
   code_dim: 32
   scale_bound: 0.5
-  planes: 0
   canonical_hidden: 32
   grid_levels: 6
   grid_log2_size: 16
@@ -29,11 +29,12 @@ sampling:
   gap_start: 20
   occluded_gap: 2
 loss:
+  flow: {weight: 1}
   flow_penalty: l1
   flow_difference: {weight: 0.1, end: 0.5}
   photometric: {weight: 10, end: 0.1}
+  photometric_penalty: l2
   photometric_difference: {weight: 10, end: 0.1}
-  constancy: {weight: 0}
   acceleration: {weight: 20}
   distortion: {weight: 2, begin: 0.4, end: 0.6}
   depth_range: {weight: 10}
@@ -43,8 +44,9 @@ optim:
   lr_code: 3.0e-3
   lr_canonical: 1.0e-2
   lr_motion: 1.0e-4
+  warmup: 50
+  eps: 1.0e-8
   betas: [0.9, 0.99]
   evaluate_every: 500
-  patience: 0
 output: {source: field, chunk: 2048}
 objects: {provider: none}

@@ -9,12 +9,12 @@ flow:
   chain: true
 descriptors: {provider: dinov2}
 model:
+  type: neural
   couplings: 6
   hidden: 256
   layers: 3
   code_dim: 128
   scale_bound: 8.0
-  planes: 0
   canonical_hidden: 64
   grid_levels: 8
   grid_log2_size: 19
@@ -28,11 +28,12 @@ sampling:
   gap_start: 20
   occluded_gap: 2
 loss:
+  flow: {weight: 1}
   flow_penalty: l1
   flow_difference: {weight: 0.1, end: 0.5}
   photometric: {weight: 10, end: 0.5}
+  photometric_penalty: l2
   photometric_difference: {weight: 10, end: 0.5}
-  constancy: {weight: 0}
   acceleration: {weight: 20}
   distortion: {weight: 10, begin: 0.4, end: 0.6}
   depth_range: {weight: 10}
@@ -42,8 +43,9 @@ optim:
   lr_code: 1.0e-3
   lr_canonical: 3.0e-3
   lr_motion: 1.0e-4
+  warmup: 50
+  eps: 1.0e-8
   betas: [0.9, 0.999]
   evaluate_every: 1000
-  patience: 0
 output: {source: field, render_side: 256}
 objects: {provider: none}

@@ -29,7 +29,7 @@ from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
 from omni.evaluation.metrics import Mode, sample_queries
 from omni.evaluation.truth import load_truth
-from omni.field.trainer import read_fit_progress
+from omni.field.progress import FIT_SETTINGS, read_fit_progress
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
@@ -69,9 +69,9 @@ _STAGE_SOURCES = {
     ),
     "fit": (
         *(f"{package}/**/*" for package in (*_COMMON_PACKAGES, "field")),
-        "tracking/*.py",
+        "tracking/**/*",
         "preprocess/global_motion.py",
-        "pipeline/stages.py",
+        "pipeline/fitting.py",
     ),
     "predict": (
         *(f"{package}/**/*" for package in (*_COMMON_PACKAGES, "runtime", "preprocess", "field")),
@@ -82,9 +82,6 @@ _STAGE_SOURCES = {
 """Glob patterns, relative to the package, of the files that can change each stage's result."""
 
 _SOURCE_SUFFIXES = (".py", ".json", ".safetensors")
-
-_FIT_SETTINGS = ("seed", "model", "render", "sampling", "loss", "optim")
-"""Settings that affect neither preprocessing nor the methods without a fit."""
 
 
 @dataclass(frozen=True)
@@ -195,7 +192,7 @@ class PredictionCache:
         reused = {stage: provenance[stage] for stage in experiment.reuse if stage in provenance}
         self.code = experiment.code | reused
         settings = {k: v for k, v in experiment.settings.items() if k not in ("threads", "device")}
-        self._fit_settings = [settings.pop(name) for name in _FIT_SETTINGS]
+        self._fit_settings = [settings.pop(name) for name in FIT_SETTINGS]
         flow = settings.pop("flow") | {"workers": 0, "provider": experiment.resolved["flow"]}
         self.flow_key = digest(source.fingerprint, settings["data"], flow)
         files = sorted(Path(masks).iterdir()) if masks else []

@@ -135,8 +135,19 @@ class ObjectConfig:
 
 @settings_section("model.")
 class ModelConfig:
-    """Architecture of the bijections and the canonical volume."""
+    """Architecture of the bijections and the canonical volume.
 
+    `max_layers` and `window` apply to the layered field, and the other sizes to the neural one.
+    """
+
+    type: Literal["layered", "neural"] = "layered"
+    """layered: textured planes that move by homographies and couplings. neural: the 3D volume of
+    OmniMotion, which needs the loss weights and learning rates of an omnimotion preset."""
+    max_layers: Annotated[Int, Field(ge=1, le=64)] = 12
+    """Largest number of layers per window."""
+    window: Annotated[Int, Field(ge=4, le=1000)] = 100
+    """Largest number of frames that share one volume. Longer shots and wide pans are split into
+    overlapping windows."""
     couplings: Annotated[Int, Field(ge=1, le=64)] = 3
     """Number of Real-NVP affine coupling layers; each transforms one axis."""
     hidden: Annotated[Int, Field(ge=1, le=4096)] = 64
@@ -150,25 +161,20 @@ class ModelConfig:
     """Bound on the absolute log-scale of a coupling."""
     code_dim: Annotated[Int, Field(ge=1, le=4096)] = 32
     """Dimension of the per-frame latent code."""
-    planes: Annotated[Int, Field(ge=0, le=1024)] = 24
-    """Number of evenly spaced depth planes, each with its own per-frame affine motion; 0 disables
-    them."""
     canonical_hidden: Annotated[Int, Field(ge=1, le=4096)] = 32
     """Hidden width of the canonical volume's network."""
     grid_levels: Annotated[Int, Field(ge=1, le=32)] = 5
     """Number of resolution levels in the canonical feature grid."""
     grid_log2_size: Annotated[Int, Field(ge=3, le=28)] = 15
     """Base-2 logarithm of the maximum entries per grid level. Larger levels are hashed."""
-    surface: Annotated[Int, Field(ge=2, le=1 << 12)] = 192
-    """Cells per axis of the per-frame layer map. Used only if render.samples is 1."""
 
 
 @settings_section("render.")
 class RenderConfig:
     """Volume rendering along rays. Depth ranges from 0 (near) to 2 (far)."""
 
-    samples: Annotated[Int, Field(ge=1, le=1024)] = 1
-    """Stratified samples per ray over the depth range; 1 samples only the visible motion layer."""
+    samples: Annotated[Int, Field(ge=1, le=1024)] = 4
+    """Samples per ray: at most this many layers, or this many strata of a neural volume."""
     occlusion_margin: Annotated[Float, Field(ge=1e-6, le=2)] = 0.1
     """Depth interval in front of a point in which density does not occlude it."""
 
@@ -179,12 +185,15 @@ class SamplingConfig:
 
     pairs: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
     """Frame pairs per optimization step."""
-    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
+    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 64
     """Points per frame pair."""
-    tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.25
-    """Fraction of the pairs that are drawn from flow chains and imported tracks, at any frame
-    gap."""
-    mining: Annotated[Float, Field(ge=0, le=1)] = 0.3
+    pixels: Annotated[Float, Field(ge=0, le=1)] = 0.02
+    """Fraction of all pixels that a layered field renders per step for the photometric loss."""
+    tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.9
+    """Fraction of the pairs that are drawn from long and imported tracks, at any frame gap."""
+    num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 4000
+    """Largest number of long tracks per window."""
+    mining: Annotated[Float, Field(ge=0, le=1)] = 0.5
     """Fraction of the points that are drawn where the residual is large (hard example mining)."""
     adjacent: Annotated[Float, Field(ge=0, le=1)] = 0.0
     """Fraction of the flow pairs reserved for adjacent frames. The others cover all gaps evenly."""
@@ -201,50 +210,58 @@ class SamplingConfig:
 class LossConfig:
     """Weight schedules of the loss terms."""
 
-    flow: Term = Term(1.0)
+    flow: Term = Term(0.15)
     """Error between predicted and measured correspondences."""
     flow_penalty: Literal["robust", "l1"] = "robust"
-    """Penalty of the flow loss. robust: pseudo-Huber of the residual divided by its sigma. l1:
+    """Penalty of the flow loss. robust: Cauchy of the residual divided by its sigma. l1:
     absolute error in pixels."""
     flow_difference: Term = Term()
     """Error of the flow differences between random pairs of points."""
-    photometric: Term = Term(5.0)
+    photometric: Term = Term(1.0)
     """Error between rendered and observed colors."""
+    photometric_penalty: Literal["robust", "l2"] = "robust"
+    """Penalty of the photometric loss. robust: Charbonnier. l2: squared error."""
     photometric_difference: Term = Term()
     """Error of the color differences between random pairs of points."""
-    constancy: Term = Term(4.0, 0.2, 0.3)
-    """Difference between the image patches around a visible point and its predicted match."""
-    acceleration: Term = Term()
+    acceleration: Term = Term(0.01)
     """Second temporal difference of the 3D trajectories."""
-    distortion: Term = Term()
+    distortion: Term = Term(0.2, 0.3, 0.8)
     """Spread of the compositing weights along a ray (mip-NeRF 360)."""
     depth_range: Term = Term(1.0)
-    """Penalty on samples that are mapped outside the depth range."""
+    """Penalty on samples of a neural field that are mapped outside the depth range."""
+    bending: Term = Term(0.003)
+    """Thin-plate energy of the deformation of each layer."""
+    opacity_variation: Term = Term(0.4)
+    """Total variation of the opacity of each layer."""
 
 
 @settings_section("optim.")
 class OptimConfig:
     """Optimizer, early stopping and checkpoints."""
 
-    steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 600
-    """Maximum number of optimization steps."""
-    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 3e-3
-    """Learning rate of the coupling networks."""
+    steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 100
+    """Maximum number of optimization steps per window."""
+    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 0.12
+    """Learning rate of the couplings; in pixels for a layered field."""
     lr_code: Annotated[Float, Field(ge=0, le=10)] = 3e-3
-    """Learning rate of the frame codes."""
-    lr_canonical: Annotated[Float, Field(ge=0, le=10)] = 1e-2
+    """Learning rate of the frame codes, which are gain maps in a layered field."""
+    lr_canonical: Annotated[Float, Field(ge=0, le=10)] = 0.02
     """Learning rate of the canonical volume."""
+    lr_density: Annotated[Float, Field(ge=0, le=10)] = 0.6
+    """Learning rate of the density of a layered field."""
     lr_motion: Annotated[Float, Field(ge=0, le=10)] = 2e-4
-    """Learning rate of the plane motion, or of the global motion if model.planes is 0."""
-    warmup: Annotated[Int, Field(ge=0, le=1 << 40)] = 50
+    """Learning rate of the global motion of a neural field."""
+    warmup: Annotated[Int, Field(ge=0, le=1 << 40)] = 5
     """Number of steps of linear learning rate warm-up."""
     clip: Annotated[Float, Field(ge=0, le=1e9)] = 1.0
     """Maximum gradient norm of the coupling networks; 0 disables clipping."""
     betas: tuple[Float, Float] = (0.9, 0.99)
     """Decay rates of Adam's first and second moment estimates."""
-    evaluate_every: Annotated[Int, Field(ge=1, le=1 << 40)] = 120
+    eps: Annotated[Float, Field(ge=1e-20, le=1)] = 3e-7
+    """Adam's epsilon. Parameters whose gradient is smaller move slowly."""
+    evaluate_every: Annotated[Int, Field(ge=1, le=1 << 40)] = 50
     """Steps between evaluations on the held-out correspondences."""
-    patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 8
+    patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
     """Number of evaluations without improvement after which the fit stops; 0 disables early
     stopping."""
     checkpoint_seconds: Annotated[Float, Field(ge=0, le=1e9)] = 60.0

@@ -1,8 +1,9 @@
 """Dense backward warping between any two frames.
 
-The initial estimate comes from the motion field, or from chained flows if the run has no field.
-Where it loses an object, the flow of the object's cutout replaces it. It is then refined by
-`MotionConsensus` and by manual corrections.
+The initial estimate comes from the fitted field. Chained flows replace it if the run has no field,
+and wherever a layered volume renders the video badly. Where the estimate loses an object, the flow
+of the object's cutout replaces it. It is then refined by `MotionConsensus` and by manual
+corrections.
 
 Shapes: H x W is the original size, h x w the processing size, N the number of pixels. Positions are
 in processing pixels unless stated otherwise.
@@ -18,6 +19,8 @@ import numpy as np
 from omni.editing.consensus import MotionConsensus, log_odds
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.tracking.anchors import Anchors
+from omni.tracking.layer_fusion import MAX_TRACK_ERROR
+from omni.tracking.layer_predictor import LayerEstimate
 from omni.tracking.objects import assign_objects
 from omni.tracking.predictor import TrackPredictor
 
@@ -207,7 +210,12 @@ class Warper:
         prediction = predictor.field_predictor.predict(
             predictor.region.make_queries(target, points), np.array([source])
         )
-        return prediction.xy[:, 0], prediction.visibility[:, 0]
+        xy, visibility = prediction.xy[:, 0], prediction.visibility[:, 0]
+        if isinstance(prediction, LayerEstimate):
+            rejected = prediction.error[:, 0] >= MAX_TRACK_ERROR
+            flow = predictor.flow_graph.compose(target, source, points[rejected])
+            xy[rejected], visibility[rejected] = flow
+        return xy, visibility
 
 
 def _build_consensus(

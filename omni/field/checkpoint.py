@@ -11,6 +11,8 @@ import torch
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
+from omni.field.model.layered import LayeredField
+from omni.field.model.neural import NeuralField
 from omni.runtime.files import open_archive, write_atomic
 from omni.runtime.memory import is_out_of_memory
 
@@ -23,7 +25,7 @@ __all__ = [
     "save_checkpoint",
 ]
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 
 _ALLOWED_GLOBALS = {
     "collections OrderedDict",
@@ -75,13 +77,18 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
 
 
 def load_field(
-    path: Path, num_frames: int, device: torch.device, state: dict[str, Any] | None = None
+    path: Path,
+    num_frames: int,
+    size: tuple[int, int],
+    device: torch.device,
+    state: dict[str, Any] | None = None,
 ) -> tuple[Field, Config, int]:
     """Load the field of a checkpoint in evaluation mode.
 
     Args:
         path: Checkpoint file.
         num_frames: Expected number of frames.
+        size: Processing size (h, w).
         device: Device to move the field to.
         state: Result of `load_checkpoint(path)`, if it has already been read.
 
@@ -109,17 +116,22 @@ def load_field(
             f"{path} belongs to a video of {frames!r:.20} frames, but the run has {num_frames}: "
             "run `omni fit` again"
         )
-    # Untrusted settings can describe a huge field, so check its size before allocating it.
-    with torch.device("meta"):
-        declared_bytes = sum(
-            p.nbytes for p in Field(frames, config.model, config.render).parameters()
-        )
-    if declared_bytes > 2 * stored_bytes:
-        raise damaged
+
+    def build(target: torch.device | str) -> Field:
+        if config.model.type == "layered":
+            return LayeredField.like(weights, frames, size, config.render)
+        return NeuralField(frames, config.model, config.render, target)
+
     try:
-        field = Field(frames, config.model, config.render, device)
+        # An untrusted file can describe a huge field, so check its size before allocating it.
+        with torch.device("meta"):
+            declared_bytes = sum(value.nbytes for value in build("cpu").state_dict().values())
+        if declared_bytes > 2 * stored_bytes:
+            raise damaged
+        field = build(device)
         field.load_state_dict(weights)
-    except (RuntimeError, TypeError, ValueError, AttributeError) as error:
+        field.validate()
+    except (RuntimeError, TypeError, ValueError, AttributeError, KeyError) as error:
         if is_out_of_memory(error):
             raise
         raise damaged from None

@@ -1,4 +1,4 @@
-"""Estimate the time and disk space of a fit by timing the model on the actual device."""
+"""Estimate the time and disk space of a neural fit by timing the model on the actual device."""
 
 import time
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import torch
 
 from omni.config import Config
-from omni.field.model.field import Field
+from omni.field.model.neural import NeuralField
 from omni.field.objective import ACCELERATION_RAY_FRACTION
 from omni.runtime.threads import torch_threads
 
@@ -38,7 +38,7 @@ def estimate_fit_cost(config: Config, num_frames: int, device: torch.device) -> 
     """Time forward and backward passes of an untrained field and extrapolate to the whole fit."""
     rays = config.sampling.pairs * config.sampling.points
     probe_rays = max(1, min(rays, PROBE_SAMPLES[device.type] // config.render.samples))
-    field = Field(2, config.model, config.render, device).to(device)
+    field = NeuralField(2, config.model, config.render, device).to(device)
     xy, times = torch.rand(1, probe_rays, 2, device=device), torch.zeros(1, device=device)
     durations = []
     with torch_threads(config.threads or 1), torch.enable_grad():
@@ -53,8 +53,8 @@ def estimate_fit_cost(config: Config, num_frames: int, device: torch.device) -> 
     passes = STEP_OVERHEAD + bool(config.loss.acceleration.weight) * ACCELERATION_RAY_FRACTION
 
     with torch.device("meta"):
-        parameters = list(Field(num_frames, config.model, config.render).parameters())
-    # Trained parameters have two Adam moments, and the last good state is saved as well.
-    size = sum(p.nbytes * (6 if p.requires_grad else 1) for p in parameters)
+        parameters = list(NeuralField(num_frames, config.model, config.render).parameters())
+    # Parameters have two Adam moments, and the last good state is saved as well.
+    size = 6 * sum(p.nbytes for p in parameters)
     # The backward pass takes about twice as long as the forward pass.
     return FitCost(config.optim.steps * rays * passes * ray_seconds, ray_seconds / 3, size)

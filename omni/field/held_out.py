@@ -1,4 +1,4 @@
-"""Validate the field on held-out correspondences and detect failed fits."""
+"""Validate the field on held-out correspondences."""
 
 import torch
 
@@ -6,21 +6,13 @@ from omni.field.model.field import Field
 from omni.field.sampling import Batch
 from omni.geometry.coords import denormalize, normalize
 
-__all__ = ["MAX_IN_FRONT_FRACTION", "METRIC_NAMES", "evaluate_held_out", "has_failed"]
+__all__ = ["METRIC_NAMES", "evaluate_held_out"]
 
 METRIC_NAMES = ("median", "mean", "within_1px", "within_3px", "outliers", "in_front")
 """Names of the values that `evaluate_held_out` returns, in order."""
 
 OUTLIER_THRESHOLD_PX = 16.0
 """Error above which a correspondence is an outlier, in pixels at a 256 px short side."""
-MAX_OUTLIER_FRACTION = 0.1
-"""Outlier fraction above which canonical space probably contains an object twice."""
-
-MAX_IN_FRONT_FRACTION = 0.4
-"""Maximum fraction of occluded points that may be placed in front of their occluders.
-
-Successful fits of the development clips have 0.02 to 0.17 when this is checked.
-"""
 
 
 @torch.no_grad()
@@ -46,7 +38,7 @@ def evaluate_held_out(
     predicted_xy = predicted[..., :2]
     distance = (denormalize(predicted_xy, size) - batch.target_xy).norm(dim=-1)[batch.visible > 0]
     occluded = (batch.occluded > 0) & (predicted_xy.abs() < 1).all(-1)
-    min_depth = field.surface_depth(target, predicted_xy) - occlusion_margin / 2
+    min_depth = field.cast(target, predicted_xy).composite_depth() - occlusion_margin / 2
     is_in_front = (predicted[..., 2] < min_depth)[occluded]
     if len(distance) == 0:
         distance = torch.zeros(1)
@@ -55,8 +47,3 @@ def evaluate_held_out(
     in_front = float(is_in_front.float().mean()) if len(is_in_front) else 0.0
     values = float(distance.median()), float(distance.mean()), *fractions, in_front
     return dict(zip(METRIC_NAMES, values, strict=True))
-
-
-def has_failed(result: dict[str, float]) -> bool:
-    """Return whether the metrics indicate a duplicated object or an inverted depth order."""
-    return result["outliers"] > MAX_OUTLIER_FRACTION or result["in_front"] > MAX_IN_FRONT_FRACTION

@@ -3,7 +3,7 @@
 Flow residuals are in pixels at the processing resolution. The robust loss divides them by their
 standard deviation, so that its weight is independent of the resolution.
 
-Shapes: K frame pairs, N points per pair, P pixels per patch.
+Shapes: K frame pairs, N points per pair.
 """
 
 from collections.abc import Mapping
@@ -13,31 +13,25 @@ from torch import Tensor
 
 __all__ = [
     "acceleration",
-    "constancy",
+    "bending",
     "depth_range",
     "flow_l1",
     "flow_robust",
     "pairwise_difference",
     "photometric",
-    "pseudo_huber",
+    "photometric_robust",
+    "total_variation",
     "weighted_sum",
 ]
 
-COLOR_SCALE = 0.05
-"""Scale of color residuals: about 13 gray levels, which is above noise and below most edges."""
-
-
-def pseudo_huber(x: Tensor) -> Tensor:
-    """Compute the pseudo-Huber (Charbonnier) penalty `sqrt(1 + x^2) - 1`.
-
-    >>> round(pseudo_huber(torch.tensor(100.0)).item(), 1)
-    99.0
-    """
-    return torch.sqrt(1 + x.square()) - 1
+COLOR_SCALE = 0.01
+"""Color residual above which the robust penalty is linear: about the noise of a clean video."""
 
 
 def flow_robust(residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
-    """Compute the weighted mean pseudo-Huber penalty of `|residual| / sigma`.
+    """Compute the weighted mean Cauchy penalty `log(1 + |residual / sigma|^2)`.
+
+    Its gradient vanishes for large residuals, such as those of tracks on another surface.
 
     Args:
         residual: (K, N, 2) predicted minus measured target positions, in pixels. Predictions
@@ -47,10 +41,9 @@ def flow_robust(residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
 
     >>> residual, ones = torch.tensor([[[3.0, 4.0]]]), torch.ones(1, 1)
     >>> round(flow_robust(residual, 5 * ones, ones).item(), 3)
-    0.414
+    0.693
     """
-    distance = torch.sqrt(residual.square().sum(-1) + 1e-12)
-    return _weighted_mean(pseudo_huber(distance / sigma), weight)
+    return _weighted_mean(torch.log1p(residual.square().sum(-1) / sigma.square()), weight)
 
 
 def flow_l1(residual: Tensor, weight: Tensor) -> Tensor:
@@ -92,22 +85,36 @@ def photometric(color: Tensor, observed: Tensor) -> Tensor:
     return (color - observed).square().mean()
 
 
-def constancy(target: Tensor, source: Tensor, weight: Tensor) -> Tensor:
-    """Compute the brightness constancy loss between patches, for subpixel accuracy.
+def photometric_robust(color: Tensor, observed: Tensor) -> Tensor:
+    """Compute the mean Charbonnier penalty `sqrt(1 + r^2) - 1` of colors (K, N, 3) in [0, 1].
 
-    The penalty is `r^2 / (1 + r^2)`, where r is the patch difference in units of `COLOR_SCALE`. Its
-    gradient vanishes for large differences, such as those at occlusions.
-
-    Args:
-        target: (K, N, P, 3) colors in [0, 1] around the predicted target positions.
-        source: (K, N, P, 3) colors around the source positions.
-        weight: (K, N) weights of the correspondences.
-
-    Source: brightness constancy, Horn and Schunck 1981; Geman-McClure penalty, as in
-    Black and Anandan 1996.
+    The residual r is the root mean square over the channels, in units of `COLOR_SCALE`.
     """
-    squared_error = ((target - source) / COLOR_SCALE).square().sum(-1).mean(-1)
-    return _weighted_mean(squared_error / (1 + squared_error), weight)
+    return (1 + (color - observed).square().mean(-1) / COLOR_SCALE**2).sqrt().mean() - 1
+
+
+def bending(grids: Tensor) -> Tensor:
+    """Compute the thin-plate energy `f_xx^2 + 2 f_xy^2 + f_yy^2` per node of grids (..., G, G).
+
+    Source: Bookstein, Principal warps, 1989.
+
+    >>> bending(torch.arange(16.0).view(4, 4)).item()
+    0.0
+    """
+    # Matrix products are much faster than differences of slices, especially in the backward pass.
+    first = torch.eye(grids.shape[-1], device=grids.device).diff(dim=0)
+    second = first.diff(dim=0)
+    slope, curvature = first.T @ first, second.T @ second
+    return (grids * (grids @ curvature + curvature @ grids + 2 * slope @ grids @ slope)).mean()
+
+
+def total_variation(image: Tensor) -> Tensor:
+    """Sum the absolute differences between adjacent pixels of an image (..., H, W).
+
+    >>> total_variation(torch.eye(2)).item()
+    4.0
+    """
+    return image.diff(dim=-1).abs().sum() + image.diff(dim=-2).abs().sum()
 
 
 def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:

@@ -11,9 +11,12 @@ from torch import Tensor
 from omni.config import Config
 from omni.field import losses
 from omni.field.model.field import Field, Rays
-from omni.field.model.rendering import FAR, NEAR, distortion
-from omni.field.sampling import Batch, CorrespondenceSampler
-from omni.geometry.coords import denormalize, normalize
+from omni.field.model.layered import LayeredField
+from omni.field.model.neural import NeuralField
+from omni.field.model.rendering import FAR, NEAR, composite, distortion
+from omni.field.pixel_sampling import PixelBatch
+from omni.field.sampling import Batch, Residuals
+from omni.geometry.coords import denormalize, normalize, tolerance_scale
 
 __all__ = ["Objective"]
 
@@ -27,19 +30,17 @@ class Objective:
 
     Attributes:
         config: Settings of the run. Optional terms with zero weight are not computed.
-        sampler: Source of the batches, which also reads image patches.
         size: Processing size (h, w).
         num_frames: Number of frames.
     """
 
     config: Config
-    sampler: CorrespondenceSampler
     size: tuple[int, int]
     num_frames: int
 
     def compute_terms(
         self, field: Field, batch: Batch, jitter: Tensor
-    ) -> tuple[dict[str, Tensor], Tensor]:
+    ) -> tuple[dict[str, Tensor], Residuals]:
         """Compute the unweighted loss terms and the residuals for hard mining.
 
         Args:
@@ -48,41 +49,80 @@ class Objective:
             jitter: (K, N, S) offsets of the ray samples within their bins, in [-0.5, 0.5].
 
         Returns:
-            Scalar terms by their names in `LossConfig`, and (K, N) flow residuals in units of the
-            measurement's standard deviation.
+            Scalar terms by their names in `LossConfig`, and the residuals.
         """
-        config = self.config.loss
-        source, target = batch.source.float(), batch.target.float()
+        if isinstance(field, NeuralField):
+            return self._compute_neural_terms(field, batch, jitter)
+        assert isinstance(field, LayeredField) and isinstance(batch, PixelBatch)
+        return self._compute_layered_terms(field, batch)
+
+    def _compute_neural_terms(
+        self, field: NeuralField, batch: Batch, jitter: Tensor
+    ) -> tuple[dict[str, Tensor], Residuals]:
+        source = batch.source.float()
         rays = field.cast(source, normalize(batch.xy, self.size), jitter)
-        composited, mapped = field.map_rays(rays, target)
-        predicted = denormalize(composited[..., :2], self.size)
-        residual, color = predicted - batch.target_xy, rays.composite_color()
-        terms = {
-            "flow": (
-                losses.flow_l1(residual, batch.weight)
-                if config.flow_penalty == "l1"
-                else losses.flow_robust(residual, batch.sigma, batch.weight)
-            ),
-            "photometric": losses.photometric(color, batch.color),
-            "depth_range": losses.depth_range(mapped[..., 2], NEAR, FAR),
-        }
+        composited, mapped = field.map_rays(rays, batch.target.float())
+        residual = denormalize(composited[..., :2], self.size) - batch.target_xy
+        terms, residuals = self._compare(batch, residual, rays, batch.color)
+        terms["flow"] = self._flow(residual, batch.sigma, batch.weight)
+        terms["depth_range"] = losses.depth_range(mapped[..., 2], NEAR, FAR)
+        if self.config.loss.acceleration.weight and self.num_frames > 2:
+            terms["acceleration"] = self._acceleration(field, rays, source)
+        return terms, residuals
+
+    def _compute_layered_terms(
+        self, field: LayeredField, batch: PixelBatch
+    ) -> tuple[dict[str, Tensor], Residuals]:
+        config, bijections = self.config.loss, field.bijection()
+        rays = field.cast(batch.source, normalize(batch.xy, self.size), None, bijections)
+        mapped = field.from_canonical(batch.target, rays.canonical.flatten(1, 2), bijections)
+        predicted = denormalize(mapped[..., :2], self.size).unflatten(1, rays.weight.shape[1:])
+        residual = predicted - batch.target_xy[:, :, None]
+        frames = torch.arange(self.num_frames, device=mapped.device)
+        pixel_rays = field.cast(frames, normalize(batch.pixel_xy, self.size), None, bijections)
+        terms, residuals = self._compare(
+            batch, composite(rays.weight, residual), pixel_rays, batch.pixel_color
+        )
+        # Composite the penalties, not the positions: a mix of two wrong layers must not match.
+        weight = batch.weight[..., None] * rays.weight
+        terms["flow"] = self._flow(residual, batch.sigma[..., None], weight)
+        # The homographies are left out, so that camera shake costs nothing.
+        shifts = bijections.shifts / tolerance_scale(self.size)
+        if config.acceleration.weight and self.num_frames > 2:
+            acceleration = losses.acceleration(shifts[:-2], shifts[1:-1], shifts[2:])
+            terms["acceleration"] = field.num_layers * acceleration
+        if config.bending.weight:
+            terms["bending"] = field.num_layers * losses.bending(shifts)
+        if config.opacity_variation.weight:
+            variation = losses.total_variation(field.volume.raw_density.sigmoid())
+            terms["opacity_variation"] = variation / (self.size[0] * self.size[1])
+        return terms, residuals
+
+    def _flow(self, residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
+        if self.config.loss.flow_penalty == "l1":
+            return losses.flow_l1(residual, weight)
+        return losses.flow_robust(residual, sigma, weight)
+
+    def _compare(
+        self, batch: Batch, residual: Tensor, rays: Rays, observed: Tensor
+    ) -> tuple[dict[str, Tensor], Residuals]:
+        """Compute the terms of a flow `residual` (K, N, 2) and of rays with `observed` colors."""
+        config, color = self.config.loss, rays.composite_color()
+        robust = config.photometric_penalty == "robust"
+        photometric = losses.photometric_robust if robust else losses.photometric
+        terms = {"photometric": photometric(color, observed)}
         if config.flow_difference.weight:
             terms["flow_difference"] = losses.pairwise_difference(residual, batch.weight)
         if config.photometric_difference.weight:
             terms["photometric_difference"] = losses.pairwise_difference(
-                color - batch.color, torch.ones_like(batch.weight)
+                color - observed, torch.ones_like(color[..., 0])
             )
-        if config.constancy.weight:
-            source_patches = self.sampler.sample_patches(batch.source, batch.xy)
-            target_patches = self.sampler.sample_patches(batch.target, predicted)
-            terms["constancy"] = losses.constancy(target_patches, source_patches, batch.visible)
-        if config.acceleration.weight and self.num_frames > 2:
-            terms["acceleration"] = self._acceleration(field, rays, source)
         if config.distortion.weight:
             terms["distortion"] = distortion(rays.weight, rays.depth, rays.step).mean()
-        return terms, residual.detach().norm(dim=-1) / batch.sigma
+        flow_error = residual.detach().norm(dim=-1) / batch.sigma
+        return terms, Residuals(flow_error, (color.detach() - observed).abs().mean(-1))
 
-    def _acceleration(self, field: Field, rays: Rays, times: Tensor) -> Tensor:
+    def _acceleration(self, field: NeuralField, rays: Rays, times: Tensor) -> Tensor:
         """Penalize the 3D acceleration of ray samples, including occluded and empty ones.
 
         Global motion is removed first, so that camera shake costs nothing.

@@ -18,27 +18,9 @@ def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
     Returns:
         The optimizer. Each group has a `name` and an unscheduled learning rate `base`.
     """
-    code = list(field.bijection.code.parameters())
-    code_ids = {id(p) for p in code}
-    motion = field.motion if field.planes is None else field.planes
-    groups = {
-        "mapping": [p for p in field.bijection.parameters() if id(p) not in code_ids],
-        "code": code,
-        "canonical": list(field.volume.parameters()),
-        "motion": list(motion.parameters()),
-    }
-    rates = {
-        "mapping": optim.lr_mapping,
-        "code": optim.lr_code,
-        "canonical": optim.lr_canonical,
-        "motion": optim.lr_motion,
-    }
-    return torch.optim.Adam(
-        [
-            {"params": parameters, "name": name, "base": rates[name]}
-            for name, parameters in groups.items()
-        ],
-        betas=optim.betas,
-        fused=True,
-        capturable=code[0].is_cuda,
-    )
+    groups = [
+        {"params": parameters, "name": name, "base": getattr(optim, f"lr_{name}")}
+        for name, parameters in field.group_parameters().items()
+    ]
+    on_gpu = next(field.parameters()).is_cuda
+    return torch.optim.Adam(groups, betas=optim.betas, eps=optim.eps, fused=True, capturable=on_gpu)

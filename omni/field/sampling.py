@@ -3,8 +3,6 @@
 Flows are memory-mapped on a CPU, and copied to the GPU if they fit. Sampling is vectorized and runs
 on the model's device without synchronizing with the host.
 
-A flow chain is a track made by composing optical flows from frame to frame.
-
 Shapes: K frame pairs, N points per pair, M tracks, T frames. Positions are in pixels at the
 processing resolution.
 """
@@ -13,6 +11,7 @@ import logging
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -24,7 +23,7 @@ from omni.field.schedules import max_frame_gap
 from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = ["Batch", "CorrespondenceSampler", "LongTracks"]
+__all__ = ["Batch", "CorrespondenceSampler", "LongTracks", "Residuals", "update_moving_average"]
 
 log = logging.getLogger(__name__)
 
@@ -42,9 +41,6 @@ CANDIDATES_PER_POINT = 3
 
 GENERATOR_STATE_BYTES = 16, torch.Generator().get_state().numel()
 """Sizes of the random generator state on a GPU and on a CPU."""
-
-PATCH_RADIUS_PX = 1
-"""Radius of the patches in the brightness constancy loss."""
 
 
 @dataclass
@@ -74,6 +70,18 @@ class Batch(ArrayRecord):
     weight: Tensor
 
 
+class Residuals(NamedTuple):
+    """Errors of a batch, for hard mining.
+
+    Attributes:
+        flow: (K, N) position errors in units of the measurement's standard deviation.
+        color: Mean absolute color error of each ray of the photometric loss.
+    """
+
+    flow: Tensor
+    color: Tensor
+
+
 @dataclass
 class LongTracks(ArrayRecord):
     """Tracks that provide correspondences between any two frames.
@@ -81,7 +89,7 @@ class LongTracks(ArrayRecord):
     Attributes:
         xy: (M, T, 2) positions in pixels at the processing resolution.
         sigma: (M, T) standard deviations in pixels.
-        visible: (M, T) 1.0 if visible and reliable, else 0.0.
+        visible: (M, T) confidence in [0, 1]; 0 if the point is occluded or unreliable.
     """
 
     xy: Tensor
@@ -102,7 +110,7 @@ class CorrespondenceSampler:
         threshold: Maximum forward-backward error of a reliable correspondence, in pixels.
         device: Device of the batches.
         generator: Random generator on that device.
-        tracks: Optional chained or imported tracks to sample from as well.
+        tracks: Optional long tracks to sample from as well.
     """
 
     def __init__(
@@ -119,7 +127,7 @@ class CorrespondenceSampler:
         self.device = device
         self.height, self.width = store.size
         self.halvings = 0
-        # Frames have priority on the GPU, because the loss reads them inside the CUDA graph.
+        # Frames have priority on the GPU, because they are read the most.
         arrays = [store.frames, store.consistency.values, store.flow.values]
         if store.chained is not None:
             arrays.append(store.chained.values)
@@ -139,7 +147,6 @@ class CorrespondenceSampler:
         self.reliable_fraction = _estimate_reliable_fraction(store, threshold).to(device)
         tiles = (store.num_frames, -(-self.height // TILE_SIZE_PX), -(-self.width // TILE_SIZE_PX))
         self.residual = torch.ones(tiles, device=device)
-        self.max_xy = torch.tensor([self.width - 1.0, self.height - 1.0], device=device)
 
     @property
     def batch_pairs(self) -> int:
@@ -193,7 +200,7 @@ class CorrespondenceSampler:
         pixel = xy.long()
         x, y = pixel[..., 0].clamp(0, self.width - 1), pixel[..., 1].clamp(0, self.height - 1)
         color = self._gather(self.frames, source[:, None], y, x).float() / 255
-        visible = covisible.T.gather(1, index)
+        visible = (covisible.T.gather(1, index) > 0).float()
         occluded = torch.zeros_like(visible)
         return Batch(source, target, xy, target_xy, sigma, visible, occluded, color, visible)
 
@@ -217,55 +224,12 @@ class CorrespondenceSampler:
         x, y, visible, occluded = (values.gather(1, keep) for values in (x, y, visible, occluded))
         return self._make_batch(k, x, y, visible, occluded)
 
-    def sample_patches(self, times: Tensor, xy: Tensor) -> Tensor:
-        """Sample 3 x 3 image patches bilinearly, replicating the frame border.
-
-        Args:
-            times: (K,) frame indices.
-            xy: (K, N, 2) patch centers in pixels.
-
-        Returns:
-            Colors (K, N, 9, 3) in [0, 1], differentiable with respect to `xy`.
-        """
-        ticks = torch.arange(-PATCH_RADIUS_PX, PATCH_RADIUS_PX + 1.0, device=xy.device)
-        offsets = torch.cartesian_prod(ticks, ticks)
-        max_xy = self.max_xy.to(xy.dtype)
-        position = (xy[:, :, None] + offsets - 0.5).clamp(min=torch.zeros_like(max_xy), max=max_xy)
-        # A diverged field predicts NaN positions, which must still give valid indices.
-        corner = position.detach().nan_to_num().floor()
-        fx, fy = (position - corner).unsqueeze(-1).unbind(-2)
-        x, y = corner.long().unbind(-1)
-        right, below = (x + 1).clamp(max=self.width - 1), (y + 1).clamp(max=self.height - 1)
-        times = times[:, None, None]
-
-        def interpolate_row(y: Tensor) -> Tensor:
-            start, end = (
-                self._gather(self.frames, times, y, column).float() for column in (x, right)
-            )
-            return torch.lerp(start, end, fx)
-
-        return torch.lerp(interpolate_row(y), interpolate_row(below), fy) / 255
-
-    def record_residuals(self, batch: Batch, residual: Tensor) -> None:
-        """Update the hard mining statistics with residuals (K, N), in standard deviations."""
-        column, row = (batch.xy / TILE_SIZE_PX).long().unbind(-1)
-        row = row.clamp(0, self.residual.shape[1] - 1)
-        column = column.clamp(0, self.residual.shape[2] - 1)
-        frame = batch.source[:, None].expand_as(row)
-        index = (frame * self.residual.shape[1] + row) * self.residual.shape[2] + column
-        weight = batch.visible.flatten()
+    def record_residuals(self, batch: Batch, residuals: Residuals) -> None:
+        """Update the hard mining statistics with the errors of a batch."""
         # A skipped update can yield NaN, which would corrupt the sampling probabilities.
-        value = (
-            residual.detach()
-            .nan_to_num(nan=MAX_RESIDUAL_SIGMAS)
-            .clamp(max=MAX_RESIDUAL_SIGMAS)
-            .flatten()
-        )
-        flat, index = self.residual.view(-1), index.flatten()
-        count = torch.zeros_like(flat).index_add_(0, index, weight)
-        mean = torch.zeros_like(flat).index_add_(0, index, weight * value) / count.clamp(min=1)
-        # Update an exponential moving average, which spans about ten visits to an entry.
-        flat.copy_(torch.where(count > 0, 0.9 * flat + 0.1 * mean, flat))
+        error = residuals.flow.nan_to_num(nan=MAX_RESIDUAL_SIGMAS).clamp(max=MAX_RESIDUAL_SIGMAS)
+        tiles = batch.xy / TILE_SIZE_PX
+        update_moving_average(self.residual, batch.source, tiles, error, batch.visible, 0.1)
 
     def state_dict(self) -> dict[str, Tensor]:
         """Return the hard mining statistics and the random generator state."""
@@ -388,6 +352,27 @@ class CorrespondenceSampler:
             color=self._gather(self.frames, source[:, None], y, x).float() / 255,
             weight=visible + occluded * (self.gaps[k, None] <= self.config.occluded_gap),
         )
+
+
+def update_moving_average(
+    average: Tensor, frames: Tensor, xy: Tensor, values: Tensor, valid: Tensor, rate: float
+) -> None:
+    """Move the entries of a per-tile average toward the mean of their new samples, in place.
+
+    Args:
+        average: (T, rows, columns) exponential moving average.
+        frames: (K,) frame indices.
+        xy: (K, N, 2) sample positions in tiles.
+        values: (K, N) sampled values.
+        valid: (K, N) 1 for the samples to use, else 0.
+        rate: Weight of the new mean.
+    """
+    (_, rows, columns), (column, row) = average.shape, xy.long().unbind(-1)
+    index = (frames[:, None] * rows + row.clamp(0, rows - 1)) * columns
+    flat, index = average.view(-1), (index + column.clamp(0, columns - 1)).flatten()
+    count = torch.zeros_like(flat).index_add_(0, index, valid.flatten())
+    total = torch.zeros_like(flat).index_add_(0, index, (valid * values).flatten())
+    flat.lerp_(total / count.clamp(min=1), rate * count.clamp(max=1))
 
 
 def _move_to_device(arrays: Sequence[np.ndarray], device: torch.device) -> list[Tensor]:

@@ -7,7 +7,7 @@ import copy
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,25 +18,32 @@ from tqdm import tqdm
 from omni.config import Config
 from omni.config.merging import to_dict
 from omni.errors import DamagedError
-from omni.field.checkpoint import is_count, load_checkpoint, restore_optimizer, save_checkpoint
-from omni.field.held_out import MAX_IN_FRONT_FRACTION, METRIC_NAMES, evaluate_held_out, has_failed
+from omni.field.checkpoint import (
+    is_count,
+    load_checkpoint,
+    load_field,
+    restore_optimizer,
+    save_checkpoint,
+)
+from omni.field.held_out import METRIC_NAMES, evaluate_held_out
+from omni.field.layers.initialization import initialize_layers
 from omni.field.model.field import Field
-from omni.field.model.rendering import FAR, NEAR
-from omni.field.motion_layers import find_layers
+from omni.field.model.neural import NeuralField
 from omni.field.objective import Objective
 from omni.field.optimizer import make_optimizer
-from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks
+from omni.field.pixel_sampling import PixelSampler
+from omni.field.progress import fit_key, read_window
+from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks, Residuals
 from omni.field.schedules import learning_rate
 from omni.field.update import CapturedUpdate, Update, term_weights
 from omni.preprocess.global_motion import estimate_global_motion
-from omni.runtime.hashing import digest
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import Interrupted, handle_stop_signals
 from omni.storage.lock import require_lock
 from omni.storage.store import Store
 
-__all__ = ["Trainer", "has_same_frames", "is_same_fit", "read_fit_progress"]
+__all__ = ["Trainer"]
 
 log = logging.getLogger(__name__)
 
@@ -46,89 +53,27 @@ NUM_HELD_OUT = 8192
 MAX_ROLLBACKS = 3
 """Number of rollbacks after which another divergence ends the fit."""
 
-LOG_INTERVAL_STEPS = 50
+LOG_INTERVAL_STEPS = 10
 """Steps between scalar summaries."""
 IMAGE_INTERVAL_STEPS = 1000
-"""Steps between image summaries."""
-
-RESTART_CHECK_FRACTION = 0.2
-"""Fraction of the steps after which a failed fit is restarted, at most once."""
-
-
-_UNHASHED_SETTINGS = (
-    "data",
-    "flow",
-    "descriptors",
-    "objects",
-    "tracking",
-    "output",
-    "device",
-    "threads",
-)
-"""Settings that affect a fit only through the store, or not at all."""
-
-
-def fit_key(store: Store, config: Config, imported: str = "") -> str:
-    """Hash the inputs and settings that determine the result of a fit.
-
-    Args:
-        store: Finished preprocessing.
-        config: Settings of the run.
-        imported: Hash of imported tracks and pins that supervise the fit; empty if there are none.
-    """
-    settings = {k: v for k, v in to_dict(config).items() if k not in _UNHASHED_SETTINGS}
-    del settings["optim"]["checkpoint_seconds"]
-    stages = store.manifest["stages"]
-    supervision = stages.get("chained", stages["evidence"])["key"]
-    return digest(settings, config.flow.cycle_threshold, supervision, imported)
-
-
-def is_same_fit(state: dict[str, Any], store: Store, config: Config, imported: str = "") -> bool:
-    """Return whether an untrusted checkpoint belongs to the fit of these inputs and settings."""
-    key = state.get("key")
-    return isinstance(key, str) and key == fit_key(store, config, imported)
-
-
-def has_same_frames(state: dict[str, Any], store: Store) -> bool:
-    """Return False if an untrusted checkpoint was fitted to different frames than the store's."""
-    key = state.get("frames_key")
-    return not isinstance(key, str) or key == store.manifest["stages"]["frames"]["key"]
-
-
-def read_fit_progress(
-    checkpoint: Path, store: Store, config: Config, imported: str = ""
-) -> tuple[int, bool]:
-    """Return the step of a checkpoint and whether its fit is finished.
-
-    The result is (0, False) if the checkpoint is missing, is damaged, or belongs to different
-    inputs or settings.
-    """
-    if not checkpoint.is_file():
-        return 0, False
-    try:
-        state = load_checkpoint(checkpoint)
-    except DamagedError:
-        return 0, False
-    step, finished = state.get("step"), state.get("finished")
-    if is_count(step) and type(finished) is bool and is_same_fit(state, store, config, imported):
-        return step, finished
-    return 0, False
+"""Largest number of steps between image summaries. Short fits get one halfway through."""
 
 
 class Trainer:
     """Trainer that fits a `Field` to a preprocessed video.
 
     Args:
-        store: Preprocessed video.
+        store: Preprocessed video, or one window of it.
         config: Settings of the run.
         checkpoint: File to resume from and save to.
         device: Device of the model and the training data.
-        tracks: Optional long tracks, which supervise gaps beyond the longest stored flow.
+        tracks: Long tracks through the store's frames. A layered field requires them.
         imported: Hash of imported tracks and pins that supervise the fit; empty if there are none.
+        windows: Frames of all windows of the fit, if the store is one of several.
 
     Attributes:
         on_scalars: Called with the step and a dict of scalars every `LOG_INTERVAL_STEPS` steps.
-        on_images: Called with the trainer every `IMAGE_INTERVAL_STEPS` steps and at the end.
+        on_images: Called with the trainer at the start, at intervals, and at the end.
     """
 
     def __init__(
@@ -139,18 +84,18 @@ class Trainer:
         device: torch.device,
         tracks: LongTracks | None = None,
         imported: str = "",
+        windows: Sequence[range] = (),
     ):
         self.store, self.config, self.device = store, config, device
         self.path, self.tracks = checkpoint, tracks
         self.on_scalars: Callable[[int, dict[str, float]], None] = lambda step, values: None
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
-        self.imported = imported
+        self.key, self.windows = fit_key(store, config, imported), windows or [store.span]
+        self.window = self.windows.index(store.span)
         self.generator = torch.Generator(device).manual_seed(config.seed)
-        self.field = self._make_field(config.seed)
-        # Initialization can take minutes, so skip it if a checkpoint will overwrite the result.
-        if not read_fit_progress(checkpoint, store, config, imported)[0]:
-            self._initialize_motion()
-        self.sampler = CorrespondenceSampler(
+        self.field = self._make_field().to(device)
+        sampler = PixelSampler if config.model.type == "layered" else CorrespondenceSampler
+        self.sampler = sampler(
             store,
             config.sampling,
             config.flow.cycle_threshold,
@@ -159,9 +104,9 @@ class Trainer:
             tracks,
         )
         self.optimizer = make_optimizer(self.field, config.optim)
-        self.step, self.lr_scale, self.rollbacks, self.restarts = 0, 1.0, 0, 0
+        self.step, self.lr_scale, self.rollbacks = 0, 1.0, 0
         self.history: list[dict[str, float]] = []
-        self.objective = Objective(config, self.sampler, store.size, store.num_frames)
+        self.objective = Objective(config, store.size, store.num_frames)
         self.update, self._skipped_updates = self._make_update(), torch.zeros((), device=device)
         self.held_out = self.sampler.held_out(NUM_HELD_OUT, seed=config.seed)
         self._stop_signal: int | None = None
@@ -176,6 +121,8 @@ class Trainer:
         self._last_good_state = self._resume() or self.state()
         if self.finished:
             return
+        if self.step == 0:
+            self.on_images(self)
         saved_at, steps = time.monotonic(), self.config.optim.steps
         with (
             handle_stop_signals(self._handle_signal),
@@ -198,6 +145,11 @@ class Trainer:
         self._stop_signal = number
 
     @property
+    def global_step(self) -> int:
+        """Current step, counted over all windows."""
+        return self.window * self.config.optim.steps + self.step
+
+    @property
     def finished(self) -> bool:
         """Whether the fit has completed all steps, stopped improving, or diverged."""
         return self.step >= self.config.optim.steps or self.diverged or self._has_stalled()
@@ -208,7 +160,7 @@ class Trainer:
         return self.rollbacks > MAX_ROLLBACKS
 
     def _advance(self, bar: tqdm) -> None:
-        """Run one training step, followed by any logging, evaluation or restart that is due."""
+        """Run one training step, followed by any logging or evaluation that is due."""
         optim = self.config.optim
         terms = self.train_step()
         if terms is None:
@@ -220,7 +172,7 @@ class Trainer:
             values = {f"loss/{name}": float(value.detach()) for name, value in terms.items()}
             for group in self.optimizer.param_groups:
                 values[f"lr/{group['name']}"] = float(group["lr"])
-            self.on_scalars(self.step, values)
+            self.on_scalars(self.global_step, values)
         if self.step % optim.evaluate_every == 0 or self.step == optim.steps:
             result = self.evaluate()
             if not self._all_finite(result):
@@ -228,13 +180,11 @@ class Trainer:
                 bar.n = self.step
                 return
             self.history.append({"step": self.step, **result})
-            self.on_scalars(self.step, {f"held_out/{k}": v for k, v in result.items()})
+            self.on_scalars(self.global_step, {f"held_out/{k}": v for k, v in result.items()})
             bar.set_postfix(held_out=f"{result['median']:.2f}px", refresh=False)
-            if self._needs_restart(result):
-                self._restart(result)
-                bar.n = self.step
             self._last_good_state = self.state()
-        if self.step % IMAGE_INTERVAL_STEPS == 0 and not self.finished:
+        interval = min(IMAGE_INTERVAL_STEPS, -(-optim.steps // 2))
+        if self.step % interval == 0 and not self.finished:
             self.on_images(self)
 
     def train_step(self) -> dict[str, Tensor] | None:
@@ -257,13 +207,13 @@ class Trainer:
         self.sampler.record_residuals(batch, residual)
         return terms
 
-    def _apply_batch(self, fraction: float) -> tuple[Batch, Tensor, dict[str, Tensor], Tensor]:
+    def _apply_batch(self, fraction: float) -> tuple[Batch, Residuals, dict[str, Tensor], Tensor]:
         """Sample a batch and update the field, at the given fraction of the fit.
 
         This is a separate method so that its tensors are freed after an out-of-memory error.
 
         Returns:
-            The batch, its residuals (K, N), the loss terms, and whether the update was applied.
+            The batch, its residuals, the loss terms, and whether the update was applied.
         """
         config, batch = self.config, self.sampler.draw(fraction)
         shape = *batch.visible.shape, config.render.samples
@@ -290,66 +240,31 @@ class Trainer:
         margin = self.config.render.occlusion_margin
         return evaluate_held_out(self.field, self.held_out, self.store.size, margin)
 
-    def _needs_restart(self, result: dict[str, float]) -> bool:
-        """Return whether the early evaluation shows that the fit has failed."""
-        optim = self.config.optim
-        early = self.step <= RESTART_CHECK_FRACTION * optim.steps < self.step + optim.evaluate_every
-        # Without layers, depth order and long gaps are learned later than this test is made.
-        layered = self.field.surface is not None
-        return layered and early and has_failed(result) and self.restarts == 0
-
-    def _restart(self, result: dict[str, float]) -> None:
-        """Restart with new random weights, reversing the depth order if it was inverted."""
-        log.warning(
-            "restarting the fit at step %d: %.0f%% of the held-out points are outliers, and "
-            "%.0f%% of the occluded points lie in front of their occluders",
-            self.step,
-            100 * result["outliers"],
-            100 * result["in_front"],
-        )
-        self.restarts, self.step, self.history = 1, 0, []
-        self.field = self._make_field(self.config.seed + 1000003)
-        self._initialize_motion()
-        if self.field.surface is not None and result["in_front"] > MAX_IN_FRONT_FRACTION:
-            with torch.no_grad():
-                self.field.surface.depth.neg_().add_(NEAR + FAR)
-                if self.field.planes is not None:  # every layer keeps its motion
-                    self.field.planes.values.copy_(self.field.planes.values.flip(1))
-        self.optimizer = make_optimizer(self.field, self.config.optim)
-        self.update = self._make_update()
-        self.sampler.residual.fill_(1)
-
     def _all_finite(self, result: dict[str, float]) -> bool:
         """Return whether the held-out error and all parameters are finite."""
         finite = [torch.isfinite(parameter).all() for parameter in self.field.parameters()]
         return math.isfinite(result["mean"]) and bool(torch.stack(finite).all())
 
     def state(self) -> dict[str, Any]:
-        """Return a copy of the complete training state, as tensors and plain values.
-
-        Frozen parameters are shared rather than copied, because a layer map can take hundreds of
-        MB.
-        """
-        field = self.field.state_dict()
-        frozen = [name for name, value in self.field.named_parameters() if not value.requires_grad]
+        """Return a copy of the complete training state, as tensors and plain values."""
         return copy.deepcopy(
             {
-                "key": fit_key(self.store, self.config, self.imported),
+                "key": self.key,
                 "frames_key": self.store.manifest["stages"]["frames"]["key"],
                 "config": to_dict(self.config),
                 "num_frames": self.store.num_frames,
+                "windows": [[span.start, span.stop] for span in self.windows],
+                "window": self.window,
                 "step": self.step,
                 "rate": self.lr_scale,
                 "rollbacks": self.rollbacks,
-                "restarts": self.restarts,
                 "history": self.history,
-                "field": field,
+                "field": self.field.state_dict(),
                 "optimizer": self.optimizer.state_dict(),
                 "sampler": self.sampler.state_dict(),
                 "halvings": self.sampler.halvings,
                 "finished": self.finished,
             },
-            {id(field[name]): field[name] for name in frozen},
         )
 
     def save(self) -> None:
@@ -359,7 +274,11 @@ class Trainer:
             OmniError: The checkpoint cannot be written, or another process has locked the run.
         """
         require_lock(self.path.parent)
-        save_checkpoint(self.path, {**self.state(), "good": self._last_good_state})
+        # Without what only resuming needs, a finished fit takes a sixth of the space.
+        resuming = (
+            {"optimizer": {"state": {}}} if self.finished else {"good": self._last_good_state}
+        )
+        save_checkpoint(self.path, self.state() | resuming)
 
     def _resume(self) -> dict[str, Any] | None:
         """Load the checkpoint and return its last good state, or None if it cannot be resumed."""
@@ -370,8 +289,10 @@ class Trainer:
         except DamagedError:
             log.warning("%s is damaged; restarting the fit", self.path)
             return None
-        if not is_same_fit(state, self.store, self.config, self.imported):
+        if not isinstance(state.get("key"), str) or state["key"] != self.key:
             log.warning("inputs or settings have changed; restarting the fit")
+            return None
+        if is_count(state.get("window")) and state["window"] != self.window:
             return None
         try:
             good = state.pop("good", state)
@@ -391,7 +312,7 @@ class Trainer:
         A malformed state raises ValueError, KeyError, TypeError or RuntimeError.
         """
         state = copy.deepcopy(state)
-        counts = "step", "rollbacks", "restarts", "halvings"
+        counts = "step", "rollbacks", "halvings"
         rate, history = state["rate"], state["history"]
         if not all(is_count(state[name]) for name in counts):
             raise ValueError("training counters must be non-negative integers")
@@ -404,12 +325,13 @@ class Trainer:
         ):
             raise ValueError("invalid evaluation history")
         self.field.load_state_dict(state["field"])
+        self.field.validate()
         restore_optimizer(self.optimizer, state["optimizer"])
         self.update = self._make_update()
         self._skipped_updates.zero_()
         self.sampler.load_state_dict(state["sampler"])
         self.step, self.history = state["step"], history
-        self.lr_scale, self.rollbacks, self.restarts = rate, state["rollbacks"], state["restarts"]
+        self.lr_scale, self.rollbacks = rate, state["rollbacks"]
         self.sampler.halvings = max(self.sampler.halvings, state["halvings"])
 
     def _roll_back(self) -> None:
@@ -440,23 +362,17 @@ class Trainer:
         means, count = [entry["mean"] for entry in self.history], self.config.optim.patience
         return 0 < count < len(means) and min(means[-count:]) > 0.99 * min(means[:-count])
 
-    def _make_field(self, seed: int) -> Field:
-        """Create a randomly initialized field on the device."""
-        config = self.config
-        torch.manual_seed(seed)
-        field = Field(self.store.num_frames, config.model, config.render, self.device)
-        return field.to(self.device)
-
-    @torch.no_grad()
-    def _initialize_motion(self) -> None:
-        """Initialize the global motion and, if the field has a layer map, the motion layers."""
-        config, store, field = self.config, self.store, self.field
+    def _make_field(self) -> Field:
+        """Create the initial field, or load that of the checkpoint, which defines the layers."""
+        config, store, device = self.config, self.store, self.device
+        if state := read_window(self.path, self.key, self.window):
+            return load_field(self.path, store.num_frames, store.size, device, state)[0].train()
+        if config.model.type == "layered":
+            assert self.tracks is not None, "layers are initialized from tracks"
+            objects = store.objects if config.objects.cutouts else None
+            return initialize_layers(store.frames, objects, self.tracks, config, device)
+        torch.manual_seed(config.seed)
+        field = NeuralField(store.num_frames, config.model, config.render, device)
         motion = estimate_global_motion(store, config.flow.cycle_threshold)
-        field.motion.matrices.copy_(torch.from_numpy(motion))
-        if field.surface is not None and field.planes is not None and self.tracks is not None:
-            planes, cells = config.model.planes, config.model.surface
-            maps, cell_labels = find_layers(store, motion, self.tracks, planes, cells)
-            field.planes.set_transforms(torch.from_numpy(maps))
-            # Convert in place, because the maps take 200 MB per minute of video.
-            indices = field.surface.depth.copy_(torch.from_numpy(cell_labels))
-            indices.add_(0.5).mul_(FAR - NEAR).div_(planes)
+        field.motion.matrices.detach().copy_(torch.from_numpy(motion))
+        return field

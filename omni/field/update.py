@@ -14,7 +14,7 @@ from omni.config import LossConfig, Term
 from omni.field import losses
 from omni.field.model.field import Field
 from omni.field.objective import Objective
-from omni.field.sampling import Batch
+from omni.field.sampling import Batch, Residuals
 from omni.field.schedules import ramp
 from omni.runtime.memory import is_out_of_memory
 
@@ -55,7 +55,7 @@ class Update:
 
     def __call__(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Update the parameters, unless the loss or a gradient is not finite.
 
         Args:
@@ -65,7 +65,7 @@ class Update:
             rate: Learning rate multiplier.
 
         Returns:
-            The loss terms and their total, the residuals (K, N) in standard deviations, and a
+            The loss terms and their total, the residuals for hard mining, and a
                 boolean tensor that is true if the parameters were updated.
         """
         terms, residual, finite = self.compute_gradients(batch, jitter, weights)
@@ -75,7 +75,7 @@ class Update:
 
     def compute_gradients(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float | Tensor]
-    ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Run the forward and backward pass, and return the same values as `__call__`."""
         self.optimizer.zero_grad(set_to_none=True)
         terms, residual = self.objective.compute_terms(self.field, batch, jitter)
@@ -103,9 +103,9 @@ class Update:
         """Clip the gradient of the bijection, and return whether all gradients are finite."""
         mapping = list(self.field.bijection.parameters())
         mapping_ids = {id(p) for p in mapping}
-        others = [p for p in self.field.parameters() if id(p) not in mapping_ids]
-        clip_grad_norm = torch.nn.utils.clip_grad_norm_
-        norm, other_norm = clip_grad_norm(mapping, self.clip), clip_grad_norm(others, float("inf"))
+        others = [p.grad for p in self.field.parameters() if id(p) not in mapping_ids]
+        norm = torch.nn.utils.clip_grad_norm_(mapping, self.clip)
+        other_norm = torch.nn.utils.get_total_norm([grad for grad in others if grad is not None])
         return torch.isfinite(norm) & torch.isfinite(other_norm)
 
 
@@ -126,7 +126,7 @@ class CapturedUpdate:
 
     def __call__(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Update the parameters like `Update`. The next call overwrites the returned tensors."""
         arguments = batch, jitter, weights, rate
         with torch.cuda.device(jitter.device):  # streams and graphs use the current device
@@ -141,7 +141,7 @@ class CapturedUpdate:
 
     def _replay(
         self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Tensor, Tensor]:
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Copy the inputs into the graph's static tensors and replay it."""
         assert self._graph is not None
         for name, value in vars(batch).items():
@@ -193,7 +193,7 @@ class CapturedUpdate:
     ) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
         optimizer, device = self.update.optimizer, jitter.device
-        self._batch = Batch(*(value.clone() for value in vars(batch).values()))
+        self._batch = type(batch)(*(value.clone() for value in vars(batch).values()))
         self._jitter = jitter.clone()
         self._weights = {name: torch.tensor(float(w), device=device) for name, w in weights.items()}
         for group in optimizer.param_groups:

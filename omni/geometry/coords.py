@@ -10,6 +10,7 @@
 Sizes are (height, width). Queries are (t, y, x) as in TAP-Vid, with t in frames.
 """
 
+from collections.abc import Callable
 from functools import lru_cache
 from typing import TypeVar
 
@@ -28,13 +29,16 @@ __all__ = [
     "grid_queries",
     "inside",
     "length",
+    "make_coarse_grid",
     "normalize",
     "pixel_centers",
     "processing_size",
+    "remap_image",
     "rescale",
     "resize_frame",
     "rotate_and_scale",
     "sample_image",
+    "tolerance_scale",
     "transform_points",
 ]
 
@@ -70,6 +74,14 @@ def processing_size(size: tuple[int, int], short_side: int) -> tuple[int, int]:
     else:
         return size
     return max(1, round(size[0] * ratio)), max(1, round(size[1] * ratio))
+
+
+def tolerance_scale(size: tuple[int, int]) -> float:
+    """Return the factor on tolerances given at a 256 px short side, for frames of `size` (h, w).
+
+    It is at least 1, because tracks in smaller frames are no more accurate in pixels.
+    """
+    return max(1.0, min(size) / REFERENCE_SIDE_PX)
 
 
 def resize_frame(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
@@ -175,6 +187,42 @@ def grid_queries(size: tuple[int, int], frame: float, stride: int) -> np.ndarray
     """
     xy = pixel_centers(size, stride).reshape(-1, 2)
     return np.concatenate([np.full((len(xy), 1), frame, np.float32), xy[:, ::-1]], axis=1)
+
+
+def make_coarse_grid(
+    size: tuple[int, int], spacing: int
+) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Make a grid on which to evaluate a smooth function of the pixels of an image of size (h, w).
+
+    Returns:
+        The float32 grid points (R, C, 2), which extend beyond the image, and a function that
+        interpolates float32 values (R, C, ...) at those points to all pixel centers (h, w, ...).
+
+    >>> grid, upsample = make_coarse_grid((3, 5), 4)
+    >>> bool((upsample(grid) == pixel_centers((3, 5))).all())
+    True
+    """
+    height, width = ((-(-side // spacing) + 2) * spacing for side in size)
+
+    def upsample(values: np.ndarray) -> np.ndarray:
+        return cv2.resize(values, (width, height))[spacing:, spacing:][: size[0], : size[1]]
+
+    return pixel_centers((height, width), spacing) - spacing, upsample
+
+
+def remap_image(
+    image: np.ndarray,
+    xy: np.ndarray,
+    fill: float | None = None,
+    interpolation: int = cv2.INTER_LINEAR,
+) -> np.ndarray:
+    """Sample an image (H, W, ...) at pixel positions (h, w, 2), giving (h, w, ...).
+
+    Outside the image, the value is `fill`, or that of the border if it is None.
+    """
+    border = cv2.BORDER_REPLICATE if fill is None else cv2.BORDER_CONSTANT
+    indices = np.subtract(xy, 0.5, dtype=np.float32, order="C")
+    return cv2.remap(image, indices, None, interpolation, None, border, (fill or 0,) * 4)  # type: ignore[call-overload]
 
 
 def sample_image(image: Tensor, xy: Tensor) -> Tensor:

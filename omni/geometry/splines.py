@@ -11,6 +11,8 @@ __all__ = [
     "bspline_weights",
     "catmull_rom_weights",
     "evaluate_spline",
+    "interpolate_frames",
+    "linear_basis",
     "num_control_points",
     "piecewise_linear",
 ]
@@ -87,6 +89,27 @@ def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     15.0
     """
     return torch.einsum("bk,bk...->b...", weights, table[index])
+
+
+def interpolate_frames(table: Tensor, times: Tensor) -> Tensor:
+    """Interpolate per-frame values (T, ...) linearly at times (B,). Integer times are faster.
+
+    >>> interpolate_frames(torch.tensor([0.0, 10.0]), torch.tensor([0.25, 3.0])).tolist()
+    [2.5, 10.0]
+    """
+    times = times.clamp(0, len(table) - 1)
+    if not times.is_floating_point():
+        return table.index_select(0, times)
+    before, after = (table.index_select(0, t.long()) for t in (times, times.ceil()))
+    return torch.lerp(
+        before, after, times.frac().to(table.dtype).view(-1, *[1] * (table.dim() - 1))
+    )
+
+
+def linear_basis(count: int, knots: int, device: torch.device) -> Tensor:
+    """Return the matrix (count, knots) that upsamples values linearly, keeping both ends."""
+    position = torch.linspace(0, knots - 1, count, device=device)[:, None]
+    return (1 - (position - torch.arange(knots, device=device)).abs()).clamp(min=0)
 
 
 def piecewise_linear(times: np.ndarray, knots: np.ndarray, values: np.ndarray) -> np.ndarray:

@@ -9,7 +9,8 @@ import torch
 
 from omni.config import Config
 from omni.errors import OmniError
-from omni.field.checkpoint import load_field
+from omni.field.checkpoint import load_checkpoint
+from omni.field.progress import load_windows
 from omni.io.video.source import VideoSource
 from omni.pipeline.inputs import check_output_frame, default_folder
 from omni.pipeline.protection import ProtectedInputs
@@ -47,9 +48,10 @@ def load(
     """
     device = None if device is None else str(device)
     folder = Path(run)
-    paths, num_frames = RunPaths(folder), Store.open(folder).num_frames
+    paths, store = RunPaths(folder), Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
-        _, config, _ = load_field(paths.checkpoint, num_frames, torch.device("cpu"))
+        state = load_checkpoint(paths.checkpoint)
+        _, config, _ = load_windows(paths.checkpoint, state, store, torch.device("cpu"))
     else:
         config = resolve_settings(folder)
     opened = Run(folder, config, inference_device(config, device), video)

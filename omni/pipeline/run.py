@@ -20,7 +20,7 @@ from omni.editing.propagation import MaskPropagator
 from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.field.model.field import Field
+from omni.field.windows import FieldWindows
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.io.video.source import VideoSource
@@ -146,8 +146,8 @@ class Run:
         return (RunPaths(self.paths.refit) if use_refit else self.paths).checkpoint
 
     @property
-    def fitted(self) -> tuple[Field, int] | None:
-        """The fitted motion field and its number of training steps, or None without a fit."""
+    def fitted(self) -> tuple[FieldWindows, int] | None:
+        """The fitted field of each window and the number of training steps, or None without a fit."""
         path = self.checkpoint
         if not self._uses_fit or (path not in self._cache and not path.is_file()):
             return None

@@ -11,10 +11,13 @@ from omni.editing.motion_models import MotionModel
 from omni.editing.stabilization import estimate_stabilization
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError
+from omni.geometry.coords import pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.preprocess.static_overlay import find_overlay
+from omni.runtime.progress import fractional_progress, progress_bar
 from omni.storage.store import Store
-from omni.tracking.supervision import chain_grid_tracks
+from omni.tracking.chaining import STRICT, chain_flows
+from omni.tracking.flow_graph import FlowGraph
 
 __all__ = ["SceneTracks", "estimate_transforms", "track_scene"]
 
@@ -22,6 +25,9 @@ log = logging.getLogger(__name__)
 
 MAX_CHAINS = 4000
 """Maximum number of flow chains used to estimate the camera motion of a shot."""
+
+MAX_SEEDS = 12000
+"""Approximate maximum number of flow chains in the whole video."""
 
 SEED_STRIDE_FRAMES = 8
 """Distance between the frames of a shot in which chains start."""
@@ -57,10 +63,9 @@ def track_scene(store: Store) -> dict[int, SceneTracks]:
     """Chain flows over every shot and identify the tracks on its background."""
     region, shots, rng = store.region, store.shots, np.random.default_rng(0)
     segments = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
-    chains = chain_grid_tracks(
+    xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
-    xy, visible, sigma = chains.xy.numpy(), chains.visible.numpy() > 0, chains.sigma.numpy()
     if (overlay := find_overlay(store.frames)) is not None:  # Overlays show no camera motion.
         x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
         visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
@@ -75,6 +80,22 @@ def track_scene(store: Store) -> dict[int, SceneTracks]:
             weigh_dominant_motion(xy[selection], visible[selection], CHAIN_NOISE_PX),
         )
     return scene
+
+
+def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Chain flows from a grid of points in each of the frames.
+
+    Returns:
+        Positions (N, T, 2), a mask (N, T) of the strictly cycle-consistent ones, and sigma (N, T).
+    """
+    area = store.size[0] * store.size[1]
+    stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_SEEDS))))
+    points = pixel_centers(store.size, stride).reshape(-1, 2)
+    queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
+    with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
+        report = fractional_progress(bar.update, len(queries[0]))
+        chains = chain_flows(FlowGraph(store), *queries, None, report)
+    return chains.xy.swapaxes(0, 1), chains.level.T == STRICT, chains.sigma.T.clip(CHAIN_NOISE_PX)
 
 
 def estimate_transforms(

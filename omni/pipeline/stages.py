@@ -16,13 +16,15 @@ from omni.config import Config
 from omni.errors import reject_options
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
-from omni.field.trainer import Trainer, read_fit_progress
+from omni.field.progress import read_fit_progress
+from omni.geometry.coords import processing_size
 from omni.io.tracks.api import Tracks
 from omni.pipeline.arrays import Video, locate_video
 from omni.pipeline.checks import keep_preprocessing_settings
 from omni.pipeline.clicks import Objects, cache_clicked_masks
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.exports import export
+from omni.pipeline.fitting import make_trainers
 from omni.pipeline.inputs import Inputs, Queries, load_matches, open_inputs
 from omni.pipeline.loading import create_run, open_locked, open_preprocessed, protect_inputs
 from omni.pipeline.previews import visualize
@@ -41,17 +43,14 @@ from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
-from omni.storage.store import Store
 from omni.tracking.corrections import Edit
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
-from omni.tracking.supervision import build_long_tracks
 from omni.viz.summaries import Summaries
 
 __all__ = [
     "fit",
     "import_matches",
-    "make_trainer",
     "optimize",
     "preprocess_video",
     "track",
@@ -113,8 +112,9 @@ def optimize(
     with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         if inputs.video is not None:
             points = inputs.video.region(0).grid_queries(0, settings.output.grid)
+            size = processing_size(inputs.video.region(0).extent, settings.data.resolution)
             estimate = describe_expected_cost(
-                settings, len(inputs.video), len(points), opened.device
+                settings, len(inputs.video), size, len(points), opened.device
             )
             log.info("estimated cost after preprocessing: %s", estimate)
         preprocess_video(inputs, opened)
@@ -227,7 +227,7 @@ def fit(
         if not pins:
             log.info("skipping the refit: no track has been corrected with a pin")
             return
-    if matches is not None and not settings.sampling.tracks:
+    if matches is not None and not settings.sampling.tracks and settings.model.type == "neural":
         log.warning("the fit ignores the imported matches because sampling.tracks is 0")
     checkpoint = RunPaths(folder).checkpoint
     step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
@@ -249,47 +249,23 @@ def fit(
     ):
         opened.write_settings()
         remove(RunPaths(opened.paths.refit).edit_log)  # Deactivate the previous refit.
-        trainer = make_trainer(store, settings, checkpoint, device, matches, pins, pinned)
-        trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
-        # The operations are so small that thread synchronization costs more than it gains,
-        # especially on a busy machine.
-        with torch_threads(settings.threads or 1):
-            trainer.run()
-        record["steps"] = trainer.step
-        if settings.sampling.held_out:
-            record["held_out"] = trainer.history
-        record["rollbacks"] = trainer.rollbacks
-        if trainer.diverged:
-            log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
+        record["rollbacks"] = 0
+        for trainer in make_trainers(store, settings, checkpoint, device, matches, pins, pinned):
+            trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
+            # The operations are so small that thread synchronization costs more than it gains,
+            # especially on a busy machine.
+            with torch_threads(settings.threads or 1):
+                trainer.run()
+            record["steps"] = trainer.global_step
+            if settings.sampling.held_out:
+                record["held_out"] = trainer.history
+            record["rollbacks"] += trainer.rollbacks
+            if trainer.diverged:
+                log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
+            del trainer  # free this window before the next one is initialized
     if refit:
         EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
     opened.reload()
-
-
-def make_trainer(
-    store: Store,
-    config: Config,
-    checkpoint: Path,
-    device: torch.device,
-    matches: Tracks | None = None,
-    pins: Sequence[Edit] = (),
-    pinned: Tracks | None = None,
-) -> Trainer:
-    """Create a trainer that is supervised by optical flow and long-range tracks.
-
-    Args:
-        store: Preprocessed data of the run.
-        config: Settings of the fit.
-        checkpoint: File to resume from and save to.
-        device: Device to train on.
-        matches: Tracks imported from another tracker.
-        pins: Manual pins, which become part of the checkpoint's identity.
-        pinned: Corrected tracks that pass through `pins`.
-    """
-    # The layered model (one sample per ray) initializes its layers from tracks.
-    needs_tracks = config.sampling.tracks or config.render.samples == 1
-    tracks = build_long_tracks(store, matches, pinned) if needs_tracks else None
-    return Trainer(store, config, checkpoint, device, tracks, hash_supervision(matches, pins))
 
 
 def import_matches(run: Run | Path | str, path: Path | str) -> None:

@@ -11,15 +11,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum, auto
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import torch
 
 from omni.config import Config
 from omni.errors import DamagedError
-from omni.field.checkpoint import load_checkpoint, load_field
-from omni.field.model.field import Field
-from omni.field.trainer import has_same_frames, is_same_fit
+from omni.field.checkpoint import load_checkpoint
+from omni.field.progress import has_same_frames, load_windows, read_fit_progress
+from omni.field.windows import FieldWindows
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.pipeline.edit_log import EditLog
@@ -113,11 +113,13 @@ class RunState:
         """Load the tracks imported from another tracker, if there are any."""
         return Tracks.load(self.paths.matches) if self.paths.matches.is_file() else None
 
-    def load_fit(self, path: Path, store: Store, device: torch.device) -> tuple[Field, int] | None:
+    def load_fit(
+        self, path: Path, store: Store, device: torch.device
+    ) -> tuple[FieldWindows, int] | None:
         """Load the checkpoint of the fit or the refit, with a warning unless it is complete.
 
         Returns:
-            The field and its step, or None if there is no fit of the stored frames.
+            The fields and the step, or None if there is no fit of the stored frames.
 
         Raises:
             OmniError: The checkpoint is damaged or has an unsupported format.
@@ -127,14 +129,15 @@ class RunState:
         checkpoint, folder = load_checkpoint(path), self.paths.folder
         fitted, problem = None, "belongs to other frames and is not used"
         if has_same_frames(checkpoint, store):
-            field, config, step = load_field(path, store.num_frames, device, checkpoint)
-            fitted = field, step
+            windows, config, step = load_windows(path, checkpoint, store, device)
+            fitted = windows, step
             pins = [] if path == self.paths.checkpoint else EditLog(path.parent).active
-            if self._inspect_checkpoint(checkpoint, store, pins) is Status.COMPLETE:
+            if (status := self._inspect_checkpoint(path, store, pins)) is Status.COMPLETE:
                 return fitted
             problem = "is out of date because its inputs or settings changed"
-            if checkpoint.get("finished") is not True:
-                problem = f"is unfinished (step {step} of {config.optim.steps})"
+            if status is Status.PARTIAL or checkpoint.get("finished") is not True:
+                total = config.optim.steps * len(checkpoint["windows"])
+                problem = f"is unfinished (step {step} of {total})"
         log.warning("the fit of %s %s: run `omni fit %s`", folder, problem, folder)
         return fitted
 
@@ -156,16 +159,12 @@ class RunState:
         return Status.MISSING if "cutouts" in Store(self.paths.folder).pending else Status.COMPLETE
 
     def _inspect_fit(self) -> Status:
-        checkpoint = load_checkpoint(self.paths.checkpoint)
-        return self._inspect_checkpoint(checkpoint, Store(self.paths.folder))
+        return self._inspect_checkpoint(self.paths.checkpoint, Store(self.paths.folder))
 
-    def _inspect_checkpoint(
-        self, checkpoint: dict[str, Any], store: Store, pins: Sequence[Edit] = ()
-    ) -> Status:
+    def _inspect_checkpoint(self, path: Path, store: Store, pins: Sequence[Edit] = ()) -> Status:
         supervision = hash_supervision(self.load_matches(), pins)
-        if not is_same_fit(checkpoint, store, self.config, supervision):
-            return Status.STALE
-        return Status.COMPLETE if checkpoint.get("finished") is True else Status.PARTIAL
+        step, finished = read_fit_progress(path, store, self.config, supervision)
+        return Status.COMPLETE if finished else Status.PARTIAL if step else Status.STALE
 
 
 class _StageSpec(NamedTuple):

@@ -6,7 +6,7 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.field.cost import estimate_fit_cost
+from omni.field.cost import FitCost, estimate_fit_cost
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.threads import single_threaded_opencv
@@ -16,8 +16,14 @@ __all__ = ["describe_expected_cost", "summarize_quality"]
 _REFERENCE_FLOW_SECONDS = 0.08
 """Result of `_time_reference_flow` on the CPU on which the following times were measured."""
 
-_INIT_SECONDS_PER_FRAME = 0.07
-"""Time to initialize the layers of the field."""
+_LAYER_INIT_SECONDS_PER_PIXEL = 4e-6
+"""Time to initialize the layers, per pixel of the video."""
+
+_LAYER_SECONDS_PER_RAY = 2.5e-6
+"""Time to train on one ray of a layered field on a CPU."""
+
+_LAYER_BYTES_PER_PIXEL = 5
+"""Typical size of a finished layered fit, per pixel of the video."""
 
 _TRACK_SECONDS_PER_POSITION = 1.1e-4
 """Time of fused tracking per point and frame."""
@@ -33,30 +39,33 @@ _MIN_RELIABLE_FRACTION = 0.75
 
 
 def describe_expected_cost(
-    config: Config, num_frames: int, points: int, device: torch.device
+    config: Config, num_frames: int, size: tuple[int, int], points: int, device: torch.device
 ) -> str:
     """Describe the approximate time and disk space of the stages after preprocessing.
 
     Args:
         config: Settings of the run.
         num_frames: Number of frames.
+        size: Processing size (h, w).
         points: Number of exported tracks.
         device: Device on which the field is fitted.
     """
-    cost, slowdown = (
-        estimate_fit_cost(config, num_frames, device),
-        _time_reference_flow() / _REFERENCE_FLOW_SECONDS,
-    )
-    fit = (
-        cost.seconds
-        + (config.render.samples == 1) * num_frames * _INIT_SECONDS_PER_FRAME * slowdown
-    )
+    slowdown = _time_reference_flow() / _REFERENCE_FLOW_SECONDS
+    if config.model.type == "neural":
+        cost = estimate_fit_cost(config, num_frames, device)
+    else:
+        pixels, ray_seconds = num_frames * size[0] * size[1], _LAYER_SECONDS_PER_RAY * slowdown
+        # On a GPU, the training steps are negligible next to the preparation on the host.
+        rays = pixels * config.sampling.pixels * config.optim.steps * (device.type == "cpu")
+        supervision = config.sampling.num_tracks * num_frames * _TRACK_SECONDS_PER_POSITION
+        seconds = (supervision + pixels * _LAYER_INIT_SECONDS_PER_PIXEL) * slowdown
+        cost = FitCost(seconds + rays * ray_seconds, ray_seconds, pixels * _LAYER_BYTES_PER_PIXEL)
     per_position = 2 * cost.ray_seconds  # to the target frame and back
     if config.output.source == "fused":
         per_position += _NUM_TRACKING_PASSES * _TRACK_SECONDS_PER_POSITION * slowdown
     tracking = points * num_frames * per_position
     return (
-        f"fit about {_format_duration(fit)}, tracks about {_format_duration(tracking)}, "
+        f"fit about {_format_duration(cost.seconds)}, tracks about {_format_duration(tracking)}, "
         f"checkpoint {max(cost.checkpoint_bytes / 1e6, 1):.0f} MB on disk"
     )
 

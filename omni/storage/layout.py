@@ -16,6 +16,7 @@ class RunPaths:
         matches: Tracks imported from another tracker.
         chains: Tracks from optical flow alone.
         checkpoint: State of the fit.
+        windows: Folder of the fields of the windows before the one in the checkpoint.
         refit: Folder of a second fit, which is also supervised by manual pins.
         tracks: Tracks exported after the fit.
         anchors: Folder of the cached tracks that dense tracking starts from.
@@ -45,6 +46,7 @@ class RunPaths:
         self.matches = folder / "matches.npz"
         self.chains = folder / "chains.npz"
         self.checkpoint = folder / "checkpoint.pt"
+        self.windows = folder / "windows"
         self.refit = folder / "refit"
         self.tracks = folder / "tracks.npz"
         self.anchors = folder / "anchors"

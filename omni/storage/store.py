@@ -11,6 +11,7 @@
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
+    RUN/store/supervision.npz  long tracks that supervise the fit, cached on first use
 
 Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
 
@@ -428,6 +429,11 @@ class Store:
     def num_frames(self) -> int:
         """Number of stored frames, T."""
         return len(self.frames)
+
+    @property
+    def span(self) -> range:
+        """Indices that the frames have in the whole video; see `omni.storage.window`."""
+        return range(self.num_frames)
 
     @property
     def shots(self) -> np.ndarray:

@@ -35,13 +35,12 @@ class FieldEstimate(ArrayRecord):
     Attributes:
         xy: (N, T, 2) float32 processing pixels.
         visibility: (N, T) float32 probability that the point is visible.
-        cycle_error: (N, T) float32 distance in pixels between the query and the surface that is
-            visible at the estimated position, mapped back to the query's time.
+        sigma: (N, T) float32 standard deviation per axis, in processing pixels.
     """
 
     xy: np.ndarray
     visibility: np.ndarray
-    cycle_error: np.ndarray
+    sigma: np.ndarray
 
 
 def complete_chains(

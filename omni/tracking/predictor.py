@@ -16,7 +16,8 @@ from omni.config import TrackingConfig
 from omni.core.cutout import Cutout
 from omni.core.records import ArrayRecord
 from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
-from omni.field.model.field import Field
+from omni.field.model.layered import LayeredField
+from omni.field.windows import FieldWindows
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers
 from omni.io.tracks.api import Tracks
@@ -32,6 +33,9 @@ from omni.tracking.explanation import PINNED_NEIGHBOR, TRACK_SOURCES, Explanatio
 from omni.tracking.field_predictor import FieldPredictor
 from omni.tracking.fusion import FieldEstimate, smooth_positions
 from omni.tracking.imported import ImportedTracks
+from omni.tracking.layer_fusion import fuse_layer_tracks
+from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
+from omni.tracking.neural_predictor import NeuralPredictor
 from omni.tracking.objects import ObjectTracker, assign_objects
 from omni.tracking.pins import (
     ControlPoints,
@@ -44,6 +48,7 @@ from omni.tracking.scene import SceneAnalysis
 from omni.tracking.selection.candidates import (
     ANCHOR,
     CUTOUT,
+    LAYER,
     NODE,
     SOURCES,
     Candidates,
@@ -93,15 +98,17 @@ class TrackPredictor:
 
     Args:
         store: Preprocessed frames and flows.
-        field: Fitted field, whose device is used for inference. None tracks with flow alone.
+        windows: Fitted fields, whose device is used for inference. None tracks with flow alone.
         chunk: Number of points to process at once.
         matches: Another tracker's tracks on the same frames, used as additional correspondences.
         settings: Tracking settings. Defaults to `TrackingConfig()`.
+        device: Device of the networks if there is no field. Defaults to the CPU.
         network: Selection network, on the field's device. Defaults to the shipped one.
         output_guard: Check that the returned tracks apply to a path before saving to it.
 
     Attributes:
         field_predictor: Predictor for the field alone, or None without a field.
+        layers: The same predictor if the field is layered, otherwise None.
         scene: Cached query-independent properties of the video.
         objects: Trackers of the objects that have a cutout.
         anchors: Anchors set by `with_anchors`, or None.
@@ -111,11 +118,12 @@ class TrackPredictor:
     def __init__(
         self,
         store: Store,
-        field: Field | None,
+        windows: FieldWindows | None,
         chunk: int,
         matches: Tracks | None = None,
         settings: TrackingConfig | None = None,
         *,
+        device: torch.device | None = None,
         network: SelectionNetwork | None = None,
         output_guard: Callable[[Path], None] | None = None,
     ):
@@ -123,10 +131,14 @@ class TrackPredictor:
         self.region, self.timeline = store.region, store.timeline
         self.size, self.video_size = store.size, store.video_size
         self.num_frames, self.frames = store.num_frames, store.frames
-        self.field_predictor = None if field is None else FieldPredictor(store, field, chunk)
-        if self.field_predictor is None:
-            self._chunker = AdaptiveChunker(chunk, torch.device("cpu"))
+        self.field_predictor: FieldPredictor | None = None
+        self.layers: LayerPredictor | None = None
+        if windows is None:
+            self._chunker = AdaptiveChunker(chunk, device or torch.device("cpu"))
         else:
+            if isinstance(windows[-1], LayeredField):
+                self.layers = LayerPredictor(store, windows, chunk)
+            self.field_predictor = self.layers or NeuralPredictor(store, windows, chunk)
             # Shared, so that running out of memory also shrinks the field's batches.
             self._chunker = self.field_predictor.chunker
         self.device = self._chunker.device
@@ -141,7 +153,9 @@ class TrackPredictor:
     def _open_object(self, cutout: Cutout, store: Store) -> ObjectTracker:
         """Create the tracker of a cutout, which uses flow alone."""
         assert self._store.objects is not None
-        predictor = TrackPredictor(store, None, self.chunk, settings=self.settings)
+        predictor = TrackPredictor(
+            store, None, self.chunk, settings=self.settings, device=self.device
+        )
         return ObjectTracker(cutout, self._store.objects, predictor.flow_graph, predictor.select)
 
     def with_anchors(self, anchors: Anchors) -> Self:
@@ -259,7 +273,7 @@ class TrackPredictor:
         starts, start_index = (
             (pinned.keypoints, pinned.keypoint_index) if pinned else (points, np.zeros_like(frames))
         )
-        sources, visibility = self._trace_sources(starts)
+        sources, occlusions = self._trace_sources(starts)
         best = sources[start_index, frames].T
         override = (
             pinned.source_override
@@ -276,12 +290,25 @@ class TrackPredictor:
         reasons["no reliable flow"] = (
             self.scene.components != self.scene.components[round(points[0, 0])]
         )
-        reasons["occluded"] = visibility[start_index, frames] < 0.5
+        occlusion = occlusions[start_index, frames]
+        reasons |= {name: occlusion == name for name in np.unique(occlusion).tolist() if name}
         reasons["low confidence"] = ~visible
         reason = np.select([mask & ~visible for mask in reasons.values()], list(reasons), "")
         return Explanation(track, source, runner_up, reason, np.isin(frames, pin_frames))
 
     def _trace_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Describe the two best sources (N, T, 2) and any occlusion (N, T), naming the layers."""
+        sources, visibility = self._select_sources(queries)
+        best, occlusion = sources[..., 0], np.full(visibility.shape, "occluded")
+        if self.layers is not None:
+            volume = self.layers.predict(queries, np.arange(self.num_frames))
+            on_layer = (best == TRACK_SOURCES[LAYER]) & (volume.layer != NO_LAYER)
+            best = np.where(on_layer, np.char.mod("layer %d", volume.layer), best)
+            by_layer = np.char.mod("occluded by layer %d", volume.occluder)
+            occlusion = np.where(on_layer & (volume.occluder != NO_LAYER), by_layer, occlusion)
+        return np.dstack([best, sources[..., 1]]), np.where(visibility < 0.5, occlusion, "")
+
+    def _select_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the names of the two best sources (N, T, 2) and the visibility (N, T)."""
         _, selected = self.predict_trajectories(queries)
         return np.array(TRACK_SOURCES)[selected.source], selected.visibility
@@ -447,7 +474,16 @@ class TrackPredictor:
         for tracker, rows in assign_objects(self.objects, points.frames, points.xy):
             refined = tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
             selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
+        self._fuse_layers(points, selected)
         return self._smooth(points, selected), selected
+
+    def _fuse_layers(self, points: "_Points", selected: Selection) -> None:
+        """Replace the selected tracks by those of a layered volume wherever it is reliable."""
+        if self.layers is not None:
+            queries = self.region.make_queries(0, points.xy)
+            queries[:, 0] = points.frames
+            volume = self.layers.predict(queries, np.arange(self.num_frames))
+            fuse_layer_tracks(selected, volume, points.frames, points.xy, self.frames)
 
     def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
         """Track queries (N, 3) in the anchors' frame, once per processing pixel that contains any.
@@ -469,6 +505,7 @@ class TrackPredictor:
             if len(unresolved):
                 refined = self._select(points.subset(unresolved))
                 selected.update(unresolved, ~resolved[unresolved], refined)
+            self._fuse_layers(points, selected)
             path = self._smooth(points, selected)
             return path, selected, self._predict_ellipses(path, selected, points.frames)
 
@@ -567,13 +604,15 @@ class TrackPredictor:
             report_scoring(len(batch.xy) / count)
 
     def _prepare_points(self, queries: np.ndarray) -> "_Points":
-        """Move queries (N, 3) to their nearest frames and evaluate the field, if there is one."""
+        """Move queries (N, 3) to their nearest frames and evaluate a neural field, if any."""
         frames = np.rint(queries[:, 0]).astype(int)
         xy, field = self.region.query_positions(queries), None
-        if self.field_predictor is not None:
-            field = self.field_predictor.predict(queries, np.arange(self.num_frames))
-            fractional = queries[:, 0] != frames
-            xy[fractional] = field.xy[fractional, frames[fractional]]
+        times, fractional = np.arange(self.num_frames), queries[:, 0] != frames
+        if self.field_predictor is not None and fractional.any():
+            paths = self.field_predictor.predict(queries[fractional], times).xy
+            xy[fractional] = paths[np.arange(len(paths)), frames[fractional]]
+        if isinstance(self.field_predictor, NeuralPredictor):
+            field = self.field_predictor.predict(queries, times)
         return _Points(frames, xy, field)
 
     def _compute_batch_size(self, max_positions: int, per_frame: int) -> int:
@@ -591,7 +630,7 @@ class _Points(ArrayRecord):
     Attributes:
         frames: (N,) query frames.
         xy: (N, 2) query positions in processing pixels.
-        field: Tracks predicted by the field, or None if no field is used.
+        field: Tracks predicted by a neural field, which become a candidate, or None.
     """
 
     frames: np.ndarray

@@ -1,22 +1,23 @@
-"""Build long-range supervision for the fit from flow chains, imported tracks and pins.
+"""Build long-range supervision for the fit from the tracker, imported tracks and pins.
 
-A flow chain is a track made by composing optical flows from frame to frame. A pin is a position
-that the user has set manually for one track in one frame.
+A pin is a position that the user has set manually for one track in one frame.
 """
 
+import cv2
 import numpy as np
 import torch
 
+from omni.config import Config
 from omni.field.sampling import LongTracks
-from omni.geometry.coords import pixel_centers
+from omni.geometry.coords import inside, length, pixel_centers, transform_points
 from omni.io.tracks.api import Tracks
-from omni.runtime.progress import fractional_progress, progress_bar
+from omni.runtime.progress import progress_bar
 from omni.storage.store import Store
-from omni.tracking.chaining import STRICT, chain_flows
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.imported import ImportedTracks
+from omni.tracking.predictor import TrackPredictor
 
-__all__ = ["chain_grid_tracks", "convert_to_long_tracks", "build_long_tracks"]
+__all__ = ["convert_to_long_tracks", "build_long_tracks"]
 
 PINNED_FRACTION = 0.25
 """Fraction of the supervision made up of pinned tracks, which would otherwise rarely be sampled."""
@@ -24,24 +25,40 @@ PINNED_FRACTION = 0.25
 MIN_SUPERVISION_SIGMA_PX = 0.25
 """Lower bound on the standard deviation of a supervising track."""
 
-MAX_TRACKS = 12000
-"""Approximate maximum number of flow chains."""
+QUERY_INTERVAL_FRAMES = 3
+"""Interval between the frames in which tracks start."""
 
-QUERY_INTERVAL_FRAMES = 8
-"""Interval between the query frames of the flow chains."""
+MAX_QUERIES_PER_FRAME = 500
+MIN_PIXELS_PER_QUERY = 16
+"""Area of a frame per query, which limits the number of tracks in small videos."""
+
+MAX_PARALLAX_PX = 2.0
+"""Deviation from the dominant motion beyond which a pixel is not sampled more often."""
 
 
 def build_long_tracks(
-    store: Store, matches: Tracks | None = None, pinned: Tracks | None = None
+    store: Store,
+    config: Config,
+    device: torch.device,
+    matches: Tracks | None = None,
+    pinned: Tracks | None = None,
 ) -> LongTracks:
-    """Collect the tracks that supervise the fit beyond the longest stored flow.
+    """Collect the tracks that supervise the fit of a video or of one window.
 
     Args:
-        store: Preprocessed frames and flows.
-        matches: Tracks imported from another tracker, if any.
+        store: Preprocessed frames and flows, in which the tracker's result is cached.
+        config: Settings of the run.
+        device: Device of the tracker's networks.
+        matches: Tracks of the whole video imported from another tracker, if any.
         pinned: Manually pinned tracks, if any. They are repeated to make up `PINNED_FRACTION`.
     """
-    parts = [chain_grid_tracks(store)]
+    settings = config.sampling.num_tracks, config.seed
+    shapes = {"tracks": (-1, store.num_frames, 4)}
+    (packed,) = store.load_or_compute(
+        "supervision", settings, shapes, lambda: [_track_samples(store, config, device)]
+    )
+    values = torch.from_numpy(packed).float()
+    parts = [LongTracks(values[..., :2], values[..., 2], values[..., 3].clamp(0, 1))]
     if matches is not None:
         parts.append(convert_to_long_tracks(matches, store))
     if pinned is not None:
@@ -51,29 +68,39 @@ def build_long_tracks(
     return LongTracks.concatenate(parts)
 
 
-def chain_grid_tracks(store: Store, frames: np.ndarray | None = None) -> LongTracks:
-    """Chain flows from a grid of points on the given frames, by default every eighth.
+def _track_samples(store: Store, config: Config, device: torch.device) -> np.ndarray:
+    """Run the complete tracker on random points; return x, y, sigma and confidence (N, T, 4)."""
+    # The default tracking settings are used, so that changing them does not invalidate the fit.
+    predictor = TrackPredictor(store, None, config.output.chunk, device=device)
+    frames, (height, width) = range(1, store.num_frames, QUERY_INTERVAL_FRAMES), store.size
+    count = -(-config.sampling.num_tracks // len(frames))
+    count = min(count, MAX_QUERIES_PER_FRAME, -(-height * width // MIN_PIXELS_PER_QUERY))
+    rng = np.random.default_rng(config.seed % 2**32)
+    points = {t: _sample_points(predictor.flow_graph, t, count, rng) for t in frames}
+    queries = np.concatenate([store.region.make_queries(t, xy) for t, xy in points.items()])
+    with progress_bar("long tracks", len(queries), unit="tracks") as bar:
+        selected = predictor.select(queries, bar.update)
+    sigma = np.maximum(selected.sigma, MIN_SUPERVISION_SIGMA_PX)
+    confidence = selected.confidence * (selected.confidence > 0.5) * inside(selected.xy, store.size)
+    at_query = np.arange(len(queries)), queries[:, 0].astype(int)
+    sigma[at_query], confidence[at_query] = MIN_SUPERVISION_SIGMA_PX, 1
+    return np.dstack([selected.xy, sigma, confidence]).astype(np.float32)
 
-    Only strictly cycle-consistent positions are marked visible; see `omni.tracking.chaining`.
-    """
-    frames = np.arange(0, store.num_frames, QUERY_INTERVAL_FRAMES) if frames is None else frames
-    area = store.size[0] * store.size[1]
-    stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_TRACKS))))
-    points = pixel_centers(store.size, stride).reshape(-1, 2)
-    queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
-    with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
-        chains = chain_flows(
-            FlowGraph(store), *queries, None, fractional_progress(bar.update, len(queries[0]))
-        )
-    visible = chains.level == STRICT
-    sigma = np.where(visible, np.maximum(chains.sigma, MIN_SUPERVISION_SIGMA_PX), 1)
-    arrays = (array.swapaxes(0, 1).astype(np.float32, "C") for array in (chains.xy, sigma, visible))
-    return LongTracks(*map(torch.from_numpy, arrays))
+
+def _sample_points(graph: FlowGraph, t: int, count: int, rng: np.random.Generator) -> np.ndarray:
+    """Sample pixels (count, 2): half uniformly, and half where flow departs from a homography."""
+    xy = pixel_centers(graph.size).reshape(-1, 2)
+    xy = xy[rng.permutation(len(xy))[: 2 * MIN_PIXELS_PER_QUERY * count]]
+    previous, weight = graph.compose(t, t - 1, xy)[0], np.full(len(xy), 1e-9)
+    homography, _ = cv2.findHomography(xy[:1000], previous[:1000], cv2.RANSAC, 1.0)
+    if homography is not None:
+        weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
+    return xy[rng.choice(len(xy), count, False, 0.5 / len(xy) + 0.5 * weight / weight.sum())]
 
 
 def convert_to_long_tracks(tracks: Tracks, store: Store) -> LongTracks:
     """Convert tracks in original pixels to supervision in processing pixels."""
-    imported = ImportedTracks(tracks, store)
+    imported = ImportedTracks(tracks.select_times(np.array(store.span)), store)
     arrays = (
         imported.xy,
         np.maximum(imported.sigma, MIN_SUPERVISION_SIGMA_PX),

@@ -19,7 +19,7 @@ from torch import Tensor, nn
 from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex
 from omni.tracking.appearance import measure_alignment
 
-__all__ = ["MIN_SIGMA_PX", "ErrorModel", "compute_error_features"]
+__all__ = ["MIN_SIGMA_PX", "ErrorModel", "compute_error_features", "estimate_inlier_probability"]
 
 MIN_SIGMA_PX = 0.002
 """Smallest standard deviation, reached at the query and for static points in noise-free video."""
@@ -42,6 +42,19 @@ errors, and corrections learned from synthetic clips would be too optimistic for
 
 WINDOW_FRAMES = 33
 """Length of the moving average of the features."""
+
+CONFIDENCE_RADIUS_PX = 6.0
+"""Error up to which a position counts as correct in `Tracks.confidence`, at a 256 px short side."""
+
+
+def estimate_inlier_probability(sigma: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Convert sigma, in pixels of a frame of `size` (h, w), to the probability of a correct position.
+
+    Tracking errors have heavy tails, so they are modeled by a bivariate Student's t distribution
+    with two degrees of freedom, of which 68% lie within one sigma per axis.
+    """
+    radius = CONFIDENCE_RADIUS_PX * min(size) / REFERENCE_SIDE_PX
+    return 1 / (1 + 2 * (sigma / 1.32 / radius) ** 2)
 
 
 def compute_error_features(

@@ -9,13 +9,17 @@ import torch
 
 from omni.config import Config, to_yaml
 from omni.field.model.field import Field
+from omni.field.model.layered import LayeredField
 from omni.field.trainer import Trainer
-from omni.geometry.coords import normalize, pixel_centers
+from omni.field.windows import FieldWindows
+from omni.geometry.coords import normalize, pixel_centers, processing_size
 from omni.io.tracks.api import Tracks
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
-from omni.tracking.field_predictor import FieldPredictor
+from omni.tracking.layer_predictor import LayerPredictor
+from omni.tracking.neural_predictor import NeuralPredictor
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
+from omni.viz.layers import draw_depth_order, draw_texture
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tracks import draw_tracks
 
@@ -23,6 +27,9 @@ __all__ = ["Summaries", "format_summary_table"]
 
 RENDER_SIDE_PX = 128
 """Short side of rendered images. One rendering costs about ten training steps."""
+
+LAYERED_SIDE_PX = 256
+"""Short side for a layered field, whose rays are much cheaper."""
 
 MAX_ANIMATED_TRACKS = 400
 
@@ -54,12 +61,14 @@ class Summaries:
         self.writer.add_scalars(values, step)
 
     def log_images(self, trainer: Trainer) -> None:
-        """Log the rendered color, depth, flow and 3D surface of the middle frame."""
-        store, field, step = trainer.store, trainer.field, trainer.step
+        """Log the rendered color, depth, flow and 3D surface of the middle frame, and any layers."""
+        store, field, step = trainer.store, trainer.field, trainer.global_step
         frame = store.num_frames // 2
-        color, depth = FieldPredictor(store, field, self.config.output.chunk).render(
-            frame, RENDER_SIDE_PX
+        layered = isinstance(field, LayeredField)
+        predictor = (LayerPredictor if layered else NeuralPredictor)(
+            store, FieldWindows.single(field), self.config.output.chunk
         )
+        color, depth = predictor.render(frame, LAYERED_SIDE_PX if layered else RENDER_SIDE_PX)
         size = color.shape[:2]
         observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
@@ -69,6 +78,12 @@ class Summaries:
             "field/reconstruction", side_by_side(panels, ["frame", "rendered", "error"]), step
         )
         self.writer.add_image("field/depth", depth_to_image(depth), step)
+        if isinstance(field, LayeredField):
+            self.writer.add_image("field/depth_order", draw_depth_order(field, frame, size), step)
+            for layer in range(field.num_layers):
+                self.writer.add_image(f"layers/{layer:02d}", draw_texture(field, layer), step)
+        size = processing_size(size, min(RENDER_SIDE_PX, *size))
+        depth, rendered = _resize(depth, size), _resize(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
         vertices = np.dstack([pixels, depth * DEPTH_EXTENT * min(store.size)])

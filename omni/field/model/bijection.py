@@ -1,11 +1,10 @@
 """Bijections between each frame's local volume and the canonical volume.
 
-A local point is first stabilized by affine transforms of x and y, and then mapped to canonical
+A local point is first stabilized by an affine transform of x and y, and then mapped to canonical
 space by Real NVP coupling layers. Its coordinates are normalized x and y, and z = depth - 1, all
 roughly in [-1, 1].
 
-Shapes: K groups of points that share a time, N points per group, H hidden units, T frames, P depth
-planes.
+Shapes: K groups of points that share a time, N points per group, H hidden units, T frames.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,7 +22,7 @@ from omni.geometry.splines import (
     num_control_points,
 )
 
-__all__ = ["Coupling", "GlobalMotion", "PlaneMotion", "RealNVP", "SplineCode"]
+__all__ = ["Coupling", "GlobalMotion", "RealNVP", "SplineCode"]
 
 COUPLING_AXES = (2, 1, 0)
 """Axis changed by successive couplings: z, y, x, z, y, x, ..."""
@@ -209,67 +208,3 @@ class GlobalMotion(nn.Module):
         inverse = adjugate / (a * d - b * c)[..., None, None]
         xy = (points[..., :2] - matrix[..., None, :, 2]) @ inverse.mT
         return torch.cat([xy, points[..., 2:]], dim=-1)
-
-
-class PlaneMotion(nn.Module):
-    """Affine transform of x and y for each frame and each of P evenly spaced depth planes.
-
-    Parameters are interpolated between planes, so this is a coupling layer that transforms x and y
-    conditioned on depth and time. The form `xy' = R(angle) [[e^a, k], [0, e^b]] xy + t` covers all
-    orientation-preserving affine transforms and is always invertible.
-
-    Source: layered motion, Wang and Adelson 1994; the coupling of Dinh et al., Real NVP.
-    """
-
-    def __init__(self, num_frames: int, planes: int):
-        super().__init__()
-        self.values = nn.Parameter(torch.zeros(num_frames, planes, 6))
-
-    def set_transforms(self, maps: Tensor) -> None:
-        """Initialize the parameters from affine matrices (P, T, 2, 3), nearest plane first."""
-        (a, b, shift_x), (c, d, shift_y) = (row.unbind(-1) for row in maps.double().unbind(-2))
-        angle, scale_x = torch.atan2(c, a), torch.hypot(a, c)
-        # Unwrap the angles, so that they can be interpolated in time.
-        wraps = 2 * torch.pi * torch.round(angle.diff(dim=1) / (2 * torch.pi)).cumsum(1)
-        angle = torch.cat([angle[:, :1], angle[:, 1:] - wraps], dim=1)
-        scale_y = ((a * d - b * c) / scale_x).clamp(min=1e-3)
-        shear = (a * b + c * d) / scale_x
-        values = [angle, scale_x.log(), scale_y.log(), shear, shift_x, shift_y]
-        with torch.no_grad():
-            self.values.copy_(torch.stack(values, dim=-1).transpose(0, 1))
-
-    def at(self, times: Tensor) -> Tensor:
-        """Interpolate the plane parameters (K, P, 6) at times (K,), in frames."""
-        return evaluate_spline(self.values, *catmull_rom_weights(times, len(self.values)))
-
-    @staticmethod
-    def stabilize(points: Tensor, values: Tensor) -> Tensor:
-        """Remove the motion of the planes from points (K, N, 3), given parameters (K, P, 6)."""
-        (a, b, c, d), shift = _interpolate_planes(points, values)
-        x, y = points[..., :2].unbind(-1)
-        xy = torch.stack([a * x + b * y, c * x + d * y], dim=-1) + shift
-        return torch.cat([xy, points[..., 2:]], dim=-1)
-
-    @staticmethod
-    def restore(points: Tensor, values: Tensor) -> Tensor:
-        """Reapply the motion of the planes to points (K, N, 3), inverting `stabilize`."""
-        (a, b, c, d), shift = _interpolate_planes(points, values)
-        x, y = (points[..., :2] - shift).unbind(-1)
-        xy = torch.stack([d * x - b * y, a * y - c * x], dim=-1) / (a * d - b * c)[..., None]
-        return torch.cat([xy, points[..., 2:]], dim=-1)
-
-
-def _interpolate_planes(points: Tensor, values: Tensor) -> tuple[tuple[Tensor, ...], Tensor]:
-    """Interpolate the plane transforms at the depths of points (K, N, 3).
-
-    Returns:
-        The four matrix entries, each (K, N), and the translations (K, N, 2).
-    """
-    planes = values.shape[1]
-    # Round to the parameters' precision, so that both directions condition on the same depth.
-    index = ((points[..., 2].to(values.dtype) + 1) * (planes / 2) - 0.5).clamp(0, planes - 1)
-    weight = (1 - (index[..., None] - torch.arange(planes, device=index.device)).abs()).clamp(min=0)
-    angle, a, b, k, *shift = (weight @ values).to(points.dtype).unbind(-1)
-    cos, sin, a, b = angle.cos(), angle.sin(), a.exp(), b.exp()
-    matrix = cos * a, cos * k - sin * b, sin * a, sin * k + cos * b
-    return matrix, torch.stack(shift, dim=-1)

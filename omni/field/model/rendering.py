@@ -112,7 +112,9 @@ def composite(weight: Tensor, values: Tensor) -> Tensor:
     6.0
     """
     weight = weight + 1e-6
-    return (weight[..., None] * values).sum(-2) / weight.sum(-1, keepdim=True)
+    # With samples and channels first, the sums run along the rays, which is several times faster.
+    weight, values = weight.movedim(-1, 0), values.movedim((-2, -1), (0, 1))
+    return ((weight[:, None] * values).sum(0) / weight.sum(0)).movedim(0, -1)
 
 
 def distortion(weight: Tensor, depth: Tensor, step: float) -> Tensor:

@@ -33,6 +33,7 @@ __all__ = [
     "ANCHOR",
     "CAMERA",
     "TRACK_FEATURES",
+    "LAYER",
     "NODE",
     "OWN",
     "SOURCES",
@@ -42,7 +43,7 @@ __all__ = [
 ]
 
 SOURCES = ("flow chain", "field", "camera motion", "static", "neighbor", "anchor")
-"""Names of the candidate sources: the point's own chain; the fitted field; the reprojected static
+"""Names of the candidate sources: the point's own chain; a neural field; the reprojected static
 scene; a fixed image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
 
 OWN, FIELD, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
@@ -52,6 +53,9 @@ REDETECTED = len(SOURCES)
 
 CUTOUT = len(SOURCES) + 1
 """Source of a position that was tracked in an object's cutout."""
+
+LAYER = len(SOURCES) + 2
+"""Source of a position that moves with a layer of the canonical volume."""
 
 TRACK_FEATURES = (
     "reliable",  # the point is visible and accurately located

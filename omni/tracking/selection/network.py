@@ -33,7 +33,7 @@ from omni.config import TrackingConfig
 from omni.core.records import ArrayRecord
 from omni.geometry.coords import length
 from omni.geometry.robust import gaussian
-from omni.tracking.selection.candidates import OWN, Candidates
+from omni.tracking.selection.candidates import LAYER, OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 
 __all__ = ["SELECTOR_WEIGHTS_PATH", "Selection", "SelectionNetwork", "load_default_network"]
@@ -79,7 +79,7 @@ class Selection(ArrayRecord):
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 indices into `SOURCES` of the best and second-best candidates.
-            `REDETECTED` and `CUTOUT` mark positions that were replaced afterward.
+            `REDETECTED`, `CUTOUT` and `LAYER` mark positions that were replaced afterward.
     """
 
     xy: np.ndarray
@@ -98,9 +98,12 @@ class Selection(ArrayRecord):
 
         For a Jaccard index J, the optimal confidence threshold is J / (1 + J), or 0.4 at J = 0.67.
         The default is lower, so that textureless surfaces are less often flagged as occluded.
+        Positions on a layer are not filtered, because its opacity resolves one-frame occlusions.
         """
         scores = np.stack([self.confidence, self.visibility])
         confidence, visibility = median_filter(scores, (1, 1, MEDIAN_WINDOW_FRAMES), mode="nearest")
+        on_layer = self.source[..., 0] == LAYER
+        confidence[on_layer], visibility[on_layer] = scores[:, on_layer]
         return (confidence > settings.confidence_threshold) | (
             visibility > settings.visibility_threshold
         )

@@ -1,0 +1,1 @@
+"""Initialize a layered field from long tracks: motions, pixel labels, depth order and textures."""
