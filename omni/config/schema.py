@@ -185,13 +185,13 @@ class SamplingConfig:
 
     pairs: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
     """Frame pairs per optimization step."""
-    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 64
+    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 96
     """Points per frame pair."""
     pixels: Annotated[Float, Field(ge=0, le=1)] = 0.02
     """Fraction of all pixels that a layered field renders per step for the photometric loss."""
     tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.9
     """Fraction of the pairs that are drawn from long and imported tracks, at any frame gap."""
-    num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 4000
+    num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
     """Largest number of long tracks per window."""
     mining: Annotated[Float, Field(ge=0, le=1)] = 0.5
     """Fraction of the points that are drawn where the residual is large (hard example mining)."""
@@ -210,7 +210,7 @@ class SamplingConfig:
 class LossConfig:
     """Weight schedules of the loss terms."""
 
-    flow: Term = Term(0.15)
+    flow: Term = Term(0.8)
     """Error between predicted and measured correspondences."""
     flow_penalty: Literal["robust", "l1"] = "robust"
     """Penalty of the flow loss. robust: Cauchy of the residual divided by its sigma. l1:
@@ -223,13 +223,13 @@ class LossConfig:
     """Penalty of the photometric loss. robust: Charbonnier. l2: squared error."""
     photometric_difference: Term = Term()
     """Error of the color differences between random pairs of points."""
-    acceleration: Term = Term(0.01)
+    acceleration: Term = Term(0.02)
     """Second temporal difference of the 3D trajectories."""
     distortion: Term = Term(0.2, 0.3, 0.8)
     """Spread of the compositing weights along a ray (mip-NeRF 360)."""
     depth_range: Term = Term(1.0)
     """Penalty on samples of a neural field that are mapped outside the depth range."""
-    bending: Term = Term(0.003)
+    bending: Term = Term(0.015)
     """Thin-plate energy of the deformation of each layer."""
     opacity_variation: Term = Term(0.4)
     """Total variation of the opacity of each layer."""
@@ -241,7 +241,7 @@ class OptimConfig:
 
     steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 100
     """Maximum number of optimization steps per window."""
-    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 0.12
+    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 0.08
     """Learning rate of the couplings; in pixels for a layered field."""
     lr_code: Annotated[Float, Field(ge=0, le=10)] = 3e-3
     """Learning rate of the frame codes, which are gain maps in a layered field."""

@@ -140,14 +140,19 @@ def _fit_planes(tracks: LayerTracks, size: tuple[int, int], config: Config) -> L
     """Create a field with the homographies of each layer and empty textures that cover it."""
     scale, radius = tolerance_scale(size), MAX_TEXTURE_RADIUS * max(size)
     homographies, extents, zoom = [], [], np.diag([scale, scale, 1])
+    inner_corners = (np.array([(1, 1), (31, 1), (1, 31), (31, 31)]) / 32 * size[::-1]).T
     for layer in range(tracks.layer.max() + 1):
         own = tracks.layer == layer
         xy, weight = tracks.xy[:, own].mT, tracks.weight[:, own]
         step = -(-own.sum() // MAX_FITTED_TRACKS)
         motion = fit_homographies(xy[..., ::step] / scale, weight[:, ::step], iterations=8)
         motion = zoom @ motion @ np.linalg.inv(zoom)
-        canonical = project(np.linalg.inv(motion), xy).mT[weight >= 0.1 * weight.max()]
-        low, high = np.percentile(canonical, [0.5, 99.5], axis=0).clip(-radius, radius)
+        to_canonical = np.linalg.inv(motion)
+        best_seen = project(to_canonical, xy)[weight.argmax(0), :, np.arange(own.sum())]
+        points = np.percentile(best_seen, [0.5, 99.5], axis=0)
+        if layer == tracks.layer.max():  # every ray ends on the backdrop
+            points = np.vstack([points, *project(to_canonical, inner_corners).mT])
+        low, high = np.clip([points.min(0), points.max(0)], -radius, radius)
         left, top = low - TEXTURE_MARGIN_PX * scale
         homographies.append(motion @ [[1, 0, left], [0, 1, top], [0, 0, 1]])
         extents.append(np.ceil(high - low + 2 * TEXTURE_MARGIN_PX * scale).astype(int))
