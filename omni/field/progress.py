@@ -4,6 +4,7 @@ The checkpoint holds the window that was trained last. The windows before it are
 folder `RunPaths.windows`. All of these files are untrusted.
 """
 
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ __all__ = [
     "archive_path",
     "fit_key",
     "has_same_frames",
+    "is_archived",
     "load_windows",
     "read_fit_progress",
     "read_window",
@@ -73,6 +75,12 @@ def read_window(path: Path, key: str, index: int | None = None) -> dict[str, Any
     return state if valid and state["key"] == key and index in (None, state["window"]) else None
 
 
+def is_archived(checkpoint: Path, key: str, index: int) -> bool:
+    """Return whether the archive of window `index` holds a finished part of the fit `key`."""
+    state = read_window(archive_path(checkpoint, index), key, index)
+    return state is not None and state["finished"]
+
+
 def read_fit_progress(
     checkpoint: Path, store: Store, config: Config, imported: str = ""
 ) -> tuple[int, bool]:
@@ -85,7 +93,7 @@ def read_fit_progress(
     if (state := read_window(checkpoint, key)) is None:
         return 0, False
     index = state["window"]
-    archived = (read_window(archive_path(checkpoint, k), key, k) for k in range(index))
+    archived = (is_archived(checkpoint, key, k) for k in range(index))
     finished = state["finished"] and index == len(state["windows"]) - 1 and all(archived)
     return index * config.optim.steps + state["step"], finished
 
@@ -108,10 +116,12 @@ def load_windows(
         OmniError: The checkpoint is inconsistent, or does not match the video.
     """
     try:
-        spans = [range(start, stop) for start, stop in state["windows"][: state["window"] + 1]]
+        count = state["window"] + 1 if is_count(state["window"]) else 0
+        spans = [range(start, stop) for start, stop in state["windows"][:count]]
     except (KeyError, TypeError, ValueError, IndexError):
         spans = []
-    if not spans or not all(0 <= span.start < span.stop <= store.num_frames for span in spans):
+    ordered = all(a.start < b.start for a, b in pairwise(spans))
+    if not (spans and ordered and all(0 <= s.start < s.stop <= store.num_frames for s in spans)):
         raise DamagedError(f"{checkpoint} is inconsistent: delete it and run `omni fit` again")
     size, last = store.size, len(spans) - 1
     field, config, step = load_field(checkpoint, len(spans[last]), size, device, state)
@@ -120,9 +130,10 @@ def load_windows(
         if index == last:
             return field
         path = archive_path(checkpoint, index)
-        archived = load_field(path, len(spans[index]), size, device)[0]
-        if type(archived) is not type(field):
-            raise DamagedError(f"{path} belongs to another fit: run `omni fit` again")
-        return archived
+        if saved := read_window(path, str(state.get("key")), index):
+            archived = load_field(path, len(spans[index]), size, device, saved)[0]
+            if type(archived) is type(field):
+                return archived
+        raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
     return FieldWindows(spans, load), config, last * config.optim.steps + step

@@ -160,7 +160,7 @@ class CorrespondenceSampler:
             progress: Completed fraction of the fit, which drives the frame-gap curriculum.
         """
         pairs, fraction = self.batch_pairs, self.config.tracks
-        from_tracks = round(pairs * fraction) if self.tracks is not None and pairs > 1 else 0
+        from_tracks = 0 if self.tracks is None else min(round(pairs * fraction), pairs - 1)
         first_gap = self.config.gap_start or self.longest_gap
         max_gap = max_frame_gap(first_gap, self.longest_gap, progress)
         flows = self._draw_flows(pairs - from_tracks, max_gap)

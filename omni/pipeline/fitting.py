@@ -7,7 +7,7 @@ from pathlib import Path
 import torch
 
 from omni.config import Config
-from omni.field.progress import archive_path, fit_key, read_window
+from omni.field.progress import archive_path, fit_key, is_archived, read_window
 from omni.field.trainer import Trainer
 from omni.field.windows import plan_windows
 from omni.io.tracks.api import Tracks
@@ -53,8 +53,9 @@ def make_trainers(
         remove(folder)
     for index, span in enumerate(windows):
         archive, is_last = archive_path(checkpoint, index), span == windows[-1]
-        if not is_last and read_window(archive, key, index):
+        if not is_last and is_archived(checkpoint, key, index):
             continue
+        _switch_window(checkpoint, key, index)
         if len(windows) > 1:
             first, last = store.timeline.numbers[[span[0], span[-1]]]
             log.info("window %d of %d: frames %g to %g", index + 1, len(windows), first, last)
@@ -68,3 +69,15 @@ def make_trainers(
             write_atomic(archive, checkpoint.read_bytes())
     for index in range(len(windows) - 1, len(list(folder.glob("*.pt")))):  # from an earlier fit
         remove(archive_path(checkpoint, index))
+
+
+def _switch_window(checkpoint: Path, key: str, index: int) -> None:
+    """Set a later window aside while a damaged one is fitted again, and bring it back afterward."""
+    state, archive = read_window(checkpoint, key), archive_path(checkpoint, index)
+    if state is None or state["window"] == index:
+        return
+    if state["window"] > index:
+        make_folder(archive.parent)
+        write_atomic(archive_path(checkpoint, state["window"]), checkpoint.read_bytes())
+    if read_window(archive, key, index):
+        write_atomic(checkpoint, archive.read_bytes())

@@ -284,6 +284,7 @@ class Store:
         settings: object,
         shapes: Mapping[str, tuple[int, ...]],
         compute: Callable[[], Sequence[np.ndarray]],
+        is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
         """Load float arrays derived from the stages, or compute and cache them.
 
@@ -294,6 +295,7 @@ class Store:
             settings: Other inputs of the computation, as a JSON-serializable value.
             shapes: Expected shape of each array by name; -1 allows any length.
             compute: Function that returns the arrays in the order of `shapes`.
+            is_valid: Further check of the cached arrays, which are untrusted.
         """
         path = self.folder / f"{name}.npz"
         key = digest(
@@ -302,7 +304,8 @@ class Store:
         with suppress(KeyError, ValueError):
             cached = load_cached_arrays(path, key)
             arrays = [cached[array_name].reshape(shape) for array_name, shape in shapes.items()]
-            if all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays):
+            finite = all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays)
+            if finite and is_valid(*arrays):
                 return arrays
         computed = compute()
         save_cached_arrays(path, key, dict(zip(shapes, computed, strict=True)))

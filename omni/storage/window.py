@@ -59,9 +59,10 @@ class _StoreWindow(Store):
         settings: object,
         shapes: Mapping[str, tuple[int, ...]],
         compute: Callable[[], Sequence[np.ndarray]],
+        is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
         name = f"window-{self.span.start}-{self.span.stop}-{name}"
-        return super().load_or_compute(name, settings, shapes, compute)
+        return super().load_or_compute(name, settings, shapes, compute, is_valid)
 
     def release(self) -> None:
         self._parent.release()

@@ -5,7 +5,9 @@ from pathlib import Path
 
 import torch
 
-from omni.field.checkpoint import load_checkpoint
+from omni.errors import DamagedError
+from omni.field.checkpoint import is_count, load_checkpoint
+from omni.field.progress import archive_path, is_archived
 from omni.io.video.writing import check_codecs
 from omni.runtime.diagnostics import Finding, run_check
 from omni.storage.layout import RunPaths
@@ -29,12 +31,23 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     yield run_check(f"store of {run} {complete}", lambda: Store.open(run))
     checkpoint = RunPaths(run).checkpoint
     if checkpoint.exists():
-        yield run_check(f"checkpoint of {run} {complete}", lambda: load_checkpoint(checkpoint))
+        yield run_check(f"checkpoint of {run} {complete}", lambda: _check_fit(checkpoint))
     else:
         yield Finding("note", f"{run} is not fitted yet", "run `omni optimize` or `omni fit`")
     if RunPaths(run).lock.exists():
         advice = "another process is using the run or was killed; the file identifies it"
         yield Finding("note", f"{run / 'lock'} exists", advice)
+
+
+def _check_fit(checkpoint: Path) -> None:
+    """Raise `OmniError` unless a checkpoint and the archives of its earlier windows are intact."""
+    state = load_checkpoint(checkpoint)
+    for index in range(state["window"] if is_count(state.get("window")) else 0):
+        if not is_archived(checkpoint, str(state.get("key")), index):
+            path = archive_path(checkpoint, index)
+            raise DamagedError(
+                f"{path} is missing, damaged or from another fit: run `omni fit` again"
+            )
 
 
 def _check_weights(network: str) -> Finding:

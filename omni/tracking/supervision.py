@@ -32,6 +32,9 @@ MAX_QUERIES_PER_FRAME = 500
 MIN_PIXELS_PER_QUERY = 16
 """Area of a frame per query, which limits the number of tracks in small videos."""
 
+MAX_CACHED_VALUE_PX = 1e6
+"""Position or standard deviation above which cached tracks count as damaged."""
+
 MAX_PARALLAX_PX = 2.0
 """Deviation from the dominant motion beyond which a pixel is not sampled more often."""
 
@@ -55,7 +58,11 @@ def build_long_tracks(
     settings = config.sampling.num_tracks, config.seed
     shapes = {"tracks": (-1, store.num_frames, 4)}
     (packed,) = store.load_or_compute(
-        "supervision", settings, shapes, lambda: [_track_samples(store, config, device)]
+        "supervision",
+        settings,
+        shapes,
+        lambda: [_track_samples(store, config, device)],
+        _is_plausible,
     )
     values = torch.from_numpy(packed).float()
     parts = [LongTracks(values[..., :2], values[..., 2], values[..., 3].clamp(0, 1))]
@@ -66,6 +73,17 @@ def build_long_tracks(
         repeated = np.arange(max(len(pinned.tracks), count)) % len(pinned.tracks)
         parts.append(convert_to_long_tracks(pinned, store).subset(repeated))
     return LongTracks.concatenate(parts)
+
+
+def _is_plausible(packed: np.ndarray) -> bool:
+    """Return whether an untrusted array (N, T, 4) can be a result of `_track_samples`."""
+    return bool(
+        packed.dtype == np.float32
+        and len(packed)
+        and np.abs(packed).max() < MAX_CACHED_VALUE_PX
+        and packed[..., 2].min() >= MIN_SUPERVISION_SIGMA_PX
+        and (packed[..., 3].max(1) == 1).all()
+    )
 
 
 def _track_samples(store: Store, config: Config, device: torch.device) -> np.ndarray:
