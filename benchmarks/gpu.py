@@ -19,8 +19,10 @@ from runner import Row
 
 from omni.config import Config, load_config
 from omni.evaluation.synthetic.clip import make_clip
+from omni.field.model.neural import NeuralField
 from omni.field.update import CapturedUpdate
-from omni.pipeline.stages import make_trainer, preprocess_video
+from omni.pipeline.fitting import make_trainers
+from omni.pipeline.stages import preprocess_video
 from omni.storage.store import Store
 
 ERROR_RTOL = 0.05
@@ -28,16 +30,18 @@ ERROR_RTOL = 0.05
 
 
 def measure_fit(store: Store, config: Config, device: torch.device, checkpoint: Path) -> Row:
-    """Fit a field on one device, and return its error, speed and memory use."""
-    trainer = make_trainer(store, config, checkpoint, device)
+    """Fit the first window on one device, and return its error, speed and memory use."""
+    trainer = next(make_trainers(store, config, checkpoint, device))
     start = time.perf_counter()
     trainer.run()
     seconds, update = time.perf_counter() - start, trainer.update
+    field = trainer.field
+    grid = field.volume.encoding if isinstance(field, NeuralField) else field.volume
     return {
         "device": str(device),
         "held-out error px": round(trainer.evaluate()["mean"], 4),
         "steps per second": round(trainer.step / seconds, 1),
-        "grid": type(trainer.field.volume.encoding).__name__,
+        "grid": type(grid).__name__,
         "CUDA graph": isinstance(update, CapturedUpdate) and not update.capture_failed,
         "GPU MB": torch.cuda.max_memory_allocated(device) >> 20 if device.type == "cuda" else None,
     }

@@ -26,12 +26,28 @@ from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.core.timeline import Timeline
 from omni.field.checkpoint import save_checkpoint
+from omni.field.model.atlas import pack_boxes
 from omni.field.model.field import Field
+from omni.field.model.layered import LayeredField
+from omni.field.model.neural import NeuralField
+from omni.field.progress import archive_path
+from omni.field.windows import plan_windows
 from omni.geometry.coords import processing_size
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.files import write_atomic
 from omni.storage.codec import PairMaps
+from omni.storage.layout import RunPaths
 from omni.storage.store import Store, serialize_timeline
+
+
+def make_field(frames: int, size: tuple[int, int], settings: Config) -> Field:
+    """Create an untrained field. A layered one gets the most layers, each as large as a frame."""
+    if settings.model.type == "neural":
+        return NeuralField(frames, settings.model, settings.render)
+    boxes, atlas_size = pack_boxes(np.tile(size[::-1], (settings.model.max_layers, 1)))
+    field = LayeredField(frames, size, len(boxes), atlas_size, settings.render)
+    field.volume.boxes.copy_(torch.from_numpy(boxes))
+    return field
 
 
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:
@@ -60,9 +76,14 @@ def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config)
             "num_frames": frames,
         }
     )
-    field = Field(frames, settings.model, settings.render)
-    state = {"key": "k", "config": to_dict(settings), "num_frames": frames, "step": 0}
-    save_checkpoint(folder / "checkpoint.pt", {**state, "field": field.state_dict()})
+    paths, spans = RunPaths(folder), plan_windows(store, settings)
+    paths.windows.mkdir()
+    state = {"key": "k", "config": to_dict(settings), "step": 0, "finished": True}
+    state["windows"] = [[span.start, span.stop] for span in spans]
+    for index, span in enumerate(spans):
+        weights = make_field(len(span), small, settings).state_dict()
+        path = paths.checkpoint if span == spans[-1] else archive_path(paths.checkpoint, index)
+        save_checkpoint(path, state | {"window": index, "num_frames": len(span), "field": weights})
     write_atomic(folder / "report.json", b"{}")
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 import torch
+from fits import get_windows, make_trainer
 from footage import SIZE, pan
 from PIL import Image
 
@@ -14,7 +15,6 @@ from omni.config import Config, LossConfig, ModelConfig, OptimConfig, SamplingCo
 from omni.core.timeline import Timeline
 from omni.field.trainer import Trainer
 from omni.geometry.coords import pixel_centers
-from omni.pipeline.stages import make_trainer
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.pretrained import weights as published
@@ -196,14 +196,30 @@ def small_store(scene, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def small_config():
-    """The default layered model, small enough to fit the small store in a few seconds."""
+    """The default layered model, small enough to fit the small store in a second."""
     return Config(
-        model=ModelConfig(hidden=32, code_dim=8, planes=4, grid_levels=3, surface=32),
-        loss=LossConfig(acceleration=Term(0.15), distortion=Term(0.01)),
-        sampling=SamplingConfig(pairs=16, points=12),
+        sampling=SamplingConfig(pairs=16, points=12, pixels=0.2),
+        optim=OptimConfig(steps=40, evaluate_every=20),
+    )
+
+
+@pytest.fixture(scope="session")
+def neural_config():
+    """A neural field that fits the small store in a few seconds."""
+    return Config(
+        model=ModelConfig("neural", hidden=32, code_dim=8, grid_levels=3),
+        loss=LossConfig(
+            flow=Term(1.0),
+            photometric=Term(5.0),
+            photometric_penalty="l2",
+            acceleration=Term(0.15),
+            distortion=Term(0.01),
+        ),
+        sampling=SamplingConfig(pairs=16, points=12, tracks=0.25, mining=0.3),
         optim=OptimConfig(
             steps=150,
             warmup=10,
+            eps=1e-8,
             evaluate_every=50,
             lr_mapping=5e-3,
             lr_code=5e-3,
@@ -217,6 +233,10 @@ def small_config():
 class Fitted:
     trainer: Trainer
     scalars: list
+
+    @property
+    def windows(self):
+        return get_windows(self.trainer)
 
 
 @pytest.fixture(scope="session")
@@ -250,7 +270,8 @@ def plate_run(tmp_path_factory):
         "threads=1",
         "flow.workers=1",
         "flow.max_gap=8",
-        "optim.steps=200",
+        "optim.steps=40",
+        "sampling.num_tracks=900",
         "output.grid=24",
     ]
     masks = folder / "masks"

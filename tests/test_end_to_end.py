@@ -72,7 +72,7 @@ def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
 
 
 def test_fitted_float32_field_is_invertible(finished):
-    field = omni.load(finished, "cpu").predictor.field_predictor.field
+    field = omni.load(finished, "cpu").fitted[0][0]
     points = torch.rand(8, 500, 3, generator=torch.Generator().manual_seed(0)) * 2 - 1
     points[..., 2] += 1
     times = torch.arange(8.0)

@@ -15,7 +15,7 @@ BENCHMARKS = Path(__file__).resolve().parents[2] / "benchmarks"
 TINY_SETTINGS = [
     f"--set={setting}"
     for setting in (
-        "optim.steps=3 optim.evaluate_every=3 model.hidden=8 sampling.pairs=4 threads=1 "
+        "optim.steps=3 optim.evaluate_every=3 sampling.pairs=4 threads=1 "
         "data.resolution=0 flow.workers=1 device=cpu"
     ).split()
 ]

@@ -29,7 +29,6 @@ SETTINGS = [
         "optim.evaluate_every=30",
         "optim.checkpoint_seconds=0.3",
         "sampling.pairs=16",
-        "model.hidden=32",
         "data.resolution=0",
         "threads=1",
         "flow.workers=1",

@@ -23,13 +23,19 @@ from input_readers import (
 )
 
 
-def make_small_config():
+def make_small_fields():
+    """Return the settings and an untrained field of each type."""
     from omni.config import Config, ModelConfig
+    from omni.field.model.layered import LayeredField
+    from omni.field.model.neural import NeuralField
 
     model = ModelConfig(
-        couplings=1, hidden=4, code_dim=4, grid_levels=1, grid_log2_size=5, surface=2
+        "neural", couplings=1, hidden=4, code_dim=4, grid_levels=1, grid_log2_size=5
     )
-    return Config(model=model)
+    render = Config().render
+    layered = LayeredField(4, (8, 12), 1, (8, 12), render)
+    layered.volume.boxes[:, 2:] = 8
+    return [(Config(), layered), (Config(model=model), NeuralField(4, model, render))]
 
 
 class CheckpointReader(Reader):
@@ -38,30 +44,33 @@ class CheckpointReader(Reader):
     def make(self):
         import torch
 
+        torch.set_num_threads(1)
+        return [self.save(*pair) for pair in make_small_fields()]
+
+    def save(self, config, field):
+        import torch
+
         from omni.config.merging import to_dict
         from omni.field.checkpoint import save_checkpoint
-        from omni.field.model.field import Field
 
-        torch.set_num_threads(1)
-        config = make_small_config()
         state = {
             "key": "k",
             "config": to_dict(config),
             "num_frames": 4,
             "step": 3,
             "history": [{"step": 1, "mean": 0.5}],
-            "field": Field(4, config.model, config.render).state_dict(),
+            "field": field.state_dict(),
             "sampler": {"residual": torch.ones(2), "generator": torch.ones(8, dtype=torch.uint8)},
         }
         save_checkpoint(self.path, state)
-        return [self.path.read_bytes()]
+        return self.path.read_bytes()
 
     def read(self):
         import torch
 
         from omni.field.checkpoint import load_field
 
-        load_field(self.path, 4, torch.device("cpu"))
+        load_field(self.path, 4, (8, 12), torch.device("cpu"))
 
 
 class ResumeReader(Reader):
@@ -70,29 +79,28 @@ class ResumeReader(Reader):
     suffix = ".pt"
 
     def make(self):
-        from dataclasses import replace
-
         import torch
 
-        from omni.config import OptimConfig, SamplingConfig
+        from omni.config import Config, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
-        from omni.pipeline.stages import make_trainer
+        from omni.pipeline.fitting import make_trainers
         from omni.storage.store import Store
 
         torch.set_num_threads(1)
-        config = replace(
-            make_small_config(),
+        config = Config(
             sampling=SamplingConfig(pairs=2, points=4, tracks=0),
             optim=OptimConfig(steps=2, evaluate_every=1),
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
-        self.trainer = make_trainer(store, config, self.path, torch.device("cpu"))
+        self.trainer = next(make_trainers(store, config, self.path, torch.device("cpu")))
         self.initial_state = self.trainer.state()
+        self.trainer._is_stopped = lambda: self.trainer.step == 1
         self.trainer.run()
+        del self.trainer._is_stopped
         self.trainer.save = lambda: None  # only loading is under test
         # Drop the config, which is unused here but would attract most of the mutations.
-        self.tree = load_checkpoint(self.path) | {"step": 1, "finished": False, "config": {}}
+        self.tree = load_checkpoint(self.path) | {"config": {}}
         self.tree["good"]["config"] = {}
         self.hostile_tensors = [torch.zeros(1), torch.zeros(0), torch.full((3,), float("nan"))]
         self.hostile_tensors += [

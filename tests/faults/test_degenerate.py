@@ -12,7 +12,6 @@ SETTINGS = [
     "optim.steps=20",
     "optim.evaluate_every=10",
     "sampling.pairs=8",
-    "model.hidden=16",
     "data.resolution=0",
     "threads=1",
     "flow.workers=1",

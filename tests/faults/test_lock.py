@@ -12,11 +12,11 @@ import time
 import kills
 import pytest
 import torch
+from fits import make_trainer
 
 from omni.cli.main import main
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
-from omni.pipeline.stages import make_trainer
 from omni.runtime.files import atomic_path, read_arrays, write_atomic
 from omni.storage import lock
 from omni.storage.lock import lock_run, require_lock

@@ -17,6 +17,7 @@ import pytest
 import readers
 import tifffile
 import torch
+from fits import make_trainer
 from PIL import Image
 
 from omni.cli import main
@@ -31,7 +32,6 @@ from omni.io.video import decoding
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.inputs import default_folder
-from omni.pipeline.stages import make_trainer
 from omni.runtime import memory
 from omni.runtime.files import read_arrays
 from omni.storage import lock
@@ -266,15 +266,16 @@ from dataclasses import replace
 from pathlib import Path
 from omni.config import Config, load_config
 from omni.geometry.coords import grid_queries
-from omni.pipeline.stages import make_trainer
+from omni.field.windows import FieldWindows
+from omni.pipeline.fitting import make_trainers
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
-config = load_config("cpu", ["model.hidden=64", "optim.steps=2", "sampling.pairs=%s" % sys.argv[3],
-                             "sampling.points=64", "sampling.tracks=0", "model.surface=16"])
-trainer = make_trainer(store, config, Path(sys.argv[2]), torch.device("cpu"))
+config = load_config("cpu", ["optim.steps=2", "sampling.pairs=%s" % sys.argv[3],
+                             "sampling.points=256", "sampling.tracks=0"])
+trainer = next(make_trainers(store, config, Path(sys.argv[2]), torch.device("cpu")))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
@@ -282,7 +283,7 @@ limit_memory(700)
 trainer.run()
 print("pairs", trainer.sampler.batch_pairs, "steps", trainer.step)
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-predictor = TrackPredictor(store, trainer.field.eval(), 1 << 14)
+predictor = TrackPredictor(store, FieldWindows.single(trainer.field.eval()), 1 << 14)
 points = grid_queries(predictor.video_size, 0, 1)
 predictor.tracks(points[::50])
 limit_memory(400)  # enough for the result, but not for all points in one chunk

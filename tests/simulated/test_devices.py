@@ -10,6 +10,7 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from fits import make_trainer
 from footage import pan
 from random_weights import make_dinov2
 from safetensors.torch import save_file
@@ -25,7 +26,7 @@ from omni.errors import OmniError
 from omni.field.model.networks import GridEncoding, TcnnGridEncoding, make_grid_encoding
 from omni.field.update import CapturedUpdate
 from omni.pipeline.settings import resolve_settings
-from omni.pipeline.stages import make_trainer, preprocess_video
+from omni.pipeline.stages import preprocess_video
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.gmflow import GmFlow
 from omni.preprocess.flow.registry import resolve_provider
@@ -41,7 +42,7 @@ TOLERANCE_PX = 0.01
 """Allowed difference between devices in the tracks from one checkpoint."""
 
 SMALL_SETTINGS = """
-    threads=1 flow.provider=dis flow.workers=1 flow.max_gap=2 model.grid_log2_size=12
+    threads=1 flow.provider=dis flow.workers=1 flow.max_gap=2 sampling.num_tracks=200
     sampling.pairs=8 sampling.points=16 optim.steps=8 optim.evaluate_every=4
     output.grid=12 output.render_frames=1 output.render_side=16 data.resolution=0
 """.split()
@@ -52,6 +53,7 @@ def devices():
     with simulated(), pytest.MonkeyPatch.context() as patch:
         # Evaluating the default held-out set would take longer than these short fits.
         patch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
+        patch.setattr("omni.field.layers.initialization.DEFORMATION_STEPS", 3)
         yield
 
 
@@ -138,9 +140,7 @@ def test_training_resumes_on_another_device(small_store, small_config, tmp_path)
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
-@pytest.mark.parametrize(
-    "settings", [["cpu"], ["default"], ["omnimotion", "model.grid_log2_size=12"]]
-)
+@pytest.mark.parametrize("settings", [["default"], ["omnimotion", "model.grid_log2_size=12"]])
 def test_training_step_is_captured_and_never_synchronizes(small_store, settings, device, tmp_path):
     preset, *others = settings
     config = load_config(preset, ["sampling.pairs=4", "sampling.points=8", *others])
@@ -156,9 +156,10 @@ def test_training_step_is_captured_and_never_synchronizes(small_store, settings,
     assert any(not torch.equal(new, old) for new, old in parameters)
 
 
-def test_omnimotion_resumes_exactly_on_the_device(small_store, tmp_path, tinycudann):
-    sizes = "sampling.pairs=2 sampling.points=4 model.grid_log2_size=12 optim.steps=4".split()
-    config, device = load_config("omnimotion", sizes), torch.device("cuda")
+@pytest.mark.parametrize("settings", [["default"], ["omnimotion", "model.grid_log2_size=12"]])
+def test_a_fit_resumes_exactly_on_the_device(small_store, tmp_path, tinycudann, settings):
+    sizes = "sampling.pairs=2 sampling.points=4 optim.steps=4".split()
+    config, device = load_config(settings[0], sizes + settings[1:]), torch.device("cuda")
     uninterrupted, first = (
         make_trainer(small_store, config, tmp_path / name, device) for name in "ab"
     )
@@ -257,9 +258,9 @@ def tinycudann(monkeypatch):
 
 
 def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(
-    small_store, small_config, tmp_path, tinycudann
+    small_store, neural_config, tmp_path, tinycudann
 ):
-    config = replace(small_config, optim=replace(small_config.optim, steps=4, evaluate_every=2))
+    config = replace(neural_config, optim=replace(neural_config.optim, steps=4, evaluate_every=2))
     shutil.copytree(small_store.run, tmp_path / "run")
     path = tmp_path / "run" / "checkpoint.pt"
     trainer = make_trainer(small_store, config, path, torch.device("cuda:1"))
@@ -270,7 +271,9 @@ def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(
     resumed = make_trainer(small_store, config, path, torch.device("cuda:1"))
     resumed.run()
     assert resumed.step == 4
-    encodings = [omni.load(path.parent, name).fitted[0].volume.encoding for name in ("cuda", "cpu")]
+    encodings = [
+        omni.load(path.parent, name).fitted[0][0].volume.encoding for name in ("cuda", "cpu")
+    ]
     assert [type(encoding) for encoding in encodings] == [TcnnGridEncoding, GridEncoding]
     for encoding in encodings:
         assert torch.equal(encoding.params.cpu(), trainer.field.volume.encoding.params.cpu())

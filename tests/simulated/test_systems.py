@@ -27,7 +27,6 @@ TINY_SETTINGS = [
         "optim.evaluate_every=5",
         "optim.checkpoint_seconds=0",
         "sampling.pairs=16",
-        "model.hidden=16",
         "data.resolution=0",
         "threads=1",
         "flow.workers=1",

@@ -57,7 +57,7 @@ def test_unknown_key_suggests_nearest_key(wrong, nearest):
         ("data.region=", lambda c: c.data.region, ""),
         ("flow.weights=[old] run #2/a.pth", lambda c: c.flow.weights, "[old] run #2/a.pth"),
         ("loss.photometric=2", lambda c: c.loss.photometric, Term(2.0)),
-        ("loss.photometric.begin=0.5", lambda c: c.loss.photometric, Term(5.0, 0.5)),
+        ("loss.photometric.begin=0.5", lambda c: c.loss.photometric, Term(1.0, 0.5)),
     ],
 )
 def test_values_are_coerced_by_field_type(override, read, value):
@@ -145,9 +145,9 @@ def test_replace_validates_values():
 
 def test_omitted_settings_keep_defaults(tmp_path):
     model = to_dict(Config())["model"]
-    del model["planes"]
+    del model["hidden"]
     (tmp_path / "config.yaml").write_text(yaml.safe_dump({"model": model}))
     config = load_config(
         str(tmp_path / "config.yaml"), ["optim.patience=0", "sampling.gap_start=9"]
     )
-    assert (config.model.planes, config.optim.patience, config.sampling.gap_start) == (24, 0, 9)
+    assert (config.model.hidden, config.optim.patience, config.sampling.gap_start) == (64, 0, 9)

@@ -14,14 +14,21 @@ def trainer_constants():
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def short_initialization():
+    """Shorten the initial fit of the couplings, which takes longer than most fits here."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("omni.field.layers.initialization.DEFORMATION_STEPS", 3)
+        yield
+
+
 @pytest.fixture(scope="session")
-def tiny_config(small_config):
-    """Smallest configuration that exercises the training loop."""
-    return replace(
-        small_config,
-        model=replace(
-            small_config.model, planes=0, couplings=2, hidden=8, grid_levels=2, grid_log2_size=10
-        ),
-        render=replace(small_config.render, samples=2),
-        sampling=replace(small_config.sampling, pairs=4, points=8),
-    )
+def tiny_config(request, small_config, neural_config):
+    """Smallest settings that exercise the training loop; layered unless `both_fields` is used."""
+    config = small_config
+    if getattr(request, "param", "layered") == "neural":
+        model = replace(
+            neural_config.model, couplings=2, hidden=8, grid_levels=2, grid_log2_size=10
+        )
+        config = replace(neural_config, model=model)
+    return replace(config, sampling=replace(config.sampling, pairs=4, points=8))

@@ -10,7 +10,7 @@ from omni.config import Config, ModelConfig
 from omni.config.merging import to_dict
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, load_field, save_checkpoint
-from omni.field.model.field import Field
+from omni.field.model.neural import NeuralField
 
 STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "history": [{"mean": 0.5}]}
 
@@ -108,22 +108,24 @@ def test_a_missing_file_error_suggests_a_command(tmp_path):
 
 def test_a_field_larger_than_its_stored_weights_is_rejected(tmp_path):
     """A zero expanded to the shape of a network takes no space in the file."""
-    config = Config(model=ModelConfig(couplings=1, hidden=64, grid_levels=1, grid_log2_size=16))
-    weights = Field(4, config.model, config.render).state_dict()
+    config = Config(
+        model=ModelConfig("neural", couplings=1, hidden=64, grid_levels=1, grid_log2_size=16)
+    )
+    weights = NeuralField(4, config.model, config.render).state_dict()
     state = {"config": to_dict(config), "num_frames": 4, "step": 1, "field": weights}
     path, cpu = tmp_path / "checkpoint.pt", torch.device("cpu")
     save_checkpoint(path, state)
-    assert load_field(path, 4, cpu)[2] == 1
+    assert load_field(path, 4, (8, 8), cpu)[2] == 1
     shared_zero = torch.zeros(1)
     for make_storage in (lambda value: torch.zeros(1), lambda value: shared_zero):
         empty = {name: make_storage(value).expand(value.shape) for name, value in weights.items()}
         save_checkpoint(path, state | {"field": empty})
         with pytest.raises(DamagedError, match="is inconsistent"):
-            load_field(path, 4, cpu)
+            load_field(path, 4, (8, 8), cpu)
     for changes in ({"field": shared_zero}, {"step": 1.5}, {"step": -1}, {"config": 3}):
         save_checkpoint(path, state | changes)
         with pytest.raises(OmniError, match="checkpoint.pt"):
-            load_field(path, 4, cpu)
+            load_field(path, 4, (8, 8), cpu)
 
 
 def test_a_file_that_cannot_be_written_is_an_error(tmp_path):

@@ -1,26 +1,20 @@
+import math
+
 import pytest
 import torch
 
 from omni.config import LossConfig, ModelConfig, RenderConfig, Term
 from omni.field import losses
-from omni.field.model.field import Field
+from omni.field.model.neural import NeuralField
 from omni.field.update import term_weights
 from omni.geometry.coords import denormalize
-
-
-def test_pseudo_huber_is_quadratic_near_zero_and_linear_far_out():
-    x = torch.tensor([1e-3, 1e4], dtype=torch.float64, requires_grad=True)
-    value = losses.pseudo_huber(x)
-    value.sum().backward()
-    assert value.tolist() == pytest.approx([5e-7, 9999.00005], rel=1e-6)
-    assert x.grad.tolist() == pytest.approx([1e-3, 1], rel=1e-6)
 
 
 def test_robust_flow_is_normalized_by_sigma_and_ignores_unweighted_points():
     residual = torch.tensor([[[3.0, 4.0], [0.0, 0.0], [900.0, 0.0]]])
     sigma = torch.tensor([[2.5, 1.0, 1.0]])
     weight = torch.tensor([[1.0, 1.0, 0.0]])
-    expected = (5**0.5 - 1) / 2
+    expected = math.log(5) / 2
     assert losses.flow_robust(residual, sigma, weight).item() == pytest.approx(expected, rel=1e-5)
     assert losses.flow_robust(10 * residual, 10 * sigma, weight).item() == pytest.approx(expected)
 
@@ -34,8 +28,8 @@ def test_losses_without_any_weighted_point_are_zero_with_a_finite_gradient():
 
 
 def test_a_prediction_far_outside_the_frame_still_has_a_gradient():
-    model = ModelConfig(hidden=8, code_dim=4, planes=0, grid_levels=2, surface=8)
-    field = Field(4, model, RenderConfig())
+    model = ModelConfig(hidden=8, code_dim=4, grid_levels=2)
+    field = NeuralField(4, model, RenderConfig())
     with torch.no_grad():
         field.motion.matrices[0, 0, 2] = 6.0
     xy = torch.rand(1, 20, 2) - 0.5
@@ -44,19 +38,6 @@ def test_a_prediction_far_outside_the_frame_still_has_a_gradient():
     residual, ones = denormalize(composited[..., :2] - xy, (24, 32)), torch.ones(1, 20)
     losses.flow_robust(residual, ones, ones).backward()
     assert field.motion.matrices.grad[0, 0, 2] > 0.1
-
-
-def test_constancy_gradient_vanishes_for_outliers():
-    source = torch.full((1, 4, 9, 3), 0.5)
-    offset = torch.tensor([0.0, 0.02, 0.4, 0.02]).view(1, 4, 1, 1).requires_grad_()
-    weight = torch.tensor([[1.0, 1.0, 1.0, 0.0]])
-    loss = losses.constancy(source + offset, source, weight)
-    loss.backward()
-    small, large = 3 * 0.4**2, 3 * 8**2
-    expected = (small / (1 + small) + large / (1 + large)) / 3
-    assert loss.item() == pytest.approx(expected, rel=1e-5)
-    same, inlier, outlier, unweighted = offset.grad.flatten().tolist()
-    assert same == 0 and unweighted == 0 and inlier > 50 * outlier > 0
 
 
 def test_acceleration_vanishes_for_constant_velocity():
@@ -77,3 +58,15 @@ def test_total_loss_applies_the_scheduled_weights():
     terms = {name: torch.tensor(1.0) for name in ("flow", "photometric", "acceleration")}
     for fraction, total in ((0.25, 7.0), (1.0, 12.0)):
         assert losses.weighted_sum(terms, term_weights(config, fraction)).item() == total
+
+
+def test_robust_photometric_loss_is_quadratic_near_zero_and_linear_far_out():
+    errors = losses.COLOR_SCALE * torch.tensor([1e-3, 1e4], dtype=torch.float64)
+    values = [losses.photometric_robust(e.expand(1, 1, 3), torch.zeros(3)).item() for e in errors]
+    assert values == pytest.approx([5e-7, 9999.00005], rel=1e-6)
+
+
+def test_bending_equals_the_squared_second_differences():
+    f = torch.randn(3, 6, 6, dtype=torch.float32, generator=torch.Generator().manual_seed(0))
+    xx, xy, yy = (f.diff(dim=a).diff(dim=b).square().sum() for a, b in ((2, 2), (1, 2), (1, 1)))
+    torch.testing.assert_close(losses.bending(f), (xx + 2 * xy + yy) / f.numel())

@@ -18,8 +18,9 @@ import omni
 from omni.cli import main
 from omni.config import ModelConfig, RenderConfig, load_config
 from omni.field.checkpoint import load_checkpoint
-from omni.field.model.field import Field
+from omni.field.model.neural import NeuralField
 from omni.field.update import term_weights
+from omni.field.windows import FieldWindows
 from omni.pipeline.run import Run
 from omni.tracking.field_tracker import FieldTracker
 
@@ -98,7 +99,7 @@ def test_perturbing_the_volume_changes_the_tracks(trained):
     torch.manual_seed(0)
     for coupling in field.bijection.couplings:  # six steps leave them close to the identity
         torch.nn.init.normal_(coupling.output.weight, std=0.1)
-    tracker = FieldTracker(trained.store, field, trained.config.output.chunk)
+    tracker = FieldTracker(trained.store, FieldWindows.single(field), trained.config.output.chunk)
     before = tracker.tracks(QUERIES).tracks
     for parameter in field.volume.parameters():
         torch.nn.init.normal_(parameter)
@@ -133,14 +134,22 @@ def test_occluded_points_supervise_only_short_gaps(small_store, tmp_path):
 def test_transmittance_detects_an_occluder(small_store):
     """A bar, 12.8 px wide, starts at x = 32 and moves 6.4 px per frame in front of a wall."""
 
+    def move_bar(points, times):
+        shift = times[:, None, None] * torch.tensor([0.2, 0, 0]) * (points[..., 2:] < 0)
+        return points - shift, None
+
     def bar(points):
         solid = (points[..., 0].abs() < 0.2) & (points[..., 2] < -0.5)
         return 100.0 * solid, torch.zeros_like(points)
 
-    field = Field(6, ModelConfig(planes=2), RenderConfig(samples=32)).eval()
+    field = NeuralField(6, ModelConfig("neural"), RenderConfig(samples=32)).eval()
     field.volume.forward = bar
-    field.planes.values.data[:, 0, 4] = -0.2 * torch.arange(6)
-    tracks = FieldTracker(small_store, field, 64).tracks([[0, 20, 48], [0, 20, 30]])
+    field.bijection.embed = lambda times: times
+    field.bijection.forward = move_bar
+    field.bijection.inverse = lambda points, times: move_bar(points, -times)
+    tracks = FieldTracker(small_store, FieldWindows.single(field), 64).tracks(
+        [[0, 20, 48], [0, 20, 30]]
+    )
     expected_x = [np.full(6, 48), 30 + 6.4 * np.arange(6)]
     np.testing.assert_allclose(tracks.tracks[..., 0], expected_x, atol=0.01)
     assert tracks.visible.tolist() == [[True, True, False, False, True, True], [True] * 6]

@@ -31,7 +31,18 @@ MUTATIONS = {
     "steps with the wrong shape": ("optimizer", "state", 0, "step", torch.ones(3)),
     "state of an unknown parameter": ("optimizer", "state", lambda x: x | {999: x[0]}),
     "state by name": ("optimizer", "state", lambda x: x | {"0": x[0]}),
-    "a parameter with the wrong shape": ("field", "motion.matrices", torch.ones(2)),
+    "a parameter with the wrong shape": ("field", "bijection.fine", torch.ones(2)),
+    "an unknown layer": ("field", "occupancy", lambda x: x + 100),
+    "a texture outside the atlas": ("field", "volume.boxes", lambda x: x + 1000),
+    "no layers": ("field", "volume.boxes", torch.zeros(0, 4)),
+    "a huge atlas": ("field", "volume.color", torch.zeros(1).expand(3, 1 << 18, 1 << 18)),
+    "singular homographies": ("field", "bijection.homographies", lambda x: 0 * x),
+    "empty grid cells": ("field", "bijection.cell_size", lambda x: 0 * x),
+    "depths that are not finite": ("field", "depths", lambda x: x / 0),
+    "a good state with an unknown layer": ("good", "field", "occupancy", lambda x: x + 100),
+    "settings of another field": ("config", "model", "type", "neural"),
+    "color errors with the wrong shape": ("sampler", "color_error", torch.ones(1) / 2),
+    "color errors of zero": ("sampler", "color_error", lambda x: 0 * x),
     "a tensor as the sampler state": ("sampler", torch.ones(1)),
     "residuals with the wrong shape": ("sampler", "residual", torch.ones(1)),
     "residuals with the wrong dtype": ("sampler", "residual", lambda x: x.double()),
@@ -76,11 +87,10 @@ def test_a_crafted_checkpoint_is_rejected(
     *path, to = MUTATIONS[mutation]
     state = mutate_state(load_checkpoint(partial_checkpoint), *path, to=to)
     save_checkpoint(tmp_path / "c.pt", state)
-    trainer = make_cpu_trainer(
-        small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2
-    )
     with pytest.raises(DamagedError, match=r"c\.pt is inconsistent"):
-        trainer.run()
+        make_cpu_trainer(
+            small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2
+        ).run()
 
 
 OUT_OF_BOUNDS_SCRIPT = """

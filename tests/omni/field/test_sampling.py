@@ -5,8 +5,7 @@ import pytest
 import torch
 
 from omni.config import SamplingConfig
-from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks
-from omni.geometry.coords import sample_image
+from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks, Residuals
 
 BASE_CONFIG = SamplingConfig(pairs=64, points=16, mining=0.0, held_out=0.0)
 
@@ -75,37 +74,6 @@ def test_a_batch_measures_the_true_motion_at_pixel_centers(small_store, scene):
     assert batch.sigma[batch.visible > 0].min() >= 0.25
 
 
-def test_patches_are_the_stored_pixels_and_bilinear_between_them(small_store):
-    sampler = make_sampler(small_store)
-    height, width = small_store.size
-    times = torch.tensor([1, 4])
-    xy = torch.rand(2, 40, 2, generator=torch.Generator().manual_seed(0)) * 1.4 - 0.2
-    xy = xy * torch.tensor([width, height])  # some beyond the frame
-    xy[:, 0] = torch.tensor([7.5, 4.5])
-    patches = sampler.sample_patches(times, xy)
-    assert patches.shape == (2, 40, 9, 3)
-    for k, t in enumerate(times.tolist()):
-        frame = torch.from_numpy(small_store.frames[t]).float() / 255
-        centers = {tuple(p.tolist()) for p in frame[3:6, 6:9].reshape(-1, 3)}
-        assert {tuple(p.tolist()) for p in patches[k, 0]} == centers
-        torch.testing.assert_close(patches[k, :, 4], sample_image(frame, xy[k]))
-
-
-def test_gradients_of_patches_equal_finite_differences_and_nan_is_kept(small_store):
-    sampler = make_sampler(small_store)
-    xy = torch.tensor([[[10.3, 8.6], [20.2, 11.7], [-50.0, 9.0]]], requires_grad=True)
-    times, step = torch.tensor([2]), torch.tensor([1e-2, 0.0])
-    sampler.sample_patches(times, xy)[..., 0].sum().backward()
-    with torch.no_grad():
-        ahead, behind = (
-            sampler.sample_patches(times, xy + sign * step)[..., 0] for sign in (1, -1)
-        )
-    expected = (ahead - behind).sum(-1)[0] / 2e-2
-    torch.testing.assert_close(xy.grad[0, :, 0], expected, atol=1e-3, rtol=1e-3)
-    assert xy.grad[0, 2, 0] == 0 and expected[:2].abs().min() > 1e-2
-    assert sampler.sample_patches(times, torch.full((1, 1, 2), torch.nan)).isnan().all()
-
-
 def test_occluded_points_are_background_covered_by_the_square(small_store, scene):
     """Allow exceptions at the square's edge, where the backward flow mixes both layers."""
     sampler, correct = make_sampler(small_store), []
@@ -138,7 +106,7 @@ def report_large_residuals(sampler, frame):
     for _ in range(30):
         batch = sampler.draw()
         is_hard = (batch.source == frame)[:, None] & in_tile(batch.xy)
-        sampler.record_residuals(batch, torch.where(is_hard, 20.0, 0.1))
+        sampler.record_residuals(batch, Residuals(torch.where(is_hard, 20.0, 0.1), None))
 
 
 def test_mining_draws_more_where_the_residual_is_large(small_store):
@@ -160,11 +128,11 @@ def test_without_mining_residuals_change_nothing(small_store):
 def test_mining_clamps_huge_residuals_and_ignores_unweighted_ones(small_store):
     sampler = make_sampler(small_store, pairs=500, mining=0.5)
     batch = sampler.draw()
-    sampler.record_residuals(batch, torch.full(batch.visible.shape, float("inf")))
+    sampler.record_residuals(batch, Residuals(torch.full(batch.visible.shape, float("inf")), None))
     assert sampler.residual.max() <= 3
     unreliable = replace(batch, visible=torch.zeros_like(batch.visible))
     before = sampler.residual.clone()
-    sampler.record_residuals(unreliable, torch.full(batch.visible.shape, 9.0))
+    sampler.record_residuals(unreliable, Residuals(torch.full(batch.visible.shape, 9.0), None))
     assert torch.equal(sampler.residual, before)
 
 
@@ -263,7 +231,7 @@ def test_residuals_of_tracks_are_mined_like_those_of_flows(small_store, scene):
     tracks.xy += 20
     sampler = make_track_sampler(small_store, tracks, tracks=0.5, mining=0.5)
     batch = sampler.draw()
-    sampler.record_residuals(batch, torch.full(batch.visible.shape, 5.0))
+    sampler.record_residuals(batch, Residuals(torch.full(batch.visible.shape, 5.0), None))
     assert torch.isfinite(sampler.residual).all() and sampler.draw().xy.shape == (64, 16, 2)
 
 
@@ -274,3 +242,9 @@ def test_concatenated_tracks_contain_both_sets(small_store, scene):
     for name, value in vars(both).items():
         assert torch.equal(value[:7], getattr(first, name))
         assert torch.equal(value[7:], getattr(second, name))
+
+
+@pytest.mark.parametrize("pairs", [1, 2, 4])
+def test_small_batches_keep_one_pair_of_flow(small_store, scene, pairs):
+    batch = make_track_sampler(small_store, true_tracks(scene), tracks=0.9, pairs=pairs).draw()
+    assert (batch.xy % 1 == 0.5).all((1, 2)).tolist() == [True] + [False] * (pairs - 1)

@@ -7,16 +7,17 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from training_helpers import at_step, diff_states, make_cpu_trainer
+from fits import get_windows
+from training_helpers import at_step, both_fields, diff_states, make_cpu_trainer
 
-from omni.config import Term, load_config
+from omni.config import Term
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.held_out import MAX_IN_FRONT_FRACTION
-from omni.field.trainer import MAX_ROLLBACKS, read_fit_progress
-from omni.geometry.coords import grid_queries, inside, pixel_centers
+from omni.field.progress import read_fit_progress
+from omni.field.trainer import MAX_ROLLBACKS
+from omni.geometry.coords import grid_queries, inside
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
-from omni.tracking.field_predictor import FieldPredictor
+from omni.tracking.layer_predictor import LayerPredictor
 from omni.tracking.predictor import TrackPredictor
 
 
@@ -30,11 +31,10 @@ def uninterrupted(small_store, tiny_config, tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, small_config, tmp_path):
+def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, neural_config, tmp_path):
     """Without layers, global motion explains the background, and the square must be learned."""
-    config = load_config(small_config, ["render.samples=4", "model.planes=0"])
     trainer = make_cpu_trainer(
-        small_store, config, tmp_path / "c.pt", steps=450, evaluate_every=150
+        small_store, neural_config, tmp_path / "c.pt", steps=450, evaluate_every=150
     )
     before, values = trainer.evaluate(), []
     trainer.on_scalars = lambda step, scalars: values.append(scalars)
@@ -49,10 +49,10 @@ def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, small_confi
 
 def test_every_weighted_loss_term_is_reported(fitted):
     _, values = fitted.scalars[0]
-    terms = {"flow", "photometric", "constancy", "acceleration", "distortion"}
-    terms |= {"depth_range", "total"}
+    terms = {"flow", "photometric", "bending", "acceleration", "distortion"}
+    terms |= {"opacity_variation", "total"}
     assert {f"loss/{name}" for name in terms} <= values.keys()
-    assert {"lr/mapping", "lr/motion"} <= values.keys()
+    assert {"lr/mapping", "lr/density"} <= values.keys()
 
 
 def test_a_fit_is_deterministic(small_store, tiny_config, tmp_path, uninterrupted):
@@ -84,55 +84,18 @@ def test_a_resumed_fit_takes_its_layers_from_the_checkpoint(
     small_store, tiny_config, tmp_path, monkeypatch
 ):
     """Recomputing them would take minutes in a long video."""
-    config = load_config(tiny_config, ["model.planes=3", "render.samples=1"])
+    config = tiny_config
     reference, resumed = tmp_path / "whole.pt", tmp_path / "parts.pt"
     make_cpu_trainer(small_store, config, reference, steps=20).run()
     first = make_cpu_trainer(small_store, config, resumed, steps=20)
     first.on_scalars = at_step(10, lambda: signal.raise_signal(signal.SIGTERM))
     with pytest.raises(Interrupted):
         first.run()
-    monkeypatch.setattr("omni.field.trainer.find_layers", lambda *_: pytest.fail("recomputed"))
+    monkeypatch.setattr(
+        "omni.field.trainer.initialize_layers", lambda *_: pytest.fail("recomputed")
+    )
     make_cpu_trainer(small_store, config, resumed, steps=20).run()
     assert diff_states(load_checkpoint(resumed), load_checkpoint(reference)) == []
-
-
-def test_an_inverted_depth_order_restarts_the_fit_with_the_opposite_order(
-    scene, write_store, small_config, tmp_path, monkeypatch, caplog
-):
-    """Initialize the moving square behind the background, and freeze the mapping."""
-    monkeypatch.setattr("omni.field.trainer.NUM_HELD_OUT", 8192)  # few of them are occluded
-    # Store flow at full resolution, because subsampling would blur most of the small square.
-    monkeypatch.setattr("omni.storage.codec.COARSE_SPACING_PX", 1)
-    frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
-    pairs = [tuple(pair) for pair in schedule_pairs(scene.num_frames, "log", 4).tolist()]
-    flows = {pair: scene.flow(*pair) for pair in pairs}
-    store = write_store(tmp_path / "run", frames, pairs, flows)
-
-    def square_behind_background(store, motion, tracks, planes, cells):
-        xy = pixel_centers((cells, cells)) * np.divide(scene.size[::-1], cells)
-        labels = np.stack([scene.on_square(xy, t) for t in range(scene.num_frames)])
-        return np.tile(np.eye(3)[:2], (planes, scene.num_frames, 1, 1)), labels
-
-    monkeypatch.setattr("omni.field.trainer.find_layers", square_behind_background)
-    small_config = load_config(small_config, ["model.planes=2", "render.samples=1"])
-    zero_rates = dict(lr_mapping=0.0, lr_motion=0.0, lr_code=0.0)
-    settings = dict(steps=20, evaluate_every=4, **zero_rates)
-    path, other = tmp_path / "checkpoint.pt", tmp_path / "other.pt"
-    trainer = make_cpu_trainer(store, small_config, path, **settings)
-    assert trainer.evaluate()["in_front"] > MAX_IN_FRONT_FRACTION
-    trainer.run()
-    assert trainer.restarts == 1 and "restarting the fit" in caplog.text
-    assert trainer.history[-1]["in_front"] < MAX_IN_FRONT_FRACTION / 2
-    assert [entry["step"] for entry in trainer.history] == [4, 8, 12, 16, 20]
-
-    interrupted = make_cpu_trainer(store, small_config, other, **settings)
-    interrupted.on_scalars = lambda step, values: (
-        interrupted.restarts and signal.raise_signal(signal.SIGINT)
-    )
-    with pytest.raises(KeyboardInterrupt):
-        interrupted.run()
-    make_cpu_trainer(store, small_config, other, **settings).run()
-    assert diff_states(load_checkpoint(other), load_checkpoint(path)) == []
 
 
 @pytest.mark.parametrize("seconds", [0, 1e6], ids=["periodic save", "last save"])
@@ -142,7 +105,7 @@ def test_a_signal_during_a_save_stops_after_it(
     """This includes the final save, because rendering and export can take a long time."""
     path = tmp_path / "checkpoint.pt"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=3, checkpoint_seconds=seconds)
-    trainer.on_images = lambda _: pytest.fail("the fit continued")
+    trainer.on_images = lambda fit: fit.step == 3 and pytest.fail("the fit continued")
 
     def interrupted_save(path, state):
         if state["step"] == 3:
@@ -176,7 +139,7 @@ def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, 
         raise torch.OutOfMemoryError("CUDA out of memory")
 
     trainer.sampler.draw, trainer._halve_batch = spy_draw, spy_halve
-    handle = trainer.field.motion.matrices.register_hook(fail)
+    handle = trainer.field.bijection.fine.register_hook(fail)
     assert trainer.train_step() is None and live_locals == [["self", "fraction"]]
     handle.remove()
     assert trainer.train_step() is not None and trainer.sampler.batch_pairs == 2
@@ -210,7 +173,7 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     assert read_fit_progress(path, small_store, same) == (3, True)
     for other in (
         replace(config, seed=1),
-        replace(config, model=replace(config.model, hidden=33)),
+        replace(config, model=replace(config.model, max_layers=3)),
         replace(config, flow=replace(config.flow, cycle_threshold=2.0)),
     ):
         assert read_fit_progress(path, small_store, other) == (0, False)
@@ -246,7 +209,15 @@ def inject_nan(trainer, name):
 
 
 @pytest.mark.parametrize("step", [7, 8], ids=["between evaluations", "just before one"])
-@pytest.mark.parametrize("name", ["motion.matrices", "volume.network.0.weight"])
+@pytest.mark.parametrize(
+    "tiny_config, name",
+    [
+        ("layered", "bijection.fine"),
+        ("layered", "volume.raw_density"),
+        ("neural", "volume.network.0.weight"),
+    ],
+    indirect=["tiny_config"],
+)
 def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     small_store, tiny_config, tmp_path, caplog, name, step
 ):
@@ -269,12 +240,12 @@ def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
     """The rollback target is not the resumed checkpoint, which may itself contain NaN."""
     settings = dict(steps=20, evaluate_every=8)
     reference = make_cpu_trainer(small_store, tiny_config, tmp_path / "whole.pt", **settings)
-    reference.on_scalars = at_step(13, inject_nan(reference, "motion.matrices"))
+    reference.on_scalars = at_step(13, inject_nan(reference, "bijection.fine"))
     reference.run()
     first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings)
 
     def corrupt_and_stop():
-        inject_nan(first, "motion.matrices")()
+        inject_nan(first, "bijection.fine")()
         signal.raise_signal(signal.SIGTERM)
 
     first.on_scalars = at_step(13, corrupt_and_stop)
@@ -298,13 +269,13 @@ def test_a_gradient_that_is_not_finite_never_reaches_the_parameters(
         calls.append(1)
         return gradient * float("nan") if len(calls) == 3 else gradient
 
-    trainer.field.volume.network[2].bias.register_hook(corrupt_gradient)
+    trainer.field.volume.color.register_hook(corrupt_gradient)
     with caplog.at_level(logging.WARNING, "omni"):
         trainer.run()
     assert "diverged at step 2:" in caplog.text and trainer.rollbacks == 1 and trainer.step == 6
 
 
-@pytest.mark.parametrize("name", ["motion.matrices", "volume.network.2.bias"])
+@pytest.mark.parametrize("name", ["bijection.fine", "volume.color"])
 def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
     small_store, tiny_config, tmp_path, name
 ):
@@ -319,14 +290,14 @@ def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
 
 def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
     trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=30)
-    trainer.on_scalars = lambda step, values: inject_nan(trainer, "motion.matrices")()
+    trainer.on_scalars = lambda step, values: inject_nan(trainer, "bijection.fine")()
     trainer.run()
     assert trainer.finished and trainer.rollbacks == MAX_ROLLBACKS + 1
     assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
 
 
 def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, tmp_path):
-    zero_rates = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_motion=0.0)
+    zero_rates = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_density=0.0)
     trainer = make_cpu_trainer(
         small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **zero_rates
     )
@@ -335,7 +306,7 @@ def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, 
 
 
 @pytest.mark.slow
-def test_constancy_loss_corrects_drifting_flow(write_store, small_config, scene, tmp_path):
+def test_photometric_loss_corrects_drifting_flow(write_store, small_config, scene, tmp_path):
     """All flows drift by 0.1 px per frame, which the cycle consistency check cannot detect."""
     frames = np.stack([scene.frame(t) for t in range(scene.num_frames)])
     pairs = [tuple(map(int, pair)) for pair in schedule_pairs(scene.num_frames, "log", 4)]
@@ -347,22 +318,23 @@ def test_constancy_loss_corrects_drifting_flow(write_store, small_config, scene,
     truth = np.stack([scene.track(xy, 0, t) for t in times], 1)
     in_frame = inside(truth, scene.size).all(1)  # the median ignores the occluded points
     medians = []
-    for weight in (0, 4):
-        loss = replace(small_config.loss, constancy=Term(weight, 0.2, 0.3))
+    for weight in (0, 1):
+        loss = replace(small_config.loss, photometric=Term(weight))
         trainer = make_cpu_trainer(
             store, replace(small_config, loss=loss), tmp_path / f"{weight}.pt"
         )
         trainer.run()
-        estimate = FieldPredictor(store, trainer.field.eval(), 512).predict(queries, times).xy
+        estimate = LayerPredictor(store, get_windows(trainer), 512).predict(queries, times).xy
         medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[in_frame][:, -1]))
     assert medians[0] > 0.4 and medians[1] < 0.6 * medians[0], medians
 
 
+@both_fields
 def test_a_two_frame_video_can_be_fitted_and_tracked(write_store, tiny_config, scene, tmp_path):
     pairs = [(0, 1), (1, 0)]
     frames = np.stack([scene.frame(t) for t in range(2)])
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
     trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
     trainer.run()
-    tracks = TrackPredictor(store, trainer.field, 64).tracks([[0, 10, 10], [1, 20, 30]])
+    tracks = TrackPredictor(store, get_windows(trainer), 64).tracks([[0, 10, 10], [1, 20, 30]])
     assert trainer.rollbacks == 0 and np.isfinite(tracks.tracks).all()

@@ -2,16 +2,16 @@ from dataclasses import replace
 
 import pytest
 import torch
+from fits import make_trainer
 from simulated.devices import Graph, simulated
 from torch.profiler import ProfilerActivity, profile
-from training_helpers import CPU, diff_states, make_cpu_trainer
+from training_helpers import CPU, both_fields, diff_states, make_cpu_trainer
 
 from omni.config import load_config
 from omni.field.update import CapturedUpdate, term_weights
-from omni.pipeline.stages import make_trainer
 
 
-@pytest.mark.parametrize("settings", [[], ["render.samples=4", "model.planes=0"]])
+@pytest.mark.parametrize("settings", [[], ["model.type=neural"]])
 def test_gradients_do_not_synchronize_with_the_host(small_store, settings, tmp_path):
     """Host synchronization prevents graph capture, even inside operations such as `cumprod`."""
     config = load_config("default", ["sampling.pairs=4", *settings])
@@ -35,11 +35,10 @@ def make_update_arguments(trainer, step):
 
 @pytest.fixture
 def trainers(small_store, tiny_config, tmp_path):
-    """Two equal trainers on a simulated device; the layer map has no gradient."""
-    config = replace(tiny_config, render=replace(tiny_config.render, samples=1))
+    """Two equal trainers on a simulated device."""
     path, device = tmp_path / "c.pt", torch.device("cuda:1")
     with simulated():
-        yield [make_trainer(small_store, config, path, device) for _ in range(2)]
+        yield [make_trainer(small_store, tiny_config, path, device) for _ in range(2)]
 
 
 def assert_same_fields(first, second):
@@ -48,6 +47,7 @@ def assert_same_fields(first, second):
 
 
 @pytest.mark.simulated
+@both_fields
 def test_captured_updates_match_eager_updates(trainers):
     first, second = trainers
     for step in range(4):
@@ -58,7 +58,8 @@ def test_captured_updates_match_eager_updates(trainers):
         assert expected[0].keys() == actual[0].keys() and bool(actual[2])
         for name, value in expected[0].items():
             torch.testing.assert_close(actual[0][name].cpu(), value.cpu(), rtol=1e-4, atol=1e-6)
-        torch.testing.assert_close(actual[1].cpu(), expected[1].cpu(), rtol=1e-4, atol=1e-4)
+        for residual, reference in zip(actual[1], expected[1], strict=True):
+            torch.testing.assert_close(residual.cpu(), reference.cpu(), rtol=1e-4, atol=1e-4)
     assert not second.update.capture_failed
     assert_same_fields(first, second)
 
@@ -113,6 +114,7 @@ def test_a_capture_without_enough_memory_is_tried_again_with_smaller_batches(tra
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+@both_fields
 def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path):
     device, errors = torch.device("cuda"), []
     for captured in (True, False):
@@ -128,6 +130,7 @@ def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path)
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+@both_fields
 def test_a_gpu_fit_resumes_on_the_cpu(small_store, tiny_config, tmp_path):
     path = tmp_path / "c.pt"
     for steps, device in ((4, torch.device("cuda")), (8, CPU)):

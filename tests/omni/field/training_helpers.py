@@ -2,11 +2,13 @@
 
 from dataclasses import replace
 
+import pytest
 import torch
-
-from omni.pipeline.stages import make_trainer
+from fits import make_trainer
 
 CPU = torch.device("cpu")
+
+both_fields = pytest.mark.parametrize("tiny_config", ["layered", "neural"], indirect=True)
 
 
 def make_cpu_trainer(store, config, path, **optim):

@@ -188,9 +188,7 @@ def clip(scene, tmp_path_factory):
 
 
 TINY_SETTINGS = "optim.steps=2 device=cpu threads=1 flow.provider=dis flow.workers=1".split()
-TINY_SETTINGS += (
-    "data.resolution=0 output.render_frames=1 output.render_side=16 model.hidden=8".split()
-)
+TINY_SETTINGS += "data.resolution=0 output.render_frames=1 output.render_side=16".split()
 
 
 @pytest.mark.slow
@@ -231,7 +229,7 @@ def optimized(clip, tmp_path_factory):
     calls = {group: Counter() for group in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
         count_calls(patch, omni.pipeline.settings, "load_config", calls["run"])
-        count_calls(patch, omni.pipeline.state, "load_field", calls["run"])
+        count_calls(patch, omni.pipeline.state, "load_windows", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
         count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
         opened = omni.optimize(
@@ -242,7 +240,7 @@ def optimized(clip, tmp_path_factory):
 
 def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
     _, calls = optimized
-    once = ("load_config", "load_field", "_acquire")
+    once = ("load_config", "load_windows", "_acquire")
     assert calls["run"] == dict.fromkeys(once, 1)
     assert not calls["stages"]
 

@@ -30,7 +30,7 @@ from omni.pipeline.state import RunStage
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none threads=1 flow.workers=1 optim.steps=3 "
     "flow.pairs=exhaustive "
-    "model.hidden=8 model.planes=2 model.grid_levels=2 model.surface=8 sampling.pairs=4 "
+    "sampling.pairs=4 "
     "sampling.points=8 output.grid=16 output.render_side=16 output.render_frames=1"
 ).split()
 FRAMES = np.stack([np.dstack([frame[:32, :48]] * 3) for frame in pan(4)]).astype(np.uint8)

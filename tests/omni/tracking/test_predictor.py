@@ -16,7 +16,7 @@ TIMES = np.arange(6)
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(fitted.trainer.store, fitted.trainer.field.eval(), chunk=4096)
+    return TrackPredictor(fitted.trainer.store, fitted.windows, chunk=4096)
 
 
 def make_queries(scene, frame, square):
@@ -102,7 +102,7 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    parts, done = TrackPredictor(fitted.trainer.store, fitted.trainer.field, chunk), []
+    parts, done = TrackPredictor(fitted.trainer.store, fitted.windows, chunk), []
     result = parts.tracks(queries, progress=done.append)
     # On some CPUs the field's rounding depends on the batch size, which can change a sampled color
     # by one gray level.

@@ -1,28 +1,55 @@
-"""Long-range supervision from flow chains, imported tracks and pins."""
+"""Long-range supervision from the tracker, imported tracks and pins."""
+
+import shutil
 
 import numpy as np
+import pytest
 import torch
 
+from omni.config import Config
 from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.tracking.supervision import build_long_tracks, chain_grid_tracks, convert_to_long_tracks
+from omni.storage.store import Store
+from omni.tracking.supervision import build_long_tracks, convert_to_long_tracks
+
+CPU = torch.device("cpu")
 
 
-def test_grid_chains_match_both_layers_where_visible(small_store, scene):
-    tracks = chain_grid_tracks(small_store)
-    start, visible = tracks.xy[:, 0].double().numpy(), tracks.visible.numpy() > 0
-    expected = np.stack([scene.track(start, 0, t) for t in range(scene.num_frames)], 1)
-    assert visible[:, 0].all() and visible.mean() > 0.5 and not visible.all()
-    distance = np.linalg.norm(tracks.xy.numpy() - expected, axis=-1)[visible]
+def test_long_tracks_match_both_layers_where_visible(small_store, scene):
+    tracks = build_long_tracks(small_store, Config(), CPU)
+    xy, visible, frames = tracks.xy.numpy(), tracks.visible.numpy() > 0, tracks.visible.argmax(1)
+    queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
+    expected = [[scene.track(*query, t) for t in range(scene.num_frames)] for query in queries]
+    assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= 0.25
+    distance = np.linalg.norm(xy - expected, axis=-1)[visible]
     assert np.median(distance) < 0.05 and np.quantile(distance, 0.9) < 0.5
-    on_square = scene.on_square(start, 0)
-    assert 0 < on_square.sum() < len(start)
-    assert tracks.sigma.min() >= 0.25 and np.isfinite(tracks.sigma.numpy()).all()
-    inside = ((tracks.xy >= 0) & (tracks.xy <= torch.tensor([32.0, 24.0]))).all(-1)
-    assert inside[tracks.visible > 0].all()
+    on_square = np.mean([scene.on_square(*query) for query in queries])
+    assert 0.25 < on_square < 0.75, "the square covers 16% of the frame, and is oversampled"
+    assert ((xy >= 0) & (xy <= (32, 24)))[visible].all()
 
 
-def test_grid_chains_start_throughout_the_video(write_store, scene, tmp_path):
+CRAFTED = {
+    "empty": lambda x: x[:0],
+    "other shape": lambda x: x[:1, :5],
+    "not finite": lambda x: x * np.nan,
+    "huge": lambda x: x * np.float32([1e30, 1, 1, 1]),
+    "zero sigma": lambda x: x * np.float32([1, 1, 0, 1]),
+    "never visible": lambda x: x * np.float32([1, 1, 1, 0]),
+    "big-endian": lambda x: x.astype(">f4"),
+}
+
+
+@pytest.mark.parametrize("name", CRAFTED)
+def test_crafted_cached_tracks_are_recomputed(small_store, tmp_path, name):
+    expected = build_long_tracks(small_store, Config(), CPU)
+    store = Store.open(shutil.copytree(small_store.run, tmp_path / "run"))
+    with np.load(path := store.folder / "supervision.npz") as file:
+        arrays = dict(file)
+    np.savez(path, **arrays | {"tracks": CRAFTED[name](arrays["tracks"])})
+    torch.testing.assert_close(vars(build_long_tracks(store, Config(), CPU)), vars(expected))
+
+
+def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
     """The video has 20 frames and a cut at frame 10."""
     count, pairs = 20, []
     for t in range(count - 1):
@@ -30,7 +57,7 @@ def test_grid_chains_start_throughout_the_video(write_store, scene, tmp_path):
             pairs += [(t, t + 1), (t + 1, t)]
     frames = np.zeros((count, *scene.size, 3), np.uint8)
     flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
-    tracks = chain_grid_tracks(write_store(tmp_path, frames, pairs, flows))
+    tracks = build_long_tracks(write_store(tmp_path, frames, pairs, flows), Config(), CPU)
     assert (tracks.visible.sum(0) > 0).all()
     first, last = tracks.visible[:, :10].any(1), tracks.visible[:, 10:].any(1)
     assert not (first & last).any()
@@ -73,6 +100,6 @@ def test_pinned_tracks_are_oversampled(small_store):
     positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
     visible = np.array([flags, flags])
     pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
-    tracks = build_long_tracks(small_store, None, pinned)
+    tracks = build_long_tracks(small_store, Config(), CPU, None, pinned)
     fraction = (tracks.xy == 5).all((1, 2)).float().mean()
     assert 0.2 < fraction < 0.3

@@ -9,7 +9,7 @@ from PIL import Image
 
 import omni
 from omni.config import Config, TrackingConfig
-from omni.field.trainer import fit_key
+from omni.field.progress import fit_key
 from omni.geometry.coords import grid_queries
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run

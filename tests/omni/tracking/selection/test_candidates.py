@@ -33,9 +33,7 @@ def points(scene):
 @pytest.fixture(scope="module")
 def candidates(fitted, points):
     """Gather candidates in a noise-free clip with a fitted field."""
-    ((result, _),) = TrackPredictor(
-        fitted.trainer.store, fitted.trainer.field.eval(), 4096
-    ).candidates(points)
+    ((result, _),) = TrackPredictor(fitted.trainer.store, fitted.windows, 4096).candidates(points)
     return result
 
 

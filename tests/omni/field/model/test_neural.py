@@ -1,33 +1,27 @@
-from dataclasses import replace
-
 import pytest
 import torch
 
 from omni.config import ModelConfig, RenderConfig
-from omni.field.model.field import Field, LayerMap
+from omni.field.model.neural import NeuralField
 
 FRAMES = 5
 SMALL_MODEL = ModelConfig(
     couplings=4,
     hidden=16,
     code_dim=8,
-    planes=0,
     grid_levels=2,
     canonical_hidden=8,
-    surface=8,
 )
 
 
 def random_field(model=SMALL_MODEL, dtype=torch.float64, samples=4, **render):
     """Create a field whose mappings all differ from the identity."""
     torch.manual_seed(0)
-    field = Field(FRAMES, model, RenderConfig(samples, **render))
+    field = NeuralField(FRAMES, model, RenderConfig(samples, **render))
     for layer in field.bijection.couplings:
         torch.nn.init.normal_(layer.output.weight, std=0.3)
     with torch.no_grad():
         field.motion.matrices.add_(0.1 * torch.randn_like(field.motion.matrices))
-        if field.planes is not None:
-            field.planes.values.add_(0.3 * torch.randn_like(field.planes.values))
     return field.to(dtype)
 
 
@@ -38,9 +32,8 @@ def local_points(groups, count):
 
 
 @torch.no_grad()
-@pytest.mark.parametrize("planes", [0, 3])
-def test_mapping_is_cycle_consistent_at_fractional_times(planes):
-    field = random_field(replace(SMALL_MODEL, planes=planes))
+def test_mapping_is_cycle_consistent_at_fractional_times():
+    field = random_field()
     x = local_points(3, 40)
     source = torch.tensor([0.0, 1.5, 4.0], dtype=torch.float64)
     target = torch.tensor([3.0, 2.25, 0.0], dtype=torch.float64)
@@ -52,7 +45,7 @@ def test_mapping_is_cycle_consistent_at_fractional_times(planes):
 
 @torch.no_grad()
 def test_a_new_field_is_the_identity():
-    field, x = Field(FRAMES, SMALL_MODEL, RenderConfig()), local_points(2, 30).float()
+    field, x = NeuralField(FRAMES, SMALL_MODEL, RenderConfig()), local_points(2, 30).float()
     mapped = field.from_canonical(
         torch.tensor([4.0, 1.0]), field.to_canonical(torch.tensor([0.0, 3.0]), x)
     )
@@ -98,12 +91,3 @@ def test_flow_gradient_reaches_mapping_code_motion_and_volume():
         assert field.get_parameter(name).grad.abs().max() > 0, name
     for layer in field.bijection.couplings:
         assert layer.output.weight.grad.abs().max() > 0
-
-
-def test_a_layer_map_gives_the_nearest_cell_of_the_nearest_frame():
-    layers = LayerMap(3, 4)
-    with torch.no_grad():
-        layers.depth.copy_(torch.arange(48.0).view(3, 4, 4))
-    xy = torch.tensor([[[-0.99, -0.99], [-0.26, 0.01], [5.0, float("nan")]]]).expand(2, -1, -1)
-    depth = layers.at(torch.tensor([0.4, 7.0]), xy)
-    assert depth.tolist() == [[0, 9, 11], [32, 41, 43]]

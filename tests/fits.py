@@ -1,0 +1,14 @@
+"""Helpers that create trainers and predictors for videos of a single window."""
+
+from omni.field.windows import FieldWindows
+from omni.pipeline.fitting import make_trainers
+
+
+def make_trainer(store, config, checkpoint, device):
+    """Create the trainer of the first unfinished window."""
+    return next(make_trainers(store, config, checkpoint, device))
+
+
+def get_windows(trainer):
+    """Return a trainer's field in evaluation mode, in the form that predictors take."""
+    return FieldWindows.single(trainer.field.eval())
