@@ -38,6 +38,7 @@ __all__ = [
     "NUM_SPARSE_QUERIES",
     "HELD_OUT_CLIPS",
     "DIS_CLIPS",
+    "LAYER_CLIPS",
     "LEARNED_FLOW_CLIPS",
     "Recipe",
     "add_arguments",
@@ -183,6 +184,12 @@ CALIBRATION_CLIPS = [
 ]
 """Clips for training the error model. Errors on the selection network's own training clips would be
 too small. Many short clips are more informative than a few long ones."""
+
+LAYER_CLIPS = [
+    *_make_alternating("bars outdoors blocks mixed cloth desk blank tripod shake bars", 500, frames=24),
+    *_make_alternating("walk outdoors mixed desk wheels blocks", 510, frames=24, stride=2),
+]
+"""Clips for training the gate between the tracks of the layered volume and those from flow."""
 
 
 def main() -> None:
