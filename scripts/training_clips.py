@@ -186,7 +186,9 @@ CALIBRATION_CLIPS = [
 too small. Many short clips are more informative than a few long ones."""
 
 LAYER_CLIPS = [
-    *_make_alternating("bars outdoors blocks mixed cloth desk blank tripod shake bars", 500, frames=24),
+    *_make_alternating(
+        "bars outdoors blocks mixed cloth desk blank tripod shake bars", 500, frames=24
+    ),
     *_make_alternating("walk outdoors mixed desk wheels blocks", 510, frames=24, stride=2),
 ]
 """Clips for training the gate between the tracks of the layered volume and those from flow."""

@@ -19,8 +19,7 @@ import numpy as np
 from omni.editing.consensus import MotionConsensus, log_odds
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.tracking.anchors import Anchors
-from omni.tracking.layer_fusion import MAX_TRACK_ERROR
-from omni.tracking.layer_predictor import LayerEstimate
+from omni.tracking.layer_predictor import WELL_RENDERED_ERROR, LayerEstimate
 from omni.tracking.objects import assign_objects
 from omni.tracking.predictor import TrackPredictor
 
@@ -212,7 +211,7 @@ class Warper:
         )
         xy, visibility = prediction.xy[:, 0], prediction.visibility[:, 0]
         if isinstance(prediction, LayerEstimate):
-            rejected = prediction.error[:, 0] >= MAX_TRACK_ERROR
+            rejected = prediction.error[:, 0] >= WELL_RENDERED_ERROR
             flow = predictor.flow_graph.compose(target, source, points[rejected])
             xy[rejected], visibility[rejected] = flow
         return xy, visibility

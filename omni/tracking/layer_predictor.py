@@ -18,12 +18,25 @@ from omni.field.model.layer_motion import LayerBijections
 from omni.field.model.layered import LayeredField
 from omni.geometry.coords import inside, normalize, tolerance_scale
 from omni.runtime.progress import Progress, no_progress
+from omni.tracking.appearance import compute_frame_contrast
 from omni.tracking.field_predictor import FieldPredictor, group_by_time
 from omni.tracking.fusion import FieldEstimate
 
-__all__ = ["NO_LAYER", "LayerEstimate", "LayerPredictor"]
+__all__ = ["NO_LAYER", "PATCH_OFFSETS", "WELL_RENDERED_ERROR", "LayerEstimate", "LayerPredictor"]
 
 NO_LAYER = -1
+
+PATCH_OFFSETS = np.array([(0, 0), (1, 0), (-1, 0), (0, 1), (0, -1)], np.float32)
+"""A pixel and its four neighbors."""
+
+WELL_RENDERED_ERROR = 0.8
+"""`LayerEstimate.error` below which the volume is reliable without further evidence."""
+
+MISALIGNMENT_PX = 0.5
+"""Misalignment whose color error is part of the unit of the rendering error."""
+
+CONTRAST_FRACTION = 0.1
+"""Fraction of a frame's standard deviation that is added to it, for changes of illumination."""
 
 SAME_MOTION_PX = 2.0
 """Mean distance within which two layers move a point alike, at a 256 px short side. Such layers
@@ -47,7 +60,7 @@ MIN_ERROR_SCALE_GRAY_LEVELS = 1.0
 
 SIGMA_COEFFICIENTS = (0.3, 0.5, 0.25, 1.5)
 """(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
-short side. They are fitted by `scripts/calibrate_layers.py`."""
+short side. They are fitted by `scripts/train_layer_gate.py`."""
 
 
 @dataclass
@@ -87,16 +100,18 @@ class LayerPredictor(FieldPredictor):
 
     @cached_property
     def error_scale(self) -> np.ndarray:
-        """Color difference of adjacent pixels in each frame of the video, in gray levels.
+        """Unit of the rendering error in each frame of the video, in gray levels.
 
-        It is the error that a misalignment by one pixel causes, and it grows with the noise. Errors
-        in this unit are therefore comparable between dark, noisy and clean videos.
+        It grows with the noise, texture and contrast of the frame, so errors in this unit are
+        comparable between dark, noisy and clean videos.
         """
-        scales = [
+        gradients = [
             np.mean([np.abs(np.diff(lines.astype(np.int16), axis=1)).mean() for lines in both])
             for both in zip(self.frames[:, ::4], self.frames.swapaxes(1, 2)[:, ::4], strict=True)
         ]
-        return np.hypot(scales, MIN_ERROR_SCALE_GRAY_LEVELS, dtype=np.float32)
+        contrast = compute_frame_contrast(self.frames)
+        scales = MISALIGNMENT_PX * np.array(gradients) + CONTRAST_FRACTION * contrast
+        return np.maximum(scales, MIN_ERROR_SCALE_GRAY_LEVELS, dtype=np.float32)
 
     def predict(  # noqa: D102
         self, query_points: np.ndarray, times: np.ndarray, progress: Progress = no_progress
@@ -218,7 +233,7 @@ class _WindowTracker:
         }
         result = {name: value.transpose(0, 1).cpu().numpy() for name, value in arrays.items()}
         residual = self._measure_residual(times, result["xy"])
-        patch = xy[:, None] + np.float32([(0, 0), (1, 0), (-1, 0), (0, 1), (0, -1)])
+        patch = xy[:, None] + PATCH_OFFSETS
         at_query = self._measure_residual(np.array([time]), patch.reshape(-1, 1, 2))
         at_query, visibility = at_query.reshape(len(xy), -1).mean(1), result["visibility"]
         along = ((visibility * residual).sum(1) + at_query) / (visibility.sum(1) + 1)

@@ -33,7 +33,7 @@ from omni.tracking.explanation import PINNED_NEIGHBOR, TRACK_SOURCES, Explanatio
 from omni.tracking.field_predictor import FieldPredictor
 from omni.tracking.fusion import FieldEstimate, smooth_positions
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.layer_fusion import fuse_layer_tracks
+from omni.tracking.layer_gate import fuse_layer_tracks
 from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
 from omni.tracking.neural_predictor import NeuralPredictor
 from omni.tracking.objects import ObjectTracker, assign_objects
@@ -479,11 +479,17 @@ class TrackPredictor:
 
     def _fuse_layers(self, points: "_Points", selected: Selection) -> None:
         """Replace the selected tracks by those of a layered volume wherever it is reliable."""
-        if self.layers is not None:
-            queries = self.region.make_queries(0, points.xy)
-            queries[:, 0] = points.frames
-            volume = self.layers.predict(queries, np.arange(self.num_frames))
-            fuse_layer_tracks(selected, volume, points.frames, points.xy, self.frames)
+        if self.layers is None:
+            return
+        queries = self.region.make_queries(0, points.xy)
+        queries[:, 0] = points.frames
+        volume = self.layers.predict(queries, np.arange(self.num_frames))
+        for rows in chunk_slices(
+            len(queries), self._compute_batch_size(MAX_CANDIDATE_POSITIONS, 4)
+        ):
+            fuse_layer_tracks(
+                selected.subset(rows), volume.subset(rows), points.frames[rows], self.layers
+            )
 
     def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
         """Track queries (N, 3) in the anchors' frame, once per processing pixel that contains any.

@@ -1,0 +1,168 @@
+"""Decide where the tracks of the layered volume replace those from optical flow.
+
+The volume is right about rigid and planar surfaces, also behind occluders, and wrong about spinning
+and articulated ones, which it renders badly. A track that is rendered badly is never used. For the
+others, a small network weighs the rendering error against the confidence of the flow, and predicts
+the visibility, confidence and sigma of the result. Color errors are relative to the video's noise
+and contrast. The network is trained on generated clips by `scripts/train_layer_gate.py`.
+
+Shapes: N points, T frames. Positions are in processing pixels.
+"""
+
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from safetensors.torch import load_file
+from scipy.ndimage import gaussian_filter1d, uniform_filter1d
+from torch import Tensor, nn
+
+from omni.geometry.coords import inside, length, tolerance_scale
+from omni.tracking.appearance import sample_colors
+from omni.tracking.layer_predictor import PATCH_OFFSETS, LayerEstimate, LayerPredictor
+from omni.tracking.selection.candidates import LAYER
+from omni.tracking.selection.network import Selection
+
+__all__ = [
+    "AGREEMENT_RADIUS_PX",
+    "GATE_WEIGHTS_PATH",
+    "MAX_TRACK_ERROR",
+    "LayerGate",
+    "compute_gate_features",
+    "fuse_layer_tracks",
+    "load_gate",
+]
+
+GATE_WEIGHTS_PATH = Path(__file__).with_name("layer_gate.safetensors")
+
+MAX_TRACK_ERROR = 2.5
+"""`LayerEstimate.error` above which the volume is rejected, however unreliable the flow is."""
+
+AGREEMENT_RADIUS_PX = 2.0
+"""Distance within which the two positions are averaged, at a 256 px short side."""
+
+CHOICE_SIGMA_FRAMES = 2.0
+"""Gaussian smoothing of the preference, so that a track does not alternate between the two."""
+
+WINDOW_FRAMES = 65
+"""Length of the moving averages of the features."""
+
+NUM_FEATURES = 49
+HIDDEN_WIDTH = 48
+
+
+class GateOutput(NamedTuple):
+    """Predictions (...) of the gate: three logits, and the log of sigma at a 256 px short side."""
+
+    preference: Tensor
+    visibility: Tensor
+    confidence: Tensor
+    log_sigma: Tensor
+
+
+class LayerGate(nn.Module):
+    """MLP that compares the volume's position with that from flow, and rates the former."""
+
+    def __init__(self):
+        super().__init__()
+        self.network = nn.Sequential(
+            nn.BatchNorm1d(NUM_FEATURES, momentum=None, affine=False),
+            *(nn.Linear(NUM_FEATURES, HIDDEN_WIDTH), nn.SiLU()),
+            *(nn.Linear(HIDDEN_WIDTH, HIDDEN_WIDTH), nn.SiLU()),
+            nn.Linear(HIDDEN_WIDTH, len(GateOutput._fields)),
+        )
+
+    def forward(self, features: Tensor) -> GateOutput:
+        """Evaluate the features (..., F) of `compute_gate_features`."""
+        output = self.network(features.flatten(0, -2)).unflatten(0, features.shape[:-1])
+        return GateOutput(*output.unbind(-1))
+
+
+@cache
+def load_gate(device: torch.device) -> LayerGate:
+    """Load the gate that ships with the package, once per device."""
+    gate = LayerGate()
+    gate.load_state_dict(load_file(GATE_WEIGHTS_PATH))
+    return gate.to(device).eval().requires_grad_(False)
+
+
+def compute_gate_features(
+    flow: Selection, volume: LayerEstimate, frames: np.ndarray, layers: LayerPredictor
+) -> Tensor:
+    """Describe two estimates of the same tracks, giving (N, T, F) features.
+
+    Args:
+        flow: Tracks from optical flow.
+        volume: Tracks from the volume, in every frame.
+        frames: (N,) query frames.
+        layers: Predictor of `volume`, which provides the video.
+    """
+    scale, query = tolerance_scale(layers.size), (np.arange(len(frames)), frames, None)
+    gap = np.abs(np.arange(layers.num_frames) - frames[:, None])
+    paths = np.stack([volume.xy, flow.xy], 2)
+    offsets = (scale * PATCH_OFFSETS)[None, None]
+    patches = [sample_colors(image, paths[:, t], offsets) for t, image in enumerate(layers.frames)]
+    colors = np.stack(patches, 1).astype(np.int16)
+    template = colors[query][:, :, :1]
+    change = np.abs(colors - template).mean((3, 4), np.float32).transpose(2, 0, 1)
+    texture = np.abs(template - template[..., :1, :]).mean((2, 3, 4), np.float32)
+    distance, sigma = length(volume.xy - flow.xy) / scale, flow.sigma / scale
+
+    def compress(values: np.ndarray, limit: float) -> np.ndarray:
+        return np.log(np.fmin(values, limit) + 0.1)
+
+    series = np.array(
+        [
+            *(volume.visibility, flow.visibility, flow.confidence),
+            *(compress(distance, 32), compress(sigma, 16), compress(distance / (sigma + 0.3), 16)),
+            *(compress(volume.residual, 8), *compress(change / layers.error_scale, 8)),
+        ],
+        np.float32,
+    )
+
+    def average(weight: np.ndarray, window: int) -> np.ndarray:
+        weight = (weight * (gap > 0) + 1e-3).astype(np.float32)
+        total = uniform_filter1d(series * weight, window, mode="constant")
+        return total / uniform_filter1d(weight, window, mode="constant")
+
+    in_frame = inside(volume.xy, layers.size)
+    features = [
+        *series,
+        *average(in_frame, 5),
+        *average(volume.visibility, WINDOW_FRAMES),
+        *average(flow.confidence, WINDOW_FRAMES),
+        *average(in_frame, 7)[:, *query],
+        compress(volume.error, MAX_TRACK_ERROR),
+        compress(texture / layers.error_scale[frames, None], 8),
+        np.log1p(gap.clip(max=20)),
+        in_frame,
+    ]
+    return torch.from_numpy(np.array(np.broadcast_arrays(*features), np.float32)).movedim(0, -1)
+
+
+def fuse_layer_tracks(
+    flow: Selection, volume: LayerEstimate, frames: np.ndarray, layers: LayerPredictor
+) -> None:
+    """Overwrite `flow` with the volume's positions and visibility wherever the gate accepts them.
+
+    See `compute_gate_features` for the arguments.
+    """
+    scale, features = (
+        tolerance_scale(layers.size),
+        compute_gate_features(flow, volume, frames, layers),
+    )
+    output = torch.stack(load_gate(layers.device)(features.to(layers.device))).cpu()
+    preference, visibility, confidence = output[:3].sigmoid().numpy()
+    preference = gaussian_filter1d(preference, CHOICE_SIGMA_FRAMES)
+    agree = length(volume.xy - flow.xy) < AGREEMENT_RADIUS_PX * scale
+    accepted = (volume.error < MAX_TRACK_ERROR) & (agree | (preference > 0.5))
+    fused = Selection(
+        xy=flow.xy + np.where(agree, preference, 1)[..., None] * (volume.xy - flow.xy),
+        confidence=np.minimum(confidence, visibility),
+        visibility=visibility,
+        sigma=scale * output[3].exp().numpy(),
+        source=np.dstack([np.full_like(flow.source[..., 0], LAYER), flow.source[..., 0]]),
+    )
+    flow.update(np.arange(len(frames)), accepted, fused)
