@@ -34,10 +34,6 @@ __all__ = ["GeneratedClip", "Row", "fit_clip", "preprocess_clip", "run_benchmark
 Row = dict[str, Any]
 
 COLUMN_FORMATS = {
-    "TC": (1, 2),
-    "occluded error": (1, 2),
-    "field occluded error": (1, 2),
-    "field visible error": (1, 3),
     "psnr": (1, 1),
     "temporal psnr": (1, 1),
 }
@@ -147,11 +143,11 @@ def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
     return folder
 
 
-def fit_clip(clip: Clip, cache: Path, config: Config, name: str = "") -> Run:
-    """Fit a clip unless it is cached. `name` distinguishes models that have equal settings."""
+def fit_clip(clip: Clip, cache: Path, config: Config) -> Run:
+    """Fit a clip unless it is cached."""
     base = preprocess_clip(clip, cache, config)
     key = digest(base.name, to_dict(config))
-    folder = _clone_run(base, cache / "-".join(filter(None, (clip.name, name, key))))
+    folder = _clone_run(base, cache / f"{clip.name}-{key}")
     fit(folder, config)
     return load(folder, config.device)
 
