@@ -4,7 +4,7 @@
 
 Builds the clips (`training_clips.py`), trains the network, reports scores on held-out clips, trains
 the error model (`train_uncertainty.py`) and writes `omni/tracking/selection/network.safetensors`.
-Each clip provides examples of all three inference modes: with a fitted field, with flow alone, and
+Each clip provides examples of all three inference modes: with a neural field, with flow alone, and
 dense tracking from anchors. No evaluation clip is used. After an interruption, the same command
 resumes.
 

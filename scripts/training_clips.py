@@ -28,6 +28,7 @@ from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.synthetic.degradation import degrade_clip
+from omni.field.progress import FIT_SETTINGS
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import fit, preprocess_video
 from omni.runtime.files import read_json, write_atomic
@@ -212,6 +213,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def make_neural_config() -> Config:
+    """Combine the default preprocessing with a short fit of a neural field.
+
+    Only a neural field is a candidate of the selection network; layers are fused afterward.
+    """
+    neural = load_config("omnimotion-cpu", ["optim.steps=600", "sampling.tracks=0.25"])
+    return replace(load_config("cpu"), **{name: getattr(neural, name) for name in FIT_SETTINGS})
+
+
 def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[Path]:
     """Build the missing clips in parallel and return the folders of all recipes.
 
@@ -219,7 +229,7 @@ def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[P
         OmniError: The folder has clips with other settings, or a clip cannot be built.
     """
     settings = [*options.set, "threads=1", "flow.workers=1"]
-    config, path = load_config("cpu", settings), options.work / "manifest.json"
+    config, path = load_config(make_neural_config(), settings), options.work / "manifest.json"
     options.work.mkdir(parents=True, exist_ok=True)
     manifest = read_json(path) or {"settings": to_dict(config), "clips": {}}
     if manifest["settings"] != to_dict(config):

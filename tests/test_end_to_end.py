@@ -73,13 +73,12 @@ def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
 
 def test_fitted_float32_field_is_invertible(finished):
     field = omni.load(finished, "cpu").fitted[0][0]
-    points = torch.rand(8, 500, 3, generator=torch.Generator().manual_seed(0)) * 2 - 1
-    points[..., 2] += 1
+    points = torch.rand(8, 500, 2, generator=torch.Generator().manual_seed(0)) * 2 - 1
     times = torch.arange(8.0)
     assert next(field.parameters()).dtype == torch.float32
     with torch.no_grad():
-        back = field.from_canonical(times, field.to_canonical(times, points))
-    pixels = (back - points)[..., :2].abs() * torch.tensor([48.0, 32.0])
+        _, back = field.map_rays(field.cast(times, points.double()), times)
+    pixels = (back[..., :2] - points[:, :, None]).abs() * torch.tensor([48.0, 32.0])
     assert pixels.max() < 1e-7
 
 

@@ -56,6 +56,8 @@ VIDEOS = {
     "single moving point": make_moving_point,
     "hard cut": lambda: make_pan(4) + make_pan(4, seed=9),
     "cutaway": lambda: make_pan(10)[:4] + make_pan(3, seed=9) + make_pan(10)[7:],
+    "one-frame shot": lambda: make_pan(1, seed=9) + make_pan(5),
+    "2 x 2 pixels": lambda: make_pan(3, (2, 2)),
     "two frames": lambda: make_pan(2),
     "1-pixel borders": make_bordered_pan,
     "1 pixel wide": lambda: make_pan(3, (40, 1)),

@@ -14,7 +14,7 @@ def trainer_constants():
         yield
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def short_initialization():
     """Shorten the initial fit of the couplings, which takes longer than most fits here."""
     with pytest.MonkeyPatch.context() as patch:

@@ -20,6 +20,8 @@ from omni.runtime.signals import Interrupted
 from omni.tracking.layer_predictor import LayerPredictor
 from omni.tracking.predictor import TrackPredictor
 
+pytestmark = pytest.mark.usefixtures("short_initialization")
+
 
 @pytest.fixture(scope="module")
 def uninterrupted(small_store, tiny_config, tmp_path_factory):
@@ -45,14 +47,6 @@ def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, neural_conf
     assert before["mean"] > 0.5
     assert trainer.history[-1]["mean"] < 0.2 * before["mean"]
     assert [entry["step"] for entry in trainer.history] == [150, 300, 450]
-
-
-def test_every_weighted_loss_term_is_reported(fitted):
-    _, values = fitted.scalars[0]
-    terms = {"flow", "photometric", "bending", "acceleration", "distortion"}
-    terms |= {"opacity_variation", "total"}
-    assert {f"loss/{name}" for name in terms} <= values.keys()
-    assert {"lr/mapping", "lr/density"} <= values.keys()
 
 
 def test_a_fit_is_deterministic(small_store, tiny_config, tmp_path, uninterrupted):

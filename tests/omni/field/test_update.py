@@ -10,6 +10,8 @@ from training_helpers import CPU, both_fields, diff_states, make_cpu_trainer
 from omni.config import load_config
 from omni.field.update import CapturedUpdate, term_weights
 
+pytestmark = pytest.mark.usefixtures("short_initialization")
+
 
 @pytest.mark.parametrize("settings", [[], ["model.type=neural"]])
 def test_gradients_do_not_synchronize_with_the_host(small_store, settings, tmp_path):

@@ -139,3 +139,12 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
     )
     np.testing.assert_allclose(combined.xy[..., 0], expected_x)
     assert (combined.confidence > 0.5).all()
+
+
+def test_a_fit_in_windows_keeps_the_object_on_its_own_layer(run, tmp_path):
+    folder = shutil.copytree(run.folder, tmp_path / "run")
+    omni.fit(folder, CONFIG, ["model.window=10", "optim.steps=4", "sampling.num_tracks=300"])
+    fitted = omni.load(folder)
+    labels = [field.object_labels.tolist() for field in fitted.fitted[0]]
+    assert len(labels) == 2 and all(1 in layers and layers[-1] == 0 for layers in labels)
+    assert np.median(error_after_occlusion(fitted.tracks(QUERIES))) < 1

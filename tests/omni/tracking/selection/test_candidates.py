@@ -2,6 +2,8 @@
 
 import numpy as np
 import pytest
+import torch
+from fits import get_windows, make_trainer
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import rotate_and_scale
@@ -31,9 +33,12 @@ def points(scene):
 
 
 @pytest.fixture(scope="module")
-def candidates(fitted, points):
-    """Gather candidates in a noise-free clip with a fitted field."""
-    ((result, _),) = TrackPredictor(fitted.trainer.store, fitted.windows, 4096).candidates(points)
+def candidates(small_store, neural_config, points, tmp_path_factory):
+    """Gather candidates in a noise-free clip with a fitted neural field."""
+    path = tmp_path_factory.mktemp("neural") / "checkpoint.pt"
+    trainer = make_trainer(small_store, neural_config, path, torch.device("cpu"))
+    trainer.run()
+    ((result, _),) = TrackPredictor(small_store, get_windows(trainer), 4096).candidates(points)
     return result
 
 

@@ -1,0 +1,180 @@
+"""Planning, fitting, resuming and reading a video in several windows."""
+
+import shutil
+import signal
+from itertools import pairwise
+
+import numpy as np
+import pytest
+import torch
+from sliding_square import compute_truth, make_video
+from training_helpers import CPU, at_step, diff_states
+
+from omni.config import load_config
+from omni.errors import DamagedError
+from omni.field.checkpoint import load_checkpoint, save_checkpoint
+from omni.field.progress import load_windows, read_fit_progress
+from omni.field.windows import FieldWindows, plan_windows
+from omni.geometry.coords import grid_queries, length
+from omni.pipeline.fitting import make_trainers
+from omni.storage.window import select_window
+from omni.tasks.doctor import diagnose_pipeline
+from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
+from omni.tracking.predictor import TrackPredictor
+
+pytestmark = pytest.mark.usefixtures("short_initialization")
+
+CONFIG = load_config("default", ["model.window=6", "optim.steps=4", "sampling.num_tracks=400"])
+FILES = ["checkpoint.pt", "windows/0000.pt", "windows/0001.pt"]
+TIMES = np.arange(16)
+
+
+@pytest.fixture
+def plan(write_store, tmp_path):
+    """Return a function that plans the windows of a video that is 32 pixels wide."""
+
+    def plan(count, *settings, speed_px=0, cuts=()):
+        pairs = [p for t in range(1, count) for p in ((t - 1, t), (t, t - 1))]
+        flow = np.full((24, 32, 2), (speed_px, 0), np.float32)
+        flows = {(i, j): (j - i) * flow for i, j in pairs}
+        store = write_store(tmp_path, np.zeros((count, 24, 32, 3), np.uint8), pairs, flows)
+        store.meta("frames").update(cuts=list(cuts), shots=list(range(len(cuts) + 1)))
+        return plan_windows(store, load_config("default", settings))
+
+    return plan
+
+
+@pytest.mark.parametrize("count, limit", [(2, 4), (5, 4), (20, 20), (21, 20), (130, 30)])
+def test_windows_are_bounded_overlap_and_cover_the_video(plan, count, limit):
+    windows = plan(count, f"model.window={limit}")
+    lengths = [len(window) for window in windows]
+    assert set().union(*windows) == set(range(count)) and (len(windows) == 1) == (count <= limit)
+    assert max(lengths) <= min(limit, min(lengths) + 1) and sum(lengths) < 1.3 * count
+    assert all(a.start < b.start < a.stop < b.stop for a, b in pairwise(windows))
+
+
+def test_a_pan_shortens_the_windows(plan):
+    windows = plan(60, speed_px=2)
+    assert set().union(*windows) == set(range(60))
+    assert all(32 <= 2 * (len(window) - 1) <= 1.5 * 32 for window in windows)
+
+
+def test_windows_end_at_cuts_and_skip_shots_of_one_frame(plan):
+    assert plan(12, cuts=[1, 5, 6, 11]) == [range(1, 5), range(6, 11)]
+
+
+def test_a_neural_field_has_one_window(plan):
+    assert plan(12, "model.type=neural", cuts=[5]) == [range(12)]
+
+
+def fit(store, folder, stop_at=None):
+    """Fit all windows, with an optional interrupt, and return the steps that were trained."""
+    steps, stop = set(), at_step(stop_at, lambda: signal.raise_signal(signal.SIGINT))
+    for trainer in make_trainers(store, CONFIG, folder / FILES[0], CPU):
+        trainer.on_scalars = lambda step, values: (steps.add(step), stop(step, values))
+        trainer.run()
+    return sorted(steps)
+
+
+def open_windows(store, folder, **changes):
+    path = folder / FILES[0]
+    return load_windows(path, load_checkpoint(path) | changes, store, CPU)[0]
+
+
+def assert_same_fit(store, folder):
+    assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.pt")) == FILES
+    assert read_fit_progress(folder / FILES[0], store, CONFIG) == (12, True)
+    for name in FILES:
+        assert diff_states(load_checkpoint(folder / name), load_checkpoint(store.run / name)) == []
+
+
+@pytest.fixture(scope="module")
+def store(write_store, tmp_path_factory, short_initialization):
+    """A run that is fitted in the windows 0-5, 5-10 and 10-15."""
+    store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
+    fit(store, store.run)
+    return store
+
+
+def test_a_window_of_a_store_renumbers_its_frames_and_flows(store):
+    window = select_window(store, range(5, 8))
+    np.testing.assert_array_equal(window.frames, make_video(8)[0][5:])
+    assert sorted(window.pairs.tolist()) == [[0, 1], [0, 2], [1, 0], [1, 2], [2, 0], [2, 1]]
+    assert window.timeline.times.tolist() == [0, 1, 2]
+    assert window.timeline.numbers.tolist() == [5, 6, 7]
+    for k, pair in enumerate((window.pairs + 5).tolist()):
+        index = store.pairs.tolist().index(pair)
+        np.testing.assert_array_equal(window.flow[k], store.flow[index])
+        np.testing.assert_array_equal(window.consistency[k], store.consistency[index])
+
+
+@pytest.mark.parametrize("frame", [0, 7.5, 15])
+def test_tracks_are_handed_over_between_windows(store, frame):
+    queries = np.float32(grid_queries(store.video_size, 0, 10) + [frame, 0, 0])
+    times = np.arange(0, 15.5, 0.5)
+    truth, visible = compute_truth(queries, times)
+    estimate = LayerPredictor(store, open_windows(store, store.run), 4096).predict(queries, times)
+    error, moves_right = length(estimate.xy - truth).max(1), truth[:, 1, 0] > truth[:, 0, 0]
+    for surface in (moves_right, ~moves_right):
+        assert np.quantile(error[surface & visible.all(1)], 0.6) < 0.75
+
+
+def test_a_point_that_is_occluded_at_the_hand_over_does_not_follow_its_occluder(store):
+    query = np.float32([[0, 75, 91]])
+    truth, visible = compute_truth(query, TIMES)
+    assert not visible[0, 5] and visible[0, -1]
+    tracks = TrackPredictor(store, open_windows(store, store.run), 4096).tracks(query)
+    assert length(tracks.tracks / 2 - truth)[0, -1] < 2
+
+
+def test_the_volume_does_not_track_across_frames_without_a_window(store):
+    fitted = open_windows(store, store.run)
+    windows = FieldWindows(fitted.spans[::2], lambda index: fitted[2 * index])
+    queries = np.float32([[2, 110, 150], [8, 110, 150]])
+    estimate = LayerPredictor(store, windows, 4096).predict(queries, TIMES)
+    assert (estimate.layer != NO_LAYER).tolist() == [[True] * 6 + [False] * 10, [False] * 16]
+    tracks = TrackPredictor(store, windows, 4096).tracks(queries)
+    np.testing.assert_allclose(tracks.tracks / 2, compute_truth(queries, TIMES)[0], atol=0.5)
+
+
+@pytest.mark.parametrize("step", [4, 6], ids=["between windows", "within a window"])
+def test_resuming_is_exact_and_repeats_no_step(store, tmp_path, step):
+    with pytest.raises(KeyboardInterrupt):
+        fit(store, tmp_path, stop_at=step)
+    assert read_fit_progress(tmp_path / FILES[0], store, CONFIG) == (step, False)
+    next(make_trainers(store, CONFIG, tmp_path / FILES[0], CPU))  # killed before its first step
+    assert fit(store, tmp_path) == list(range(step + 1, 13))
+    assert_same_fit(store, tmp_path)
+
+
+DAMAGE = {
+    "missing": lambda path: path.unlink(),
+    "truncated": lambda path: path.write_bytes(path.read_bytes()[:-100]),
+    "other window": lambda path: shutil.copy(path.with_stem("0001"), path),
+    "other fit": lambda path: save_checkpoint(path, load_checkpoint(path) | {"key": "other"}),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_a_damaged_archive_is_reported_and_only_its_window_is_refitted(store, tmp_path, damage):
+    run = shutil.copytree(store.run, tmp_path / "run")
+    DAMAGE[damage](run / FILES[1])
+    with pytest.raises(DamagedError, match=r"0000\.pt .* run `omni fit`"):
+        open_windows(store, run)[0]
+    *_, finding = diagnose_pipeline(run)
+    assert finding.status == "problem" and "0000.pt" in str(finding)
+    assert not read_fit_progress(run / FILES[0], store, CONFIG)[1]
+    assert fit(store, run) == [1, 2, 3, 4]
+    assert_same_fit(store, run)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        *({"window": value} for value in (-2, "2", torch.ones(2))),
+        *({"windows": value} for value in ([], 3, [[0.0, 6.0]], [[12, 18]], [[5, 11], [0, 6]])),
+    ],
+)
+def test_crafted_windows_are_rejected(store, changes):
+    with pytest.raises(DamagedError, match="is inconsistent"):
+        open_windows(store, store.run, **changes)
