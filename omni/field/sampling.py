@@ -171,9 +171,10 @@ class CorrespondenceSampler:
     def _draw_flows(self, pairs: int, max_gap: float) -> Batch:
         """Sample correspondences from flows of at most `max_gap` frames, reliable ones first."""
         config = self.config
+        # Drawing a single sample would synchronize with the host.
         k = torch.multinomial(
-            self._pair_weights(max_gap), pairs, replacement=True, generator=self.generator
-        )
+            self._pair_weights(max_gap), max(pairs, 2), replacement=True, generator=self.generator
+        )[:pairs]
         x, y = self._snap_to_grid(
             k, *self._draw_pixels(self.pairs[k, 0], CANDIDATES_PER_POINT * config.points)
         )

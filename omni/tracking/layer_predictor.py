@@ -106,7 +106,7 @@ class LayerPredictor(FieldPredictor):
         comparable between dark, noisy and clean videos.
         """
         gradients = [
-            np.mean([np.abs(np.diff(lines.astype(np.int16), axis=1)).mean() for lines in both])
+            np.mean([_compute_mean_step(lines) for lines in both])
             for both in zip(self.frames[:, ::4], self.frames.swapaxes(1, 2)[:, ::4], strict=True)
         ]
         contrast = compute_frame_contrast(self.frames)
@@ -143,7 +143,7 @@ class LayerPredictor(FieldPredictor):
         """Continue tracks from a window through the later (1) or earlier (-1) ones of its shot."""
         spans, points = self.windows.spans, np.arange(len(rows))
         while 0 <= window + direction < len(spans):
-            beyond = (np.rint(times) - spans[window][::direction][-1]) * direction > 0
+            beyond = (times - spans[window][::direction][-1]) * direction > 0
             shared = np.intersect1d(spans[window], spans[window + direction])
             if not (beyond.any() and len(shared)):
                 return
@@ -194,6 +194,12 @@ class LayerPredictor(FieldPredictor):
         self.chunker.run(len(seeds.xy), track_chunk)
         np.maximum(estimate.error, seeds.error[:, None], out=estimate.error)
         return estimate
+
+
+def _compute_mean_step(lines: np.ndarray) -> float:
+    """Return the mean color difference along uint8 lines (R, C, 3), or 0 if C is 1."""
+    steps = np.abs(np.diff(lines.astype(np.int16), axis=1))
+    return steps.mean() if steps.size else 0.0
 
 
 @dataclass(frozen=True)

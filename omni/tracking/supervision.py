@@ -100,6 +100,8 @@ def _track_samples(store: Store, config: Config, device: torch.device) -> np.nda
         selected = predictor.select(queries, bar.update)
     sigma = np.maximum(selected.sigma, MIN_SUPERVISION_SIGMA_PX)
     confidence = selected.confidence * (selected.confidence > 0.5) * inside(selected.xy, store.size)
+    components = predictor.scene.components  # no flow links different ones, such as two shots
+    confidence *= components == components[queries[:, :1].astype(int)]
     at_query = np.arange(len(queries)), queries[:, 0].astype(int)
     sigma[at_query], confidence[at_query] = MIN_SUPERVISION_SIGMA_PX, 1
     return np.dstack([selected.xy, sigma, confidence]).astype(np.float32)

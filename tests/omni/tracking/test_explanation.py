@@ -29,7 +29,8 @@ def test_explanation_reports_source_and_invisibility(run):
         and not explanation.pins.any()
         and not explanation.jumps.any()
     )
-    assert explanation.source[0] == "flow chain" and explanation.select_key_frames(9)[0] == 0
+    assert run.without_fit().explain(ON_SQUARE).source[0] == "flow chain"
+    assert explanation.select_key_frames(9)[0] == 0
     np.testing.assert_array_equal(
         explanation.track.tracks, run.tracks(np.array([ON_SQUARE])).tracks
     )

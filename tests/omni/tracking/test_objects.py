@@ -141,6 +141,7 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
     assert (combined.confidence > 0.5).all()
 
 
+@pytest.mark.slow
 def test_a_fit_in_windows_keeps_the_object_on_its_own_layer(run, tmp_path):
     folder = shutil.copytree(run.folder, tmp_path / "run")
     omni.fit(folder, CONFIG, ["model.window=10", "optim.steps=4", "sampling.num_tracks=300"])

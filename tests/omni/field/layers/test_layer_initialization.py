@@ -51,9 +51,10 @@ def test_tracks_are_clustered_by_motion_even_if_they_are_interleaved():
     assert cluster(xy, max_layers=2).max() == 1
 
 
-def test_a_layer_does_not_straddle_segmented_objects():
+def test_a_segmented_object_gets_a_layer_even_if_it_moves_only_slightly():
     points = np.random.default_rng(0).uniform(0, 256, (400, 2))
-    xy, objects = move(points, TILT), (points[:, 0] > 128).astype(int)
+    xy, objects = move(points, TILT), (length(points - 128) < 60).astype(int)
+    xy[:, objects == 1, 0] += 0.13 * np.arange(FRAMES)[:, None]
     assert not cluster(xy).any()
     assert cluster(xy, objects).tolist() in (objects.tolist(), (1 - objects).tolist())
 
