@@ -25,6 +25,7 @@ import numpy as np
 import torch
 import torch._dynamo  # records torch's functions on import, so it must precede the patches
 import torch.utils._device
+from torch.utils._device import _device_constructors
 from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 
 NUM_DEVICES = 2
@@ -433,6 +434,9 @@ def simulated():
             (threading.Thread, "run", _with_simulation(threading.Thread.run)),
         ):
             stack.enter_context(patch.object(owner, name, stub))
+        # `with torch.device(...)` caches the factory functions, two of which were just replaced.
+        _device_constructors.cache_clear()
+        stack.callback(_device_constructors.cache_clear)
         torch._C._set_only_lift_cpu_tensors(True)
         stack.callback(torch._C._set_only_lift_cpu_tensors, False)
         stack.enter_context(SimulationMode())

@@ -22,8 +22,6 @@ from omni.tasks.doctor import diagnose_pipeline
 from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
 from omni.tracking.predictor import TrackPredictor
 
-pytestmark = pytest.mark.usefixtures("short_initialization")
-
 CONFIG = load_config("default", ["model.window=6", "optim.steps=4", "sampling.num_tracks=400"])
 FILES = ["checkpoint.pt", "windows/0000.pt", "windows/0001.pt"]
 TIMES = np.arange(16)
@@ -89,7 +87,7 @@ def assert_same_fit(store, folder):
 
 
 @pytest.fixture(scope="module")
-def store(write_store, tmp_path_factory, short_initialization):
+def store(write_store, tmp_path_factory):
     """A run that is fitted in the windows 0-5, 5-10 and 10-15."""
     store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
     fit(store, store.run)
@@ -116,7 +114,7 @@ def test_tracks_are_handed_over_between_windows(store, frame):
     estimate = LayerPredictor(store, open_windows(store, store.run), 4096).predict(queries, times)
     error, moves_right = length(estimate.xy - truth).max(1), truth[:, 1, 0] > truth[:, 0, 0]
     for surface in (moves_right, ~moves_right):
-        assert np.quantile(error[surface & visible.all(1)], 0.6) < 0.75
+        assert np.quantile(error[surface & visible.all(1)], 0.6) < 0.25
 
 
 def test_a_point_that_is_occluded_at_the_hand_over_does_not_follow_its_occluder(store):
