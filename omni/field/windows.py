@@ -88,7 +88,7 @@ class FieldWindows:
         return self._load(range(len(self))[index])
 
     def find(self, times: np.ndarray | float) -> np.ndarray:
-        """Return the window (...) in which each time is farthest from an end, or the nearest one."""
+        """Return the window (...) where each time is farthest from an end, or the nearest one."""
         margins = [np.minimum(times - span[0], span[-1] - times) for span in self.spans]
         return np.argmax(margins, 0)
 

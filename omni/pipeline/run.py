@@ -147,7 +147,7 @@ class Run:
 
     @property
     def fitted(self) -> tuple[FieldWindows, int] | None:
-        """The fitted field of each window and the number of training steps, or None without a fit."""
+        """The field of each window and the number of training steps, or None without a fit."""
         path = self.checkpoint
         if not self._uses_fit or (path not in self._cache and not path.is_file()):
             return None

@@ -46,7 +46,7 @@ NUM_PROBE_FRAMES = 4
 """Number of frames in which the motions of the layers are compared."""
 
 RAYS_PER_CHUNK_POINT = 8
-"""Rays per batch, relative to `output.chunk`. They are much cheaper than those of a neural field."""
+"""Rays per batch, relative to `output.chunk`. They are cheaper than those of a neural field."""
 
 QUERY_ERROR_WEIGHT = 0.6
 """Fraction of the residual around the query that bounds the error of a track from below. A query on

@@ -48,7 +48,7 @@ CONFIDENCE_RADIUS_PX = 6.0
 
 
 def estimate_inlier_probability(sigma: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    """Convert sigma, in pixels of a frame of `size` (h, w), to the probability of a correct position.
+    """Convert sigma, in pixels at `size` (h, w), to the probability of a correct position.
 
     Tracking errors have heavy tails, so they are modeled by a bivariate Student's t distribution
     with two degrees of freedom, of which 68% lie within one sigma per axis.

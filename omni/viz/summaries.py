@@ -61,7 +61,7 @@ class Summaries:
         self.writer.add_scalars(values, step)
 
     def log_images(self, trainer: Trainer) -> None:
-        """Log the rendered color, depth, flow and 3D surface of the middle frame, and any layers."""
+        """Log the color, depth, flow and 3D surface of the middle frame, and any layers."""
         store, field, step = trainer.store, trainer.field, trainer.global_step
         frame = store.num_frames // 2
         layered = isinstance(field, LayeredField)

@@ -45,7 +45,7 @@ SCORE_MARGIN = 0.05
 """Increase of a track's score that is ignored, so that noise does not split a plane."""
 
 OTHER_OBJECT_FACTOR = 0.7
-"""Factor on the score of a track on another segmented object. Masks can be wrong, so it is not 0."""
+"""Factor on the score of a track on another segmented object; not 0, as masks can be wrong."""
 
 REFINEMENTS = 3
 """Rounds of refitting, both when growing a hypothesis and after selecting the layers."""

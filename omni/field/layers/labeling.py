@@ -92,8 +92,8 @@ def label_pixels(
         (left, top), (right, bottom) = bounds.astype(int)
         box = np.s_[top:bottom, left:right]
         grid, upsample = make_coarse_grid((bottom - top, right - left), GRID_SPACING_PX)
-        grid += np.float32([left, top])
-        distance = cKDTree(points).query(grid, 3)[0].mean(-1).astype(np.float32) / scale
+        grid += (left, top)
+        distance = np.mean(cKDTree(points).query(grid, 3)[0], -1).astype(np.float32) / scale
         # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
         errors = []
         for targets in _list_compared_frames(t, len(frames)):

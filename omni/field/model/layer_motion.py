@@ -84,7 +84,9 @@ class LayerMotion(nn.Module):
 
     def __init__(self, num_frames: int, num_layers: int):
         super().__init__()
-        self.register_buffer("homographies", torch.eye(3).repeat(num_frames, num_layers, 1, 1))
+        # On the meta device, which `load_field` uses, `torch.eye` would import the compiler.
+        identity = torch.empty(num_frames, num_layers, 3, 3).copy_(torch.eye(3, device="cpu"))
+        self.register_buffer("homographies", identity)
         self.register_buffer("cell_size", torch.ones(num_layers, 2))
         self.fine = nn.Parameter(torch.zeros(num_frames, 2, num_layers, GRID_NODES, GRID_NODES))
         self.coarse = nn.Parameter(
