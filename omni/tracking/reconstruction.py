@@ -232,7 +232,8 @@ class Reconstruction:
         for t in np.unique(frames):
             rows, projected = frames == t, _project(self.cameras[t : t + 1], self.points)[:, 0]
             _, nearest = cKDTree(projected).query(query[rows], NUM_DEPTH_NEIGHBORS)
-            parallax[rows] = self.points[nearest, PARALLAX]
+            # If there are too few points, the missing neighbors have an index past the end.
+            parallax[rows] = self.points[:, PARALLAX].take(nearest, mode="clip")
         return parallax
 
     def _unproject(self, query: np.ndarray, frames: np.ndarray, parallax: np.ndarray) -> np.ndarray:
