@@ -65,7 +65,7 @@ class GateOutput(NamedTuple):
 class LayerGate(nn.Module):
     """MLP that compares the volume's position with that from flow, and rates the former."""
 
-    def __init__(self):
+    def __init__(self) -> None:
         super().__init__()
         self.network = nn.Sequential(
             nn.BatchNorm1d(NUM_FEATURES, momentum=None, affine=False),
