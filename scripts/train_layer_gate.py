@@ -22,10 +22,10 @@ from omni.core.records import ArrayRecord
 from omni.geometry.coords import inside
 from omni.pipeline.loading import load
 from omni.tracking.layer_gate import (
-    AGREEMENT_RADIUS_PX,
     GATE_WEIGHTS_PATH,
     MAX_TRACK_ERROR,
     LayerGate,
+    blend_positions,
     compute_gate_features,
 )
 from omni.tracking.uncertainty import CONFIDENCE_RADIUS_PX
@@ -51,6 +51,7 @@ class Examples(ArrayRecord):
         features: (M, F) input of the gate.
         volume_error: (M, 2) error of the volume in pixels.
         flow_error: (M, 2) error of the track from flow.
+        fused_error: (M, 2) error of the position that is used if the volume is accepted.
         visible: (M,) true visibility.
         sigma_terms: (M, 4) terms in which the log of the volume's own sigma is linear.
     """
@@ -58,6 +59,7 @@ class Examples(ArrayRecord):
     features: Tensor
     volume_error: Tensor
     flow_error: Tensor
+    fused_error: Tensor
     visible: Tensor
     sigma_terms: Tensor
 
@@ -84,7 +86,8 @@ def collect_examples(folder: Path) -> Examples:
         1 - volume.visibility,
     )
     features = compute_gate_features(flow, volume, frames, layers).numpy()
-    arrays = features, volume.xy - truth, flow.xy - truth, visible, np.dstack(terms)
+    errors = np.stack([volume.xy, flow.xy, blend_positions(flow, volume, scale=1.0)]) - truth
+    arrays = features, *errors, visible, np.dstack(terms)
     return Examples(*(torch.from_numpy(values[usable]).float() for values in arrays))
 
 
@@ -98,9 +101,7 @@ def compute_loss(gate: LayerGate, batch: Examples) -> Tensor:
     importance = batch.visible.clamp(min=OCCLUDED_WEIGHT)
     stake = importance * (volume_score - flow_score).abs()
     choice = cross_entropy(output.preference, (volume_score > flow_score).float(), stake)
-    agree = (batch.volume_error - batch.flow_error).norm(dim=1) < AGREEMENT_RADIUS_PX
-    fraction = torch.where(agree, output.preference.detach().sigmoid(), 1)
-    error = torch.lerp(batch.flow_error, batch.volume_error, fraction[:, None])
+    error = batch.fused_error
     correct = batch.visible * (error.norm(dim=1) < CONFIDENCE_RADIUS_PX)
     # The pinball loss makes sigma a quantile, which the heavy tails of the errors do not inflate.
     excess = (error.abs() + 1e-3).log() - output.log_sigma[:, None]
@@ -144,7 +145,9 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=2000, help="Number of training steps.")
     parser.add_argument("-o", "--out", type=Path, default=GATE_WEIGHTS_PATH, help="File to write.")
     options = parser.parse_args()
-    examples = Examples.concatenate(list(map(collect_examples, make_clips(LAYER_CLIPS, options))))
+    examples = Examples.concatenate(
+        list(map(collect_examples, make_clips(LAYER_CLIPS, options, "cpu")))
+    )
     save_file(train_gate(examples, options.steps).state_dict(), options.out)
     print(f"wrote {options.out}; SIGMA_COEFFICIENTS = {tuple(fit_sigma_coefficients(examples))}")
 

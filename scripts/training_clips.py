@@ -222,14 +222,21 @@ def make_neural_config() -> Config:
     return replace(load_config("cpu"), **{name: getattr(neural, name) for name in FIT_SETTINGS})
 
 
-def make_clips(recipes: Sequence[Recipe], options: argparse.Namespace) -> list[Path]:
+def make_clips(
+    recipes: Sequence[Recipe], options: argparse.Namespace, preset: str = ""
+) -> list[Path]:
     """Build the missing clips in parallel and return the folders of all recipes.
+
+    They are fitted with `preset`, or by default with `make_neural_config`.
 
     Raises:
         OmniError: The folder has clips with other settings, or a clip cannot be built.
     """
     settings = [*options.set, "threads=1", "flow.workers=1"]
-    config, path = load_config(make_neural_config(), settings), options.work / "manifest.json"
+    config, path = (
+        load_config(preset or make_neural_config(), settings),
+        options.work / "manifest.json",
+    )
     options.work.mkdir(parents=True, exist_ok=True)
     manifest = read_json(path) or {"settings": to_dict(config), "clips": {}}
     if manifest["settings"] != to_dict(config):

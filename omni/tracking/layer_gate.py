@@ -1,10 +1,11 @@
 """Decide where the tracks of the layered volume replace those from optical flow.
 
 The volume is right about rigid and planar surfaces, also behind occluders, and wrong about spinning
-and articulated ones, which it renders badly. A track that is rendered badly is never used. For the
-others, a small network weighs the rendering error against the confidence of the flow, and predicts
-the visibility, confidence and sigma of the result. Color errors are relative to the video's noise
-and contrast. The network is trained on generated clips by `scripts/train_layer_gate.py`.
+and articulated ones, which it renders badly. The gate is therefore its rendering error, relative to
+the video's noise and contrast. A well-rendered track is used unless confident flow contradicts it,
+and a badly rendered one never is. A small network decides the cases in between, and predicts the
+visibility, confidence and sigma of the result. It is trained on generated clips by
+`scripts/train_layer_gate.py`.
 
 Shapes: N points, T frames. Positions are in processing pixels.
 """
@@ -21,15 +22,20 @@ from torch import Tensor, nn
 
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.tracking.appearance import sample_colors
-from omni.tracking.layer_predictor import PATCH_OFFSETS, LayerEstimate, LayerPredictor
+from omni.tracking.layer_predictor import (
+    PATCH_OFFSETS,
+    WELL_RENDERED_ERROR,
+    LayerEstimate,
+    LayerPredictor,
+)
 from omni.tracking.selection.candidates import LAYER
 from omni.tracking.selection.network import Selection
 
 __all__ = [
-    "AGREEMENT_RADIUS_PX",
     "GATE_WEIGHTS_PATH",
     "MAX_TRACK_ERROR",
     "LayerGate",
+    "blend_positions",
     "compute_gate_features",
     "fuse_layer_tracks",
     "load_gate",
@@ -37,11 +43,17 @@ __all__ = [
 
 GATE_WEIGHTS_PATH = Path(__file__).with_name("layer_gate.safetensors")
 
-MAX_TRACK_ERROR = 2.5
+MAX_TRACK_ERROR = 1.5
 """`LayerEstimate.error` above which the volume is rejected, however unreliable the flow is."""
 
-AGREEMENT_RADIUS_PX = 2.0
+AGREEMENT_RADIUS_PX = 3.0
 """Distance within which the two positions are averaged, at a 256 px short side."""
+
+VOLUME_SIGMA_PX = 0.5
+"""Typical standard deviation of a well-rendered track, at a 256 px short side."""
+
+MIN_PREFERENCE = 0.6
+"""Preference of the network above which the volume replaces flow that it disagrees with."""
 
 CHOICE_SIGMA_FRAMES = 2.0
 """Gaussian smoothing of the preference, so that a track does not alternate between the two."""
@@ -149,20 +161,42 @@ def fuse_layer_tracks(
 
     See `compute_gate_features` for the arguments.
     """
-    scale, features = (
-        tolerance_scale(layers.size),
-        compute_gate_features(flow, volume, frames, layers),
-    )
+    scale = tolerance_scale(layers.size)
+    features = compute_gate_features(flow, volume, frames, layers)
     output = torch.stack(load_gate(layers.device)(features.to(layers.device))).cpu()
     preference, visibility, confidence = output[:3].sigmoid().numpy()
     preference = gaussian_filter1d(preference, CHOICE_SIGMA_FRAMES)
     agree = length(volume.xy - flow.xy) < AGREEMENT_RADIUS_PX * scale
-    accepted = (volume.error < MAX_TRACK_ERROR) & (agree | (preference > 0.5))
+    well_rendered = volume.error + _measure_contradiction(flow, volume, scale) < WELL_RENDERED_ERROR
+    both_occluded = np.maximum(volume.visibility, flow.visibility) < 0.5
+    accepted = well_rendered | agree | both_occluded | (preference > MIN_PREFERENCE)
+    accepted &= volume.error < MAX_TRACK_ERROR
+    # Where both networks rate the same position, their mean is better than either.
+    confidence = np.where(agree, (confidence + flow.confidence) / 2, confidence)
+    visibility = np.where(agree, (visibility + flow.visibility) / 2, visibility)
     fused = Selection(
-        xy=flow.xy + np.where(agree, preference, 1)[..., None] * (volume.xy - flow.xy),
+        xy=blend_positions(flow, volume, scale),
         confidence=np.minimum(confidence, visibility),
         visibility=visibility,
         sigma=scale * output[3].exp().numpy(),
         source=np.dstack([np.full_like(flow.source[..., 0], LAYER), flow.source[..., 0]]),
     )
     flow.update(np.arange(len(frames)), accepted, fused)
+
+
+def blend_positions(flow: Selection, volume: LayerEstimate, scale: float) -> np.ndarray:
+    """Return the volume's positions (N, T, 2), averaged by variance with flow that agrees.
+
+    `scale` is the `tolerance_scale` of the frames.
+    """
+    offset = flow.xy - volume.xy
+    agree = length(offset) < AGREEMENT_RADIUS_PX * scale
+    weight = agree / (1 + (flow.sigma / (VOLUME_SIGMA_PX * scale)) ** 2)
+    return volume.xy + weight[..., None] * offset
+
+
+def _measure_contradiction(flow: Selection, volume: LayerEstimate, scale: float) -> np.ndarray:
+    """Return the fraction (N, 1) of each flow track that is confident and over three sigma away."""
+    distant = length(volume.xy - flow.xy) > 3 * np.hypot(flow.sigma, VOLUME_SIGMA_PX * scale)
+    weight = flow.confidence + 1e-6
+    return np.average(distant * flow.confidence**4, axis=1, weights=weight, keepdims=True)

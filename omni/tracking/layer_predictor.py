@@ -29,7 +29,7 @@ NO_LAYER = -1
 PATCH_OFFSETS = np.array([(0, 0), (1, 0), (-1, 0), (0, 1), (0, -1)], np.float32)
 """A pixel and its four neighbors."""
 
-WELL_RENDERED_ERROR = 0.8
+WELL_RENDERED_ERROR = 1.0
 """`LayerEstimate.error` below which the volume is reliable without further evidence."""
 
 MISALIGNMENT_PX = 0.5
@@ -58,7 +58,7 @@ MAX_ERROR = 10.0
 MIN_ERROR_SCALE_GRAY_LEVELS = 1.0
 """Lower bound on the unit of the rendering error, which accounts for quantization."""
 
-SIGMA_COEFFICIENTS = (0.3, 0.5, 0.25, 1.5)
+SIGMA_COEFFICIENTS = (0.28, 0.7, 0.46, 1.78)
 """(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
 short side. They are fitted by `scripts/train_layer_gate.py`."""
 

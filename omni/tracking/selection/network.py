@@ -63,6 +63,9 @@ KERNEL_SIZE = 5
 DILATIONS = (1, 4)
 """Dilation of each temporal convolution, in frames."""
 
+LAYER_THRESHOLD_EXPONENT = 2 / 3
+"""Raises the confidence threshold from 0.3 to 0.45 on layers, which are confident without texture."""
+
 SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
 
 SIGMA_RANGE_PX = 0.05, 128.0
@@ -98,15 +101,14 @@ class Selection(ArrayRecord):
 
         For a Jaccard index J, the optimal confidence threshold is J / (1 + J), or 0.4 at J = 0.67.
         The default is lower, so that textureless surfaces are less often flagged as occluded.
-        Positions on a layer are not filtered, because its opacity resolves one-frame occlusions.
+        On a layer, the unfiltered confidence decides, because opacity resolves brief occlusions.
         """
         scores = np.stack([self.confidence, self.visibility])
         confidence, visibility = median_filter(scores, (1, 1, MEDIAN_WINDOW_FRAMES), mode="nearest")
-        on_layer = self.source[..., 0] == LAYER
-        confidence[on_layer], visibility[on_layer] = scores[:, on_layer]
-        return (confidence > settings.confidence_threshold) | (
-            visibility > settings.visibility_threshold
-        )
+        flags = confidence > settings.confidence_threshold
+        flags |= visibility > settings.visibility_threshold
+        on_layer = self.confidence > settings.confidence_threshold**LAYER_THRESHOLD_EXPONENT
+        return np.where(self.source[..., 0] == LAYER, on_layer, flags)
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
         """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is set."""
