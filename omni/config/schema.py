@@ -273,11 +273,12 @@ class TrackingConfig:
     """Track prediction. Changing these settings repeats neither preprocessing nor the fit."""
 
     confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
-    """Confidence above which a point is flagged visible; its power 2/3 applies to tracks from the
-    layered volume. Ignored if output.source is field."""
+    """Confidence above which a point is flagged visible; its power 2/3 applies to tracks from
+    the layered volume. Ignored if output.source is field."""
     visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
     """Visibility probability above which a point is flagged visible even at low confidence; 1
-    disables this rule. Ignored for tracks from the layered volume, and if output.source is field."""
+    disables this rule. Ignored for tracks from the layered volume, and if output.source is
+    field."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
     sharp turns. Ignored if output.source is field."""

@@ -64,7 +64,7 @@ DILATIONS = (1, 4)
 """Dilation of each temporal convolution, in frames."""
 
 LAYER_THRESHOLD_EXPONENT = 2 / 3
-"""Raises the confidence threshold from 0.3 to 0.45 on layers, which are confident without texture."""
+"""Raises the confidence threshold from 0.3 to 0.45 on layers, which need no texture."""
 
 SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
 
