@@ -42,7 +42,7 @@ def optimize(
 ) -> None:
     """Track points through a video with the full pipeline.
 
-    Computes optical flow, fits a neural motion field to the video, and writes tracks.npz and
+    Computes optical flow, fits a canonical volume to the video, and writes tracks.npz and
     overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
     Run the same command again to resume after an interruption.
 
@@ -228,7 +228,7 @@ def fit(
     config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
 ) -> None:
-    """Fit the neural motion field of a preprocessed run.
+    """Fit the canonical volume of a preprocessed run.
 
     This is the second stage of `omni optimize`. An interrupted fit resumes from its checkpoint.
 

@@ -32,4 +32,6 @@ def _describe_section(section: Any, defaults: Any, prefix: str) -> Iterator[tupl
 
 
 def _format_value(value: object) -> str:
-    return repr(to_dict(value) if isinstance(value, Term) else value)
+    if isinstance(value, Term):
+        value = to_dict(value) if value.end else value.weight
+    return repr(value)

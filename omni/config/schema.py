@@ -149,24 +149,23 @@ class ModelConfig:
     """Largest number of frames that share one volume. Longer shots and wide pans are split into
     overlapping windows."""
     couplings: Annotated[Int, Field(ge=1, le=64)] = 3
-    """Number of Real-NVP affine coupling layers; each transforms one axis."""
+    """Number of Real-NVP affine coupling layers of a neural field; each transforms one axis."""
     hidden: Annotated[Int, Field(ge=1, le=4096)] = 64
-    """Hidden width of the coupling networks."""
+    """Hidden width of a neural field's coupling networks."""
     layers: Annotated[Int, Field(ge=1, le=64)] = 2
-    """Number of hidden layers per coupling network that are conditioned on the frame code."""
+    """Number of hidden layers per coupling network of a neural field."""
     octaves: Annotated[Int, Field(ge=0, le=16)] = 4
-    """Octaves in the positional encoding of the two coordinates that a coupling leaves
-    unchanged."""
+    """Octaves in the positional encoding of a neural field's couplings."""
     scale_bound: Annotated[Float, Field(ge=1e-3, le=16)] = 0.5
-    """Bound on the absolute log-scale of a coupling."""
+    """Bound on the absolute log-scale of a neural field's couplings."""
     code_dim: Annotated[Int, Field(ge=1, le=4096)] = 32
-    """Dimension of the per-frame latent code."""
+    """Dimension of a neural field's per-frame latent code."""
     canonical_hidden: Annotated[Int, Field(ge=1, le=4096)] = 32
-    """Hidden width of the canonical volume's network."""
+    """Hidden width of a neural field's canonical network."""
     grid_levels: Annotated[Int, Field(ge=1, le=32)] = 5
-    """Number of resolution levels in the canonical feature grid."""
+    """Number of resolution levels in a neural field's feature grid."""
     grid_log2_size: Annotated[Int, Field(ge=3, le=28)] = 15
-    """Base-2 logarithm of the maximum entries per grid level. Larger levels are hashed."""
+    """Base-2 logarithm of the maximum entries per level of that grid. Larger levels are hashed."""
 
 
 @settings_section("render.")

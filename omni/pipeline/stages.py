@@ -257,6 +257,7 @@ def fit(
             with torch_threads(settings.threads or 1):
                 trainer.run()
             record["steps"] = trainer.global_step
+            record["windows"] = [[span[0], span[-1]] for span in trainer.windows]
             if settings.sampling.held_out:
                 record["held_out"] = trainer.history
             record["rollbacks"] += trainer.rollbacks

@@ -1,5 +1,6 @@
 """One-line summaries of a run's expected cost and of the quality of its result."""
 
+import math
 import timeit
 
 import numpy as np
@@ -7,6 +8,7 @@ import torch
 
 from omni.config import Config
 from omni.field.cost import FitCost, estimate_fit_cost
+from omni.field.windows import OVERLAP_FRACTION
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.threads import single_threaded_opencv
@@ -22,8 +24,8 @@ _LAYER_INIT_SECONDS_PER_PIXEL = 4e-6
 _LAYER_SECONDS_PER_RAY = 2.5e-6
 """Time to train on one ray of a layered field on a CPU."""
 
-_LAYER_BYTES_PER_PIXEL = 5
-"""Typical size of a finished layered fit, per pixel of the video."""
+_WINDOW_BYTES_PER_PIXEL = 160
+"""Typical size of one finished window of a layered fit, per pixel of a frame."""
 
 _TRACK_SECONDS_PER_POSITION = 1.1e-4
 """Time of fused tracking per point and frame."""
@@ -59,7 +61,11 @@ def describe_expected_cost(
         rays = pixels * config.sampling.pixels * config.optim.steps * (device.type == "cpu")
         supervision = config.sampling.num_tracks * num_frames * _TRACK_SECONDS_PER_POSITION
         seconds = (supervision + pixels * _LAYER_INIT_SECONDS_PER_PIXEL) * slowdown
-        cost = FitCost(seconds + rays * ray_seconds, ray_seconds, pixels * _LAYER_BYTES_PER_PIXEL)
+        windows = math.ceil(
+            (num_frames / config.model.window - OVERLAP_FRACTION) / (1 - OVERLAP_FRACTION)
+        )
+        disk = max(1, windows) * size[0] * size[1] * _WINDOW_BYTES_PER_PIXEL
+        cost = FitCost(seconds + rays * ray_seconds, ray_seconds, disk)
     per_position = 2 * cost.ray_seconds  # to the target frame and back
     if config.output.source == "fused":
         per_position += _NUM_TRACKING_PASSES * _TRACK_SECONDS_PER_POSITION * slowdown

@@ -73,19 +73,21 @@ class LayerEstimate(FieldEstimate):
             than in the windows between it and the query.
         layer: (N, T) layer of the point in the window that tracks it, or `NO_LAYER`.
         occluder: (N, T) layer that covers most of the point, or `NO_LAYER` if it is visible.
+        window: (N, T) index of the window that these layers belong to.
     """
 
     residual: np.ndarray
     error: np.ndarray
     layer: np.ndarray
     occluder: np.ndarray
+    window: np.ndarray
 
     @classmethod
     def unknown(cls, xy: np.ndarray, count: int) -> Self:
         """Create invisible tracks that stay at the positions `xy` (N, 2) for `count` times."""
         shape = len(xy), count
         floats = (np.full(shape, value, np.float32) for value in (0, 0, MAX_ERROR, MAX_ERROR))
-        layers = np.full((2, *shape), NO_LAYER, np.int8)
+        layers = np.full((3, *shape), NO_LAYER, np.int16)
         return cls(xy[:, None].repeat(count, 1).astype(np.float32), *floats, *layers)
 
 
@@ -192,6 +194,7 @@ class LayerPredictor(FieldPredictor):
                     getattr(estimate, name)[rows] = values
 
         self.chunker.run(len(seeds.xy), track_chunk)
+        estimate.window[:] = window
         np.maximum(estimate.error, seeds.error[:, None], out=estimate.error)
         return estimate
 

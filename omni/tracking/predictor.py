@@ -303,7 +303,10 @@ class TrackPredictor:
         if self.layers is not None:
             volume = self.layers.predict(queries, np.arange(self.num_frames))
             on_layer = (best == TRACK_SOURCES[LAYER]) & (volume.layer != NO_LAYER)
-            best = np.where(on_layer, np.char.mod("layer %d", volume.layer), best)
+            name = np.char.mod("layer %d", volume.layer)
+            if len(self.layers.windows) > 1:
+                name = np.char.add(name, np.char.mod(" of window %d", volume.window + 1))
+            best = np.where(on_layer, name, best)
             by_layer = np.char.mod("occluded by layer %d", volume.occluder)
             occlusion = np.where(on_layer & (volume.occluder != NO_LAYER), by_layer, occlusion)
         return np.dstack([best, sources[..., 1]]), np.where(visibility < 0.5, occlusion, "")

@@ -29,7 +29,9 @@ def draw_texture(field: LayeredField, layer: int) -> np.ndarray:
 def draw_depth_order(field: LayeredField, frame: int, size: tuple[int, int]) -> np.ndarray:
     """Draw the visible layers of a frame at `size` (h, w), beside their order over time."""
     hues = np.arange(field.num_layers) * 69 % 180  # the golden angle separates adjacent indices
-    hsv = np.array([[(hue, 150, 240) for hue in hues]], np.uint8)
+    hsv = np.array(
+        [[(hue, 90 + 70 * (k % 3), 250 - 60 * (k % 2)) for k, hue in enumerate(hues)]], np.uint8
+    )
     palette, device = cv2.cvtColor(hsv, cv2.COLOR_HSV2RGB)[0], field.gain.device
     xy = normalize(torch.from_numpy(pixel_centers(size)), size).view(1, -1, 2).to(device)
     rays = field.cast(torch.tensor([frame], device=device), xy)

@@ -43,11 +43,11 @@ class Summaries:
     Args:
         folder: The run's `tensorboard` folder.
         config: Run configuration, which is logged as text.
-        step: Step at which training resumes. Existing events from this step on are discarded.
+        step: Step at which training resumes. Existing events of later steps are discarded.
     """
 
     def __init__(self, folder: Path, config: Config, step: int | None = None):
-        self.writer = TensorBoardWriter(folder, purge_step=step)
+        self.writer = TensorBoardWriter(folder, purge_step=step + 1 if step else step)
         self.config = config
 
     def __enter__(self) -> "Summaries":
@@ -80,8 +80,11 @@ class Summaries:
         self.writer.add_image("field/depth", depth_to_image(depth), step)
         if isinstance(field, LayeredField):
             self.writer.add_image("field/depth_order", draw_depth_order(field, frame, size), step)
+            group = (
+                f"layers of window {trainer.window + 1}" if len(trainer.windows) > 1 else "layers"
+            )
             for layer in range(field.num_layers):
-                self.writer.add_image(f"layers/{layer:02d}", draw_texture(field, layer), step)
+                self.writer.add_image(f"{group}/{layer:02d}", draw_texture(field, layer), step)
         size = processing_size(size, min(RENDER_SIDE_PX, *size))
         depth, rendered = _resize(depth, size), _resize(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
@@ -140,7 +143,8 @@ def _draw_flow_comparison(
     measured = _resize(decode_flow(store.flow[k]), size)
     limit = float(np.percentile(np.linalg.norm(measured, axis=-1), 99)) + 1e-3
     panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
-    return side_by_side(panels, [f"measured {source} to {target}", "field"])
+    first, second = store.timeline.numbers[pairs[k]]
+    return side_by_side(panels, [f"measured {first:g} to {second:g}", "field"])
 
 
 def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
