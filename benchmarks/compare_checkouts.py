@@ -3,27 +3,34 @@
     git worktree add ../before COMMIT
     python benchmarks/compare_checkouts.py ../before --data DATASET --repeats 3 -o comparison.json
 
-The checkouts run back to back in alternating order, to cancel changes in machine speed. Each run
-starts from scratch in a new process. The table shows which checkouts extracted descriptors, since
-one of them may not find the pretrained weights. Rerun the command to resume. Needs Linux or macOS.
+The checkouts run back to back in alternating order, or at the same time with `--concurrent`, to
+cancel changes in machine speed. Each run starts from scratch in a new process, and its folder is
+kept. The first run of a checkout also compiles its kernels. `--score` adds the AJ of the clip's
+given queries, which each checkout tracks after the timing. The table shows which checkouts
+extracted descriptors, since one of them may not find the pretrained weights. Rerun the command to
+resume. Needs Linux or macOS.
 """
 
 import argparse
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 from record import format_markdown, write_record
 from runner import Row
 
 from omni.errors import OmniError
-from omni.evaluation.datasets import load_clips
+from omni.evaluation.datasets import Clip, load_clips
+from omni.evaluation.metrics import evaluate, sample_queries
+from omni.io.tracks.api import Tracks
 from omni.runtime.provenance import code_revision
 
 REPO = Path(__file__).resolve().parents[1]
@@ -39,6 +46,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
     parser.add_argument("--runs", type=Path, default=Path("runs/compare"), help="working folder")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write or resume")
+    parser.add_argument("--concurrent", action="store_true", help="run both checkouts at once")
+    parser.add_argument("--score", action="store_true", help="also report AJ")
     options = parser.parse_args(arguments)
     if not (options.before / "omni" / "__init__.py").is_file():
         raise OmniError(
@@ -57,38 +66,60 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for count, (repeat, clip) in enumerate(itertools.product(range(options.repeats), clips)):
         if any((row["repeat"], row["clip"]) == (repeat, clip.name) for row in rows):
             continue
-        for name, checkout in checkouts[:: -1 if count % 2 else 1]:
-            with tempfile.TemporaryDirectory(dir=options.runs) as folder:
-                timing = time_optimize(checkout, clip.frames, Path(folder) / "run", settings)
-            rows.append({"clip": clip.name, "repeat": repeat, "checkout": name, **timing})
-            print(rows[-1], file=sys.stderr, flush=True)
+        with ThreadPoolExecutor(2 if options.concurrent else 1) as pool:
+            jobs = {}
+            for name, checkout in checkouts[:: -1 if count % 2 else 1]:
+                run = options.runs / f"{clip.name}-{name}-{repeat}"
+                jobs[name] = pool.submit(measure_run, checkout, clip, run, settings, options.score)
+            try:
+                for name, job in jobs.items():
+                    rows.append(
+                        {"clip": clip.name, "repeat": repeat, "checkout": name, **job.result()}
+                    )
+                    print(rows[-1], file=sys.stderr, flush=True)
+            finally:
+                pool.shutdown(cancel_futures=True)
         if options.out:  # save only complete pairs, which ran under the same conditions
             write_record(options.out, compared=compared, results=rows)
     print(format_table(rows))
 
 
-def time_optimize(checkout: Path, video: Path, run: Path, settings: Sequence[str]) -> Row:
-    """Run `omni optimize` from a checkout, and return its wall-clock and CPU time.
+def measure_run(checkout: Path, clip: Clip, run: Path, settings: Sequence[str], score: bool) -> Row:
+    """Run `omni optimize` from scratch, and return its cost and, with `score`, its AJ."""
+    shutil.rmtree(run, ignore_errors=True)
+    row = time_command(checkout, "optimize", clip.frames, "-o", run, *settings)
+    row["descriptors"] = (run / "store" / "descriptors.npy").is_file()
+    if score:
+        queries, tracks = (Path(f"{run}-{name}.npz") for name in ("queries", "tracks"))
+        np.savez(queries, query_points=sample_queries(clip.truth, "given").query_points)
+        time_command(checkout, "export", run, "--queries", queries, "-o", tracks)
+        row["AJ"] = evaluate(Tracks.load(tracks), clip.truth, "given")["AJ"]
+    return row
+
+
+def time_command(checkout: Path, *arguments: str | Path) -> Row:
+    """Run `omni` from a checkout, and return its wall-clock and CPU time.
 
     Raises:
         OmniError: The command failed.
     """
-    script = Path(sys.executable).with_name("omni")
-    command = [script, "optimize", video, "-o", run, *settings]
-    environment = os.environ | {"PYTHONPATH": str(checkout)}
-    start, cpu_start = time.monotonic(), sum(os.times()[:4])
-    process = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    if process.returncode:
-        raise OmniError(f"{checkout} failed on {video}: {process.stderr.strip()[-300:]}")
+    command = [Path(sys.executable).with_name("omni"), *arguments]
+    environment, start = os.environ | {"PYTHONPATH": str(checkout)}, time.monotonic()
+    with subprocess.Popen(
+        command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+    ) as process:
+        messages = process.stderr.read()
+        _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        raise OmniError(f"{checkout} failed on {arguments[1]}: {messages.strip()[-300:]}")
     return {
         "seconds": round(time.monotonic() - start, 1),
-        "cpu_seconds": round(sum(os.times()[:4]) - cpu_start, 1),
-        "descriptors": (run / "store" / "descriptors.npy").is_file(),
+        "cpu_seconds": round(usage.ru_utime + usage.ru_stime, 1),
     }
 
 
 def format_table(rows: Sequence[Row]) -> str:
-    """Format the CPU seconds per clip and repeat, and the ratio between the checkouts."""
+    """Format the CPU seconds per clip and repeat, their ratio, and the mean AJ."""
     lines = []
     for clip in [*dict.fromkeys(row["clip"] for row in rows), "all"]:
         clip_rows = [row for row in rows if clip in (row["clip"], "all")]
@@ -99,10 +130,13 @@ def format_table(rows: Sequence[Row]) -> str:
         before, now = (list(by_repeat.values()) for by_repeat in seconds.values())
         with_descriptors = sorted({row["checkout"] for row in clip_rows if row["descriptors"]})
         cells = [", ".join(f"{value:.0f}" for value in values) for values in (before, now)]
-        lines.append(
-            [clip, *cells, f"{sum(now) / sum(before):.2f}", ", ".join(with_descriptors) or None]
-        )
-    return format_markdown(["clip", "before", "now", "ratio", "descriptors"], lines)
+        cells.append(f"{sum(now) / sum(before):.2f}")
+        for name in seconds:
+            scores = [row["AJ"] for row in clip_rows if row["checkout"] == name and "AJ" in row]
+            cells.append(f"{100 * np.mean(scores):.2f}" if scores else "-")
+        lines.append([clip, *cells, ", ".join(with_descriptors) or None])
+    columns = ["clip", "before", "now", "ratio", "AJ before", "AJ now", "descriptors"]
+    return format_markdown(columns, lines)
 
 
 if __name__ == "__main__":

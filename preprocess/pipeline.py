@@ -349,19 +349,22 @@ class _PreprocessingJob:
         require_space(self.store.folder, missing)
         if self.provider:
             limit_workers(self.provider, self.flow_size, self.source.size)
-            first, second = (
-                self._crop_and_resize(image, self.flow_size) for image in islice(self.source, 2)
-            )
-            images, video = (first, second), self.source.size
-            cost = estimate_cost(
-                images, video, self._schedule_pairs(), missing, self.provider, self.extractor
-            )
-            count = self.source.num_frames
-            # Their cost depends on the objects, which are not known yet.
-            untimed = {"objects": "segmentation", "cutouts": "object cutouts"}
-            pending = [text for name, text in untimed.items() if self.keys[name] and not done[name]]
-            extra = f", plus the time for {' and '.join(pending)}" if pending else ""
-            logger.info("preprocessing %d frames at %dx%d: %s%s", count, *self.size, cost, extra)
+            self._log_cost(self.provider, missing, done)
+
+    def _log_cost(self, provider: FlowProvider, missing: ArraySpecs, done: dict[str, bool]) -> None:
+        """Time a few flows and log the expected cost of the `missing` arrays."""
+        first, second = (
+            self._crop_and_resize(image, self.flow_size) for image in islice(self.source, 2)
+        )
+        images, video, count = (first, second), self.source.size, self.source.num_frames
+        cost = estimate_cost(
+            images, video, self._schedule_pairs(), missing, provider, self.extractor
+        )
+        # Their cost depends on the objects, which are not known yet.
+        untimed = {"objects": "segmentation", "cutouts": "object cutouts"}
+        pending = [text for name, text in untimed.items() if self.keys[name] and not done[name]]
+        extra = f", plus the time for {' and '.join(pending)}" if pending else ""
+        logger.info("preprocessing %d frames at %dx%d: %s%s", count, *self.size, cost, extra)
 
     def _run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.
@@ -625,6 +628,9 @@ class _CutoutJob(_PreprocessingJob):
 
     def _find_cuts(self, frames: np.ndarray) -> list[int]:
         return []
+
+    def _log_cost(self, provider: FlowProvider, missing: ArraySpecs, done: dict[str, bool]) -> None:
+        """Skip the timing, which would be repeated for every cutout."""
 
     def run(self) -> None:
         """Run or resume the stages that the tracker needs."""

@@ -247,7 +247,11 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
         return run.tracks(query_points, source="field")
     if method == "track":
         predictor = TrackPredictor(
-            run.store, None, run.config.output.chunk, settings=run.config.tracking
+            run.store,
+            None,
+            run.config.output.chunk,
+            settings=run.config.tracking,
+            device=run.device,
         )
         return predictor.tracks(query_points)
     return predict_baseline(run.store, query_points, cast(Method, method))

@@ -16,7 +16,7 @@ from omni.cli import batch, benchmark, edit, evaluate, export, measure, setup, t
 from omni.cli.help import format_overview, list_examples, reflow_help
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
-from omni.runtime.memory import is_out_of_memory
+from omni.runtime.memory import is_out_of_memory, retain_freed_memory
 from omni.runtime.signals import interruptible
 
 __all__ = ["COMMANDS", "COMMAND_GROUPS", "main"]
@@ -52,6 +52,7 @@ def main(args: list[str] | None = None) -> None:
     logging.getLogger("omni").setLevel(logging.INFO)  # Libraries stay at WARNING.
     # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
+    retain_freed_memory()
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")

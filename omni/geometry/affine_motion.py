@@ -85,7 +85,8 @@ class GlobalAffineMotion:
             np.float32
         )
         to_frames = (half_size[:, None] * np.linalg.inv(linear)).astype(np.float32)
-        return np.einsum("tij,ncj->ntci", to_frames, stabilized)
+        x, y = stabilized[:, None, :, 0], stabilized[:, None, :, 1]
+        return np.stack([a * x + b * y for a, b in to_frames.transpose(1, 2, 0)[..., None]], -1)
 
     def _apply_maps(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
         x, y = np.moveaxis(normalize(np.asarray(xy, np.float64), self.size), -1, 0)

@@ -1,5 +1,6 @@
 """Render track overlays, videos of the field and track explanations for a run."""
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -36,10 +37,10 @@ __all__ = ["Coloring", "draw", "explain", "read_display_frames", "visualize"]
 Coloring = Literal["track", "sigma", "speed", "visibility"]
 
 NUM_OVERLAY_TRACKS = 800
-"""Approximate number of tracks drawn per frame."""
+"""Approximate limit on the tracks drawn per frame."""
 
 NUM_LABELED_TRACKS = 80
-"""Approximate number of tracks drawn per frame if each is labeled with its index."""
+"""Approximate limit on the tracks drawn per frame if each is labeled with its index."""
 
 
 @validate_arguments
@@ -58,8 +59,8 @@ def visualize(
             stored frames are used.
         tracks: Tracks to draw. Defaults to a grid of points, with more added where new areas come
             into view.
-        precomputed: Uncorrected tracks of this run, which are reused if they match the default grid
-            of the overlay.
+        precomputed: Uncorrected tracks of this run, which are reused if they are those of the
+            default grid.
         device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
 
     Raises:
@@ -79,7 +80,8 @@ def visualize(
             if video is not None:
                 # The viewer needs a copy that browsers can play.
                 with progress_bar("plate.mp4", len(video), unit="frames") as bar:
-                    write_video(opened.paths.plate, with_progress(video, bar.update), fps, crf=20)
+                    frames = with_progress(video, bar.update)
+                    write_video(opened.paths.plate, frames, fps, fast=True)
             if tracks is None:
                 tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed)
             overlay = draw_tracks(read_display_frames(opened, video), tracks)
@@ -192,14 +194,24 @@ def _rescale_to_video(tracks: Tracks, run: Run) -> Tracks:
 
 
 def _compute_overlay_tracks(run: Run, count: int, precomputed: Tracks | None = None) -> Tracks:
-    """Track about `count` points per frame, spaced at least `output.grid` pixels apart."""
-    height, width = run.store.video_size
-    stride = max(run.config.output.grid, round(np.sqrt(height * width / count)))
-    grid = run.store.region.grid_queries(0, stride)
-    same_grid = precomputed is not None and np.array_equal(precomputed.query_points, grid)
-    return cover_video(
-        run, stride, precomputed if same_grid and not run.edits.track_edits else None
-    )
+    """Track up to about `count` points per frame, starting from a subset of the default grid."""
+    spacing = run.config.output.grid
+    step = math.ceil(math.sqrt(math.prod(run.store.video_size) / count) / spacing)
+    grid = run.store.region.grid_queries(0, spacing)
+    kept = np.ones(len(grid), bool)
+    for coordinate in grid[:, 1:].T:
+        ticks = np.unique(coordinate)
+        kept &= np.isin(coordinate, ticks[(min(step, len(ticks)) - 1) // 2 :: step])
+    if (
+        precomputed is not None
+        and np.array_equal(precomputed.query_points, grid)
+        and not run.edits.track_edits
+    ):
+        initial = precomputed.subset(np.flatnonzero(kept))
+    else:
+        with progress_bar("overlay tracks", int(kept.sum()), unit="tracks") as bar:
+            initial = run.predictor.tracks(grid[kept], None, bar.update)
+    return cover_video(run, step * spacing, initial)
 
 
 def read_display_frames(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:

@@ -55,7 +55,7 @@ from omni.storage.report import read_report
 from omni.storage.store import Store
 from omni.tracking.explanation import Explanation
 from omni.tracking.field_tracker import FieldTracker
-from omni.tracking.predictor import TrackPredictor
+from omni.tracking.predictor import SelectionCache, TrackPredictor
 
 if TYPE_CHECKING:  # Importing the feature extractor takes seconds.
     from omni.preprocess.descriptors import FeatureExtractor
@@ -103,6 +103,7 @@ class Run:
         self._device = config.device if device is None else device
         self._corrected = self._uses_fit = True
         self._cache: dict[object, object] = {}
+        self._selections: SelectionCache | None = None
 
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
         if key not in self._cache:
@@ -113,7 +114,7 @@ class Run:
         """Return a restricted view that shares this run's cache."""
         view = Run(self.folder, config, self._device, self.state.video)
         view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
-        view._cache = self._cache
+        view._cache, view._selections = self._cache, self._selections
         return view
 
     def reload(self) -> None:
@@ -165,9 +166,17 @@ class Run:
         predictor = self._cached(
             (predictor_class, field, self._corrected),
             lambda: predictor_class(
-                self.store, field, output.chunk, self.matches, settings, output_guard=guard
+                self.store,
+                field,
+                output.chunk,
+                self.matches,
+                settings,
+                device=self.device,
+                output_guard=guard,
             ),
         )
+        if self._selections is not None:
+            predictor = predictor.with_selection_cache(self._selections)
         if edits:
             check_edits(edits, self.store)
         return predictor.with_corrections(edits)
@@ -206,6 +215,15 @@ class Run:
     def without_fit(self) -> "Run":
         """Return a view of this run whose tracks come from optical flow alone."""
         return self._make_view(self.config, uses_fit=False)
+
+    def with_track_reuse(self) -> "Run":
+        """Return a view that tracks the same queries with flow only once, even across a fit.
+
+        The view keeps all its tracks in memory. Discard it when the flow or the matches change.
+        """
+        view = self._make_view(self.config)
+        view._selections = {}
+        return view
 
     def __repr__(self) -> str:
         """Describe the run in one line."""

@@ -6,6 +6,7 @@ inputs and settings, so calling a stage again resumes it.
 
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -44,7 +45,6 @@ from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.tracking.corrections import Edit
-from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.viz.summaries import Summaries
 
@@ -120,10 +120,12 @@ def optimize(
         preprocess_video(inputs, opened)
         if matches is not None:
             import_matches(opened, matches)
+        reusing = opened.with_track_reuse()
         if settings.output.source == "fused":
-            _write_flow_tracks(opened)
+            log.info("preliminary tracks from optical flow: %s", _write_flow_tracks(reusing))
         fit(opened)
-        export(opened, None, queries, edits=False)
+        export(reusing, None, queries, edits=False)
+        log.info("the tracks are ready: %s", opened.paths.tracks)
         if refit:
             fit(opened, refit=True)
         visualize(opened, inputs.video, precomputed=Tracks.load(opened.paths.tracks))
@@ -346,12 +348,10 @@ def _write_flow_tracks(run: Run, queries: Queries = None) -> Path:
         log.info("the tracks from optical flow are up to date")
         return path
     with record_stage(run.folder, "chains") as record:
-        predictor = TrackPredictor(
-            run.store, None, run.config.output.chunk, run.matches, run.config.tracking
-        )
+        predictor = run.uncorrected().without_fit().predictor
         with progress_bar("chaining flow", len(points), unit="tracks") as bar:
             tracks = predictor.tracks(points, None, bar.update)
-        tracks.save(path)
+        replace(tracks, output_guard=None).save(path)  # the guard protects this very file
         record["key"] = compute_key()
         record["visible"] = round(float(tracks.visible.mean()), 4)
         record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)

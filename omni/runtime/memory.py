@@ -1,7 +1,9 @@
 """Memory availability checks and detection of out-of-memory errors."""
 
+import ctypes
 import mmap
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -10,7 +12,15 @@ import psutil
 
 from omni.errors import OmniError
 
-__all__ = ["available_memory", "is_out_of_memory", "release_pages", "require_memory"]
+__all__ = [
+    "available_memory",
+    "is_out_of_memory",
+    "release_pages",
+    "require_memory",
+    "retain_freed_memory",
+]
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # parameters of mallopt(3)
 
 _OUT_OF_MEMORY_PATTERN = re.compile(
     "DefaultCPUAllocator|CUDA error: out of memory|ALLOC_FAILED|Insufficient memory"
@@ -37,6 +47,17 @@ def release_pages(arrays: Iterable[np.ndarray]) -> None:
         mapped = getattr(array, "_mmap", None)
         if mapped is not None and hasattr(mmap, "MADV_DONTNEED"):
             mapped.madvise(mmap.MADV_DONTNEED)
+
+
+def retain_freed_memory() -> None:
+    """Make glibc reuse freed blocks of up to 32 MB, and keep up to 256 MB at the top of the heap.
+
+    By default, it returns the temporary tensors of each training step to the system, and the next
+    step pays for page faults. This affects the whole process, so only the command line calls it.
+    """
+    if sys.platform == "linux" and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):
+        mallopt(_M_MMAP_THRESHOLD, 32 << 20)
+        mallopt(_M_TRIM_THRESHOLD, 256 << 20)
 
 
 def _iter_cgroup_headroom() -> Iterator[int]:

@@ -10,6 +10,8 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, rotate_and_scale
+from omni.runtime.kernels import as_input, kernel
+from omni.tracking.bilinear import sample_colors
 from omni.tracking.gaps import NO_FRAME, find_known_neighbors
 
 __all__ = [
@@ -19,7 +21,6 @@ __all__ = [
     "compute_distinctness",
     "compute_frame_contrast",
     "compute_path_color_error",
-    "sample_colors",
 ]
 
 PATCH_RADIUS_SAMPLES = 2
@@ -37,16 +38,12 @@ RING_RADII_PX = (4, 6, 8, 11, 16)
 NUM_RING_DIRECTIONS = 8
 """Number of patches compared on each ring."""
 
-VALUES_PER_BLOCK = 2**18
-"""Number of color values compared at once. Larger blocks exceed the CPU cache, and smaller ones
-make the threads contend for the interpreter lock."""
-
 GRADIENT_ENERGY_FLOOR = 0.6
 """Added to the mean squared gradient to regularize textureless patches, in squared gray levels."""
 
 _LINE_SAMPLES = 8
 
-_LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], np.float32)
+_LUMA_WEIGHTS = (0.299, 0.587, 0.114)
 
 COLOR_ERROR_CHANNELS = [0, 1, 3]
 """Channels of `compute_appearance_features` that hold color errors: all but the correlation."""
@@ -85,26 +82,52 @@ def compute_appearance_features(
     offsets = _make_patch_offsets(frames, PATCH_RADIUS_SAMPLES)[::2]  # checkerboard subsampling
     colors = np.empty((num_frames, count, num_candidates, len(offsets), 3), np.uint8)
     for t, warped_offsets in enumerate(rotate_and_scale(offsets, similarity.T)):
-        colors[t] = sample_colors(frames[t], xy[:, t], warped_offsets[:, None])
-    own, points = colors[:, :, :1], np.arange(count)
-    template, nearest = (
-        own[query_frames, points],
-        _find_nearest_other_frame(reliable, query_frames).T,
-    )
-    texture = _normalize_patches(template)
+        colors[t] = sample_colors(frames[t], xy[:, t], warped_offsets)
+    own, points = colors[:, :, 0], np.arange(count)
+    recent = own[_find_nearest_other_frame(reliable, query_frames).T, points]
     result = np.empty((count, num_frames, num_candidates, 4), np.float32)
-    for block in np.array_split(
-        np.arange(num_frames), min(num_frames, 1 + colors.size // VALUES_PER_BLOCK)
-    ):
-        from_query, from_recent = (
-            np.minimum(_compute_color_distance(colors[block], patches), MAX_COLOR_ERROR)
-            for patches in (template, own[nearest[block], points])
-        )
-        correlation = np.einsum("tnkp,nkp->tnk", _normalize_patches(colors[block]), texture)
-        center = from_query[..., len(offsets) // 2]
-        values = center, from_query.mean(-1), correlation, from_recent.mean(-1)
-        result[:, block] = np.stack(values, -1).swapaxes(0, 1)
+    _compare_patches(colors, as_input(own[query_frames, points]), as_input(recent), result)
     return result
+
+
+@kernel
+def _compare_patches(
+    colors: np.ndarray, query: np.ndarray, recent: np.ndarray, result: np.ndarray
+) -> None:
+    """Fill the result of `compute_appearance_features` from uint8 patches.
+
+    Args:
+        colors: (T, N, K, P, 3) patches of the candidates.
+        query: (N, P, 3) patches of the queries.
+        recent: (T, N, P, 3) patches in the nearest reliable frames.
+        result: (N, T, K, 4) output.
+    """
+    num_frames, count, num_candidates, size, _ = colors.shape
+    # Variations of up to two gray levels are noise and must not be amplified to full contrast.
+    min_energy, limit = 2.0**2 * size, int(3 * MAX_COLOR_ERROR)
+    for t in range(num_frames):
+        for n in range(count):
+            for k in range(num_candidates):
+                center = query_error = recent_error = 0
+                sum_a = sum_b = sum_aa = sum_bb = sum_ab = 0.0
+                for p in range(size):
+                    from_query, from_recent, a, b = 0, 0, 0.0, 0.0
+                    for c in range(3):
+                        value = np.int64(colors[t, n, k, p, c])
+                        from_query += abs(value - query[n, p, c])
+                        from_recent += abs(value - recent[t, n, p, c])
+                        a, b = a + _LUMA_WEIGHTS[c] * value, b + _LUMA_WEIGHTS[c] * query[n, p, c]
+                    if p == size // 2:
+                        center = min(from_query, limit)
+                    query_error += min(from_query, limit)
+                    recent_error += min(from_recent, limit)
+                    sum_a, sum_b = sum_a + a, sum_b + b
+                    sum_aa, sum_bb, sum_ab = sum_aa + a * a, sum_bb + b * b, sum_ab + a * b
+                energy = max(sum_aa - sum_a * sum_a / size, min_energy)
+                energy *= max(sum_bb - sum_b * sum_b / size, min_energy)
+                result[n, t, k, 0], result[n, t, k, 1] = center / 3, query_error / (3 * size)
+                result[n, t, k, 2] = (sum_ab - sum_a * sum_b / size) / np.sqrt(energy)
+                result[n, t, k, 3] = recent_error / (3 * size)
 
 
 def compute_path_color_error(
@@ -189,15 +212,6 @@ def _find_nearest_other_frame(known: np.ndarray, default: np.ndarray) -> np.ndar
     return np.where(abs(nearest) < NO_FRAME, nearest, default[:, None])
 
 
-def _normalize_patches(colors: np.ndarray) -> np.ndarray:
-    """Convert uint8 color patches (..., P, 3) to zero-mean, unit-norm gray patches (..., P)."""
-    gray = (colors.reshape(-1, 3).astype(np.float32) @ _LUMA_WEIGHTS).reshape(colors.shape[:-1])
-    gray -= gray.mean(-1, keepdims=True)
-    # Variations of up to two gray levels are noise and must not be amplified to full contrast.
-    min_norm = 2 * np.sqrt(colors.shape[-2])
-    return gray / np.maximum(np.linalg.norm(gray, axis=-1, keepdims=True), min_norm)
-
-
 def _compute_color_distance(colors: np.ndarray, others: np.ndarray) -> np.ndarray:
     """Compute the mean absolute difference (..., P) between uint8 colors (..., P, 3)."""
     # This is memory-bound, so subtract in uint8 instead of float32.
@@ -274,30 +288,3 @@ def _make_patch_offsets(frames: np.ndarray, radius: int) -> np.ndarray:
         / REFERENCE_SIDE_PX
     )
     return np.stack(np.meshgrid(ticks, ticks), -1).reshape(-1, 2)
-
-
-def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
-    """Sample patches bilinearly, replicating the image border.
-
-    Args:
-        image: (h, w, 3) uint8 image.
-        xy: (..., 2) patch centers.
-        offsets: (P, 2) sample offsets, or (..., P, 2) if they differ between patches.
-
-    Returns:
-        (..., P, 3) uint8 colors.
-    """
-    image = np.ascontiguousarray(image)
-    x, y = (
-        (xy[..., axis, None] + (offsets[..., axis] - 0.5)).astype(np.float32, copy=False)
-        for axis in range(2)
-    )
-    shape, x, y = x.shape, x.reshape(-1, x.shape[-1]), y.reshape(-1, x.shape[-1])
-    colors = np.empty((*x.shape, 3), np.uint8)
-    # cv2.remap rejects empty maps and maps with 2^15 rows or more.
-    for start in range(0, len(x), 16384):
-        rows = slice(start, start + 16384)
-        colors[rows] = cv2.remap(
-            image, x[rows], y[rows], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
-        )
-    return colors.reshape(*shape, 3)

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from omni.geometry.coords import as_complex, length
+from omni.geometry.coords import length
 from omni.storage.codec import (
     COARSE_SPACING_PX,
     CONSISTENCY_BY_CODE,
-    decode_flow,
     unpack_consistency,
 )
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.bilinear import sample_flows
 
 __all__ = ["FlowGraph", "sample_flow"]
 
@@ -41,11 +41,8 @@ MIN_COMPONENT_FRAMES = 4
 CONFIDENCE_DECAY_PX2 = 8.0
 """Sum of squared forward-backward errors at which a composed flow's confidence falls to 1/e."""
 
-_STENCIL = (
-    JACOBIAN_STEP_PX
-    * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)[:, None, None]
-)
-_IDENTITY = np.eye(2, dtype=np.float32)[:, None, None]
+_STENCIL = JACOBIAN_STEP_PX * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)
+_CENTER = _STENCIL[:1]
 
 
 class FlowLinks(NamedTuple):
@@ -151,13 +148,12 @@ class FlowGraph:
         """
         forward = np.array([[self._index[source, target]] for source in sources])
         backward = np.array([[self._index[target, source]] for source in sources])
-        motion, *stencil = self._sample_pairs(forward, xy + _STENCIL)
+        motion, right, down, left, up = self._sample_pairs(forward, xy, _STENCIL)
         target_xy = xy + motion
-        error = length(motion + self._sample_pairs(backward, target_xy))
-        right, down, left, up = stencil
-        jacobian = (
-            np.stack([right - left, down - up]) / np.float32(2 * JACOBIAN_STEP_PX) + _IDENTITY
-        )
+        error = length(motion + self._sample_pairs(backward, target_xy, _CENTER)[0])
+        jacobian = np.stack([right - left, down - up]) / np.float32(2 * JACOBIAN_STEP_PX)
+        jacobian[0, ..., 0] += 1
+        jacobian[1, ..., 1] += 1
         stretch = length(np.moveaxis(length(jacobian), 0, -1)) / np.float32(np.sqrt(2))
         start, (_, width), spacing = self._consistency.locate(forward)
         row, column = self.locate_pixels(xy)
@@ -168,9 +164,10 @@ class FlowGraph:
         sigma = coefficients[:, :1] + coefficients[:, 1:] * error
         return FlowLinks(target_xy, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
 
-    def _sample_pairs(self, pairs: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Sample the flows with indices `pairs` (K, 1) at positions (..., K, N, 2)."""
-        return _sample_bilinear(self._flow.values, xy, *self._flow.locate(pairs))
+    def _sample_pairs(self, pairs: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
+        """Sample the flows with indices `pairs` (K, 1); see `sample_flows`."""
+        start, shape, spacing = self._flow.locate(pairs)
+        return sample_flows(self._flow.values, np.hstack([start, *shape, spacing]), xy, offsets)
 
     def find_components(self, skipped: np.ndarray) -> np.ndarray:
         """Group the frames into components within which points can be tracked.
@@ -233,7 +230,10 @@ class FlowGraph:
     def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the row and column indices of positions (..., 2), clamped to the frame."""
         height, width = self.size
-        column, row = np.moveaxis(np.clip(xy, 0, (width - 1, height - 1)).astype(np.int64), -1, 0)
+        row, column = (
+            np.clip(xy[..., axis], 0, size - 1).astype(np.int64)
+            for axis, size in ((1, height), (0, width))
+        )
         return row, column
 
 
@@ -248,35 +248,7 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     Returns:
         (N, 2) float32 displacements in pixels.
     """
-    values = np.ascontiguousarray(flow).reshape(-1, 2)
-    return _sample_bilinear(values, xy, np.array(0), np.array(flow.shape[:2]), np.array(spacing))
-
-
-def _sample_bilinear(
-    values: np.ndarray, xy: np.ndarray, start: np.ndarray, shape: np.ndarray, spacing: np.ndarray
-) -> np.ndarray:
-    """Sample flows that are concatenated in `values` (P, 2) at positions (..., 2).
-
-    `start`, `shape` and `spacing` give the layout of each flow, as returned by `PairMaps.locate`.
-    """
-    width, (last_row, last_column) = shape[1], (shape - 1).astype(np.float32)
-    x, y = ((xy[..., axis] - 0.5).astype(np.float32) / np.float32(spacing) for axis in (0, 1))
-    x, y = np.minimum(np.maximum(x, 0), last_column), np.minimum(np.maximum(y, 0), last_row)
-    # Reads past the last row or column are harmless because their weight is zero.
-    column, row = np.floor(x), np.floor(y)
-    right, down = x - column, y - row
-    index = start + row.astype(np.int64) * width + column.astype(np.int64)
-    # One pixel is one machine word: gathering words is several times faster than gathering rows.
-    packed = values.view(np.int32 if values.dtype == np.int16 else np.int64)[:, 0]
-
-    def read_flow(offset: np.ndarray) -> np.ndarray:
-        """Read flow vectors as complex numbers, so that x and y are weighted in one pass."""
-        return as_complex(packed.take(offset, mode="clip")[..., None].view(values.dtype))
-
-    upper, lower = (
-        read_flow(offset) * (1 - right) + read_flow(offset + 1) * right
-        for offset in (index, index + width)
+    layout = np.array([[0, *flow.shape[:2], spacing]])
+    return sample_flows(flow.reshape(-1, 2), layout, xy.reshape(1, -1, 2), _CENTER).reshape(
+        xy.shape
     )
-    flow = (upper * (1 - down) + lower * down)[..., None].view(np.float32)
-    # Decoding divides by a power of two, so it commutes exactly with interpolation.
-    return decode_flow(flow) if values.dtype == np.int16 else flow

@@ -21,7 +21,7 @@ from scipy.ndimage import gaussian_filter1d, uniform_filter1d
 from torch import Tensor, nn
 
 from omni.geometry.coords import inside, length, tolerance_scale
-from omni.tracking.appearance import sample_colors
+from omni.tracking.bilinear import sample_colors
 from omni.tracking.layer_predictor import (
     PATCH_OFFSETS,
     WELL_RENDERED_ERROR,

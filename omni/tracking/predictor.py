@@ -4,7 +4,7 @@ Shapes: N points, T frames, M requested times, K candidates, F features, S keypo
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
@@ -61,7 +61,7 @@ from omni.tracking.selection.nodes import NUM_NEIGHBORS, find_neighbors, make_no
 from omni.tracking.smoothing import Trajectories
 from omni.tracking.uncertainty import MIN_SIGMA_PX, compute_error_features
 
-__all__ = ["TrackPredictor"]
+__all__ = ["SelectionCache", "TrackPredictor"]
 
 MAX_CHAIN_STATES = 2**22
 """Maximum number of chain states, 40 bytes each, that a thread holds at once."""
@@ -82,6 +82,9 @@ VELOCITY_STEP_FRAMES = 0.05
 LOST_SIGMA_FRACTION = 0.15
 """Standard deviation of a point in a frame that no reliable flow reaches, as a fraction of the
 short side, per square root of the number of frames since the query."""
+
+SelectionCache = dict[bytes, Selection]
+"""Tracks from flow alone, keyed by the frames and positions of a chunk of queries."""
 
 _CandidateBatch = tuple[Candidates, torch.Tensor]
 """Candidates of a batch of points and their (N, T, K, F) features."""
@@ -146,6 +149,7 @@ class TrackPredictor:
         self.flow_graph = self.scene.flow_graph
         self.anchors: Anchors | None = None
         self.corrections = Corrections()
+        self._selections: SelectionCache | None = None
         self._imported = None if matches is None else ImportedTracks(matches, store)
         self._store, self._network, self._output_guard = store, network, output_guard
         self.objects = [self._open_object(*cutout) for cutout in store.open_cutouts()]
@@ -168,6 +172,16 @@ class TrackPredictor:
         view.anchors = anchors
         # Pinned tracks depend on the anchors, so their cache cannot be shared.
         view.corrections = Corrections(self.corrections.edits)
+        return view
+
+    def with_selection_cache(self, cache: SelectionCache) -> Self:
+        """Return a view that keeps its tracks from flow in `cache`, and reuses those it finds.
+
+        A layered field only modifies these tracks afterward, so predictors with and without one
+        can share a cache if their store, matches, settings and network are the same.
+        """
+        view = copy(self)
+        view._selections = cache
         return view
 
     def with_corrections(self, edits: Sequence[Edit]) -> Self:
@@ -462,6 +476,20 @@ class TrackPredictor:
         arguments and errors.
         """
         points = self._prepare_points(self._check_queries(queries))
+        if self._selections is None or points.field is not None or self.anchors is not None:
+            selected = self._track_with_flow(points, progress)
+        else:
+            key = points.frames.tobytes() + points.xy.tobytes()
+            if key in self._selections:
+                progress(len(points.xy))
+            else:
+                self._selections[key] = self._track_with_flow(points, progress)
+            selected = deepcopy(self._selections[key])
+        self._fuse_layers(points, selected)
+        return self._smooth(points, selected), selected
+
+    def _track_with_flow(self, points: "_Points", progress: Progress) -> Selection:
+        """Select among the candidates, re-detect lost points, and refine those on objects."""
         # Fill the cache before the threads start, or each of them would reconstruct the scene.
         self.scene.reconstructions.get_for_frames(np.unique(points.frames))
 
@@ -470,15 +498,14 @@ class TrackPredictor:
 
         batch_size = self._compute_batch_size(MAX_CHAIN_STATES, 1 + NUM_NEIGHBORS)
         selected = Selection.concatenate(
-            run_in_slices(select_batch, len(queries), batch_size, THREAD_BYTES)
+            run_in_slices(select_batch, len(points.xy), batch_size, THREAD_BYTES)
         )
         if self.scene.redetector:
             self.scene.redetector.correct(selected, points.frames, points.xy)
         for tracker, rows in assign_objects(self.objects, points.frames, points.xy):
             refined = tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
             selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
-        self._fuse_layers(points, selected)
-        return self._smooth(points, selected), selected
+        return selected
 
     def _fuse_layers(self, points: "_Points", selected: Selection) -> None:
         """Replace the selected tracks by those of a layered volume wherever it is reliable."""

@@ -516,22 +516,23 @@ def _schur_step(
     )
     point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
     camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
-    coupling = np.stack([(camera_jacobian * point_jacobian[..., [k]]).sum(2) for k in range(3)], -1)
-    coupling = coupling.reshape(len(points), camera_rhs.size, 3)
-    gain = coupling @ np.linalg.inv(point_normal)
+    coupling = np.empty((len(points), 3, len(cameras), 12))
+    np.matmul(point_jacobian.swapaxes(2, 3), camera_jacobian, out=coupling.swapaxes(1, 2))
+    coupling = coupling.reshape(len(points), 3, -1)
+    gain = np.linalg.inv(point_normal) @ coupling
     # Rounding depends on the thread count and on memory alignment. Torch controls both, which makes
     # the result bitwise reproducible.
     gain_matrix, coupling_matrix = (
-        torch.tensor(np.concatenate(blocks, 1)) for blocks in (gain, coupling)
+        torch.tensor(blocks.reshape(-1, camera_rhs.size)) for blocks in (gain, coupling)
     )
-    reduced_rhs = torch.tensor(camera_rhs.ravel() - (gain @ point_rhs[..., None]).sum(0)[:, 0])
+    reduced_rhs = torch.tensor(camera_rhs.ravel() - np.einsum("nkc,nk->c", gain, point_rhs))
     with torch_threads(1):
         reduced = (
-            torch.block_diag(*torch.from_numpy(camera_normal)) - gain_matrix @ coupling_matrix.T
+            torch.block_diag(*torch.from_numpy(camera_normal)) - gain_matrix.T @ coupling_matrix
         )
         step = torch.linalg.solve(reduced, reduced_rhs).numpy()
     points = _update_points(
-        points, np.linalg.solve(point_normal, (point_rhs - step @ coupling)[..., None])[..., 0]
+        points, np.linalg.solve(point_normal, (point_rhs - coupling @ step)[..., None])[..., 0]
     )
     return points, _update_cameras(cameras, step)
 

@@ -62,7 +62,7 @@ class TensorBoardWriter:
 
     def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
         """Log an (h, w, 3) uint8 RGB image."""
-        self._add_encoded_image(tag, encode_image(image, ".png"), step)
+        self._add_encoded_image(tag, encode_image(image, ".png", compress_level=1), step)
 
     def add_animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0

@@ -9,7 +9,6 @@ __all__ = ["Frame", "matching_features"]
 
 Size = tuple[int, int]
 
-_GUIDED_FILTER_EPSILON = 25.0  # squared gray levels; weaker edges are smoothed over
 _BLUR_SIGMA_PX = 0.6  # presmoothing for variational refinement
 _NORMAL_CONTRAST_GRAY_LEVELS = 20.0  # RMS contrast that counts as full contrast
 _MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3  # lower noise estimates may be due to fine texture
@@ -82,15 +81,6 @@ class Frame:
     def _opponents(self) -> list[np.ndarray]:
         channels = cv2.split(cv2.transform(self.image.astype(np.float32), _RGB_TO_OPPONENT))
         return [cv2.GaussianBlur(channel, (0, 0), _BLUR_SIGMA_PX) for channel in channels]
-
-    def guide_statistics(self, radius: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Return the guide image, its local mean and its regularized variance for a guided filter.
-
-        All three are `(h, w)` float32. `radius` is the window radius in pixels.
-        """
-        box = 2 * radius + 1, 2 * radius + 1
-        mean = cv2.blur(self._guide, box)
-        return self._guide, mean, cv2.blur(self._guide**2, box) - mean**2 + _GUIDED_FILTER_EPSILON
 
 
 def matching_features(image: np.ndarray) -> np.ndarray:

@@ -12,20 +12,16 @@ import cv2
 import numpy as np
 
 from omni.preprocess.flow.frame import Frame, matching_features
-from omni.preprocess.flow.warp import median_filter_flow, sample
+from omni.preprocess.flow.guided_filter import GuidedFilter
+from omni.preprocess.flow.matching import compute_warped_cost
+from omni.preprocess.flow.warp import median_filter_flow
+from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["COST_UNIT_GRAY_LEVELS", "PhotoConsistency", "matching_cost"]
+__all__ = ["PhotoConsistency"]
 
 _FILTER_RADIUS_PX = 3  # box radius of the guided filter
 _PROPAGATION_STEPS_PX = (12, 6, 3)  # distance to the neighbors in successive passes
 _GRADIENT_CELL_PX = 2  # flow is averaged over cells of this size before differentiation
-
-# Costs are truncated, because larger differences come from occlusions or highlights.
-_MAX_COLOR_COST_GRAY_LEVELS = 24
-_MAX_GRADIENT_COST_GRAY_LEVELS = 8
-
-COST_UNIT_GRAY_LEVELS = np.float32(0.25)
-"""Gray levels per integer unit of `matching_cost`."""
 
 
 class PhotoConsistency:
@@ -46,7 +42,7 @@ class PhotoConsistency:
             matching_features(source.image),
             matching_features(target.image),
         )
-        self._set_radius(_FILTER_RADIUS_PX)
+        self._filter = GuidedFilter(source.gray, _FILTER_RADIUS_PX)
 
     def with_radius(self, radius: int) -> "PhotoConsistency":
         """Return a copy that aggregates the cost over windows of `radius` pixels.
@@ -54,12 +50,8 @@ class PhotoConsistency:
         Wide windows are robust, narrow ones resolve structures as thin as wires and spokes.
         """
         clone = copy(self)
-        clone._set_radius(radius)
+        clone._filter = GuidedFilter(self._frame.gray, radius)
         return clone
-
-    def _set_radius(self, radius: int) -> None:
-        self._box = (2 * radius + 1, 2 * radius + 1)
-        self._guide, self._mean, self._variance = self._frame.guide_statistics(radius)
 
     def cost(self, flow: np.ndarray) -> np.ndarray:
         """Compute the locally averaged `(h, w)` matching cost of a flow, in gray levels.
@@ -69,21 +61,7 @@ class PhotoConsistency:
         Args:
             flow: `(h, w, 2)` flow from source to target, in pixels.
         """
-        difference = cv2.absdiff(self._source, sample(self._target, flow))
-        cost = matching_cost(cv2.split(difference)) * COST_UNIT_GRAY_LEVELS
-        mean = self._box_mean(cost)
-        cost *= self._guide
-        slope = self._box_mean(cost)
-        slope -= np.multiply(self._mean, mean, out=cost)
-        slope /= self._variance
-        mean -= np.multiply(slope, self._mean, out=cost)
-        average = self._box_mean(slope)
-        average *= self._guide
-        average += self._box_mean(mean)
-        return average
-
-    def _box_mean(self, values: np.ndarray) -> np.ndarray:
-        return cv2.blur(values, self._box)
+        return self._filter.apply(compute_warped_cost(self._source, self._target, flow))
 
     def choose(self, flows: Sequence[np.ndarray], penalties: Sequence[float]) -> np.ndarray:
         """Select the lowest-cost flow for each pixel; ties go to the earlier candidate.
@@ -95,7 +73,7 @@ class PhotoConsistency:
         chosen = flows[0].copy()
         min_cost = self.cost(flows[0]) + penalties[0]
         for flow, penalty in zip(flows[1:], penalties[1:], strict=True):
-            _keep_lower_cost(chosen, min_cost, flow, self.cost(flow) + penalty)
+            _keep_lower_cost(chosen, min_cost, as_input(flow), self.cost(flow) + penalty)
         return chosen
 
     def propagate(self, flow: np.ndarray, margin: float = 0.5) -> np.ndarray:
@@ -112,36 +90,20 @@ class PhotoConsistency:
         min_cost = self.cost(flow) - margin
         for distance in _PROPAGATION_STEPS_PX:
             for candidate in _extrapolate_neighbors(flow, distance):
-                _keep_lower_cost(flow, min_cost, candidate, self.cost(candidate))
+                _keep_lower_cost(flow, min_cost, as_input(candidate), self.cost(candidate))
         return flow
 
 
-def matching_cost(differences: Sequence[np.ndarray]) -> np.ndarray:
-    """Compute the truncated color and gradient cost, as uint8 in `COST_UNIT_GRAY_LEVELS`.
-
-    Color has half the weight of the gradient because it varies with illumination. Saturating uint8
-    addition loses nothing, since the truncation limits are below 255.
-
-    Args:
-        differences: Absolute differences of the four `matching_features` channels, as uint8 arrays
-            of equal shape.
-    """
-    gray, chroma, gradient_x, gradient_y = differences
-    color = _truncate(cv2.add(gray, chroma), 2 * _MAX_COLOR_COST_GRAY_LEVELS)
-    gradient = _truncate(cv2.add(gradient_x, gradient_y), 2 * _MAX_GRADIENT_COST_GRAY_LEVELS)
-    return cv2.add(cv2.add(color, gradient), gradient)
-
-
-def _truncate(values: np.ndarray, cap: int) -> np.ndarray:
-    return cv2.threshold(values, cap, 0, cv2.THRESH_TRUNC, values)[1]
-
-
+@kernel
 def _keep_lower_cost(
     flow: np.ndarray, min_cost: np.ndarray, candidate: np.ndarray, cost: np.ndarray
 ) -> None:
     """Update `flow` and `min_cost` in place wherever the candidate's `cost` is lower."""
-    cv2.copyTo(candidate, (cost < min_cost).view(np.uint8), flow)
-    np.minimum(cost, min_cost, out=min_cost)
+    for y in range(cost.shape[0]):
+        for x in range(cost.shape[1]):
+            if cost[y, x] < min_cost[y, x]:
+                min_cost[y, x] = cost[y, x]
+                flow[y, x, 0], flow[y, x, 1] = candidate[y, x, 0], candidate[y, x, 1]
 
 
 def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarray]:
@@ -161,8 +123,13 @@ def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarr
         gradient = cv2.filter2D(cells, -1, forward_difference, borderType=cv2.BORDER_REPLICATE)
         gradient = cv2.resize(median_filter_flow(gradient, 5), (width, height))
         for step in (-distance, distance):
-            extrapolated = cv2.scaleAdd(gradient, -step, flow)
-            padded = cv2.copyMakeBorder(
-                extrapolated, distance, distance, distance, distance, cv2.BORDER_REPLICATE
-            )
-            yield padded[distance + dy * step :, distance + dx * step :][:height, :width]
+            yield _shift(cv2.scaleAdd(gradient, -step, flow), dx * step, dy * step)
+
+
+def _shift(values: np.ndarray, dx: int, dy: int) -> np.ndarray:
+    """Return the contiguous image `values[y + dy, x + dx]`, replicating the border."""
+    height, width = values.shape[:2]
+    top, bottom = (min(max(rows, 0), height - 1) for rows in (-dy, dy))
+    left, right = (min(max(columns, 0), width - 1) for columns in (-dx, dx))
+    kept = values[bottom : height - top, right : width - left]
+    return cv2.copyMakeBorder(kept, top, bottom, left, right, cv2.BORDER_REPLICATE)

@@ -11,12 +11,11 @@ pixel's right and lower neighbors are at index offsets (`step`) 1 and w, so all 
 contiguous memory.
 """
 
-from dataclasses import dataclass
-
 import cv2
 import numpy as np
 
 from omni.preprocess.flow.frame import Frame
+from omni.preprocess.flow.solver import NormalEquations
 from omni.preprocess.flow.warp import pixel_grid, sample
 
 __all__ = ["refine_flow"]
@@ -69,10 +68,6 @@ Fine texture is unreliable in noisy images, and absent in soft objects such as c
 DAMPING_WEIGHT = 0.01
 """Penalty on the update, which keeps the flow unchanged where the images do not constrain it."""
 
-PRECONDITIONER_LEVELS = (2, 4)
-"""Coarse levels of the Gaussian pyramid that the preconditioner uses."""
-
-
 _DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
 _AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
 
@@ -108,10 +103,10 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
             for step, edge in edges.items()
         }
         neighbor_weights[1][width - 1 :: width] = 0  # do not connect the ends of rows
-        system = _NormalEquations(
+        system = NormalEquations(
             tensor[:2] + DAMPING_WEIGHT, tensor[2], neighbor_weights, (height, width)
         )
-        update = system.solve(-system.add_laplacian(local_flow, tensor[3:5]))
+        update = system.solve(-system.add_laplacian(local_flow, tensor[3:5]), CG_ITERATIONS)
         flow = flow + cv2.merge(list(update.reshape(2, height, width)))
     return flow
 
@@ -199,93 +194,3 @@ def _compute_motion_tensor(
     last = np.array([width - 1.0, height - 1.0])
     weight *= cv2.inRange(flow + pixel_grid((height, width)), np.zeros(2), last) > 0
     return (tensor[:5] * weight).reshape(5, -1)
-
-
-@dataclass(frozen=True)
-class _NormalEquations:
-    """The normal equations of one warp: a 2 x 2 block for each pixel plus a weighted Laplacian.
-
-    Attributes:
-        diagonal: (2, n) diagonal entries of the blocks.
-        coupling: (n,) off-diagonal entry of each block.
-        neighbor_weights: (n - step,) Laplacian weights for each index offset `step`.
-        size: Image size (h, w).
-    """
-
-    diagonal: np.ndarray
-    coupling: np.ndarray
-    neighbor_weights: dict[int, np.ndarray]
-    size: tuple[int, int]
-
-    def add_laplacian(self, values: np.ndarray, total: np.ndarray) -> np.ndarray:
-        """Add the weighted Laplacian of `values` (2, n) to `total` in place, and return `total`."""
-        for step, weight in self.neighbor_weights.items():
-            flux = values[:, step:] - values[:, :-step]
-            flux *= weight
-            total[:, step:] += flux
-            total[:, :-step] -= flux
-        return total
-
-    def solve(self, rhs: np.ndarray) -> np.ndarray:
-        """Solve for a (2, n) right-hand side by preconditioned conjugate gradients."""
-        inverses, residual = self._inverse_diagonals(), rhs.copy()
-        solution, direction, previous_energy = np.zeros_like(rhs), np.zeros_like(rhs), 1.0
-        for _ in range(CG_ITERATIONS):
-            descent = self._apply_preconditioner(residual, inverses)
-            energy = _dot(residual, descent)
-            if energy < 1e-9:
-                break
-            cv2.scaleAdd(direction, energy / previous_energy, descent, direction)
-            product = self.diagonal * direction
-            product += self.coupling * direction[::-1]
-            step_size = energy / _dot(direction, self.add_laplacian(direction, product))
-            cv2.scaleAdd(direction, step_size, solution, solution)
-            cv2.scaleAdd(product, -step_size, residual, residual)
-            previous_energy = energy
-        return solution
-
-    def _inverse_diagonals(self) -> list[list[np.ndarray]]:
-        """Compute the reciprocal of the system's diagonal, indexed by [axis][pyramid level]."""
-        degree = np.zeros_like(self.coupling)
-        for step, weight in self.neighbor_weights.items():
-            degree[step:] += weight
-            degree[:-step] += weight
-        degrees = [values / 4**level for level, values in enumerate(self._build_pyramid(degree))]
-        return [
-            [
-                1 / (data + smoothness)
-                for data, smoothness in zip(self._build_pyramid(axis), degrees, strict=True)
-            ]
-            for axis in self.diagonal
-        ]
-
-    def _apply_preconditioner(
-        self, residual: np.ndarray, inverses: list[list[np.ndarray]]
-    ) -> np.ndarray:
-        """Sum Jacobi steps over several pyramid levels.
-
-        With the finest level alone, information would spread only one pixel per iteration.
-
-        Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
-        """
-        result = np.empty_like(residual)
-        for axis, inverse in enumerate(inverses):
-            levels = self._build_pyramid(residual[axis])
-            total = levels.pop() * inverse[-1]
-            for level, values in reversed(list(enumerate(levels))):
-                total = cv2.pyrUp(total, dstsize=values.shape[::-1])
-                if level in (0, *PRECONDITIONER_LEVELS):
-                    cv2.accumulateProduct(values, inverse[level], total)
-            result[axis] = total.ravel()
-        return result
-
-    def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
-        levels = [values.reshape(self.size)]
-        for _ in range(max(PRECONDITIONER_LEVELS)):
-            levels.append(cv2.pyrDown(levels[-1]))
-        return levels
-
-
-def _dot(first: np.ndarray, second: np.ndarray) -> float:
-    # Avoid BLAS, whose rounding depends on the number of threads.
-    return float(np.einsum("cn,cn->", first, second))

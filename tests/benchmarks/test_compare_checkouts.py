@@ -54,3 +54,13 @@ def test_a_run_that_fails_is_not_timed(tmp_path):
     process = run_comparison(tmp_path, "raise SystemExit('it broke')", 1)
     assert process.returncode and "it broke" in process.stderr and "Traceback" not in process.stderr
     assert not (tmp_path / "comparison.json").exists()
+
+
+def test_concurrent_runs_of_the_same_code_are_kept_and_score_alike(tmp_path):
+    make_clip("demo", 5, (48, 64)).save_clip(tmp_path / "tiny.npz", points=24)
+    command = [sys.executable, SCRIPT, SCRIPT.parents[1], "--data=tiny.npz", "--repeats=1"]
+    command += ["--concurrent", "--score", "--out=out.json", *(f"--set={s}" for s in TINY_SETTINGS)]
+    subprocess.run(command, cwd=tmp_path, check=True)
+    before, now = json.loads((tmp_path / "out.json").read_text())["results"]
+    assert before["AJ"] == pytest.approx(now["AJ"]) and now["AJ"] > 0.2
+    assert len(list(tmp_path.glob("runs/compare/*/tracks.npz"))) == 2

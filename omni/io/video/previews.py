@@ -54,7 +54,7 @@ def _write_frames(
 ) -> None:
     suffix = path.suffix.lower()
     if suffix == ".mp4":
-        write_video(path, frames, fps)
+        write_video(path, frames, fps, fast=True)
     elif suffix in (".gif", ".webp"):
         images = list(frames)
         # GIF stores hundredths of a second. Round the end times, so that errors do not accumulate.

@@ -38,6 +38,7 @@ class VideoWriter:
         crf: Constant rate factor; None selects the default.
         seconds: (T + 1,) start of each frame and end of the last; None for a constant rate.
         audio: The audio tracks.
+        preset: Speed preset of x264 or x265; None selects the default.
     """
 
     path: Path
@@ -47,6 +48,7 @@ class VideoWriter:
     crf: int | None = None
     seconds: np.ndarray | None = None
     audio: Sequence[AudioTrack] = ()
+    preset: str | None = None
 
     def check(self) -> None:
         """Open the encoder without writing a file.
@@ -112,6 +114,8 @@ class VideoWriter:
     def _add_stream(self, output: OutputContainer) -> VideoStream:
         target = self.target
         encoder, pixel_format, options = build_encoder_settings(target, self.crf)
+        if self.preset:
+            options["preset"] = self.preset
         stream = cast(VideoStream, output.add_stream(encoder, self._rate, options))
         codec = stream.codec_context
         codec.height, codec.width = target.size
@@ -163,7 +167,9 @@ class VideoWriter:
             yield packet
 
 
-def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf: int = 18) -> None:
+def write_video(
+    path: Path | str, frames: Iterable[np.ndarray], fps: float, crf: int = 18, fast: bool = False
+) -> None:
     """Write a browser-playable MP4 (H.264, yuv420p, BT.709) atomically.
 
     Args:
@@ -171,6 +177,7 @@ def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf:
         frames: (H, W, 3) uint8 RGB each; odd sizes are padded by repeating the last row or column.
         fps: Frames per second.
         crf: x264 quality, from 0 (lossless) to 51.
+        fast: Whether to favor encoding speed over compression, as for previews.
 
     Raises:
         OmniError: There are no frames, their sizes differ, or the file cannot be written.
@@ -187,7 +194,9 @@ def write_video(path: Path | str, frames: Iterable[np.ndarray], fps: float, crf:
         check_size(f"{path}: a frame to write", frame.shape[:2], (height, width))
         return target.pixels.to_planes(np.pad(frame, padding, mode="edge"))
 
-    writer = VideoWriter(Path(path), "mp4", target, float(fps), crf)
+    writer = VideoWriter(
+        Path(path), "mp4", target, float(fps), crf, preset="veryfast" if fast else None
+    )
     writer.write(map(convert, itertools.chain([first], frames)))
 
 

@@ -93,9 +93,13 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
         *np.eye(len(SOURCES))[:, None, candidates.source],
     ]
     per_frame = [
-        *np.moveaxis(np.concatenate([track_features, appearance], -1), -1, 0),
         *np.log(np.stack([chain_distance, field_distance]) + LOG_OFFSET_PX),
         *np.stack([np.log1p(np.abs(elapsed)), field_visibility])[..., None],
     ]
-    values = np.broadcast_arrays(*per_frame, *(value[:, None] for value in per_track))
-    return torch.from_numpy(np.stack(values, dtype=np.float32)).movedim(0, -1).contiguous()
+    varying, constant = (
+        np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32)
+        for values in (per_frame, per_track)
+    )
+    repeated = np.broadcast_to(constant[:, None], (*xy.shape[:3], len(per_track)))
+    features = np.concatenate([track_features, appearance, varying, repeated], -1, dtype=np.float32)
+    return torch.from_numpy(features).contiguous()

@@ -202,9 +202,9 @@ class SelectionNetwork(nn.Module):
         embedding = embedding + F.silu(
             self.temporal_proj(self._pool_frames(embedding, frames, weights))
         )
-        mask = valid[:, None, :, None]
+        mask = valid[:, None, :, None].to(embedding.dtype)
         mean = (embedding * mask).sum(2) / mask.sum(2)
-        maximum = embedding.masked_fill(~mask, -torch.inf).amax(2)
+        maximum = (embedding + mask.log()).amax(2)
         context = torch.cat([mean, maximum, embedding[:, :, OWN]], dim=-1)
         hidden = F.silu(self.score_self(embedding) + self.score_context(context)[:, :, None])
         score = self.score(hidden)[..., 0].masked_fill(~valid[:, None], -torch.inf)
@@ -270,13 +270,22 @@ class SelectionNetwork(nn.Module):
             F.silu(self.track_proj(embedding)),
             F.softplus(self.hazard_proj(embedding)),
         )
-        tracks = reduced.permute(0, 2, 3, 1).flatten(0, 1)
-        local = torch.cat([convolve(tracks) for convolve in self.temporal_convs], dim=1)
-        local = local.unflatten(0, (len(embedding), -1)).permute(0, 3, 1, 2)
+        # As a channels-last image of T rows and K columns, the tensor needs no transposed copy.
+        image = reduced.permute(0, 3, 1, 2)
+        local = [
+            F.conv2d(
+                image,
+                conv.get_parameter("weight")[..., None],
+                conv.get_parameter("bias"),
+                padding=(KERNEL_SIZE // 2 * dilation, 0),
+                dilation=(dilation, 1),
+            ).permute(0, 2, 3, 1)
+            for conv, dilation in zip(self.temporal_convs, DILATIONS, strict=True)
+        ]
         weights = weights[..., None, None]
         mean = (reduced * weights).sum(1, keepdim=True) / weights.sum(1, keepdim=True)
         return torch.cat(
-            [local, mean.expand_as(reduced), compute_survival(hazard * weights, frames)], -1
+            [*local, mean.expand_as(reduced), compute_survival(hazard * weights, frames)], -1
         )
 
 
@@ -291,15 +300,13 @@ def compute_survival(hazard: Tensor, frames: Tensor) -> Tensor:
         (N, T, ...) survival probabilities, which are 1 in the query frame.
     """
     inclusive = hazard.cumsum(1)
-    exclusive = inclusive - hazard
     points = torch.arange(len(frames), device=frames.device)
-    after = torch.arange(hazard.shape[1], device=frames.device) >= frames[:, None]
-    after = after.reshape(after.shape + (1,) * (hazard.ndim - 2))
-    forward, backward = (
-        inclusive - inclusive[points, frames][:, None],
-        exclusive[points, frames][:, None] - exclusive,
-    )
-    return torch.exp(-torch.where(after, forward, backward).clamp(0, 60))
+    before = torch.arange(hazard.shape[1], device=frames.device) < frames[:, None]
+    before = before.reshape(before.shape + (1,) * (hazard.ndim - 2)).to(hazard.dtype)
+    # Backward in time, the sum includes the frame's own hazard instead of the query's.
+    total = inclusive - inclusive[points, frames][:, None]
+    total = total + before * (hazard[points, frames][:, None] - hazard)
+    return torch.exp(-total.abs().clamp(max=60))
 
 
 @cache

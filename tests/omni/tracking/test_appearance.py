@@ -2,7 +2,6 @@
 
 import cv2
 import numpy as np
-import pytest
 
 from omni.tracking.appearance import compute_appearance_features, compute_distinctness
 
@@ -36,12 +35,8 @@ def test_patch_comparison_compensates_rotation():
     assert unrotated[1] > 10 and unrotated[2] < 0.7
 
 
-@pytest.mark.parametrize(
-    "block", [1, 2000, 2**18], ids=["one-frame", "several-frames", "all-frames"]
-)
-def test_candidates_are_compared_with_the_query_and_the_nearest_reliable_frame(block, monkeypatch):
+def test_candidates_are_compared_with_the_query_and_the_nearest_reliable_frame():
     """Each frame has four uniform stripes, so each error is a difference of two gray levels."""
-    monkeypatch.setattr("omni.tracking.appearance.VALUES_PER_BLOCK", block)
     rng, points = np.random.default_rng(0), np.arange(3)
     levels, stripe = rng.integers(100, 125, (9, 4)), rng.integers(0, 4, (3, 9, 5))
     frames = np.tile(levels.repeat(16, 1)[:, None, :, None], (1, 64, 1, 3)).astype(np.uint8)

@@ -36,3 +36,10 @@ def make_faint_cells(gain):
         )
 
     return (render(centers), render(centers + motion)), (centers[:, 1], centers[:, 0]), motion
+
+
+def compute_reference_cost(source: np.ndarray, target: np.ndarray) -> np.ndarray:
+    """Compute the matching cost between two feature images from its definition, in gray levels."""
+    difference = np.abs(np.subtract(source, target, dtype=np.float32))
+    color, gradient = difference[..., :2].mean(-1), difference[..., 2:].mean(-1)
+    return 0.5 * np.minimum(color, 24) + np.minimum(gradient, 8)

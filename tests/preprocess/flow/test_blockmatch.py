@@ -1,12 +1,11 @@
 import cv2
 import numpy as np
 import pytest
-from flow_images import make_texture
+from flow_images import compute_reference_cost, make_texture
 
 from omni.preprocess.flow.blockmatch import _DISPLACEMENTS, block_match
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.frame import matching_features
-from omni.preprocess.flow.photoconsistency import matching_cost
 
 SIZE = (256, 320)
 SQUARE = np.s_[100:124, 60:84]
@@ -60,7 +59,7 @@ def test_result_matches_brute_force_including_ties(size):
     costs = []
     for dx, dy in _DISPLACEMENTS + 16:
         moved = padded[dy : dy + size[0], dx : dx + size[1]]
-        cost = matching_cost(cv2.split(cv2.absdiff(source, np.ascontiguousarray(moved))))
+        cost = compute_reference_cost(source, moved)
         costs.append(cv2.blur(cost.astype(np.float32), (7, 7)))
     expected = _DISPLACEMENTS[np.argmin(costs, axis=0)]
     np.testing.assert_array_equal(block_match(*images), expected)

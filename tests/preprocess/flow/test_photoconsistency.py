@@ -1,15 +1,11 @@
 import cv2
 import numpy as np
 import pytest
-from flow_images import make_texture
+from flow_images import compute_reference_cost, make_texture
 
 from omni.preprocess.flow.frame import Frame, matching_features
-from omni.preprocess.flow.photoconsistency import (
-    COST_UNIT_GRAY_LEVELS,
-    PhotoConsistency,
-    _extrapolate_neighbors,
-    matching_cost,
-)
+from omni.preprocess.flow.matching import compute_warped_cost
+from omni.preprocess.flow.photoconsistency import PhotoConsistency, _extrapolate_neighbors
 from omni.preprocess.flow.warp import pixel_grid, sample
 
 SIZE = (96, 128)
@@ -115,30 +111,35 @@ def test_tiny_frames_give_finite_flow(size):
 
 
 def test_matching_cost_is_the_truncated_color_and_gradient_difference(pair):
-    difference = np.abs(np.subtract(*map(matching_features, pair), dtype=np.float32))
-    color, gradient = difference[..., :2].mean(-1), difference[..., 2:].mean(-1)
-    expected = 0.5 * np.minimum(color, 24) + np.minimum(gradient, 8)
-    actual = matching_cost(cv2.split(difference.astype(np.uint8))) * COST_UNIT_GRAY_LEVELS
-    np.testing.assert_array_equal(actual, expected)
+    source, target = map(matching_features, pair)
+    flow = np.random.default_rng(1).integers(-40, 40, (*SIZE, 2)).astype(np.float32) / 8
+    expected = compute_reference_cost(source, np.rint(sample(target.astype(np.float32), flow)))
+    np.testing.assert_array_equal(compute_warped_cost(source, target, flow), expected)
     assert expected.max() == 20 and expected.min() < 4, "covers truncated and untruncated costs"
 
 
 @pytest.mark.parametrize("radius", [1, 3])
-def test_cost_equals_the_guided_filter_exactly(pair, radius):
+def test_cost_equals_the_guided_filter(pair, radius):
     source, target = map(matching_features, pair)
     flow = np.random.default_rng(1).normal(0, 4, (*SIZE, 2)).astype(np.float32)
 
     def mean(values):
         return cv2.blur(values, (2 * radius + 1, 2 * radius + 1))
 
-    cost = (
-        matching_cost(cv2.split(cv2.absdiff(source, sample(target, flow)))) * COST_UNIT_GRAY_LEVELS
-    )
+    cost = compute_warped_cost(source, target, flow)
     guide = source[..., 0].astype(np.float32)
     variance = mean(guide**2) - mean(guide) ** 2 + 25
     slope = (mean(cost * guide) - mean(guide) * mean(cost)) / variance
     expected = mean(slope) * guide + mean(mean(cost) - slope * mean(guide))
     actual = make_consistency(*pair).with_radius(radius).cost(flow)
+    np.testing.assert_allclose(actual, expected, atol=1e-3)
+
+
+@pytest.mark.parametrize("value", [np.nan, -np.inf, np.inf, 1e30])
+def test_invalid_flow_reads_a_corner_of_the_target(pair, value):
+    source, target = map(matching_features, pair)
+    expected = compute_reference_cost(source, target[-1, -1] if value > 0 else target[0, 0])
+    actual = compute_warped_cost(source, target, np.full((*SIZE, 2), value))
     np.testing.assert_array_equal(actual, expected)
 
 

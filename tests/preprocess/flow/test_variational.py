@@ -7,7 +7,8 @@ from scipy.sparse.linalg import spsolve
 
 from omni.preprocess.flow import variational
 from omni.preprocess.flow.frame import Frame
-from omni.preprocess.flow.variational import _NormalEquations, refine_flow
+from omni.preprocess.flow.solver import NormalEquations
+from omni.preprocess.flow.variational import refine_flow
 from omni.preprocess.flow.warp import pixel_grid
 
 SIZE = (75, 98)
@@ -22,9 +23,8 @@ def refinement_error(first, second, start, truth):
 @pytest.mark.parametrize(
     ("iterations", "tolerance"), [(variational.CG_ITERATIONS, 0.1), (80, 1e-3)]
 )
-def test_solver_matches_scipy(monkeypatch, iterations, tolerance):
+def test_solver_matches_scipy(iterations, tolerance):
     """Only one pixel in 50 has a data term, so the solution must propagate far."""
-    monkeypatch.setattr(variational, "CG_ITERATIONS", iterations)
     rng, count = np.random.default_rng(0), SIZE[0] * SIZE[1]
     data = (rng.random(count) < 0.02).astype(np.float32)
     diagonal, coupling = np.stack([data, 2 * data]) + 1e-3, data / 2
@@ -37,7 +37,7 @@ def test_solver_matches_scipy(monkeypatch, iterations, tolerance):
         diagonal.ravel()
     )
     expected = spsolve(matrix.tocsc(), rhs.ravel())
-    actual = _NormalEquations(diagonal, coupling, weights, SIZE).solve(rhs).ravel()
+    actual = NormalEquations(diagonal, coupling, weights, SIZE).solve(rhs, iterations).ravel()
     assert np.linalg.norm(actual - expected) < tolerance * np.linalg.norm(expected)
 
 

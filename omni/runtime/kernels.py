@@ -1,0 +1,38 @@
+"""Compile loops over pixels and points to machine code with Numba.
+
+Kernels do not check array bounds, so they clamp every index that derives from data. Numba refreshes
+its cache only when a kernel's own file changes, so constants of other modules are passed as
+arguments. Scalar loops compile much faster than array expressions. They are vectorized best if they
+count from 0 over contiguous rows, with explicit casts that prevent promotion to 64 bits.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar, cast
+
+import numba
+import numpy as np
+
+__all__ = ["as_input", "kernel"]
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+
+def kernel(function: _Function) -> _Function:
+    """Compile a function on its first call. It releases the GIL and divides by zero like NumPy.
+
+    The machine code is cached beside the source file, or else in the user's cache folder. If
+    neither is writable, every process compiles it again.
+    """
+    compiled = numba.njit(nogil=True, error_model="numpy", no_cfunc_wrapper=True)(function)
+    if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
+        with suppress(RuntimeError):
+            compiled.enable_caching()
+    return cast(_Function, compiled)
+
+
+def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:
+    """Return a contiguous, read-only array, so that one compilation serves all callers."""
+    view = np.ascontiguousarray(values, dtype).view()
+    view.setflags(write=False)
+    return view

@@ -1,0 +1,156 @@
+"""Solve the linear systems of variational flow refinement by preconditioned conjugate gradients.
+
+Arrays of shape `(2, n)` hold the x and y components of the n = h * w pixels in row-major order, as
+float32. A pixel's right and lower neighbors are at the index offsets (`step`) 1 and w.
+"""
+
+import cv2
+import numpy as np
+
+from omni.runtime.kernels import kernel
+
+__all__ = ["NormalEquations"]
+
+PRECONDITIONER_LEVELS = (0, 2, 4)
+"""Levels of the Gaussian pyramid that the preconditioner uses."""
+
+
+class NormalEquations:
+    """The normal equations of one warp: a 2 x 2 block for each pixel plus a weighted Laplacian.
+
+    Args:
+        diagonal: (2, n) diagonal entries of the blocks.
+        coupling: (n,) off-diagonal entry of each block.
+        neighbor_weights: (n - step,) Laplacian weights for each index offset `step`.
+        size: Image size (h, w).
+    """
+
+    def __init__(
+        self,
+        diagonal: np.ndarray,
+        coupling: np.ndarray,
+        neighbor_weights: dict[int, np.ndarray],
+        size: tuple[int, int],
+    ):
+        self._diagonal, self._coupling, self._size = diagonal, coupling, size
+        # Zeros stand for the neighbors beyond both ends.
+        self._weights = tuple(
+            np.pad(neighbor_weights[step].astype(np.float32, copy=False), step)
+            for step in (1, size[1])
+        )
+
+    def add_laplacian(self, values: np.ndarray, total: np.ndarray) -> np.ndarray:
+        """Return `total` (2, n) plus the weighted Laplacian of `values` (2, n)."""
+        zeros, product = np.zeros_like(total), np.empty_like(total)
+        _multiply(zeros, zeros[0], self._weights, self._pad(values), product)
+        return total + product
+
+    def solve(self, rhs: np.ndarray, iterations: int) -> np.ndarray:
+        """Approximate the (2, n) solution for a (2, n) right-hand side."""
+        inverses, residual, width = self._inverse_diagonals(), rhs.copy(), self._size[1]
+        solution, previous_energy = np.zeros_like(rhs), 1.0
+        padded, descent, product = self._pad(solution), np.empty_like(rhs), np.empty_like(rhs)
+        direction = padded[:, width:-width]
+        for _ in range(iterations):
+            for axis, inverse in enumerate(inverses):
+                self._apply_preconditioner(residual[axis], inverse, descent[axis])
+            energy = _dot(residual, descent)
+            if energy < 1e-9:
+                break
+            cv2.scaleAdd(direction, energy / previous_energy, descent, direction)
+            _multiply(self._diagonal, self._coupling, self._weights, padded, product)
+            step_size = energy / _dot(direction, product)
+            cv2.scaleAdd(direction, step_size, solution, solution)
+            cv2.scaleAdd(product, -step_size, residual, residual)
+            previous_energy = energy
+        return solution
+
+    def _pad(self, values: np.ndarray) -> np.ndarray:
+        """Add an image row of zeros at both ends of (2, n) values."""
+        return np.pad(values, ((0, 0), (self._size[1],) * 2))
+
+    def _inverse_diagonals(self) -> list[list[np.ndarray]]:
+        """Invert the system's diagonal, indexed by [axis][pyramid level]; 0 on unused levels."""
+        (across, down), width = self._weights, self._size[1]
+        degrees = self._build_pyramid(across[:-1] + across[1:] + down[:-width] + down[width:])
+        return [
+            [
+                (level in PRECONDITIONER_LEVELS) / (data + degrees[level] / 4**level)
+                for level, data in enumerate(self._build_pyramid(axis))
+            ]
+            for axis in self._diagonal
+        ]
+
+    def _apply_preconditioner(
+        self, residual: np.ndarray, inverse: list[np.ndarray], result: np.ndarray
+    ) -> None:
+        """Sum the Jacobi steps of one axis (n,) over several pyramid levels into `result` (n,).
+
+        With the finest level alone, information would spread only one pixel per iteration.
+
+        Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
+        """
+        levels = self._build_pyramid(residual)
+        total, rows = levels.pop() * inverse[-1], np.empty((2, self._size[1] + 2), np.float32)
+        for level, values in reversed(list(enumerate(levels))):
+            finer = np.empty_like(values) if level else result.reshape(self._size)
+            _upsample_and_add(total, values, inverse[level], rows, finer)
+            total = finer
+
+    def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
+        levels = [values.reshape(self._size)]
+        for _ in range(max(PRECONDITIONER_LEVELS)):
+            levels.append(cv2.pyrDown(levels[-1]))
+        return levels
+
+
+@kernel
+def _multiply(
+    diagonal: np.ndarray,
+    coupling: np.ndarray,
+    weights: tuple[np.ndarray, ...],
+    padded: np.ndarray,
+    product: np.ndarray,
+) -> None:
+    """Multiply the system's matrix by `padded` (2, n + 2 w), and write `product` (2, n)."""
+    across, down = weights
+    width, one = np.uint64(len(down) - len(coupling)), np.uint64(1)
+    for axis in range(2):
+        values, others = padded[axis], padded[1 - axis]
+        for i in range(len(coupling)):
+            j = np.uint64(i) + width
+            total = diagonal[axis, i] * values[j] + coupling[i] * others[j]
+            total += across[i] * (values[j] - values[j - one])
+            total += across[i + 1] * (values[j] - values[j + one])
+            total += down[i] * (values[j] - values[i])
+            product[axis, i] = total + down[j] * (values[j] - values[j + width])
+
+
+@kernel
+def _upsample_and_add(
+    coarse: np.ndarray, values: np.ndarray, weight: np.ndarray, rows: np.ndarray, result: np.ndarray
+) -> None:
+    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2)."""
+    height, width = coarse.shape
+    narrow, wide = rows[0], rows[1]
+    half, side, center = np.float32(0.5), np.float32(0.125), np.float32(0.75)
+    for y in range(result.shape[0]):
+        row = y // 2
+        below = row + 1 if row + 1 < height else row
+        above = row - 1 if row else below
+        a, b, c = (np.float32(0), half, half) if y % 2 else (side, center, side)
+        for x in range(width):
+            narrow[x + 1] = a * coarse[above, x] + b * coarse[row, x] + c * coarse[below, x]
+        narrow[width + 1] = narrow[width]
+        narrow[0] = narrow[2]
+        for x in range(width):
+            left, middle, right = narrow[x], narrow[x + 1], narrow[np.uint64(x + 2)]
+            wide[np.uint64(2 * x)] = side * (left + right) + center * middle
+            wide[np.uint64(2 * x + 1)] = half * (middle + right)
+        for x in range(result.shape[1]):
+            result[y, x] = wide[x] + values[y, x] * weight[y, x]
+
+
+def _dot(first: np.ndarray, second: np.ndarray) -> float:
+    # Avoid BLAS, whose rounding depends on the number of threads.
+    return float(np.einsum("cn,cn->", first, second))
