@@ -53,6 +53,7 @@ nav:
       - how-to/segment.md
       - how-to/masks.md
       - how-to/remove.md
+      - how-to/layers.md
       - how-to/stabilize.md
       - how-to/measure.md
       - how-to/strain.md

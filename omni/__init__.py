@@ -21,6 +21,7 @@ _DEFINING_MODULES = {
     "Run": "pipeline.run",
     "Tracks": "io.tracks.api",
     "export": "pipeline.exports",
+    "export_layers": "tasks.layers",
     "fit": "pipeline.stages",
     "load": "pipeline.loading",
     "load_config": "config",

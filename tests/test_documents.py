@@ -17,7 +17,7 @@ DOCUMENTS = [REPO / "README.md", REPO / "CONTRIBUTING.md", *sorted((REPO / "docs
 FILE_REFERENCE = re.compile(
     r"(?P<path>[\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::(?P<name>[\w.]+))?"
 )
-RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits)\.json|config\.yaml")
+RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits|layers)\.json|config\.yaml")
 ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow"}
 
 every_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)

@@ -1,7 +1,7 @@
 """Commands that edit a video using its motion."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 from tyro.conf import arg
 
@@ -20,7 +20,7 @@ from omni.cli.options import (
 )
 from omni.errors import OmniError
 
-__all__ = ["inpaint", "paint", "propagate", "segment", "stabilize"]
+__all__ = ["inpaint", "layers", "paint", "propagate", "segment", "stabilize"]
 
 
 def paint(
@@ -84,6 +84,7 @@ def inpaint(
     masks: OptionalPath = None,
     objects: Objects = [],  # noqa: B006
     label: OptionalInt = None,
+    with_shadow: bool = False,
     static_mask: bool = False,
     track_mask: bool = False,
     holes: bool = False,
@@ -111,6 +112,7 @@ def inpaint(
             Repeat the option for more objects, which get the labels 1, 2, and so on.
         label: Mask value of the object to remove (default: all masked objects). Without masks, it
             selects one of the run's objects, as numbered by `omni segment`.
+        with_shadow: Also remove the object's shadow, where other frames show the surface lit.
         static_mask: Keep the mask at a fixed position, as for a logo. Without this option or
             --track-mask, the mask that you give stays fixed if it appears to cover a logo, and is
             tracked otherwise.
@@ -130,9 +132,6 @@ def inpaint(
     """
     from omni.tasks.inpaint import inpaint_video
 
-    if static_mask and track_mask:
-        raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
-    static = static_mask if static_mask or track_mask else None
     unseen_fraction = inpaint_video(
         run,
         out,
@@ -144,12 +143,74 @@ def inpaint(
         video=video,
         codec=codec,
         crf=crf,
-        static_mask=static,
+        with_shadow=with_shadow,
+        static_mask=_choose_mask_mode(static_mask, track_mask),
         device=device,
     )
     print(
         f"{out}: {_format_percent(unseen_fraction)} of the masked area is not visible in any frame"
     )
+
+
+def layers(
+    run: RunOrVideo,
+    /,
+    out: Annotated[Path, arg(aliases=["-o"], metavar="FOLDER")],
+    masks: OptionalPath = None,
+    objects: Objects = [],  # noqa: B006
+    label: OptionalInt = None,
+    with_shadow: bool = False,
+    format: Literal["auto", "png", "exr", "prores"] = "auto",
+    static_mask: bool = False,
+    track_mask: bool = False,
+    video: OptionalPath = None,
+    device: Device = None,
+) -> None:
+    """Split a video into RGBA objects and a clean background.
+
+    Compositing the layers in the printed order, from back to front, reproduces the video.
+
+    Args:
+        run: Run folder, or a video, whose run is created or resumed automatically.
+        out: Output folder, which receives the layers, their canonical images and layers.json.
+        masks: Mask of one frame, which is then tracked, or a folder or video of per-frame masks.
+            Each label becomes a layer (default: the masks drawn in `omni view`, otherwise the
+            objects that `omni segment` finds).
+        objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
+            T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
+            Repeat the option for more objects, which get the labels 1, 2, and so on.
+        label: Export only the object with this label, and leave the others in the background.
+        with_shadow: Move each object's shadow from the background to the object's layer.
+        format: PNG or EXR sequences, or ProRes 4444 videos. auto is EXR for floating-point sources
+            and PNG otherwise.
+        static_mask: Keep the mask at a fixed position, as for a logo. Without this option or
+            --track-mask, the mask that you give stays fixed if it appears to cover a logo, and is
+            tracked otherwise.
+        track_mask: Track the mask even if it appears to cover a static logo.
+        video: Path of the run's source video, if it has moved.
+        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+
+    Examples:
+        omni layers clip.mp4 -o layers
+        omni layers runs/clip --object 0,240,400 --with-shadow --format prores -o layers
+    """
+    from omni.tasks.layers import MANIFEST_NAME, export_layers
+
+    manifest = export_layers(
+        run,
+        out,
+        masks=masks,
+        objects=objects,
+        label=label,
+        with_shadow=with_shadow,
+        format=format,
+        static_mask=_choose_mask_mode(static_mask, track_mask),
+        video=video,
+        device=device,
+    )
+    for layer in manifest["layers"]:
+        print(f"{layer['name']:<12}{out / layer['path']}")
+    print(f"{'manifest':<12}{out / MANIFEST_NAME}")
 
 
 def propagate(
@@ -305,6 +366,13 @@ def stabilize(
         device=device,
     )
     print(f"{out}: {_format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out)
+
+
+def _choose_mask_mode(static_mask: bool, track_mask: bool) -> bool | None:
+    """Return whether the mask is static, or None to detect it."""
+    if static_mask and track_mask:
+        raise OmniError("--static-mask and --track-mask contradict each other: give one of them")
+    return static_mask if static_mask or track_mask else None
 
 
 def _format_percent(fraction: float) -> str:

@@ -45,6 +45,7 @@ from omni.pipeline.inputs import Queries, open_source_video
 from omni.pipeline.mask_tracking import make_propagator, propagate_labels
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.rendering import render_inpainted, render_painted, render_stabilized
+from omni.pipeline.shadows import add_shadows
 from omni.pipeline.stabilization import SceneTracks, estimate_transforms, track_scene
 from omni.pipeline.state import RunState
 from omni.runtime.arguments import validate_arguments
@@ -442,6 +443,25 @@ class Run:
         check_masks(masks, self.store)
         check_frames(frames or (), self.store)
         yield from render_inpainted(self.video, self.warper(), masks, frames)
+
+    @validate_arguments
+    def add_shadows(self, masks: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
+        """Extend masks to the shadows that their objects cast, for example before `inpaint`.
+
+        A shadow is found where other frames of the shot show the same surface lit.
+
+        Args:
+            masks: (H, W) bool masks or uint8 labels by frame index, 0 on the background. Frames
+                without a mask are assumed not to show the objects.
+
+        Returns:
+            (H, W) uint8 labels of the same frames, in which each shadow has its object's label.
+
+        Raises:
+            OmniError: A mask or frame index is invalid.
+        """
+        check_masks(masks, self.store, labels=True)
+        return add_shadows(masks, self.store, self.predictor)
 
     def _track_scene(self) -> dict[int, SceneTracks]:
         """Return the tracks of each shot, from which the camera motion is estimated."""

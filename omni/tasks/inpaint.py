@@ -2,28 +2,20 @@
 
 import logging
 from collections.abc import Iterator
-from functools import reduce
 from pathlib import Path
 
 import numpy as np
 
-from omni.editing.logos import covers_static_logo
-from omni.errors import OmniError
 from omni.io.video.output import EditOutput, check_output_format
-from omni.io.video.source import VideoSource
-from omni.pipeline.clicks import Objects, resolve_masks
-from omni.pipeline.edit_log import EditLog
+from omni.pipeline.clicks import Objects
 from omni.pipeline.loading import protect_inputs
-from omni.pipeline.opening import locate_run, open_run
-from omni.pipeline.queries import get_labels, require_label, select_object_masks
+from omni.pipeline.opening import locate_run
+from omni.pipeline.queries import select_object_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
-from omni.tasks.annotations import open_labeled_run, propagate_annotations, read_viewer_masks
+from omni.tasks.object_selection import select_objects
 
 __all__ = ["inpaint_video"]
-
-MAX_MASKED_FRACTION = 0.9
-"""Masks that cover more of the frame are rejected, because too little background remains."""
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +34,7 @@ def inpaint_video(
     static_mask: bool | None = None,
     device: str | None = None,
     objects: Objects = (),
+    with_shadow: bool = False,
 ) -> float:
     """Replace masked objects with the background from other frames and write the result.
 
@@ -63,6 +56,7 @@ def inpaint_video(
         device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
+        with_shadow: Also remove the shadows that the objects cast.
 
     Returns:
         The fraction of masked pixels that no frame reveals. They are inpainted spatially.
@@ -78,36 +72,8 @@ def inpaint_video(
     indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
     still = None if plate is None else indices[0]
     output = EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
-    label_maps = resolve_masks(masks, objects, source, folder, device)
-    is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
-    if label_maps is None and label is not None and not EditLog(folder).image_paths("mask"):
-        store = open_labeled_run(run, source, label, device).store
-        label_maps = dict(enumerate(map(store.labels_to_video_size, get_labels(store))))
-        is_sparse = False
-    label_maps = label_maps or read_viewer_masks(folder)
-    require_label(label_maps.values(), label)
-    object_masks = select_object_masks(label_maps, label)
-    masked_fraction = float(np.mean([mask.mean() for mask in object_masks.values()]))
-    if not 0 < masked_fraction < MAX_MASKED_FRACTION:
-        problem = "cover nearly everything" if masked_fraction else "are empty"
-        origin = "from --object" if objects else f"in {masks or folder}"
-        raise OmniError(f"the masks {origin} {problem}: mask only the object to remove")
-    opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
-    if static_mask or (static_mask is None and _is_logo_mask(object_masks, source)):
-        object_masks = dict.fromkeys(
-            range(len(source)), reduce(np.logical_or, object_masks.values())
-        )
-    elif static_mask is False or is_sparse:
-        object_masks = select_object_masks(
-            dict(
-                enumerate(
-                    propagate_annotations(
-                        folder, source.contrast_enhanced(), label_maps, device=device
-                    )
-                )
-            ),
-            label,
-        )
+    opened, labels = select_objects(run, folder, source, masks, objects, label, static_mask, device)
+    object_masks = select_object_masks(opened.add_shadows(labels) if with_shadow else labels, None)
     if plate is None and len(object_masks) < len(source):
         num_unmasked = len(source) - len(object_masks)
         log.warning(
@@ -126,15 +92,3 @@ def inpaint_video(
         output.write(with_progress(render_frames(), bar.update))
     masked = sum(int(object_masks[t].sum()) for t in indices if t in object_masks)
     return unseen / max(1, masked)
-
-
-def _is_logo_mask(masks: dict[int, np.ndarray], source: VideoSource) -> bool:
-    """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
-    if len(masks) != 1:
-        return False
-    sampled = set(np.linspace(0, len(source) - 1, 12).astype(int).tolist())
-    frames = (frame for t, frame in enumerate(source) if t in sampled)
-    is_logo = covers_static_logo(next(iter(masks.values())), frames)
-    if is_logo:
-        log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")
-    return is_logo

@@ -100,6 +100,16 @@ def assert_tracks_close(tracks, expected):
     np.testing.assert_allclose(tracks.visibility, expected.visibility, atol=0.01)
 
 
+def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
+    masks = np.zeros((6, 48, 64), np.uint8)
+    for t, mask in enumerate(masks):
+        mask[10 + t : 24 + t, 8 + 4 * t : 22 + 4 * t] = 1
+    np.save(tmp_path / "masks.npy", masks)
+    options = {"with_shadow": True, "device": str(run.device)}
+    manifest = omni.export_layers(run.folder, tmp_path / "out", tmp_path / "masks.npy", **options)
+    assert [len(layer["canonical"]) for layer in manifest["layers"]] == [1, 1]
+
+
 def test_cuda_run_gives_the_same_results_on_the_cpu(run, on_cpu):
     assert run.device.type == "cuda" and on_cpu.store.descriptors is not None
     assert_tracks_close(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))

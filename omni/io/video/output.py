@@ -90,6 +90,8 @@ class EditOutput:
             `holes`: the same, with a fourth channel that is 0 where the output is transparent.
             `warped`: (H, W, 3), or (H, W, 4) with the warped alpha if the source has alpha.
             `layer`: (H, W, 4) float32, premultiplied by an alpha in [0, 1].
+            `matted`: (H, W, 4) float32, colors from `to_output_colors` and straight alpha. It
+            accompanies another output, so it repeats neither the audio nor the warning.
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
         crf: Constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
         adds_color: Whether the edit adds color, so that a grayscale source cannot stay grayscale.
@@ -103,13 +105,13 @@ class EditOutput:
         self,
         path: Path,
         source: VideoSource,
-        content: Literal["edited", "holes", "warped", "layer"] = "edited",
+        content: Literal["edited", "holes", "warped", "layer", "matted"] = "edited",
         codec: str | None = None,
         crf: int | None = None,
         adds_color: bool = False,
         still: int | None = None,
     ) -> None:
-        needs_alpha, suffix = content in ("holes", "layer"), path.suffix.lower()
+        needs_alpha, suffix = content in ("holes", "layer", "matted"), path.suffix.lower()
         check_output_format(path, needs_alpha, still is not None, codec, crf)
         if still is not None:
             source = replace(source, frames=source.frames[still : still + 1])
@@ -134,7 +136,7 @@ class EditOutput:
         if pixels.alpha and not self._pixels.alpha:
             self._notes.append("alpha composited over black")
         self._plan_colors()
-        if self._notes:
+        if self._notes and content != "matted":
             _log.warning("%s: %s", path, "; ".join(self._notes))
 
     def write(self, frames: Iterable[np.ndarray]) -> None:
@@ -160,6 +162,17 @@ class EditOutput:
             )
         warn_about_leftovers(self._path, source.timeline.numbers)
 
+    def to_output_colors(self, frame: np.ndarray) -> np.ndarray:
+        """Convert a source frame (H, W, 3 or 4) to straight float32 output colors (H, W, 3).
+
+        White is 1, and values that the output cannot hold are clipped.
+        """
+        colors, alpha = self._normalize(frame)
+        if self._premultiplied and alpha.size:
+            colors = colors / np.where(alpha > 0, alpha, 1)
+        colors = self._convert_colors(colors).astype(np.float32)
+        return colors if self._output_dtype.kind == "f" else colors.clip(0, 1)
+
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
         muxer = "matroska" if self._suffix == ".mkv" else self._suffix[1:]
@@ -177,8 +190,9 @@ class EditOutput:
             timecode = shift_timecode(target.timecode, round(seconds[0] * rate), rate, step)
             target = replace(target, timecode=timecode)
             seconds, excerpt = _trim_timeline(source, info, seconds)
-            audio, conversions = plan_audio(excerpt, muxer)
-            notes += conversions
+            if self._content != "matted":
+                audio, conversions = plan_audio(excerpt, muxer)
+                notes += conversions
         writer = VideoWriter(self._path, muxer, target, timeline.playback_fps, crf, seconds, audio)
         writer.check()
         self._notes += notes
@@ -242,23 +256,39 @@ class EditOutput:
 
     def _convert(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame to the sample type, colors and alpha convention of the output."""
-        # In a sequence of mixed depths, integer frames have their own scale.
-        scale = white_level(image.dtype if image.dtype.kind == "u" else self._dtype)
-        values = image.astype(np.float32) / scale
-        colors, alpha = values[..., :3], values[..., 3:]
+        if self._content == "matted":
+            colors, alpha = image[..., :3], image[..., 3:]
+            return self._quantize(colors * alpha if self._premultiply else colors, alpha)
+        colors, alpha = self._normalize(image)
         wants_premultiplied = self._premultiply or not self._pixels.alpha
         differs = self._premultiplied != wants_premultiplied or self._encode or self._decode
         reassociate = differs and alpha.any()
         if reassociate and self._premultiplied:
             colors = colors / np.where(alpha > 0, alpha, 1)
+        colors = self._convert_colors(colors)
+        if reassociate and wants_premultiplied:
+            colors = colors * alpha
+        return self._quantize(colors, alpha)
+
+    def _normalize(self, image: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Split a frame into colors (H, W, 3) and alpha (H, W, 0 or 1), with white at 1."""
+        # In a sequence of mixed depths, integer frames have their own scale.
+        scale = white_level(image.dtype if image.dtype.kind == "u" else self._dtype)
+        values = image.astype(np.float32) / scale
+        return values[..., :3], values[..., 3:]
+
+    def _convert_colors(self, colors: np.ndarray) -> np.ndarray:
+        """Apply the output's levels and transfer function to normalized colors."""
         black, white = (bound / white_level(self._dtype) for bound in self._range)
         colors = (colors - black) / (white - black)
         if self._decode:
             colors = to_linear(colors.clip(0, 1), self._stream.transfer, self._stream.primaries)
         if self._encode:
             colors = from_linear(compress_highlights(colors) if self._tone_map else colors)
-        if reassociate and wants_premultiplied:
-            colors = colors * alpha
+        return colors
+
+    def _quantize(self, colors: np.ndarray, alpha: np.ndarray) -> np.ndarray:
+        """Join normalized colors and alpha in the channels and the sample type of the output."""
         values = np.dstack([colors, alpha]) if self._pixels.alpha else colors
         if self._dtype.kind == "f" and self._output_dtype.kind == "u":
             values = np.nan_to_num(values.clip(0, 1))

@@ -68,6 +68,7 @@ def workspace(tmp_path, monkeypatch):
         ("preprocess -o run --object 28,30", "invalid object"),
         ("propagate -o out --object 0.5,28,30", "invalid object"),
         ("propagate -o out --object 0,nan,30", "invalid object"),
+        ("layers -o out --object 0,40,10,20,50", "is empty"),
         ("inpaint -o out.mp4 --object 0,40,10,20,50", "is empty"),
         ("inpaint -o out.mp4 --object 0,28,30 --masks clip/0.png", "cannot be combined"),
         ("stabilize -o out.mp4 --object 0,28,30 --points 0,1,1", "leave out --object"),
@@ -197,6 +198,8 @@ def test_segment_reports_a_static_scene_and_defers_the_cutouts(sam2, capsys):
     omni.Run(Path("runs/clip"), omni.load_config("cpu", SETTINGS)).write_settings()
     assert run_cli("segment", "clip", "-o", "out") == 0
     assert "no moving objects" in capsys.readouterr().out
+    assert run_cli("layers", "clip", "-o", "layers") == 2
+    assert "no moving objects" in capsys.readouterr().err
     assert Store.open("runs/clip").pending == {"cutouts"}
     assert run_cli("measure", "runs/clip", "--points", "0,28,30", "-o", "out.csv") == 0
     assert not Store.open("runs/clip").pending

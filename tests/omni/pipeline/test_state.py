@@ -47,6 +47,9 @@ COMMANDS = {
     "optimize": [*PREPROCESSING, CHAINS, "fit", "export", "plate.mp4"],
     "paint --image layer.png -o out/####.png": [*PREPROCESSING, "fit", "anchors", "painting"],
     "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "fit", "inpainting"],
+    "layers --masks mask.png --with-shadow -o out": [
+        *(*PREPROCESSING, "fit", "shadow 1", "separating", "layers")
+    ],
     "propagate --masks mask.png -o out": [*PREPROCESSING, "masks"],
     "stabilize -o out/####.png": [*PREPROCESSING, "stabilizing"],
     "measure --points 0,16,24 -o out/points.csv": [*PREPROCESSING, "fit"],
@@ -105,7 +108,7 @@ def interrupt(line, video, stage):
 
 
 def read_results():
-    paths = [*Path().glob("out/*"), *RUN.glob("*.npz"), *RUN.glob("store/*.npy")]
+    paths = [*Path().glob("out/**/*.*"), *RUN.glob("*.npz"), *RUN.glob("store/*.npy")]
     return {path: path.read_bytes() for path in paths}
 
 

@@ -1,0 +1,251 @@
+"""The `omni layers` task: write each object and the clean background as RGBA layers."""
+
+import json
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from os import SEEK_END
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Any, Literal
+
+import numpy as np
+
+from omni.editing.matting import extract_objects, find_bounding_box
+from omni.editing.object_planes import (
+    ObjectPlane,
+    find_object_planes,
+    render_canonical_image,
+    sort_by_depth,
+)
+from omni.errors import OmniError
+from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.writing import write_image
+from omni.io.video.output import EditOutput
+from omni.io.video.source import VideoSource
+from omni.pipeline.clicks import Objects
+from omni.pipeline.loading import protect_inputs
+from omni.pipeline.opening import locate_run
+from omni.pipeline.run import Run
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import make_folder, make_write_error, write_atomic
+from omni.runtime.progress import progress_bar, with_progress
+from omni.tasks.object_selection import select_objects
+
+__all__ = ["MANIFEST_NAME", "export_layers"]
+
+MANIFEST_NAME = "layers.json"
+CANONICAL_FOLDER = "canonical"
+BACKGROUND = 0
+_CODECS = {"png": None, "exr": None, "prores": "prores"}
+
+log = logging.getLogger(__name__)
+
+
+@validate_arguments
+def export_layers(
+    run: Path | str,
+    out: Path | str,
+    masks: Path | str | None = None,
+    objects: Objects = (),
+    label: int | None = None,
+    with_shadow: bool = False,
+    format: Literal["auto", "png", "exr", "prores"] = "auto",
+    static_mask: bool | None = None,
+    video: Path | str | None = None,
+    device: str | None = None,
+) -> dict[str, Any]:
+    """Split a video into RGBA objects and a clean background, whose composite reproduces it.
+
+    Args:
+        run: Run folder, or a video whose run is opened or created.
+        out: Output folder. It receives the layers, their canonical images and `layers.json`.
+        masks: A single mask, which is propagated to all frames, or a folder or video of masks. Each
+            label becomes a layer. Defaults to the masks drawn in the viewer, or else to the run's
+            objects.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+        label: Export only this object, and leave the others in the background.
+        with_shadow: Move each object's shadow from the background to the object's layer.
+        format: PNG or EXR sequences, or ProRes 4444. `auto` is EXR for floating-point sources and
+            PNG otherwise.
+        static_mask: True keeps the masks in place and False tracks them. By default, a single mask
+            over a fixed logo is detected and kept static.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+
+    Returns:
+        The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
+
+    Raises:
+        OmniError: There are no objects, the masks are empty or nearly full, the label is unknown,
+            the output would overwrite an input, or a file cannot be read or written.
+    """
+    out = Path(out)
+    _check_folder(out, run, masks, video)
+    folder, source = locate_run(run, video)
+    dtype = next(source.native_frames()).dtype
+    if format == "auto":
+        format = "exr" if dtype.kind == "f" else "png"
+    background = EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
+    opened, labels = select_objects(
+        run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
+    )
+    if num_unmasked := len(source) - len(labels):
+        log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
+    owners = opened.add_shadows(labels) if with_shadow else labels
+    volume = opened.predictor.layers
+    planes = find_object_planes(volume, labels) if volume else []
+    if not planes:
+        log.warning(
+            "%s has no layered volume, so there are no canonical images and the objects are "
+            "ordered by their height in the frame: `omni fit` computes the volume",
+            folder,
+        )
+    order = sort_by_depth(labels, planes)
+    entries: dict[int, dict[str, Any]] = {
+        k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
+        for k in (BACKGROUND, *order)
+    }
+    make_folder(out)
+    try:
+        (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
+        with TemporaryFile(dir=out) as file:
+            spool = _Spool(file, source.size)
+            frames = _split_frames(opened, labels, owners, order, planes, background, spool)
+            with progress_bar("separating", len(source), unit="frames") as bar:
+                background.write(with_progress(frames, bar.update))
+            with progress_bar(
+                "layers", len(order) * len(source) + len(planes), unit="images"
+            ) as bar:
+                for k in order:
+                    output = EditOutput(out / entries[k]["path"], source, "matted", _CODECS[format])
+                    images = map(partial(spool.read, k), range(len(source)))
+                    output.write(with_progress(images, bar.update))
+                for plane in with_progress(planes, bar.update):
+                    entry = _write_canonical(out, opened, plane, labels, spool, format, dtype)
+                    entries[plane.label]["canonical"].append(entry)
+    except OSError as error:
+        raise make_write_error(out, error) from None
+    manifest = _describe_export(source, format) | {"layers": list(entries.values())}
+    write_atomic(out / MANIFEST_NAME, f"{json.dumps(manifest, indent=2)}\n".encode())
+    return manifest
+
+
+@dataclass
+class _Spool:
+    """RGBA frames (H, W, 4) by label and frame index, cropped and kept in a temporary file.
+
+    All layers of a frame are computed together, but encoded one after another.
+    """
+
+    file: IO[bytes]
+    size: tuple[int, int]
+    index: dict[tuple[int, int], tuple[int, tuple[slice, slice]]] = field(default_factory=dict)
+
+    def add(self, label: int, t: int, image: np.ndarray) -> None:
+        """Store a frame."""
+        box = find_bounding_box(image[..., 3] > 0)
+        self.index[label, t] = self.file.seek(0, SEEK_END), box
+        self.file.write(image[box].astype(np.float32).tobytes())
+
+    def read(self, label: int, t: int) -> np.ndarray:
+        """Return a frame, which is transparent if it was never stored."""
+        image = np.zeros((*self.size, 4), np.float32)
+        if (label, t) in self.index:
+            offset, box = self.index[label, t]
+            self.file.seek(offset)
+            crop = image[box]
+            crop[:] = np.frombuffer(self.file.read(crop.nbytes), np.float32).reshape(crop.shape)
+        return image
+
+
+def _split_frames(
+    run: Run,
+    labels: dict[int, np.ndarray],
+    owners: dict[int, np.ndarray],
+    order: list[int],
+    planes: list[ObjectPlane],
+    output: EditOutput,
+    spool: _Spool,
+) -> Iterator[np.ndarray]:
+    """Yield the background frames for `output`, and spool the objects and the canonical views."""
+    source = run.video
+    views = {t for plane in planes if plane.label == BACKGROUND for t in plane.frames}
+    frames = source.native_rgba_frames() if source.has_alpha else source.native_frames()
+    opaque = np.ones(source.size, bool)
+    for t, (frame, clean) in enumerate(zip(frames, run.inpaint(owners), strict=True)):
+        # Mattes are only valid in the color space in which they were solved.
+        original = output.to_output_colors(frame)
+        background = output.to_output_colors(np.dstack([clean.image, frame[..., 3:]]))
+        alpha = frame[..., 3] / white_level(frame.dtype) if source.has_alpha else opaque
+        if t in labels:
+            for label, image in extract_objects(original, background, labels[t], order, owners[t]):
+                image[..., 3] *= alpha
+                spool.add(label, t, image)
+        if t in views:
+            spool.add(BACKGROUND, t, np.dstack([background, alpha]))
+        yield np.dstack([clean.image, opaque])
+
+
+def _write_canonical(
+    out: Path,
+    run: Run,
+    plane: ObjectPlane,
+    labels: dict[int, np.ndarray],
+    spool: _Spool,
+    format: str,
+    source_dtype: np.dtype,
+) -> dict[str, Any]:
+    """Write the canonical image of a plane, and return its entry in the manifest."""
+    volume = run.predictor.layers
+    assert volume is not None
+    image = render_canonical_image(volume, plane, labels, partial(spool.read, plane.label))
+    if format == "exr":
+        image[..., :3] *= image[..., 3:]
+    else:
+        dtype = np.dtype(np.uint8 if source_dtype == np.uint8 else np.uint16)
+        image = saturate_cast(image * white_level(dtype), dtype)
+    span, suffix = volume.windows.spans[plane.window], "exr" if format == "exr" else "png"
+    first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
+    path = f"{CANONICAL_FOLDER}/{_name_layer(plane.label)}.{first:04d}-{last:04d}.{suffix}"
+    make_folder(out / CANONICAL_FOLDER)
+    write_image(out / path, image)
+    return {"path": path, "first_frame": first, "last_frame": last}
+
+
+def _check_folder(out: Path, run: Path | str, *inputs: object) -> None:
+    """Protect the inputs from every layer that may be written, before the labels are known."""
+    folders = [out, out / CANONICAL_FOLDER, out / _name_layer(BACKGROUND)]
+    folders += filter(Path.is_dir, out.glob("object_*"))
+    for name in (MANIFEST_NAME, _make_path(BACKGROUND, "prores"), "object_*.mov"):
+        protect_inputs(out / name, run, *inputs)
+    protect_inputs(out, run, *inputs)
+    for folder in folders:
+        if folder.is_file():
+            raise OmniError(f"{folder} is a file: give another folder for the layers with -o")
+    for folder in folders[1:]:
+        for pattern in ("*.png", "*.exr"):
+            protect_inputs(folder / pattern, run, *inputs)
+
+
+def _name_layer(label: int) -> str:
+    return "background" if label == BACKGROUND else f"object_{label}"
+
+
+def _make_path(label: int, format: str) -> str:
+    """Return the file or the sequence pattern of a layer, relative to the output folder."""
+    name = _name_layer(label)
+    return f"{name}.mov" if format == "prores" else f"{name}/{name}.%04d.{format}"
+
+
+def _describe_export(source: VideoSource, format: str) -> dict[str, Any]:
+    """Return the entries of the manifest that all layers share."""
+    return {
+        "width": source.size[1],
+        "height": source.size[0],
+        "fps": float(source.timeline.playback_fps),
+        "first_frame": int(source.timeline.numbers[0]),
+        "last_frame": int(source.timeline.numbers[-1]),
+        "alpha": "premultiplied" if format == "exr" else "straight",
+    }

@@ -1,0 +1,108 @@
+"""Turn `--masks`, `--object` and `--label` into per-frame labels for removal and layer export."""
+
+import logging
+from functools import reduce
+from pathlib import Path
+
+import numpy as np
+
+from omni.editing.logos import covers_static_logo
+from omni.errors import OmniError
+from omni.io.video.source import VideoSource
+from omni.pipeline.clicks import Objects, resolve_masks
+from omni.pipeline.edit_log import EditLog
+from omni.pipeline.opening import open_run
+from omni.pipeline.queries import get_labels, require_label, select_object_masks
+from omni.pipeline.run import Run
+from omni.pipeline.state import RunStage
+from omni.storage.store import UNKNOWN_LABEL
+from omni.tasks.annotations import open_labeled_run, propagate_annotations, read_viewer_masks
+
+__all__ = ["select_objects"]
+
+MAX_MASKED_FRACTION = 0.9
+"""Masks that cover more of the frame are rejected, because too little background remains."""
+
+log = logging.getLogger(__name__)
+
+
+def select_objects(
+    run: Path | str,
+    folder: Path,
+    source: VideoSource,
+    masks: Path | str | None,
+    objects: Objects,
+    label: int | None,
+    static_mask: bool | None,
+    device: str | None,
+    default_to_all: bool = False,
+) -> tuple[Run, dict[int, np.ndarray]]:
+    """Validate a selection of objects, then complete the run and track the masks if necessary.
+
+    `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
+    stands for all of the run's objects. See `inpaint_video` for the other arguments.
+
+    Returns:
+        The run, and (H, W) uint8 labels by frame index, which are 0 outside the selected objects.
+
+    Raises:
+        OmniError: The masks are missing, empty or nearly full, or the label does not exist.
+    """
+    label_maps = resolve_masks(masks, objects, source, folder, device)
+    is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
+    is_unmasked = label_maps is None and not EditLog(folder).image_paths("mask")
+    if is_unmasked and (default_to_all or label is not None):
+        label_maps, is_sparse = _read_run_objects(run, source, label, device)
+    label_maps = label_maps or read_viewer_masks(folder)
+    require_label(label_maps.values(), label)
+    selected = _keep_selected(label_maps, label)
+    masked_fraction = float(np.mean([(labels > 0).mean() for labels in selected.values()]))
+    if not 0 < masked_fraction < MAX_MASKED_FRACTION:
+        problem = "cover nearly everything" if masked_fraction else "are empty"
+        origin = "from --object" if objects else f"in {masks or folder}"
+        raise OmniError(f"the masks {origin} {problem}: mask only the objects")
+    opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
+    if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
+        selected = dict.fromkeys(range(len(source)), reduce(np.maximum, selected.values()))
+    elif static_mask is False or is_sparse:
+        video = source.contrast_enhanced()
+        tracked = propagate_annotations(folder, video, label_maps, device=device)
+        selected = _keep_selected(dict(enumerate(tracked)), label)
+    return opened, selected
+
+
+def _read_run_objects(
+    run: Path | str, source: VideoSource, label: int | None, device: str | None
+) -> tuple[dict[int, np.ndarray], bool]:
+    """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
+    if label is not None:
+        store = open_labeled_run(run, source, label, device).store
+    elif (store := open_run(run, source, RunStage.PREPROCESS, device).store).labels is None:
+        store = open_run(run, source, RunStage.OBJECTS, device).store
+    label_maps = {
+        t: store.labels_to_video_size(labels)
+        for t, labels in enumerate(get_labels(store))
+        if (labels != UNKNOWN_LABEL).any()
+    }
+    if not any(labels.any() for labels in label_maps.values()):
+        raise OmniError(
+            f"no moving objects were found in {source.path}: select one with --object or --masks"
+        )
+    return label_maps, len(label_maps) < len(source)
+
+
+def _keep_selected(label_maps: dict[int, np.ndarray], label: int | None) -> dict[int, np.ndarray]:
+    """Set the unknown pixels to 0 and, if `label` is given, the other objects too."""
+    return {t: label_maps[t] * mask for t, mask in select_object_masks(label_maps, label).items()}
+
+
+def _is_logo_mask(masks: dict[int, np.ndarray], source: VideoSource) -> bool:
+    """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
+    if len(masks) != 1:
+        return False
+    sampled = set(np.linspace(0, len(source) - 1, 12).astype(int).tolist())
+    frames = (frame for t, frame in enumerate(source) if t in sampled)
+    is_logo = covers_static_logo(next(iter(masks.values())) > 0, frames)
+    if is_logo:
+        log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")
+    return is_logo
