@@ -149,7 +149,11 @@ class Sam2:
 
     @torch.inference_mode()
     def track(
-        self, embedding: Embedding, anchors: Sequence[Memory], recent: Sequence[Memory] = ()
+        self,
+        embedding: Embedding,
+        anchors: Sequence[Memory],
+        recent: Sequence[Memory] = (),
+        remember: bool = True,
     ) -> tuple[np.ndarray, Memory]:
         """Find an object in an image. The time grows with the number of memories.
 
@@ -157,6 +161,7 @@ class Sam2:
             embedding: The encoded image.
             anchors: At least one memory of a trusted mask.
             recent: Memories of the frames that lead up to this one, nearest last.
+            remember: Whether to encode the memory. If not, the returned one is unusable.
 
         Returns:
             (S / 4, S / 4) float32 mask logits, negative everywhere if the object is hidden, and
@@ -167,7 +172,7 @@ class Sam2:
         outputs = session.output_dict_per_obj[0]
         outputs["cond_frame_outputs"].update(enumerate(anchors))
         outputs["non_cond_frame_outputs"].update(enumerate(recent, len(anchors)))
-        logits = self._network(session, frame_idx=t).pred_masks[0, 0]
+        logits = self._network(session, frame_idx=t, run_mem_encoder=remember).pred_masks[0, 0]
         return logits.cpu().numpy(), outputs["non_cond_frame_outputs"][t]
 
     def _open_session(self, embedding: Embedding, t: int) -> Any:

@@ -118,10 +118,9 @@ def _check_opencv() -> Finding:
         import cv2
 
         cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
-        cv2.VariationalRefinement.create()
     except (ImportError, AttributeError) as error:
         return Finding("problem", f"OpenCV does not work ({error})", repair)
-    return Finding("ok", f"OpenCV {cv2.__version__} with DIS and variational refinement")
+    return Finding("ok", f"OpenCV {cv2.__version__} with DIS optical flow")
 
 
 def _check_torch() -> Finding | None:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+import cv2
 import imageio.v3 as iio
 import numpy as np
 import torch
@@ -15,7 +16,6 @@ from torch.utils.tensorboard import SummaryWriter
 
 from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
-from omni.io.images.encoding import encode_image
 from omni.viz.animation import encode_animation
 
 __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files"]
@@ -62,7 +62,9 @@ class TensorBoardWriter:
 
     def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
         """Log an (h, w, 3) uint8 RGB image."""
-        self._add_encoded_image(tag, encode_image(image, ".png", compress_level=1), step)
+        # OpenCV's PNG encoder is tuned for speed, unlike Pillow's.
+        _, data = cv2.imencode(".png", cv2.cvtColor(image, cv2.COLOR_RGB2BGR))
+        self._add_encoded_image(tag, data.tobytes(), step)
 
     def add_animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0

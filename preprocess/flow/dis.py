@@ -18,6 +18,7 @@ from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import ImagePair
+from omni.preprocess.flow.smoothing import smooth_flow
 from omni.preprocess.flow.variational import refine_flow
 from omni.preprocess.flow.warp import median_filter_flow, resize_flow
 
@@ -218,20 +219,14 @@ def _smooth_flow(
     sor_iterations: int,
     smoothness: float,
 ) -> np.ndarray:
-    """Smooth a flow of any resolution in place with OpenCV's variational refinement.
+    """Smooth a flow of any resolution with `smooth_flow`.
 
     Its convex energy blurs motion boundaries, but removes the islands of wrong flow on textureless
     surfaces that `refine_flow` would preserve.
     """
-    solver = cv2.VariationalRefinement.create()
-    solver.setFixedPointIterations(fixed_point_iterations)
-    solver.setSorIterations(sor_iterations)
-    solver.setAlpha(smoothness * frames[0].contrast)
-    solver.setDelta(0.5)
-    solver.setGamma(5)
-    solver.setOmega(1.6)
     smooth1, smooth2 = (frame.smoothed_gray((flow.shape[1], flow.shape[0])) for frame in frames)
-    return _zero_nonfinite(solver.calc(smooth1, smooth2, flow))
+    settings = fixed_point_iterations, sor_iterations, smoothness * frames[0].contrast
+    return _zero_nonfinite(smooth_flow(smooth1, smooth2, flow, *settings))
 
 
 def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[Frames, Size]:

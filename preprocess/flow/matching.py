@@ -61,14 +61,14 @@ def find_best_displacements(
         )
     )
     cost = np.zeros((height + 2 * margin + 1) * stride, np.uint8)
-    cells = np.arange(len(cost)).reshape(-1, stride)[:-1, : width + 2 * margin]
+    cells = np.arange(len(cost), dtype=np.uint32).reshape(-1, stride)[:-1, : width + 2 * margin]
     mirrored = np.pad(cells[margin:-margin, margin:-margin], margin, "reflect")
     border, originals = cells[cells != mirrored], mirrored[cells != mirrored]
     min_cost, best = np.full((2, height * stride), 2**16 - 1, np.uint16)
     column_sums = np.empty(len(best) + _BLOCK_SIDE_PX, np.uint16)
-    for index, offset in enumerate((displacements + radius) @ (1, stride)):
+    for index, offset in enumerate(((displacements + radius) @ (1, stride)).tolist()):
         _fill_shifted_cost(first, second, offset, cost[margin * stride + margin :])
-        cost[border] = cost[originals]
+        _copy_cells(cost, originals, border)
         _keep_best_blocks(cost, stride, index, column_sums, min_cost, best)
     return best.reshape(height, stride)[:, :width]
 
@@ -108,6 +108,12 @@ def _fill_shifted_cost(
             _difference(source[2, i], target[2, j]),
             _difference(source[3, i], target[3, j]),
         )
+
+
+@kernel
+def _copy_cells(values: np.ndarray, sources: np.ndarray, targets: np.ndarray) -> None:
+    for i in range(len(sources)):
+        values[targets[i]] = values[sources[i]]
 
 
 @kernel

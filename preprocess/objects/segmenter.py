@@ -80,9 +80,10 @@ class Segmenter:
         Frames in which the object is hidden are not remembered, so that an occlusion of any length
         does not displace its last appearance. See `Sam2.track` for the memories.
         """
-        memories = deque(recent, RECENT_FRAMES)
-        for t in frames:
-            logits, memory = self._network.track(self._embed(t), anchors, memories)
+        memories, remaining = deque(recent, RECENT_FRAMES), deque(frames)
+        while remaining:
+            t = remaining.popleft()
+            logits, memory = self._network.track(self._embed(t), anchors, memories, bool(remaining))
             if (logits > 0).any():
                 memories.append(memory)
             yield t, logits

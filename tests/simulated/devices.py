@@ -147,6 +147,11 @@ def _is_composite(func):
     return func.has_kernel_for_dispatch_key(key)
 
 
+def execute(func, args, kwargs, index):
+    """Do the arithmetic for device `index`, or for the host if it is None. Benchmarks time this."""
+    return func(*args, **kwargs)
+
+
 def _dispatch(func, args, kwargs):
     """Run an operation on the wrapped CPU tensors, raising wherever CUDA would."""
     # Inference mode bypasses autograd, which normally decomposes composite operations.
@@ -158,7 +163,7 @@ def _dispatch(func, args, kwargs):
     cuda_tensors = [t for t in tensors if isinstance(t, CudaTensor)]
     index = _index_of_result(name, args, kwargs, cuda_tensors)
     if index is None and not cuda_tensors:
-        return func(*args, **kwargs)
+        return execute(func, args, kwargs, None)
     _check_devices(name, args, kwargs, tensors, index)
     if "device" in kwargs:
         kwargs = {**kwargs, "device": torch.device("cpu")}
@@ -170,7 +175,7 @@ def _dispatch(func, args, kwargs):
     graph = STATE.graph if STATE.graph and STATE.graph.index == index else None
     if graph:
         graph.save(func, args)
-    out = func(*args, **kwargs)
+    out = execute(func, args, kwargs, index)
     if graph:
         graph.tape.append((func, args, kwargs, out))
     if index is None:
@@ -312,7 +317,7 @@ class Graph:
     def replay(self):
         with torch.no_grad(), _disable_current_modes():
             for func, args, kwargs, out in self.tape:
-                result = func(*args, **kwargs)
+                result = execute(func, args, kwargs, self.index)
                 if not _inspect_operation(func)[1]:
                     for old, new in zip(
                         _collect_tensors(out), _collect_tensors(result), strict=True

@@ -1,0 +1,135 @@
+"""Measure how much of the work of `omni optimize` stays on the host when there is a GPU.
+
+    python benchmarks/host_work.py VIDEO --set data.stop=6 -o host_work.json
+
+No GPU is needed: the run uses the simulated CUDA device of the tests, which executes every
+operation on the CPU. Work is CPU time. Device work is the time inside torch operations whose result
+is on the device. Host work is the rest of the process's time, less the simulator's bookkeeping.
+Importing the libraries is not counted; loading weights is, and so is compiling uncached kernels.
+
+This is a share of work, not of time on a real GPU, which would finish its part far sooner.
+"""
+
+import argparse
+import importlib
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+from record import format_markdown, write_record
+
+from omni.errors import OmniError
+from omni.pipeline import stages
+from omni.preprocess.pipeline import _PreprocessingJob
+from omni.runtime.threads import torch_threads
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
+import devices
+
+STAGES = {
+    "descriptors": (_PreprocessingJob, "write_descriptors"),
+    "flow": (_PreprocessingJob, "write_flow"),
+    "segmentation": (_PreprocessingJob, "write_objects"),
+    "flow tracks": (stages, "_write_flow_tracks"),
+    "fit": (stages, "fit"),
+    "export": (stages, "export"),
+    "previews": (stages, "visualize"),
+    "whole run": (stages, "optimize"),
+}
+"""The function that performs each stage. Descriptors and flow include those of the cutouts."""
+
+
+class WorkMeter:
+    """Attributes CPU time to the host, the simulated device and the simulator.
+
+    Attributes:
+        stages: Host and device seconds by stage.
+    """
+
+    def __init__(self) -> None:
+        self.stages: dict[str, Counter] = {}
+        self._seconds, self._thread, self._lock = Counter(), threading.local(), threading.Lock()
+
+    @contextmanager
+    def attach(self) -> Iterator[None]:
+        """Observe the simulator within the block."""
+        on_device, on_host = (self._charge(k)(devices.execute) for k in ("device", "host"))
+        with (
+            patch.object(
+                devices, "execute", lambda *a: (on_host if a[-1] is None else on_device)(*a)
+            ),
+            patch.object(devices, "_dispatch", self._charge("simulator")(devices._dispatch)),
+            patch.object(devices.Graph, "replay", self._charge("simulator")(devices.Graph.replay)),
+        ):
+            yield
+
+    @contextmanager
+    def measure(self, stage: str) -> Iterator[None]:
+        """Add the work of the block to a stage."""
+        start, before = time.process_time(), self._seconds.copy()
+        yield
+        spent = self._seconds - before
+        host = time.process_time() - start - spent["device"] - spent["simulator"]
+        self.stages.setdefault(stage, Counter()).update(host=host, device=spent["device"])
+
+    def _charge(self, account: str) -> Callable:
+        """Return a decorator that moves a call's time from the caller's account to `account`."""
+
+        @contextmanager
+        def charge() -> Iterator[None]:
+            outer = getattr(self._thread, "account", "host")
+            self._thread.account, start = account, time.thread_time()
+            try:
+                yield
+            finally:
+                self._thread.account, elapsed = outer, time.thread_time() - start
+                with self._lock:
+                    self._seconds[account] += elapsed
+                    self._seconds[outer] -= elapsed
+
+        return charge()
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Run the pipeline on the simulated device, print the table and write the results."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("video", type=Path, help="a short clip")
+    parser.add_argument("--config", default="cpu", help="preset or YAML file")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("-o", "--out", type=Path, help="JSON to write")
+    options, meter = parser.parse_args(arguments), WorkMeter()
+    importlib.import_module("transformers.modeling_utils")
+    settings = [*options.set, "device=cuda", "threads=1", "flow.workers=1"]
+    with ExitStack() as stack, torch_threads(1), devices.simulated(), meter.attach():
+        for stage, (owner, name) in STAGES.items():
+            stack.enter_context(
+                patch.object(owner, name, meter.measure(stage)(getattr(owner, name)))
+            )
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        run = stages.optimize(options.video, folder / "run", options.config, settings)
+        provider = run.store.meta("flow")["provider"]
+    rows = [
+        {
+            "stage": stage,
+            "host_seconds": round(work["host"], 1),
+            "device_seconds": round(work["device"], 1),
+            "host_percent": round(100 * work["host"] / max(work.total(), 1e-9)),
+        }
+        for stage, work in meter.stages.items()
+    ]
+    print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
+    if options.out:
+        write_record(options.out, flow=provider, results=rows)
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except OmniError as error:
+        sys.exit(f"host_work: {error}")
