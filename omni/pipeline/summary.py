@@ -15,7 +15,7 @@ from omni.runtime.threads import single_threaded_opencv
 
 __all__ = ["describe_expected_cost", "summarize_quality"]
 
-_REFERENCE_FLOW_SECONDS = 0.08
+_REFERENCE_FLOW_SECONDS = 0.051
 """Result of `_time_reference_flow` on the CPU on which the following times were measured."""
 
 _LAYER_INIT_SECONDS_PER_PIXEL = 4e-6
@@ -27,11 +27,11 @@ _LAYER_SECONDS_PER_RAY = 2.5e-6
 _WINDOW_BYTES_PER_PIXEL = 160
 """Typical size of one finished window of a layered fit, per pixel of a frame."""
 
-_TRACK_SECONDS_PER_POSITION = 1.1e-4
+_TRACK_SECONDS_PER_POSITION = 8.5e-5
 """Time of fused tracking per point and frame."""
 
-_NUM_TRACKING_PASSES = 2
-"""Points are tracked before and after the fit. The overlay mostly reuses those tracks."""
+_NUM_TRACKING_PASSES = {"layered": 1.5, "neural": 2.5}
+"""Points are tracked before the fit, and again after a neural one. The overlay adds about half."""
 
 _MIN_GRADIENT_GRAY_LEVELS = 1.5
 """Mean difference of adjacent pixels below which a frame is reported as textureless."""
@@ -68,7 +68,8 @@ def describe_expected_cost(
         cost = FitCost(seconds + rays * ray_seconds, ray_seconds, disk)
     per_position = 2 * cost.ray_seconds  # to the target frame and back
     if config.output.source == "fused":
-        per_position += _NUM_TRACKING_PASSES * _TRACK_SECONDS_PER_POSITION * slowdown
+        passes = _NUM_TRACKING_PASSES[config.model.type]
+        per_position += passes * _TRACK_SECONDS_PER_POSITION * slowdown
     tracking = points * num_frames * per_position
     return (
         f"fit about {_format_duration(cost.seconds)}, tracks about {_format_duration(tracking)}, "
