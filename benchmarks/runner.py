@@ -35,7 +35,9 @@ Row = dict[str, Any]
 
 COLUMN_FORMATS = {
     "psnr": (1, 1),
-    "temporal psnr": (1, 1),
+    "warping error": (1, 1),
+    "changed outside": (1, 0),
+    "cpu seconds": (1, 1),
 }
 """Scale factor and number of decimals by column. Other columns are shown in percent."""
 SCENE_FRAMES = 32

@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 
 from omni.core.subsampling import evenly_spaced_indices
-from omni.editing.inpainting import inpaint_spatial
+from omni.editing.inpainting.spatial import inpaint_spatial
 from omni.editing.transforms import (
     Transforms,
     sample_image,

@@ -18,6 +18,7 @@ from omni.io.video.source import VideoSource
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
 from omni.tracking.flow_graph import FlowGraph
+from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["render_inpainted", "render_painted", "render_stabilized"]
 
@@ -37,7 +38,8 @@ def render_painted(
 
 def render_inpainted(
     video: VideoSource,
-    warper: Warper,
+    predictor: TrackPredictor,
+    shots: np.ndarray,
     masks: Mapping[int, np.ndarray],
     indices: Iterable[int] | None,
 ) -> Iterator[InpaintedFrame]:
@@ -45,7 +47,7 @@ def render_inpainted(
     all_indices = range(len(video))
     holes = [masks[t] > 0 if t in masks else np.zeros(video.size, bool) for t in all_indices]
     with _decode_to_memmap(video) as frames:
-        inpainter = Inpainter(frames, holes, warper)
+        inpainter = Inpainter(frames, holes, predictor, shots)
         yield from map_in_order(inpainter.inpaint, all_indices if indices is None else indices)
 
 

@@ -442,7 +442,7 @@ class Run:
         """
         check_masks(masks, self.store)
         check_frames(frames or (), self.store)
-        yield from render_inpainted(self.video, self.warper(), masks, frames)
+        yield from render_inpainted(self.video, self.predictor, self.store.shots, masks, frames)
 
     @validate_arguments
     def add_shadows(self, masks: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
