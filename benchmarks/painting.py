@@ -1,13 +1,9 @@
-"""Evaluate paint propagation and object removal on synthetic scenes.
+"""Evaluate paint propagation on synthetic scenes.
 
     python benchmarks/painting.py --config cpu -o painting.json
 
 A pattern is painted on the largest object or on the background, in the first, middle or last frame.
 `psnr` is computed in the true painted region of the other frames, and `iou` compares the regions.
-
-The largest object is then removed. `psnr` covers the pixels whose background is visible in some
-frame, and `temporal psnr` measures flicker. For real clips (`--data`), the mirror image of the
-object mask is removed as well, because its ground truth is known.
 
 To compare another program, give it the painted frames RUNS/SCENE-SEED/SURFACE-FRAME.png, save its
 output as FOLDER/SCENE-SEED/SURFACE-FRAME/00000.png and so on, and pass `--other FOLDER`.
@@ -19,22 +15,18 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from runner import SCENE_FRAMES, GeneratedClip, Row, fit_clip, preprocess_clip, run_benchmark
+from runner import SCENE_FRAMES, GeneratedClip, Row, fit_clip, run_benchmark
 
 from omni.config import Config
 from omni.editing.difference import extract_edit
-from omni.editing.inpainting import Inpainter
 from omni.editing.painting import PaintLayer, composite_over, propagate_paint
 from omni.editing.warper import Warp, Warper
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.synthetic.clip import SyntheticClip
 from omni.geometry.coords import inside, pixel_centers, rescale
-from omni.io.masks import load_masks
-from omni.pipeline.loading import open_preprocessed
 from omni.runtime.files import make_folder
 from omni.tracking.flow_graph import FlowGraph
-from omni.tracking.predictor import TrackPredictor
 
 PAINTED_FRAMES = (0, SCENE_FRAMES // 2, SCENE_FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
@@ -49,17 +41,15 @@ NUM_HOMOGRAPHY_POINTS = 400
 
 
 def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Iterator[Row]:
-    """Yield the paint and removal scores of a clip; only removal scores for real clips."""
+    """Yield the paint scores of a generated clip."""
     if not isinstance(clip, GeneratedClip):
-        yield from score_real(clip, options.runs, config)
-        return
+        raise OmniError(f"{clip.name} has no ground truth for paint: use --scenes")
     warper, folder = (
         fit_clip(clip, options.runs, config).warper(PAINTED_FRAMES),
         clip.source.with_suffix(""),
     )
     make_folder(folder)
     yield from score_paint(clip.scene, warper, folder, options.other)
-    yield from score_removal(clip.scene, warper)
 
 
 def score_paint(
@@ -96,63 +86,6 @@ def score_paint(
                     scores = score_layer(propagate(t), truth, clip.video[t])
                     labels = {"surface": surface, "method": method, "from": source, "t": t}
                     yield labels | scores
-
-
-def score_removal(clip: SyntheticClip, warper: Warper) -> Iterator[Row]:
-    """Yield the scores of removing the largest object, with estimated and with true motion."""
-    label = find_largest_object(clip, SCENE_FRAMES // 2)
-    masks, truth = clip.segmentation == label, clip.without(label).video
-    oracle = Inpainter(clip.video, masks, GroundTruthWarper(clip, warper.predictor))
-    frames = [t for t in range(0, SCENE_FRAMES - 1, SCORE_INTERVAL_FRAMES) if masks[t].sum() >= 20]
-    regions = {t: masks[t] & ~oracle.inpaint(t).unseen for t in frames}
-    for method, inpainter in (
-        ("omni", Inpainter(clip.video, masks, warper)),
-        ("true motion", oracle),
-    ):
-        for row in score_inpainting(inpainter, truth, regions):
-            yield {"surface": "removed", "method": method, **row}
-
-
-def score_inpainting(
-    inpainter: Inpainter, truth: np.ndarray, regions: dict[int, np.ndarray]
-) -> Iterator[Row]:
-    """Yield the PSNR of the error and of its change to the next frame, within each region."""
-    for t, mask in regions.items():
-        error = [inpainter.inpaint(s).image.astype(np.float64) - truth[s] for s in (t, t + 1)]
-        temporal_psnr = compute_psnr(error[1] - error[0], 0, mask)
-        yield {"t": t, "psnr": compute_psnr(error[0], 0, mask), "temporal psnr": temporal_psnr}
-
-
-class GroundTruthWarper(Warper):
-    """A warper that gives `Inpainter` the ground-truth correspondences of a scene."""
-
-    def __init__(self, clip: SyntheticClip, predictor: TrackPredictor):
-        self.clip, self.predictor = clip, predictor
-
-    def sample_correspondences(  # noqa: D102
-        self, target: int, source: int, where: np.ndarray, count: int
-    ) -> tuple[np.ndarray, np.ndarray]:
-        xy, visible = self.clip.warp(target, source)
-        grid = np.zeros_like(where)
-        grid[:: (step := max(1, round(np.sqrt(where.size / count)))), ::step] = True
-        chosen = where & visible & grid
-        return pixel_centers(where.shape)[chosen], xy[chosen].astype(np.float32)
-
-
-def score_real(clip: Clip, cache: Path, config: Config) -> Iterator[Row]:
-    """Remove an object and its mirrored mask, and score the latter against the original frames."""
-    run = open_preprocessed(preprocess_clip(clip, cache, config))
-    labels = load_masks(clip.source / "masks", run.video)
-    object_masks = [labels[t] > 0 for t in range(len(run.video))]
-    masks = [mask | mask[:, ::-1] for mask in object_masks]
-    truth = np.stack(list(run.video))
-    inpainter = Inpainter(truth, masks, run.warper())
-    box, regions = np.ones((25, 25), np.uint8), {}
-    for t in range(0, len(object_masks) - 1, 2 * SCORE_INTERVAL_FRAMES):
-        far_from_object = cv2.dilate(object_masks[t].astype(np.uint8), box) == 0
-        regions[t] = masks[t] & far_from_object & ~inpainter.inpaint(t).unseen
-    for row in score_inpainting(inpainter, truth, regions):
-        yield {"surface": "mirrored", "method": "omni", **row}
 
 
 def find_largest_object(clip: SyntheticClip, t: int) -> int:
@@ -229,7 +162,7 @@ def score_layer(layer: np.ndarray, truth: np.ndarray, frame: np.ndarray) -> dict
     }
 
 
-def compute_psnr(image: np.ndarray, truth: np.ndarray | float, mask: np.ndarray) -> float:
+def compute_psnr(image: np.ndarray, truth: np.ndarray, mask: np.ndarray) -> float:
     """Compute the PSNR, in dB, of an 8-bit image (H, W, 3) within a mask (H, W)."""
     difference = (image.astype(np.float64) - truth)[mask]
     return float(10 * np.log10(255**2 / max(1e-2, np.mean(difference**2))))
@@ -241,7 +174,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 if __name__ == "__main__":
-    group_by, columns = ("surface", "method"), ("psnr", "iou", "temporal psnr")
+    group_by, columns = ("surface", "method"), ("psnr", "iou")
     run_benchmark(
         __doc__, score_clip, group_by, columns, config="cpu", add_options=add_options, scenes=SCENES
     )

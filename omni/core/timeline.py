@@ -91,6 +91,16 @@ class Timeline:
             raise OmniError(f"there is no frame {number:g}: the video has frames {valid_range}")
         return int(matches[0])
 
+    def format_frames(self, indices: Sequence[int]) -> str:
+        """List the source frame numbers of one or more samples, joining consecutive ones.
+
+        >>> Timeline.uniform(9).format_frames([1, 2, 3, 7])
+        '1-3, 7'
+        """
+        ordered = np.unique(indices)
+        runs = np.split(self.numbers[ordered], np.flatnonzero(np.diff(ordered) > 1) + 1)
+        return ", ".join("-".join(f"{n:.0f}" for n in sorted({run[0], run[-1]})) for run in runs)
+
     def select_range(self, frames: range) -> "Timeline":
         """Select a range of source frames, restarting `times` at 0 and adjusting `fps`."""
         times = np.arange(len(frames), dtype=np.float64)

@@ -1,5 +1,5 @@
 """Video editing algorithms: painting, inpainting, mask propagation and stabilization.
 
-Painting and inpainting build on `Warper`, which maps the pixels of one frame into another. The
+Painting builds on `Warper`, which maps the pixels of one frame into another. The
 functions here work on arrays; `omni.tasks` connects them to files.
 """

@@ -17,7 +17,6 @@ from omni.tracking.flow_graph import FlowGraph
 
 __all__ = [
     "compute_motion_logits",
-    "estimate_residual_speed",
     "find_static_pixels",
     "suppress_boundary_logits",
 ]
@@ -92,7 +91,7 @@ def suppress_boundary_logits(logits: np.ndarray) -> np.ndarray:
     return np.maximum(cv2.erode(logits, kernel), 0) + np.minimum(cv2.dilate(logits, kernel), 0)
 
 
-def estimate_residual_speed(t: int, flow_graph: FlowGraph, masked: np.ndarray) -> np.ndarray:
+def _estimate_residual_speed(t: int, flow_graph: FlowGraph, masked: np.ndarray) -> np.ndarray:
     """Estimate the speed of each pixel relative to the background.
 
     Args:
@@ -139,7 +138,7 @@ def find_static_pixels(
                 region.to_original(flow_graph.advect(t, other, points)[0]) - expected
             )
     # Fit only the half that follows the camera best, or a large object could pass as background.
-    speed = estimate_residual_speed(
+    speed = _estimate_residual_speed(
         t, flow_graph, (deviation > np.median(deviation)).reshape(grid.shape[:2])
     )
     return region.paste(cv2.resize(speed, region.extent[::-1]) < MAX_STATIC_SPEED_PX, True)

@@ -125,29 +125,6 @@ class Warper:
         coverage = inside(xy, region.video) / (1 + np.exp(-4 * logits))
         return Warp(xy, np.clip((coverage - COVERAGE_MARGIN) / (1 - 2 * COVERAGE_MARGIN), 0, 1))
 
-    def sample_correspondences(
-        self, target: int, source: int, where: np.ndarray, count: int
-    ) -> tuple[np.ndarray, np.ndarray]:
-        """Sample sparse, unrefined correspondences that are visible in both frames.
-
-        Args:
-            target: Index of the frame in which points are sampled.
-            source: Index of the frame to which they are tracked.
-            where: (H, W) bool mask of the target pixels that may be sampled.
-            count: Approximate number of grid points over the whole frame.
-
-        Returns:
-            (N, 2) positions (x, y) in the target and in the source, in original pixels.
-        """
-        size, region = self.predictor.size, self.predictor.region
-        grid = pixel_centers(size, max(1, round(np.sqrt(size[0] * size[1] / count))))
-        x, y = region.to_original(grid).astype(int).reshape(-1, 2).T
-        selected = where[y, x].reshape(grid.shape[:2])
-        target_xy = grid[selected]
-        source_xy, visibility = self._predict_initial(target_xy, target, source)
-        visible = visibility > 0.5
-        return region.to_original(target_xy[visible]), region.to_original(source_xy[visible])
-
     def find_target_region(self, target: int, source: int, where: np.ndarray) -> np.ndarray:
         """Return an (H, W) mask of the target pixels that may map into the source mask `where`."""
         size, region = self.predictor.size, self.predictor.region

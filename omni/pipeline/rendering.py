@@ -1,5 +1,6 @@
 """Apply the per-frame operations of `omni.editing` to a whole video, in parallel and in order."""
 
+import logging
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
@@ -21,6 +22,11 @@ from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["render_inpainted", "render_painted", "render_stabilized"]
+
+MIN_REPORTED_FLOW_FRACTION = 0.2
+"""Fraction of a mask that must be filled by flow for its frame to be reported."""
+
+log = logging.getLogger(__name__)
 
 
 def render_painted(
@@ -46,9 +52,19 @@ def render_inpainted(
     """Inpaint the frames at `indices`, or all frames if it is None; see `Run.inpaint`."""
     all_indices = range(len(video))
     holes = [masks[t] > 0 if t in masks else np.zeros(video.size, bool) for t in all_indices]
+    requested, by_flow = all_indices if indices is None else list(indices), []
     with _decode_to_memmap(video) as frames:
         inpainter = Inpainter(frames, holes, predictor, shots)
-        yield from map_in_order(inpainter.inpaint, all_indices if indices is None else indices)
+        for t, result in zip(requested, map_in_order(inpainter.inpaint, requested), strict=True):
+            if result.by_flow[holes[t]].sum() > MIN_REPORTED_FLOW_FRACTION * holes[t].sum():
+                by_flow.append(t)
+            yield result
+    if by_flow and predictor.layers is not None:
+        log.warning(
+            "optical flow filled the parts of the mask that the layers explain badly; "
+            "check these frames: %s",
+            video.timeline.format_frames(by_flow),
+        )
 
 
 def render_stabilized(

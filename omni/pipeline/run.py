@@ -427,7 +427,9 @@ class Run:
     def inpaint(
         self, masks: Mapping[int, np.ndarray], frames: Iterable[int] | None = None
     ) -> Iterator[InpaintedFrame]:
-        """Remove masked objects by filling them in from other frames.
+        """Remove masked objects by filling them in from other frames, layer by layer.
+
+        Logs a warning with the frames in which optical flow had to replace the layers.
 
         Args:
             masks: (H, W) masks by frame index, positive on the object. Frames without a mask are

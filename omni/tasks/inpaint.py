@@ -59,7 +59,7 @@ def inpaint_video(
         with_shadow: Also remove the shadows that the objects cast.
 
     Returns:
-        The fraction of masked pixels that no frame reveals. They are inpainted spatially.
+        The fraction of masked pixels that no frame reveals. Their texture is synthesized.
 
     Raises:
         OmniError: The masks are missing, empty or nearly full, the frame does not exist, or a file

@@ -56,6 +56,8 @@ def select_objects(
     label_maps = label_maps or read_viewer_masks(folder)
     require_label(label_maps.values(), label)
     selected = _keep_selected(label_maps, label)
+    if static_mask:  # the union is what must leave some background
+        selected = {0: reduce(np.maximum, selected.values())}
     masked_fraction = float(np.mean([(labels > 0).mean() for labels in selected.values()]))
     if not 0 < masked_fraction < MAX_MASKED_FRACTION:
         problem = "cover nearly everything" if masked_fraction else "are empty"
@@ -63,7 +65,7 @@ def select_objects(
         raise OmniError(f"the masks {origin} {problem}: mask only the objects")
     opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
-        selected = dict.fromkeys(range(len(source)), reduce(np.maximum, selected.values()))
+        selected = dict.fromkeys(range(len(source)), next(iter(selected.values())))
     elif static_mask is False or is_sparse:
         video = source.contrast_enhanced()
         tracked = propagate_annotations(folder, video, label_maps, device=device)

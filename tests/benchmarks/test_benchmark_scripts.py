@@ -55,9 +55,14 @@ def test_ablation_scores_every_variant(run_script, capsys):
     assert full["occluded error"] > 0 and full["psnr"] > 5
 
 
-def test_painting_scores_paint_and_removal(run_script):
+def test_removal_scores_both_occluders(run_script):
+    rows = [row for row in run_script("removal.py --data tiny.npz") if row["method"] == "omni"]
+    assert {row["occluder"] for row in rows} == {"moving", "stationary"}
+    assert all(row["psnr"] > 12 and row["changed outside"] == 0 for row in rows)
+
+
+def test_painting_scores_paint(run_script):
     rows = run_script("painting.py --scenes cloth")
-    assert {"object", "removed"} <= {row["surface"] for row in rows}
     baseline = [
         row for row in rows if (row["surface"], row["method"]) == ("object", "adjacent flow")
     ]

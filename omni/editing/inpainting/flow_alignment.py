@@ -85,7 +85,9 @@ class FlowAligner:
 
     def _fit_plane(self, t: int, s: int) -> np.ndarray | None:
         """Fit a homography (3, 3) from frame `t` to frame `s`, or return None."""
-        spacing = PLANE_SPACING_CELLS * min(self.footage.region.extent) / min(self.footage.region.video)
+        spacing = (
+            PLANE_SPACING_CELLS * min(self.footage.region.extent) / min(self.footage.region.video)
+        )
         grid = pixel_centers(self.footage.size, max(2, round(spacing)))
         xy, confidence = self._track(t, s, grid)
         valid = (confidence > 0.5) & inside(xy, self.footage.size)

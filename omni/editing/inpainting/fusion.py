@@ -14,7 +14,7 @@ import numpy as np
 
 from omni.editing.inpainting.footage import Alignment, Hole
 from omni.editing.inpainting.spatial import dilate, spread
-from omni.geometry.coords import inside, length, pixel_centers, remap_image
+from omni.geometry.coords import inside, length, remap_image
 
 __all__ = ["Fusion"]
 
@@ -66,7 +66,9 @@ class Fusion:
         self.covered = np.zeros_like(hole.cells)
         self._candidates: list[_Candidate] = []
         colors, unmasked = self.footage.get_colors(hole.t), ~self.footage.get_masked(hole.t)
-        self._contrast = float(cv2.meanStdDev(colors, mask=unmasked.view(np.uint8))[1].mean()) or 1.0
+        self._contrast = (
+            float(cv2.meanStdDev(colors, mask=unmasked.view(np.uint8))[1].mean()) or 1.0
+        )
         self._target, self._known = colors[hole.box] / self._contrast, unmasked[hole.box]
 
     @property
@@ -136,7 +138,9 @@ class Fusion:
             a, b, c, u, v = cv2.split(spread(products, weight, 3))
             a, c = 1.01 * a + DAMPING, 1.01 * c + DAMPING
             determinant = a * c - b * b
-            xy = xy + cv2.merge([(c * u - b * v) / determinant, (a * v - b * u) / determinant]).clip(-1, 1)
+            xy = xy + cv2.merge(
+                [(c * u - b * v) / determinant, (a * v - b * u) / determinant]
+            ).clip(-1, 1)
         return xy
 
     def _add(
@@ -151,11 +155,15 @@ class Fusion:
         """Judge a frame by its cells that are `valid` and known, and add those `offered`."""
         difference = self._target - remap_image(colors, xy) / self._contrast
         compared, gap = valid & self._known, max(1, abs(alignment.source - self.hole.t))
-        offset = spread(difference, compared / (1 + _mean_square(difference) / OUTLIER_ERROR)**2, 3)
+        offset = spread(
+            difference, compared / (1 + _mean_square(difference) / OUTLIER_ERROR) ** 2, 3
+        )
         # Cells that cannot be compared count a little as mismatches, lest no evidence be the best.
-        error = np.where(compared, _mean_square(difference - 0.5*offset), 1)
+        error = np.where(compared, _mean_square(difference - 0.5 * offset), 1)
         error = spread(error, compared + np.float32(1e-3) * self._known, 2)
-        error = (error + ERROR_PER_FRAME * gap) * gap**0.5 * (FLOW_PENALTY if alignment.by_flow else 1)
+        error = (
+            (error + ERROR_PER_FRAME * gap) * gap**0.5 * (FLOW_PENALTY if alignment.by_flow else 1)
+        )
         error[~offered] = np.inf
         self._candidates.append(
             _Candidate(frame, xy, offset * self._contrast, error, alignment.by_flow)

@@ -127,7 +127,9 @@ class Inpainter:
         for align in (*by_layers, by_plane):
             if (missing := fusion.missing).any():
                 for alignment in align(parents):
-                    fusion.add_completed(alignment, self._get_frame(alignment.source).image, missing)
+                    fusion.add_completed(
+                        alignment, self._get_frame(alignment.source).image, missing
+                    )
         return fusion, unseen
 
 
@@ -149,9 +151,7 @@ def find_parents(t: int, count: int) -> list[int]:
     return [first, last]
 
 
-def find_extra_sources(
-    masks: Images, missing: np.ndarray, tried: set[int]
-) -> set[int]:
+def find_extra_sources(masks: Images, missing: np.ndarray, tried: set[int]) -> set[int]:
     """Choose frames from the whole video that may show pixels that the usual sources do not.
 
     Aligning every pair of frames would take quadratic time. Evenly spaced frames serve a moving

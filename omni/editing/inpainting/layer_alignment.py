@@ -109,7 +109,9 @@ class HoleLayers:
         nodes, self._upsample = make_coarse_grid(hole.grid.shape[:2], MOTION_SPACING_CELLS)
         self._nodes = nodes + (hole.grid[0, 0] - 0.5)
         sources = [s for s in sources if s in self._span]
-        self._moved = dict(zip(sources, views.move(window, hole.t, sources, self._nodes), strict=True))
+        self._moved = dict(
+            zip(sources, views.move(window, hole.t, sources, self._nodes), strict=True)
+        )
         order, weights = self._composite_layers()
         largest = order[np.argsort(-weights[hole.cells].sum(0))[:NUM_WHOLE_LAYERS]]
         frontmost = order[weights.argmax(-1)]
@@ -147,7 +149,7 @@ class HoleLayers:
             opaque, observed = np.zeros((2, *transmittance.shape), np.float32)
             for s, moved in self._moved.items():
                 view, depths, _ = views[s]
-                xy, weight = self._upsample(moved[layer]), np.float32(1 / abs(s - t)**2)
+                xy, weight = self._upsample(moved[layer]), np.float32(1 / abs(s - t) ** 2)
                 seen = remap_image(view, xy, len(depths), cv2.INTER_NEAREST)
                 opaque += weight * (seen == layer)
                 observed += (weight * np.append(depths >= depths[layer], False)).take(seen)

@@ -6,6 +6,7 @@ from dataclasses import replace
 import cv2
 import numpy as np
 import pytest
+from simulated.devices import simulated
 
 import omni
 from omni.editing.inpainting import Inpainter
@@ -13,8 +14,8 @@ from omni.editing.inpainting.blur import match_blur
 from omni.editing.inpainting.inpainter import find_extra_sources
 from omni.editing.inpainting.seam import blend_seam
 from omni.editing.inpainting.spatial import dilate
+from omni.tasks.inpaint import inpaint_video
 from tests.footage import pan
-from simulated.devices import simulated
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +61,22 @@ def test_flow_replaces_a_missing_fit(plate_run, truth):
     assert result.by_flow[masks[3]].all()
 
 
+def test_frames_that_the_layers_explain_badly_are_reported(plate_run, caplog):
+    run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
+    run.predictor.layers.get_field(0).bijection.homographies[3, :, 0, 2] += 8
+    list(run.inpaint({3: mask, 6: mask}))
+    assert caplog.messages[-1].endswith("check these frames: 1004")
+
+
+def test_a_static_mask_that_covers_everything_is_rejected_before_fitting(truth, tmp_path):
+    np.save(tmp_path / "clip.npy", truth)
+    np.save(tmp_path / "masks.npy", make_masks([0], np.s_[:48, :]) | make_masks([1], np.s_[48:, :]))
+    with pytest.raises(omni.OmniError, match="cover nearly everything"):
+        inpaint_video(
+            tmp_path / "clip.npy", tmp_path / "o.mp4", tmp_path / "masks.npy", static_mask=True
+        )
+
+
 def test_a_region_of_a_larger_video_is_filled_at_full_resolution(plate_run, truth):
     large = np.stack([cv2.resize(frame, None, fx=4, fy=4) for frame in truth])
     large = np.pad(large, [(0, 0), (31, 0), (51, 0), (0, 0)])
@@ -85,10 +102,14 @@ def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth, chan
     np.testing.assert_array_equal(alone.image, results[5].image)
     center = np.s_[28:48, 54:76]
     assert alone.unseen[center].all()
-    detail, true_detail = (np.diff(x[..., 0].astype(float)).std() for x in (alone.image[center], truth[5]))
+    detail, true_detail = (
+        np.diff(x[..., 0].astype(float)).std() for x in (alone.image[center], truth[5])
+    )
     assert detail > 0.4 * true_detail
     for result in results:
-        assert cv2.matchTemplate(result.image, alone.image[center], cv2.TM_CCOEFF_NORMED).max() > 0.95
+        assert (
+            cv2.matchTemplate(result.image, alone.image[center], cv2.TM_CCOEFF_NORMED).max() > 0.95
+        )
 
 
 def test_a_fully_masked_frame_is_filled(plate_run, truth):
