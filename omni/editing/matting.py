@@ -22,7 +22,13 @@ MIN_CONTRAST = 0.1
 
 COLOR_TOLERANCE = 0.015
 """Error that the composite may have, relative to a pixel's brightest channel. It keeps noise out of
-the mattes, and bounds the PSNR of every pixel from below by 36 dB."""
+the mattes."""
+
+HIGHLIGHT_DAMPINGS = (0.3, 0.1, 0.0)
+"""Slightly brightening a nearly white background takes an opaque speck. Alpha is therefore damped
+where the background is this close to white, by the first value that meets `TARGET_PSNR_DB`."""
+
+TARGET_PSNR_DB = 45.0
 
 
 def find_bounding_box(mask: np.ndarray, margin: int = 0) -> tuple[slice, slice]:
@@ -57,7 +63,8 @@ def extract_objects(
     frame, background = (np.nan_to_num(image, posinf=1, neginf=0) for image in (frame, background))
     width = max(1, round(EDGE_WIDTH_PX * len(frame) / 480))
     box = find_bounding_box((owners > 0) | (frame != background).any(-1), 2 * width)
-    colors, alpha = _unmix(frame[box], background[box], labels[box] > 0, width)
+    max_error = frame.size * 10 ** (-TARGET_PSNR_DB / 10)
+    colors, alpha = _unmix(frame[box], background[box], labels[box] > 0, width, max_error)
     nearest = _extend(owners[box], owners[box] > 0)
     transmittance = np.ones_like(alpha)
     for label in reversed(order):
@@ -73,18 +80,26 @@ def extract_objects(
 
 
 def _unmix(
-    frame: np.ndarray, background: np.ndarray, mask: np.ndarray, width: int
+    frame: np.ndarray, background: np.ndarray, mask: np.ndarray, width: int, max_error: float
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the straight colors (h, w, 3) and the alpha (h, w) of all objects together."""
+    """Return the straight colors (h, w, 3) and the alpha (h, w) of all objects together.
+
+    `max_error` is the sum of squared errors that damping may leave in the composite.
+    """
     black, white = min(0.0, float(frame.min())), max(1.0, float(frame.max()))
     difference = frame - background
     excess = np.abs(difference) - COLOR_TOLERANCE * np.abs(frame).max(-1, keepdims=True)
     headroom = np.where(difference > 0, white - background, background - black)
-    alpha = (excess / np.maximum(headroom, 1e-9)).max(-1).clip(0, 1)
-    if mask.any():
-        alpha = np.maximum(alpha, _estimate_edge_alpha(frame, background, mask, width))
-    colors = frame + difference * (1 / np.maximum(alpha, 1e-6) - 1)[..., None]
-    return colors.clip(black, white), alpha
+    edge_alpha = _estimate_edge_alpha(frame, background, mask, width) if mask.any() else 0
+    for damping in HIGHLIGHT_DAMPINGS:
+        needed = (
+            excess * headroom / (headroom**2 + np.float32(damping**2) * (difference > 0) + 1e-12)
+        )
+        alpha = needed.max(-1).clip(edge_alpha, 1)[..., None]
+        colors = (frame + difference * (1 / np.maximum(alpha, 1e-6) - 1)).clip(black, white)
+        if np.square(alpha * (colors - background) - difference).sum() <= max_error:
+            break
+    return colors, alpha[..., 0]
 
 
 def _estimate_edge_alpha(

@@ -12,7 +12,7 @@ import numpy as np
 import torch
 
 from omni.editing.matting import find_bounding_box
-from omni.geometry.coords import inside, length, make_coarse_grid, normalize, remap_image
+from omni.geometry.coords import length, make_coarse_grid, normalize, remap_image
 from omni.tracking.layer_predictor import LayerPredictor
 
 __all__ = ["ObjectPlane", "find_object_planes", "render_canonical_image", "sort_by_depth"]
@@ -28,6 +28,9 @@ OBJECT_MARGIN = 0.25
 
 BACKGROUND_MARGIN = 1.0
 """The same for the background."""
+
+FEATHER_FRACTION = 0.08
+"""Width of the border over which a frame fades into the next, relative to its short side."""
 
 MAX_CANONICAL_SIDE_PX = 4096
 GRID_SPACING_PX = 8
@@ -138,17 +141,20 @@ def render_canonical_image(
     zoom = min(1 / layers.region.scale, MAX_CANONICAL_SIDE_PX / (high - low).max())
     width, height = np.ceil(zoom * (high - low)).astype(int).tolist()
     grid, upsample = make_coarse_grid((height, width), GRID_SPACING_PX)
-    canvas, missing = np.zeros((height, width, 4), np.float32), np.ones((height, width), bool)
+    canvas, total = np.zeros((height, width, 4), np.float32), np.zeros((height, width), np.float32)
+    rows, columns = layers.region.video
+    x, y = (np.minimum(np.arange(side), np.arange(side)[::-1]) + 1 for side in (columns, rows))
+    feather = np.minimum.outer(y, x) / (FEATHER_FRACTION * min(rows, columns))
     for t in plane.frames:
         xy = upsample(_project_plane(layers, plane, t, low + grid / zoom))
-        shown = missing & inside(xy, layers.region.video)
-        image = read_frame(t)
-        image = np.dstack([image[..., :3] * image[..., 3:], image[..., 3]])
-        np.copyto(canvas, remap_image(image, np.nan_to_num(xy)), where=shown[..., None])
-        if plane.label:
-            others = (labels[t] != 0) & (labels[t] != plane.label)
-            shown &= remap_image(others.astype(np.float32), np.nan_to_num(xy)) == 0
-        missing &= ~shown
+        xy = np.nan_to_num(xy, nan=-1).clip(-1, max(rows, columns) + 1)
+        # Objects change their pose, so fading between frames would show them twice.
+        shown = np.isin(labels[t], (0, plane.label)) if plane.label else feather.clip(0, 1)
+        weight = (1 - total) * remap_image(shown.astype(np.float32), xy, 0)
+        colors, alpha = np.dsplit(read_frame(t), [3])
+        canvas += weight[..., None] * remap_image(np.dstack([colors * alpha, alpha]), xy)
+        total += weight
+    canvas /= np.maximum(total, 1e-6)[..., None]
     canvas = canvas[find_bounding_box(canvas[..., 3] > 0, 1)]
     canvas[..., :3] /= np.maximum(canvas[..., 3:], 1e-6)
     return canvas

@@ -26,6 +26,14 @@ def test_a_soft_edge_is_recovered_without_the_color_of_the_background():
     assert np.abs(layer[alpha > 0.2, :3] - color).max() < 0.03
 
 
+def test_noise_on_a_nearly_white_background_leaves_no_specks():
+    frame, labels = np.ones((*SIZE, 3), np.float32), np.zeros(SIZE, np.uint8)
+    background = frame.copy()
+    frame[20:60, 20:60], labels[20:60, 20:60], background[16:64, 16:64] = 0.2, 1, 0.95
+    layer = dict(extract_objects(frame, background, labels, [1], labels))[1]
+    assert layer[labels == 0, 3].max() < 0.05
+
+
 @pytest.mark.parametrize("peak", [0.05, 1, 30])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
 def test_touching_objects_reproduce_the_frame_over_a_wrong_margin(peak, order):
@@ -34,6 +42,6 @@ def test_touching_objects_reproduce_the_frame_over_a_wrong_margin(peak, order):
     labels[20:60, 20:50], labels[20:60, 50:80] = 1, 2
     background[10:70, 10:90] = wrong[10:70, 10:90]
     layers = dict(extract_objects(frame, background, labels, order, labels))
-    assert np.abs(composite(background, layers, order) - frame).max() < 0.016 * peak
+    assert np.square(composite(background, layers, order) - frame).mean() < peak**2 / 10**4.5
     assert (layers[1][25:55, 25:45, :3] == frame[25:55, 25:45]).all()
     assert not layers[1][:, 52:].any() and not layers[2][70:].any()

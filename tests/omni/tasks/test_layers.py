@@ -80,7 +80,7 @@ def assert_psnr(images, expected, decibels, peak=255):
 
 
 def test_ffmpeg_composites_sequences_and_prores_into_the_source(run, exported, tmp_path):
-    assert_psnr(composite_with_ffmpeg(exported, "-start_number", 1001), FRAMES, 45)
+    assert_psnr(composite_with_ffmpeg(exported, "-start_number", 1001), FRAMES, 44)
     omni.export_layers(run.folder, tmp_path, format="prores")
     assert_psnr(composite_with_ffmpeg(tmp_path), FRAMES, 38)
     assert all(b"ap4h" in path.read_bytes() for path in tmp_path.glob("*.mov"))
@@ -172,6 +172,18 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
         colors, alpha = np.dsplit(image.get_pixels(), [3])
         result = colors * (alpha if manifest["alpha"] == "straight" else 1) + (1 - alpha) * result
     assert_psnr(result, expected[1], 50, expected.max())
+
+
+@pytest.mark.parametrize("encoding", ["libx264 -pix_fmt yuv420p", "png -pix_fmt rgba"])
+def test_prores_layers_of_a_video_file(run, encoding, tmp_path):
+    video, masks = tmp_path / "clip.mov", tmp_path / "masks.npy"
+    frames = run.folder.parent / "clip" / "%d.png"
+    ffmpeg("-start_number", 1001, "-i", frames, "-frames:v", 3, "-c:v", *encoding.split(), video)
+    np.save(masks, LABELS[:3])
+    preprocess_video(video, tmp_path / "run", "cpu", SETTINGS)
+    omni.export_layers(tmp_path / "run", tmp_path / "out", masks, format="prores")
+    decoded = ffmpeg("-i", video, "-f", "rawvideo", "-pix_fmt", "rgb24", "-")
+    assert_psnr(composite_with_ffmpeg(tmp_path / "out").ravel(), np.frombuffer(decoded, "u1"), 38)
 
 
 @pytest.mark.parametrize(
