@@ -13,7 +13,6 @@ import av
 import numpy as np
 from av.container import InputContainer
 from av.filter import Graph
-from av.sidedata.sidedata import SideData
 from av.stream import Disposition
 from av.video.stream import VideoStream
 
@@ -21,7 +20,7 @@ from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.io.images.display import DisplayTransform
 from omni.io.video.pixels import frame_to_image
-from omni.io.video.properties import StreamProperties
+from omni.io.video.properties import StreamProperties, read_side_data
 from omni.runtime.memory import available_memory, require_memory
 
 __all__ = ["VideoInfo", "decode_frames", "decode_images", "open_container", "probe_video"]
@@ -358,9 +357,12 @@ def _decode_packet(
 
 def _read_display_transform(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
     aspect = float(stream.sample_aspect_ratio or 1)
-    matrix = frame.side_data.get("DISPLAYMATRIX")
-    if isinstance(matrix, SideData):
-        return DisplayTransform.from_matrix(np.frombuffer(bytes(matrix), np.int32), aspect)
+    if matrix := read_side_data(frame, "DISPLAYMATRIX"):
+        return DisplayTransform.from_matrix(np.frombuffer(matrix, np.int32), aspect)
+    if angle := np.radians(frame.rotation):  # available even if the side data is unreadable
+        cos, sin = np.rint(2**16 * np.array([np.cos(angle), np.sin(angle)]))
+        entries = np.array([cos, -sin, 0, sin, cos, 0, 0, 0, 2**30], np.int32)
+        return DisplayTransform.from_matrix(entries, aspect)
     return DisplayTransform(aspect)
 
 

@@ -12,7 +12,7 @@ from av.video.stream import VideoStream
 
 from omni.io.video.pixels import BT709, PixelFormat
 
-__all__ = ["StreamProperties", "select_portable_tags", "shift_timecode"]
+__all__ = ["StreamProperties", "select_portable_tags", "read_side_data", "shift_timecode"]
 
 _TRANSIENT_TAGS = re.compile(
     r"encoder|duration|bps|number_of_|_statistics|m..or_(brand|version)|compatible_brands|"
@@ -65,8 +65,8 @@ class StreamProperties:
         """Read the properties of a stream, given its first frame."""
 
         def unpack(name: str, layout: str) -> tuple[int, ...]:
-            data: Any = frame.side_data.get(name)
-            return () if data is None else struct.unpack_from(layout, bytes(data))
+            data = read_side_data(frame, name)
+            return () if data is None else struct.unpack_from(layout, data)
 
         tags = [stream.metadata, container.metadata, *(s.metadata for s in container.streams)]
         timecodes = (
@@ -85,7 +85,7 @@ class StreamProperties:
             "subtitles": container.streams.subtitles,
             "other video streams": container.streams.video[1:],
             "dynamic HDR metadata": any(
-                frame.side_data.get(name) for name in ("DOVI_METADATA", "DYNAMIC_HDR_PLUS")
+                read_side_data(frame, name) for name in ("DOVI_METADATA", "DYNAMIC_HDR_PLUS")
             ),
         }
         return cls(
@@ -119,6 +119,15 @@ def _format_mastering(rationals: tuple[int, ...]) -> str:
     parts = zip([50000] * 8 + [10000] * 2, rationals[::2], rationals[1::2], strict=True)
     values = [round(unit * numerator / denominator) for unit, numerator, denominator in parts]
     return "G({2},{3})B({4},{5})R({0},{1})WP({6},{7})L({9},{8})".format(*values)
+
+
+def read_side_data(frame: av.VideoFrame, name: str) -> bytes | None:
+    """Return a frame's side data of one type, or None if it is absent or unreadable."""
+    try:
+        data: Any = frame.side_data.get(name)
+    except ValueError:  # PyAV reads none of it if one type is unknown to it, such as EXIF
+        return None
+    return None if data is None else bytes(data)
 
 
 def shift_timecode(timecode: str, frames: int, fps: float, step: int = 1) -> str:
