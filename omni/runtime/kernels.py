@@ -24,7 +24,7 @@ def kernel(function: _Function) -> _Function:
     The machine code is cached beside the source file, or else in the user's cache folder. If
     neither is writable, every process compiles it again.
     """
-    compiled = numba.njit(nogil=True, error_model="numpy", no_cfunc_wrapper=True)(function)
+    compiled: Any = numba.njit(nogil=True, error_model="numpy")(function)
     if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
         with suppress(RuntimeError):
             compiled.enable_caching()

@@ -516,7 +516,7 @@ def _schur_step(
     )
     point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
     camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
-    coupling = np.empty((len(points), 3, len(cameras), 12))
+    coupling: np.ndarray = np.empty((len(points), 3, len(cameras), 12))
     np.matmul(point_jacobian.swapaxes(2, 3), camera_jacobian, out=coupling.swapaxes(1, 2))
     coupling = coupling.reshape(len(points), 3, -1)
     gain = np.linalg.inv(point_normal) @ coupling

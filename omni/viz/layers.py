@@ -21,8 +21,8 @@ CHART_WIDTH_PX = 256
 def draw_texture(field: LayeredField, layer: int) -> np.ndarray:
     """Draw a layer's canonical RGBA image over a checkerboard, as (h, w, 3) uint8."""
     color, alpha = np.dsplit(field.render_layer(layer).cpu().numpy(), [3])
-    row, column, _ = (k // CHECKER_SIZE_PX % 2 for k in np.indices(alpha.shape, sparse=True))
-    checker = (row != column).astype(np.float32)
+    row, column = (np.arange(side) // CHECKER_SIZE_PX % 2 for side in alpha.shape[:2])
+    checker = (row[:, None] != column).astype(np.float32)[..., None]
     return np.rint(255 * (alpha * color + (1 - alpha) * (0.7 + 0.2 * checker))).astype(np.uint8)
 
 
