@@ -6,7 +6,7 @@
 The checkouts run back to back in alternating order, or at the same time with `--concurrent`, to
 cancel changes in machine speed. Each run starts from scratch in a new process, and its folder is
 kept. The first run of a checkout also compiles its kernels. `--score` adds the AJ of the clip's
-given queries, which each checkout tracks after the timing. The table shows which checkouts
+strided queries, which each checkout tracks after the timing. The table shows which checkouts
 extracted descriptors, since one of them may not find the pretrained weights. Rerun the command to
 resume. Needs Linux or macOS.
 """
@@ -91,9 +91,9 @@ def measure_run(checkout: Path, clip: Clip, run: Path, settings: Sequence[str], 
     row["descriptors"] = (run / "store" / "descriptors.npy").is_file()
     if score:
         queries, tracks = (Path(f"{run}-{name}.npz") for name in ("queries", "tracks"))
-        np.savez(queries, query_points=sample_queries(clip.truth, "given").query_points)
+        np.savez(queries, query_points=sample_queries(clip.truth, "strided").query_points)
         time_command(checkout, "export", run, "--queries", queries, "-o", tracks)
-        row["AJ"] = evaluate(Tracks.load(tracks), clip.truth, "given")["AJ"]
+        row["AJ"] = evaluate(Tracks.load(tracks), clip.truth, "strided")["AJ"]
     return row
 
 
