@@ -31,6 +31,7 @@ def paint(
     frame: OptionalInt = None,
     keep_light: bool = False,
     layer: bool = False,
+    rigid: bool = False,
     video: OptionalPath = None,
     codec: Codec = None,
     crf: OptionalInt = None,
@@ -51,6 +52,7 @@ def paint(
             otherwise the first processed frame).
         keep_light: Apply brightness changes of the surface, such as shadows, to the paint.
         layer: Write only the paint, with alpha, instead of compositing it over the video.
+        rigid: Keep the paint flat, for signs and screens: each patch moves by one homography.
         video: Path of the run's source video, if it has moved.
         codec: Video codec (default: the source's codec, if the output container supports it).
         crf: Compression level of h264, hevc and vp9. Lower values give higher quality, and 0 is
@@ -69,6 +71,7 @@ def paint(
         frame=frame,
         keep_light=keep_light,
         layer=layer,
+        rigid=rigid,
         video=video,
         codec=codec,
         crf=crf,

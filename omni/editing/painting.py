@@ -3,24 +3,31 @@
 Paint is stored as premultiplied RGBA, warped to each frame, and composited over it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from typing import Self
 
-import cv2
 import numpy as np
 
 from omni.editing.difference import extract_edit
-from omni.editing.warper import Warper
+from omni.editing.mesh import blur
+from omni.editing.surface_warp import SurfaceWarp, SurfaceWarper
+from omni.editing.surfaces import MAX_TRACKS, track_surfaces
+from omni.geometry.coords import inside
+from omni.storage.store import Store
+from omni.tracking.predictor import TrackPredictor
 from omni.errors import OmniError
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.video.source import VideoSource, check_size
 
-__all__ = ["PaintLayer", "composite_over", "propagate_paint", "extract_paint_layers"]
+__all__ = ["PaintLayer", "Painter", "composite_over", "extract_paint_layers"]
 
 ILLUMINATION_SIGMAS_PER_HEIGHT = 24
 """Frame height divided by the Gaussian sigma with which illumination is estimated."""
+
+REPORTED_FLOW_FRACTION = 0.25
+"""Fraction of the visible paint that has to follow flow for a frame to be reported."""
 
 MIN_GAIN = 0.25
 """Lower bound of the brightness factor applied to paint."""
@@ -92,62 +99,100 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
     return layers
 
 
-def propagate_paint(
-    t: int,
-    background: np.ndarray,
-    warper: Warper,
-    paint_layers: list[PaintLayer],
-    keep_light: bool = False,
-) -> np.ndarray:
-    """Warp paint layers to a frame and blend them by visibility and temporal distance.
-
-    A key frame gets only its own layer.
+class Painter:
+    """Paint that is attached to the surfaces under it. Creating a painter tracks them.
 
     Args:
-        t: Index of the target frame.
-        background: (H, W, 3) unpainted target frame.
-        warper: Source of correspondences between frames.
-        paint_layers: Layers of one or more key frames.
-        keep_light: Apply the brightness changes of the underlying surface to the paint.
-
-    Returns:
-        (H, W, 4) float32 premultiplied RGBA.
+        predictor: Track predictor of the run.
+        store: Preprocessed data of the run.
+        layers: Paint of one or more key frames.
+        rigid: Move each connected patch of paint by one homography.
+        max_tracks: Approximate limit on the number of tracks under the paint of a key frame.
     """
-    for paint_layer in paint_layers:
-        if paint_layer.frame == t:
-            return paint_layer.layer
-    total = np.zeros((*background.shape[:2], 4), np.float32)
-    weight, max_coverage = (np.zeros(background.shape[:2], np.float32) for _ in range(2))
-    for paint_layer in paint_layers:
-        layer, coverage = _warp_layer(t, background, warper, paint_layer, keep_light)
-        layer_weight = coverage**2 / (1 + abs(t - paint_layer.frame)) + 1e-9
-        total += layer * layer_weight[..., None]
-        weight += layer_weight
-        max_coverage = np.maximum(max_coverage, coverage)
-    return total / weight[..., None] * max_coverage[..., None]
+
+    def __init__(
+        self,
+        predictor: TrackPredictor,
+        store: Store,
+        layers: Sequence[PaintLayer],
+        rigid: bool = False,
+        max_tracks: int = MAX_TRACKS,
+    ):
+        self._layers = {paint.frame: paint for paint in layers}
+        self._store, self._warper = store, SurfaceWarper(predictor, store)
+        self._surfaces = {
+            t: list(track_surfaces(predictor, store, t, paint.layer[..., 3] > 0, rigid, max_tracks))
+            for t, paint in self._layers.items()
+        }
+
+    def find_flow_frames(self) -> list[int]:
+        """List the frames in which much of the visible paint follows flow instead of the volume."""
+        shots = self._store.shots
+        by_flow, total = np.zeros((2, len(shots)))
+        for surface in chain.from_iterable(self._surfaces.values()):
+            visible = (surface.visibility > 0.5) & inside(surface.xy, self._store.size)
+            visible &= surface.active & (shots == shots[surface.frame])[:, None, None]
+            by_flow += (visible & ~surface.on_layer).sum((1, 2))
+            total += visible.sum((1, 2))
+        frames = np.flatnonzero(by_flow > REPORTED_FLOW_FRACTION * total).tolist()
+        return [t for t in frames if t not in self._layers]
+
+    def render(self, t: int, background: np.ndarray, keep_light: bool = False) -> np.ndarray:
+        """Warp the paint to a frame, blending key frames by visibility and temporal distance.
+
+        A key frame gets only its own paint.
+
+        Args:
+            t: Index of the target frame.
+            background: (H, W, 3) unpainted target frame.
+            keep_light: Apply the brightness changes of the underlying surface to the paint.
+
+        Returns:
+            (H, W, 4) float32 premultiplied RGBA.
+        """
+        if t in self._layers:
+            return self._layers[t].layer
+        if len(self._layers) == 1:
+            return self._warp_layer(next(iter(self._layers)), t, background, keep_light)[0]
+        total = np.zeros((*background.shape[:2], 4), np.float32)
+        weight, max_coverage = np.zeros((2, *background.shape[:2], 1), np.float32)
+        for frame in self._layers:
+            layer, coverage = self._warp_layer(frame, t, background, keep_light)
+            layer_weight = coverage / (1 + abs(t - frame))
+            total += layer_weight * layer
+            weight += layer_weight * coverage
+            np.maximum(max_coverage, coverage, out=max_coverage)
+        return total * (max_coverage / np.maximum(weight, 1e-12))
+
+    def _warp_layer(
+        self, frame: int, t: int, background: np.ndarray, keep_light: bool
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Return the visible paint (H, W, 4) of a key frame in `t`, and its coverage (H, W, 1)."""
+        paint = self._layers[frame]
+        total, coverage = (np.zeros((*background.shape[:2], n), np.float32) for n in (4, 1))
+        for surface in self._surfaces[frame]:
+            if (warp := self._warper.warp(surface, t)) is None:
+                continue
+            layer = warp.sample(paint.layer) * warp.coverage[..., None]
+            if keep_light:
+                layer[..., :3] *= _estimate_gain(warp, paint.plate, background)[..., None]
+            # Unlike compositing, adding leaves no seam between adjacent surfaces.
+            layer += total[warp.box]
+            total[warp.box] = layer / np.maximum(layer[..., 3:], 1)
+            coverage[warp.box] = np.minimum(coverage[warp.box] + warp.coverage[..., None], 1)
+        return total, coverage
 
 
-def _warp_layer(
-    t: int, background: np.ndarray, warper: Warper, paint_layer: PaintLayer, keep_light: bool
-) -> tuple[np.ndarray, np.ndarray]:
-    """Warp a layer to frame `t`; return its unoccluded RGBA (H, W, 4) and visibility (H, W)."""
-    region = warper.find_target_region(t, paint_layer.frame, paint_layer.layer[..., 3] > 0)
-    if not region.any():
-        return np.zeros_like(paint_layer.layer), np.zeros(background.shape[:2], np.float32)
-    warp = warper.warp(t, paint_layer.frame, region)
-    layer, coverage = warp.sample(paint_layer.layer) * region[..., None], warp.coverage * region
-    if keep_light:
-        source_illumination = _estimate_illumination(warp.sample(paint_layer.plate), coverage)
-        gain = _estimate_illumination(background, coverage) / np.maximum(source_illumination, 1e-6)
-        layer[..., :3] *= np.clip(gain, MIN_GAIN, MAX_GAIN)[..., None]
-    return layer, coverage
+def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray) -> np.ndarray:
+    """Return the brightness of a frame relative to the key frame `plate`, in the warp's box."""
+    sigma = len(background) / ILLUMINATION_SIGMAS_PER_HEIGHT
 
+    def estimate_illumination(image: np.ndarray) -> np.ndarray:
+        values = image.astype(np.float32).mean(-1) * warp.coverage
+        return blur(values, sigma) + 1e-3 * values.max()
 
-def _estimate_illumination(image: np.ndarray, coverage: np.ndarray) -> np.ndarray:
-    """Return the (H, W) blurred brightness of an image, weighted by `coverage`."""
-    sigma = image.shape[0] / ILLUMINATION_SIGMAS_PER_HEIGHT
-    values = image.astype(np.float32).mean(-1) * coverage
-    return cv2.GaussianBlur(values, (0, 0), sigma) + 1e-3 * values.max()
+    before, after = map(estimate_illumination, (warp.sample(plate), background[warp.box]))
+    return np.clip(after / np.maximum(before, 1e-6), MIN_GAIN, MAX_GAIN)
 
 
 def composite_over(layer: np.ndarray, background: np.ndarray) -> np.ndarray:

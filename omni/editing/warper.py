@@ -28,9 +28,6 @@ __all__ = ["Warp", "Warper"]
 GRID_STEP_PX = 4
 """Spacing of the first tracking pass. A second pass tracks every pixel near boundaries."""
 
-SEARCH_GRID_FACTOR = 2
-"""Grid spacing of `Warper.find_target_region`, in multiples of `GRID_STEP_PX`."""
-
 MOTION_BOUNDARY_PX = 1.0
 """Motion difference between neighbors that indicates a motion boundary."""
 
@@ -125,20 +122,6 @@ class Warper:
         coverage = inside(xy, region.video) / (1 + np.exp(-4 * logits))
         return Warp(xy, np.clip((coverage - COVERAGE_MARGIN) / (1 - 2 * COVERAGE_MARGIN), 0, 1))
 
-    def find_target_region(self, target: int, source: int, where: np.ndarray) -> np.ndarray:
-        """Return an (H, W) mask of the target pixels that may map into the source mask `where`."""
-        size, region = self.predictor.size, self.predictor.region
-        grid = pixel_centers(size, SEARCH_GRID_FACTOR * GRID_STEP_PX)
-        xy = grid + self._track_grid(target, source, grid, np.ones(grid.shape[:2], bool))[0]
-        source_mask = _downsample_mask(region.crop(where), size).astype(np.uint8)
-        dilated = cv2.dilate(
-            source_mask, np.ones((4 * SEARCH_GRID_FACTOR * GRID_STEP_PX + 1,) * 2, np.uint8)
-        )
-        x, y = np.moveaxis(xy - np.float32(0.5), -1, 0)
-        target_mask = cv2.remap(dilated, x, y, cv2.INTER_NEAREST, borderValue=0)
-        target_mask = cv2.dilate(target_mask, np.ones((3, 3), np.uint8))
-        target_mask = cv2.resize(target_mask, region.extent[::-1], interpolation=cv2.INTER_NEAREST)
-        return region.paste(target_mask) > 0
 
     def _track_grid(
         self, target: int, source: int, grid: np.ndarray, where: np.ndarray

@@ -11,7 +11,7 @@ import numpy as np
 from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.inpainting import InpaintedFrame, Inpainter
 from omni.editing.motion_cues import find_static_pixels
-from omni.editing.painting import PaintLayer, composite_over, propagate_paint
+from omni.editing.painting import Painter, composite_over
 from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
 from omni.io.images.levels import white_level
@@ -30,13 +30,13 @@ log = logging.getLogger(__name__)
 
 
 def render_painted(
-    video: VideoSource, warper: Warper, layers: list[PaintLayer], keep_light: bool, paint_only: bool
+    video: VideoSource, painter: Painter, keep_light: bool, paint_only: bool
 ) -> Iterator[np.ndarray]:
     """Warp paint to every frame and, unless `paint_only`, composite it; see `Run.paint`."""
 
     def render_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
         t, frame = item
-        paint = propagate_paint(t, frame, warper, layers, keep_light)
+        paint = painter.render(t, frame, keep_light)
         return paint if paint_only else composite_over(paint, frame)
 
     return map_in_order(render_frame, enumerate(video.native_frames()))

@@ -15,7 +15,7 @@ import torch
 from omni.config import Config, TrackSource, to_yaml
 from omni.editing.inpainting import InpaintedFrame
 from omni.editing.motion_models import MotionModel
-from omni.editing.painting import PaintLayer, extract_paint_layers
+from omni.editing.painting import Painter, PaintLayer, extract_paint_layers
 from omni.editing.propagation import MaskPropagator
 from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
@@ -390,6 +390,7 @@ class Run:
         images: Mapping[int, np.ndarray],
         keep_light: bool = False,
         layer: bool = False,
+        rigid: bool = False,
     ) -> Iterator[np.ndarray]:
         """Propagate paint from one or more frames to the whole video.
 
@@ -400,6 +401,7 @@ class Run:
                 copies of the frames, whose changed pixels are the paint.
             keep_light: Whether to apply brightness changes of the surface to the paint.
             layer: Whether to return only the paint instead of compositing it over the video.
+            rigid: Whether to move each connected patch of paint by one homography, as on a sign.
 
         Returns:
             An iterator over (H, W, 3) frames in the video's native dtype or, with `layer`, over
@@ -414,14 +416,14 @@ class Run:
             >>> frames = list(run.paint({0: edited}))  # doctest: +SKIP
         """
         check_paint_images(images, self.store)
-        return self.render_paint(extract_paint_layers(images, self.video), keep_light, layer)
+        return self.render_paint(extract_paint_layers(images, self.video), keep_light, layer, rigid)
 
     def render_paint(
-        self, layers: list[PaintLayer], keep_light: bool = False, layer: bool = False
+        self, layers: list[PaintLayer], keep_light: bool = False, layer: bool = False, rigid: bool = False
     ) -> Iterator[np.ndarray]:
         """Propagate paint layers that are already extracted; see `paint` for the options."""
-        warper = self.warper(paint.frame for paint in layers)
-        return render_painted(self.video, warper, layers, keep_light, paint_only=layer)
+        painter = Painter(self.predictor, self.store, layers, rigid)
+        return render_painted(self.video, painter, keep_light, paint_only=layer)
 
     @validate_arguments
     def inpaint(

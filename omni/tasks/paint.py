@@ -31,6 +31,7 @@ def paint_video(
     frame: int | None = None,
     keep_light: bool = False,
     layer: bool = False,
+    rigid: bool = False,
     video: Path | str | None = None,
     codec: str | None = None,
     crf: int | None = None,
@@ -47,6 +48,7 @@ def paint_video(
             else the first frame.
         keep_light: Apply the brightness changes of the underlying surface to the paint.
         layer: Write only the paint, with alpha. EXR output is premultiplied.
+        rigid: Move each connected patch of paint by one homography, for signs and screens.
         video: Path of the source video, if it has moved since the run was created.
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
             output extension.
@@ -73,7 +75,7 @@ def paint_video(
     _check_shots(key_frames, folder, source)
     adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
     output = EditOutput(out, source, "layer" if layer else "edited", codec, crf, adds_color)
-    frames = open_run(run, source, device=device).render_paint(painted, keep_light, layer)
+    frames = open_run(run, source, device=device).render_paint(painted, keep_light, layer, rigid)
     with progress_bar("painting", len(source), unit="frames") as bar:
         output.write(with_progress(frames, bar.update))
 

@@ -11,9 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.editing.painting import PaintLayer, propagate_paint
+from omni.editing.painting import Painter, PaintLayer
 from omni.editing.propagation import MaskPropagator
-from omni.editing.warper import Warper
 from omni.io.images.encoding import decode_image
 from omni.io.masks import is_partial
 from omni.pipeline.loading import load
@@ -22,6 +21,9 @@ from omni.pipeline.run import Run
 from omni.viewer.frames import DisplayFrames
 
 __all__ = ["MaskRenderer", "PaintRenderer"]
+
+_PREVIEW_TRACKS = 32
+"""Number of tracks under the paint of a key frame in the provisional result."""
 
 _WEIGHTS_WAIT_S = 2.0
 """Time to wait for the SAM 2 weights before showing a preview while they download."""
@@ -32,8 +34,9 @@ class PaintRenderer:
 
     def __init__(self) -> None:
         self._inputs: tuple = ()
-        self._warper = Future[Warper]()
-        self._anchor_lock = threading.Lock()
+        self._preview: Painter | None = None
+        self._accurate = Future[Painter]()
+        self._tracking_lock = threading.Lock()
 
     def render(self, run: Run, frame: int, images: dict[int, Path]) -> tuple[np.ndarray, bool]:
         """Warp the painted images to a frame.
@@ -47,33 +50,30 @@ class PaintRenderer:
             The (H, W, 4) uint8 layer with straight alpha, and whether it is final.
         """
         black = np.zeros((*run.store.video_size, 3), np.uint8)
-        layers = []
-        for index, path in images.items():
-            image = decode_image(path.read_bytes(), "RGBA")
-            alpha = image[..., 3].astype(np.float32) / 255
-            layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
-        accurate_warper = self._request_warper(run, frozenset(images))
-        is_final = accurate_warper.done()
-        warper = accurate_warper.result() if is_final else run.warper()
-        premultiplied = propagate_paint(frame, black, warper, layers)
+        inputs = run, run.predictor.corrections.edits, tuple(images.items())
+        if self._preview is None or inputs != self._inputs:
+            self._accurate.cancel()
+            layers = []
+            for index, path in images.items():
+                image = decode_image(path.read_bytes(), "RGBA")
+                alpha = image[..., 3].astype(np.float32) / 255
+                layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
+            self._preview = Painter(run.predictor, run.store, layers, max_tracks=_PREVIEW_TRACKS)
+            self._inputs, self._accurate = inputs, Future[Painter]()
+            arguments = run.folder, layers, self._accurate
+            threading.Thread(target=self._build_painter, args=arguments, daemon=True).start()
+        is_final = self._accurate.done()
+        painter = self._accurate.result() if is_final else self._preview
+        premultiplied = painter.render(frame, black)
         alpha = premultiplied[..., 3:]
         rgba = np.dstack([premultiplied[..., :3] / np.maximum(alpha, 1e-3), 255 * alpha])
         return np.rint(rgba).clip(0, 255).astype(np.uint8), is_final
 
-    def _request_warper(self, run: Run, frames: frozenset[int]) -> Future[Warper]:
-        """Start tracking the anchors of the painted frames, unless that has already begun."""
-        inputs = run, run.predictor.corrections.edits, frames
-        if inputs != self._inputs:
-            self._warper.cancel()
-            self._inputs, self._warper = inputs, Future[Warper]()
-            arguments = run.folder, frames, self._warper
-            threading.Thread(target=self._build_warper, args=arguments, daemon=True).start()
-        return self._warper
-
-    def _build_warper(self, folder: Path, frames: frozenset[int], result: Future[Warper]) -> None:
-        with self._anchor_lock:  # concurrent threads would write the same anchor files
+    def _build_painter(self, folder: Path, layers: list[PaintLayer], result: Future[Painter]) -> None:
+        with self._tracking_lock:  # jobs that wait here are canceled by the next stroke
             if result.set_running_or_notify_cancel():
-                result.set_result(load(folder).warper(frames))
+                run = load(folder)
+                result.set_result(Painter(run.predictor, run.store, layers))
 
 
 class MaskRenderer:

@@ -36,10 +36,8 @@ def test_warp_recovers_motion_and_occlusion(plate_run, anchored):
 
 @pytest.mark.slow
 def test_restricted_warp_matches_the_full_warp(plate_run):
-    warper, source_mask = plate_run.warper([0]), np.zeros((HEIGHT, WIDTH), bool)
-    source_mask[25:45, 45:65] = True
-    where = warper.find_target_region(7, 0, source_mask)
-    assert where[37:47, 71:81].all() and where.mean() < 0.6
+    warper, where = plate_run.warper([0]), np.zeros((HEIGHT, WIDTH), bool)
+    where[20:64, 54:98] = True
     full, partial = warper.warp(7, 0), warper.warp(7, 0, where)
     inner = np.s_[32:52, 66:86]
     np.testing.assert_allclose(partial.xy[inner], full.xy[inner], atol=0.05)

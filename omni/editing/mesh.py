@@ -1,0 +1,160 @@
+"""Fit a smoothly deforming mesh to a grid of tracks, and rasterize it.
+
+A global transform is refined from coarse to fine with robustly averaged residuals, as in Lee et
+al., "Scattered Data Interpolation with Multilevel B-Splines", 1997. The mesh thereby follows bends
+and creases, which are continuous, but not the tracks that slide away with a reflection or occluder.
+
+Shapes: T frames, R x C nodes. Positions are in processing pixels.
+"""
+
+import cv2
+import numpy as np
+from scipy.ndimage import gaussian_filter1d, grey_closing
+
+from omni.editing.motion_models import MotionModel, constrains_model, fit_transform
+from omni.geometry.coords import length, transform_points
+from omni.geometry.robust import geman_mcclure
+
+__all__ = ["blur", "fit_global_motion", "rasterize_mesh", "refine_mesh"]
+
+MAX_FIT_POINTS = 400
+"""Approximate number of tracks from which a global transform is estimated."""
+
+MIN_DEPTH_RATIO = 0.1
+"""Smallest ratio between the divisors of a homography, which keeps its horizon off the mesh."""
+
+LEVEL_SIGMAS_CELLS = (8, 4, 4, 2, 2, 2, 1.5, 1.5, 1.2, 1.2, 1.2, 1.2)
+"""Gaussian sigma with which the residuals are averaged in each refinement step."""
+
+NUM_COARSE_LEVELS = 5
+"""Number of those steps after which outliers are identified."""
+
+OUTLIER_FACTOR = 2.5
+"""Scale of the robust loss, relative to the typical residual around a track."""
+
+OUTLIER_SIGMA_CELLS = 3.0
+"""Smallest Gaussian sigma over which that residual is averaged."""
+
+DAMPING_WEIGHT = 0.05
+"""Weight of leaving a node in place, relative to a neighborhood of fully reliable tracks."""
+
+ISLAND_WIDTH_CELLS = 13
+"""Width up to which a region of outliers between inliers is taken for a reflection or window."""
+
+WEIGHT_SIGMA_FRAMES = 1.0
+"""Gaussian smoothing of the residuals that set the weights over time, which prevents jitter."""
+
+SUBPIXEL_BITS = 4
+"""Fractional bits of the vertices that are passed to OpenCV."""
+
+
+def blur(values: np.ndarray, sigma: float) -> np.ndarray:
+    """Apply a Gaussian filter to an image that is zero beyond its border."""
+    return cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_CONSTANT)
+
+
+def fit_global_motion(
+    nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray, model: MotionModel
+) -> np.ndarray:
+    """Move a mesh by one robust transform per frame.
+
+    Args:
+        nodes: (R, C, 2) positions in the key frame.
+        tracks: (T, R, C, 2) tracked positions.
+        weight: (T, R, C) reliability of the tracks; zero only for nodes without a track.
+        model: Type of the transform. A simpler one is used where the tracks do not determine it.
+
+    Returns:
+        (T, R, C, 2) positions of the nodes.
+    """
+    tracked = np.random.default_rng(0).permutation(np.argwhere(weight[0] > 0))
+    index = tuple(tracked[:MAX_FIT_POINTS].T)
+    source, mesh = nodes[index].astype(float), np.empty_like(tracks)
+    models: list[MotionModel] = [model, "affine", "similarity", "translation"]
+    models = [name for name in models if constrains_model(source, name)]
+    sigma = np.full(len(source), 0.1)
+    for t in range(len(tracks)):
+        for name in models:
+            matrix = fit_transform(source, tracks[t][index], sigma, weight[t][index], name, np.eye(3))
+            divisor = nodes @ matrix[2, :2] + matrix[2, 2]
+            if (divisor * np.sign(divisor[0, 0])).min() > MIN_DEPTH_RATIO * np.abs(divisor).max():
+                break
+        mesh[t] = transform_points(matrix, nodes)
+    return mesh
+
+
+def refine_mesh(
+    mesh: np.ndarray, tracks: np.ndarray, weight: np.ndarray, tolerance: float
+) -> np.ndarray:
+    """Deform a mesh (T, R, C, 2) toward the tracks; see `fit_global_motion`.
+
+    `tolerance` is the smallest scale of the robust loss, in pixels.
+    """
+    coarse = _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS])
+    error = np.average(length(tracks - coarse), 0, weight + 1e-12)
+    agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
+    # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
+    width = ISLAND_WIDTH_CELLS
+    around = grey_closing(np.pad(agreement, width), width)[width:-width, width:-width]
+    weight = weight * ((agreement + 1e-3) / (around + 1e-3)) ** 2
+    return _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS)
+
+
+def _descend_levels(
+    mesh: np.ndarray, tracks: np.ndarray, weight: np.ndarray, tolerance: float, sigmas: tuple[float, ...]
+) -> np.ndarray:
+    """Add the robustly averaged residuals to a mesh, once for each Gaussian sigma."""
+    mesh, tracked = mesh.copy(), weight[0] > 0
+    for sigma in sigmas:
+        residual = tracks - mesh
+        distance = length(residual)
+        distance = np.maximum(distance, gaussian_filter1d(distance, WEIGHT_SIGMA_FRAMES, axis=0))
+        damping = DAMPING_WEIGHT * blur(tracked.astype(np.float32), sigma) / sigma**2 + 1e-3
+        radius = max(sigma, OUTLIER_SIGMA_CELLS)
+        for t in range(len(mesh)):
+            # The harmonic mean is small wherever a fair share of the tracks agrees with the mesh.
+            closeness = blur(weight[t] / (distance[t] + tolerance / OUTLIER_FACTOR), radius)
+            robust = weight[t] * geman_mcclure(
+                distance[t] * closeness / (blur(weight[t], radius) + 1e-12), OUTLIER_FACTOR
+            )
+            total = blur(robust, sigma) + damping
+            mesh[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
+    return mesh
+
+
+def rasterize_mesh(
+    xy: np.ndarray, values: np.ndarray, priority: np.ndarray, size: tuple[int, int]
+) -> tuple[np.ndarray, np.ndarray]:
+    """Interpolate values across the triangles of a mesh that face the camera.
+
+    Args:
+        xy: (R, C, 2) positions of the nodes in the image.
+        values: (R, C, D) values at the nodes.
+        priority: (R, C) decides which triangle is in front where the mesh overlaps itself. Nodes
+            whose priority is NaN are not part of the mesh.
+        size: (h, w) of the image.
+
+    Returns:
+        The float32 values (h, w, D), and a mask (h, w) of the pixels that the mesh covers.
+    """
+    index = np.arange(priority.size).reshape(priority.shape)
+    a, b, c, d = index[:-1, :-1], index[:-1, 1:], index[1:, :-1], index[1:, 1:]
+    triangles = np.stack([a, b, c, d, c, b], -1).reshape(-1, 3)
+    rank, corners = priority.ravel()[triangles].sum(1), xy.reshape(-1, 2)[triangles] - 0.5
+    edges = corners[:, 1:] - corners[:, :1]
+    drawn = np.isfinite(rank) & (np.linalg.det(edges) > 1e-2) & (length(edges).max(1) < 2**12)
+    drawn &= ((corners.max(1) > -1) & (corners.min(1) < size[::-1])).all(1)
+    order = np.flatnonzero(drawn)[np.argsort(rank[drawn])]
+    corners, samples = corners[order], values.reshape(priority.size, -1)[triangles[order]]
+    owner = np.full(size, -1, np.int32)
+    for k, polygon in enumerate(np.rint(corners * 2**SUBPIXEL_BITS).astype(np.int32)):
+        cv2.fillConvexPoly(owner, polygon, (k,), cv2.LINE_8, SUBPIXEL_BITS)
+    covered = owner >= 0
+    nearest = owner[covered]
+    offset = np.argwhere(covered)[:, ::-1].astype(np.float32) - corners[nearest, 0]
+    # OpenCV also fills pixels just outside a triangle, where a thin one would extrapolate wildly.
+    barycentric = (offset[:, None] @ np.linalg.inv(edges[order])[nearest]).clip(-0.5, 1.5)
+    image = np.zeros((*size, values.shape[-1]), np.float32)
+    change = samples[:, 1:] - samples[:, :1]
+    image[covered] = samples[nearest, 0] + (barycentric @ change[nearest])[:, 0]
+    return image, covered

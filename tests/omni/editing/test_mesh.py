@@ -1,0 +1,45 @@
+"""Mesh fitting and rasterization on analytic motion."""
+
+import numpy as np
+import pytest
+
+from omni.editing.mesh import fit_global_motion, rasterize_mesh, refine_mesh
+from omni.geometry.coords import length, pixel_centers, transform_points
+
+NODES = pixel_centers((80, 120), 4)
+WEIGHT = np.ones((1, *NODES.shape[:2]), np.float32)
+
+
+def add_reflection(truth):
+    tracks = np.float32(truth[None]).copy()
+    tracks[0, 7:12, 10:16] += (14, -6)
+    return tracks
+
+
+def test_mesh_follows_a_bend_but_not_a_reflection():
+    truth = 0.9 * NODES + 4 * np.sin(NODES[..., ::-1] / 20)
+    tracks = add_reflection(truth)
+    mesh = refine_mesh(fit_global_motion(NODES, tracks, WEIGHT, "affine"), tracks, WEIGHT, 2)
+    error = length(mesh[0] - truth)
+    assert np.median(error) < 0.1 and error.max() < 1.5
+
+
+def test_homography_ignores_a_reflection():
+    truth = transform_points(np.array([[1, 0.2, 30], [-0.1, 0.8, 5], [0.002, 0, 1]]), NODES)
+    mesh = fit_global_motion(NODES, add_reflection(truth), WEIGHT, "perspective")
+    np.testing.assert_allclose(mesh[0], truth, atol=0.01)
+
+
+@pytest.mark.parametrize("count", [1, 9])
+def test_a_dot_or_a_line_gets_a_simpler_model(count):
+    weight = 0 * WEIGHT
+    weight[0, 5, :count] = 1
+    mesh = fit_global_motion(NODES, NODES[None] + 7, weight, "perspective")
+    np.testing.assert_allclose(mesh[0], NODES + 7, atol=0.01)
+
+
+def test_rasterization_inverts_the_motion_and_omits_back_faces():
+    source, covered = rasterize_mesh(1.5 * NODES - 10, NODES, WEIGHT[0], (60, 90))
+    assert covered.all()
+    np.testing.assert_allclose(source, (pixel_centers((60, 90)) + 10) / 1.5, atol=1e-3)
+    assert not rasterize_mesh(NODES[:, ::-1], NODES, WEIGHT[0], (60, 90))[1].any()
