@@ -19,12 +19,13 @@ from runner import SCENE_FRAMES, GeneratedClip, Row, fit_clip, run_benchmark
 
 from omni.config import Config
 from omni.editing.difference import extract_edit
-from omni.editing.painting import PaintLayer, composite_over, propagate_paint
-from omni.editing.warper import Warp, Warper
+from omni.editing.painting import Painter, PaintLayer, composite_over
+from omni.editing.warper import Warp
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.synthetic.clip import SyntheticClip
 from omni.geometry.coords import inside, pixel_centers, rescale
+from omni.pipeline.run import Run
 from omni.runtime.files import make_folder
 from omni.tracking.flow_graph import FlowGraph
 
@@ -44,19 +45,14 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
     """Yield the paint scores of a generated clip."""
     if not isinstance(clip, GeneratedClip):
         raise OmniError(f"{clip.name} has no ground truth for paint: use --scenes")
-    warper, folder = (
-        fit_clip(clip, options.runs, config).warper(PAINTED_FRAMES),
-        clip.source.with_suffix(""),
-    )
+    run, folder = fit_clip(clip, options.runs, config), clip.source.with_suffix("")
     make_folder(folder)
-    yield from score_paint(clip.scene, warper, folder, options.other)
+    yield from score_paint(clip.scene, run, folder, options.other)
 
 
-def score_paint(
-    clip: SyntheticClip, warper: Warper, folder: Path, other: Path | None
-) -> Iterator[Row]:
+def score_paint(clip: SyntheticClip, run: Run, folder: Path, other: Path | None) -> Iterator[Row]:
     """Yield the PSNR and IoU of each method, surface, painted frame and target frame."""
-    graph = warper.predictor.flow_graph
+    graph = run.predictor.flow_graph
     for source in PAINTED_FRAMES:
         for surface, label in (("object", find_largest_object(clip, source)), ("background", 0)):
             frame = clip.video[source]
@@ -64,10 +60,9 @@ def score_paint(
             painting = PaintLayer(source, layer, frame)
             name = f"{surface}-{source}"
             cv2.imwrite(str(folder / f"{name}.png"), composite_over(layer, frame)[..., ::-1])
+            painter = Painter(run.predictor, run.store, [painting])
             methods: dict[str, Callable[[int], np.ndarray]] = {
-                "omni": lambda t, painting=painting: propagate_paint(
-                    t, clip.video[t], warper, [painting]
-                ),
+                "omni": lambda t, painter=painter: painter.render(t, clip.video[t]),
                 "homography": lambda t, painting=painting: propagate_by_homography(
                     t, graph, painting
                 ),

@@ -32,7 +32,7 @@ NUM_COARSE_LEVELS = 5
 OUTLIER_FACTOR = 2.5
 """Scale of the robust loss, relative to the typical residual around a track."""
 
-OUTLIER_SIGMA_CELLS = 3.0
+OUTLIER_SIGMA_CELLS = 2.0
 """Smallest Gaussian sigma over which that residual is averaged."""
 
 DAMPING_WEIGHT = 0.05
@@ -75,7 +75,9 @@ def fit_global_motion(
     sigma = np.full(len(source), 0.1)
     for t in range(len(tracks)):
         for name in models:
-            matrix = fit_transform(source, tracks[t][index], sigma, weight[t][index], name, np.eye(3))
+            matrix = fit_transform(
+                source, tracks[t][index], sigma, weight[t][index], name, np.eye(3)
+            )
             divisor = nodes @ matrix[2, :2] + matrix[2, 2]
             if (divisor * np.sign(divisor[0, 0])).min() > MIN_DEPTH_RATIO * np.abs(divisor).max():
                 break
@@ -90,18 +92,24 @@ def refine_mesh(
 
     `tolerance` is the smallest scale of the robust loss, in pixels.
     """
-    coarse = _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS])
+    coarse = _descend_levels(
+        mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS]
+    )
     error = np.average(length(tracks - coarse), 0, weight + 1e-12)
     agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
     # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
     width = ISLAND_WIDTH_CELLS
     around = grey_closing(np.pad(agreement, width), width)[width:-width, width:-width]
-    weight = weight * ((agreement + 1e-3) / (around + 1e-3)) ** 2
+    weight = weight * (1 + agreement - around) ** 4
     return _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS)
 
 
 def _descend_levels(
-    mesh: np.ndarray, tracks: np.ndarray, weight: np.ndarray, tolerance: float, sigmas: tuple[float, ...]
+    mesh: np.ndarray,
+    tracks: np.ndarray,
+    weight: np.ndarray,
+    tolerance: float,
+    sigmas: tuple[float, ...],
 ) -> np.ndarray:
     """Add the robustly averaged residuals to a mesh, once for each Gaussian sigma."""
     mesh, tracked = mesh.copy(), weight[0] > 0

@@ -14,12 +14,12 @@ from omni.editing.difference import extract_edit
 from omni.editing.mesh import blur
 from omni.editing.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.editing.surfaces import MAX_TRACKS, track_surfaces
-from omni.geometry.coords import inside
-from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 from omni.errors import OmniError
+from omni.geometry.coords import inside
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.video.source import VideoSource, check_size
+from omni.storage.store import Store
+from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["PaintLayer", "Painter", "composite_over", "extract_paint_layers"]
 
@@ -120,13 +120,16 @@ class Painter:
     ):
         self._layers = {paint.frame: paint for paint in layers}
         self._store, self._warper = store, SurfaceWarper(predictor, store)
+        self._has_volume = predictor.layers is not None
         self._surfaces = {
             t: list(track_surfaces(predictor, store, t, paint.layer[..., 3] > 0, rigid, max_tracks))
             for t, paint in self._layers.items()
         }
 
     def find_flow_frames(self) -> list[int]:
-        """List the frames in which much of the visible paint follows flow instead of the volume."""
+        """List the frames in which much of the paint falls back to flow; none without a volume."""
+        if not self._has_volume:
+            return []
         shots = self._store.shots
         by_flow, total = np.zeros((2, len(shots)))
         for surface in chain.from_iterable(self._surfaces.values()):

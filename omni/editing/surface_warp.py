@@ -11,7 +11,6 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 import torch
-from scipy.special import expit
 
 from omni.editing.mesh import blur, rasterize_mesh
 from omni.editing.surfaces import Surface
@@ -33,13 +32,10 @@ EDGE_RADIUS_PX = 4.0
 """Distance by which color may move the edge of an occluder, at a 256 px short side. Far from any
 edge, a change of color is more likely a shadow or a reflection."""
 
-TRACK_BIAS = 0.05
-"""Visibility added to that of the tracks, which drops with any change of appearance."""
-
 COLOR_SIGMA_GRAY_LEVELS = 12.0
 """Color difference within which a pixel matches the key frame."""
 
-OBJECT_BIAS = 0.3
+OBJECT_BIAS = 0.35
 """Visibility that paint gains on its object's mask, so that uncertain tracks leave no holes."""
 
 SAME_MOTION_PX = 4.0
@@ -158,7 +154,7 @@ class SurfaceWarper:
         match = 1 / (1 + (difference.mean(-1, np.float32) / COLOR_SIGMA_GRAY_LEVELS) ** 2)
         kernel = np.ones((2 * round(EDGE_RADIUS_PX * self._scale) + 1,) * 2, np.uint8)
         lowest, highest = cv2.erode(visibility, kernel), cv2.dilate(visibility, kernel)
-        return np.clip(visibility + COLOR_WEIGHT * (2 * match - 1), lowest, highest) + TRACK_BIAS
+        return np.clip(visibility + COLOR_WEIGHT * (2 * match - 1), lowest, highest)
 
     def _find_own_object(
         self, surface: Surface, t: int, box: _Box, support: np.ndarray, covered: np.ndarray
@@ -194,7 +190,9 @@ class SurfaceWarper:
         times = torch.tensor([t, *probes], device=layers.device) - start
         bijections, parts = field.bijection(), []
         for rows in chunk_slices(len(pixels), RAYS_PER_BATCH):
-            xy, path = (torch.from_numpy(v).to(layers.device) for v in (pixels[rows], paths[:, rows]))
+            xy, path = (
+                torch.from_numpy(v).to(layers.device) for v in (pixels[rows], paths[:, rows])
+            )
             rays = field.cast(times[:1], normalize(xy[None], field.size), None, bijections)
             weight, strongest = rays.weight.topk(min(2, rays.weight.shape[2]))
             points = rays.canonical.take_along_dim(strongest[..., None], 2).flatten(1, 2)

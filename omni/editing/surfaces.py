@@ -163,7 +163,7 @@ def _fit_surface(
 def _group_nodes(
     tracks: Selection, index: np.ndarray, labels: np.ndarray, frame: int, spacing: float
 ) -> np.ndarray:
-    """Number the groups (R, C) of adjacent nodes that share an object or else move alike."""
+    """Label the groups (R, C) of adjacent nodes that share an object or else move alike."""
     cells, track, label = np.arange(index.size).reshape(index.shape), index.ravel(), labels.ravel()
     links = []
     for pair in ((cells[:-1], cells[1:]), (cells[:, :-1], cells[:, 1:])):

@@ -122,7 +122,6 @@ class Warper:
         coverage = inside(xy, region.video) / (1 + np.exp(-4 * logits))
         return Warp(xy, np.clip((coverage - COVERAGE_MARGIN) / (1 - 2 * COVERAGE_MARGIN), 0, 1))
 
-
     def _track_grid(
         self, target: int, source: int, grid: np.ndarray, where: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:

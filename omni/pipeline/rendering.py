@@ -13,7 +13,6 @@ from omni.editing.inpainting import InpaintedFrame, Inpainter
 from omni.editing.motion_cues import find_static_pixels
 from omni.editing.painting import Painter, composite_over
 from omni.editing.transforms import Transforms
-from omni.editing.warper import Warper
 from omni.io.images.levels import white_level
 from omni.io.video.source import VideoSource
 from omni.runtime.threads import map_in_order
@@ -39,6 +38,12 @@ def render_painted(
         paint = painter.render(t, frame, keep_light)
         return paint if paint_only else composite_over(paint, frame)
 
+    if by_flow := painter.find_flow_frames():
+        log.warning(
+            "optical flow moves the parts of the paint that the layers explain badly; "
+            "check these frames: %s",
+            video.timeline.format_frames(by_flow),
+        )
     return map_in_order(render_frame, enumerate(video.native_frames()))
 
 

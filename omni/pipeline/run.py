@@ -394,7 +394,8 @@ class Run:
     ) -> Iterator[np.ndarray]:
         """Propagate paint from one or more frames to the whole video.
 
-        Paint from several frames is blended by temporal distance and visibility.
+        Paint from several frames is blended by temporal distance and visibility. Logs a warning
+        with the frames in which optical flow had to replace the layers.
 
         Args:
             images: Paint by frame index: (H, W, 4) layers with straight alpha, or edited (H, W, 3)
@@ -419,7 +420,11 @@ class Run:
         return self.render_paint(extract_paint_layers(images, self.video), keep_light, layer, rigid)
 
     def render_paint(
-        self, layers: list[PaintLayer], keep_light: bool = False, layer: bool = False, rigid: bool = False
+        self,
+        layers: list[PaintLayer],
+        keep_light: bool = False,
+        layer: bool = False,
+        rigid: bool = False,
     ) -> Iterator[np.ndarray]:
         """Propagate paint layers that are already extracted; see `paint` for the options."""
         painter = Painter(self.predictor, self.store, layers, rigid)

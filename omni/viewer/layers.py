@@ -69,7 +69,9 @@ class PaintRenderer:
         rgba = np.dstack([premultiplied[..., :3] / np.maximum(alpha, 1e-3), 255 * alpha])
         return np.rint(rgba).clip(0, 255).astype(np.uint8), is_final
 
-    def _build_painter(self, folder: Path, layers: list[PaintLayer], result: Future[Painter]) -> None:
+    def _build_painter(
+        self, folder: Path, layers: list[PaintLayer], result: Future[Painter]
+    ) -> None:
         with self._tracking_lock:  # jobs that wait here are canceled by the next stroke
             if result.set_running_or_notify_cancel():
                 run = load(folder)

@@ -59,9 +59,10 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, 1, "cpu"), (1, 6, "cpu"), (2, None, "cuda")]
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 6, "cpu"), (2, 8, "cuda")]
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
+    """Points that are hidden in the frame that two windows share reappear by flow."""
     paint = make_paint(IN_ITS_PATH)
     with simulated() if device == "cuda" else nullcontext():
         fitted = [deepcopy(field).to(device) for field in fields[:windows]]

@@ -56,7 +56,9 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
     color[patch], alpha[patch] = (255, 0, 255), 255
     if transparent:
         write_png(tmp_path / "shot.1001.png", color, alpha)
-        paint_video(plate_run.folder, tmp_path / "o.####.png", tmp_path / "shot.1001.png")
+        paint_video(
+            plate_run.folder, tmp_path / "o.####.png", tmp_path / "shot.1001.png", rigid=True
+        )
         frames = [np.array(Image.open(tmp_path / f"o.{1001 + t}.png")) for t in range(8)]
     else:
         frames = list(plate_run.paint({0: color}))
@@ -67,6 +69,14 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
         outside = np.ones((HEIGHT, WIDTH), bool)
         outside[26 + t : 44 + t, 46 + 3 * t : 64 + 3 * t] = False
         assert (painted == source_frames[t])[outside].all()
+
+
+def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
+    monkeypatch.setattr("omni.tracking.layer_gate.MAX_TRACK_ERROR", 0)
+    image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
+    image[30:40, 50:60] = 255
+    plate_run.paint({0: image})
+    assert "check these frames: 1002-1008" in caplog.text
 
 
 def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames, tmp_path):
