@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 import torch
+from scipy.ndimage import grey_closing
 
 from omni.editing.mesh import blur, rasterize_mesh
 from omni.editing.surfaces import Surface
@@ -37,6 +38,9 @@ COLOR_SIGMA_GRAY_LEVELS = 12.0
 
 OBJECT_BIAS = 0.35
 """Visibility that paint gains on its object's mask, so that uncertain tracks leave no holes."""
+
+MAX_HOLE_PX = 15
+"""Width up to which lost tracks on that mask count as visible, at a 256 px short side."""
 
 SAME_MOTION_PX = 4.0
 """Distance within which a layer moves like the mesh, at a 256 px short side."""
@@ -112,6 +116,7 @@ class SurfaceWarper:
         visibility = self._compare_colors(surface, t, box, pixels + motion, visibility)
         on_mask = self._find_own_object(surface, t, box, support, covered)
         if on_mask is not None and surface.label:
+            visibility = grey_closing(visibility, round(MAX_HOLE_PX * self._scale))
             visibility = np.minimum(visibility + OBJECT_BIAS, 1)
         if probes:
             paths = values[covered][:, 6:].reshape(-1, len(probes), 2).swapaxes(0, 1)
