@@ -112,6 +112,16 @@ def illustrate_remove() -> Frames:
     return join_panels(read_frames(), read_frames("clean.mp4"))
 
 
+def illustrate_layers() -> Frames:
+    """Show the clip, the ball's layer over a checkerboard, and the background layer."""
+    write_ball_mask()
+    run_omni("layers run --masks first.png -o layers")
+    ball = np.array([Image.open(path) for path in sorted(Path("layers/object_1").glob("*.png"))])
+    checker = 180 + 50 * ((np.indices((*ball.shape[1:3], 1)) // 8).sum(0) % 2)
+    shown = checker + ball[..., 3:] / 255 * (ball[..., :3] - checker)
+    return join_panels(read_frames(), shown.astype(np.uint8), read_frames("layers/background"))
+
+
 def illustrate_stabilize() -> Frames:
     """Lock the clip to its background."""
     run_omni("stabilize run -o stable.mp4")
@@ -196,6 +206,7 @@ ILLUSTRATIONS = {
     "tracks": illustrate_tracks,
     "viewer": illustrate_viewer,
     "paint": illustrate_paint,
+    "layers": illustrate_layers,
     "segment": illustrate_segment,
     "masks": illustrate_masks,
     "remove": illustrate_remove,
