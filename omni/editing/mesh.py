@@ -99,7 +99,7 @@ def refine_mesh(
     agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
     # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
     width = ISLAND_WIDTH_CELLS
-    around = grey_closing(np.pad(agreement, width), width)[width:-width, width:-width]
+    around = grey_closing(np.pad(agreement, width), (width, width))[width:-width, width:-width]
     weight = weight * (1 + agreement - around) ** 4
     return _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS)
 

@@ -116,7 +116,7 @@ class SurfaceWarper:
         visibility = self._compare_colors(surface, t, box, pixels + motion, visibility)
         on_mask = self._find_own_object(surface, t, box, support, covered)
         if on_mask is not None and surface.label:
-            visibility = grey_closing(visibility, round(MAX_HOLE_PX * self._scale))
+            visibility = grey_closing(visibility, (round(MAX_HOLE_PX * self._scale),) * 2)
             visibility = np.minimum(visibility + OBJECT_BIAS, 1)
         if probes:
             paths = values[covered][:, 6:].reshape(-1, len(probes), 2).swapaxes(0, 1)

@@ -156,8 +156,8 @@ def _fit_surface(
     if not rigid:
         mesh = refine_mesh(mesh, xy, weight, TOLERANCE_PX * scale)
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
-    nearest = slice(None), *_find_nearest(prior == 1)
-    return mesh, visibility[nearest], support[nearest], source[nearest] == LAYER
+    y, x = _find_nearest(prior == 1)
+    return mesh, visibility[:, y, x], support[:, y, x], source[:, y, x] == LAYER
 
 
 def _group_nodes(
