@@ -18,14 +18,14 @@ from omni.geometry.coords import inside, length, remap_image
 
 __all__ = ["Fusion"]
 
-MIN_GAIN_FRACTION = 0.05
-"""Fraction of a hole that a frame must add, unless it is the first to show some cell."""
+MIN_GAIN_FRACTION = 0.15
+"""Fraction of a hole that a frame must add, unless it is needed for some cell."""
 
-REFINEMENT_STEPS = 1
-"""Number of Lucas-Kanade iterations."""
+MAX_BLENDED = 16
+"""Number of candidates that are blended. Others only fill the cells that these leave."""
 
 DAMPING = 0.003
-"""Squared gradient below which they move little. Colors are in units of the frame's contrast."""
+"""Squared gradient below which refinement moves little. Colors are relative to the contrast."""
 
 OUTLIER_ERROR = 0.1
 """Squared color difference that suggests another surface."""
@@ -65,6 +65,7 @@ class Fusion:
         self.hole, self.footage = hole, hole.footage
         self.covered = np.zeros_like(hole.cells)
         self._candidates: list[_Candidate] = []
+        self._skipped: list[tuple[Alignment, np.ndarray]] = []
         colors, unmasked = self.footage.get_colors(hole.t), ~self.footage.get_masked(hole.t)
         self._contrast = (
             float(cv2.meanStdDev(colors, mask=unmasked.view(np.uint8))[1].mean()) or 1.0
@@ -77,19 +78,26 @@ class Fusion:
         return self.hole.cells & ~self.covered
 
     def add_sources(self, alignments: Iterable[Alignment], wanted: np.ndarray) -> None:
-        """Take alignments until they have shown the cells `wanted` (R, C)."""
+        """Take alignments until they have shown most of the cells `wanted` (R, C)."""
         min_gain = MIN_GAIN_FRACTION * wanted.sum()
         for alignment in alignments:
-            s = alignment.source
-            valid = alignment.visible & self.footage.is_unmasked(s, alignment.xy)
-            if (valid & wanted).sum() > min_gain or (valid & self.missing).any():
-                colors = self.footage.get_colors(s)
-                xy = self._refine(colors, alignment.xy, valid)
-                valid &= self.footage.is_unmasked(s, xy)
-                self._add(alignment, self.footage.frames[s], colors, xy, valid, valid)
+            valid = alignment.visible & self.footage.is_unmasked(alignment.source, alignment.xy)
+            if (valid & wanted).sum() > min_gain:
+                self._add_source(alignment, valid)
                 wanted = wanted & ~valid
+            else:
+                self._skipped.append((alignment, valid))
             if wanted.sum() <= min_gain and not (wanted & self.missing).any():
                 return
+
+    def add_skipped(self) -> None:
+        """Cover the missing cells with as few as possible of the alignments that added little."""
+        while self._skipped:
+            missing = self.missing
+            gains = [np.count_nonzero(valid & missing) for _, valid in self._skipped]
+            if not any(gains):
+                return
+            self._add_source(*self._skipped.pop(np.argmax(gains)))
 
     def add_completed(self, alignment: Alignment, frame: np.ndarray, wanted: np.ndarray) -> None:
         """Offer an inpainted frame (H, W, 3) for the cells `wanted` (R, C)."""
@@ -118,30 +126,41 @@ class Fusion:
         return image / np.maximum(total, 1e-9)[..., None], total > 0, hole.to_pixels(by_flow > 0.5)
 
     def _compute_weights(self) -> np.ndarray:
-        """Return weights (K, R, C) that add up to 1 in the covered cells."""
+        """Return weights (K, R, C) that add up to 1 in the covered cells of the hole."""
         if not self._candidates:
             return np.zeros(0)
         errors = np.stack([candidate.error for candidate in self._candidates])
         weights = errors**-SELECTIVITY
+        shares = weights[:, self.hole.cells]
+        shares /= shares.sum(0) + 1e-30
+        needed = self.hole.cells.copy()
+        for rank, k in enumerate(np.argsort(-shares.sum(1), kind="stable")):
+            if rank >= MAX_BLENDED:
+                weights[k] *= needed
+            needed &= weights[k] == 0
         weights = np.maximum(weights - MIN_WEIGHT * weights.max(0), 0)
         return weights / (weights.sum(0) + 1e-30)
 
+    def _add_source(self, alignment: Alignment, valid: np.ndarray) -> None:
+        s, xy = alignment.source, alignment.xy
+        colors = self.footage.get_colors(s)
+        if alignment.by_flow:  # flow drifts, whereas the layers were fitted to the colors
+            xy = self._refine(colors, xy, valid)
+            valid = valid & self.footage.is_unmasked(s, xy)
+        self._add(alignment, self.footage.frames[s], colors, xy, valid, valid)
+
     def _refine(self, colors: np.ndarray, xy: np.ndarray, valid: np.ndarray) -> np.ndarray:
-        """Correct positions (R, C, 2) in the cells `colors` by a smooth displacement."""
+        """Correct positions (R, C, 2) in the cells `colors` by one smooth Lucas-Kanade step."""
         usable = ~dilate(~(valid & self._known), 1)
         target = _mean_channels(self._target)
         dx, dy = (cv2.Sobel(target, -1, *order, ksize=1, scale=0.5) for order in ((1, 0), (0, 1)))
-        for _ in range(REFINEMENT_STEPS):
-            change = target - _mean_channels(remap_image(colors, xy)) / self._contrast
-            weight = usable / (1 + change**2 / OUTLIER_ERROR)
-            products = cv2.merge([dx * dx, dx * dy, dy * dy, dx * change, dy * change])
-            a, b, c, u, v = cv2.split(spread(products, weight, 3))
-            a, c = 1.01 * a + DAMPING, 1.01 * c + DAMPING
-            determinant = a * c - b * b
-            xy = xy + cv2.merge(
-                [(c * u - b * v) / determinant, (a * v - b * u) / determinant]
-            ).clip(-1, 1)
-        return xy
+        change = target - _mean_channels(remap_image(colors, xy)) / self._contrast
+        products = cv2.merge([dx * dx, dx * dy, dy * dy, dx * change, dy * change])
+        a, b, c, u, v = cv2.split(spread(products, usable / (1 + change**2 / OUTLIER_ERROR), 3))
+        a, c = 1.01 * a + DAMPING, 1.01 * c + DAMPING  # the factor keeps straight edges solvable
+        determinant = a * c - b * b
+        step = cv2.merge([(c * u - b * v) / determinant, (a * v - b * u) / determinant])
+        return xy + step.clip(-1, 1)
 
     def _add(
         self,
@@ -158,7 +177,8 @@ class Fusion:
         offset = spread(
             difference, compared / (1 + _mean_square(difference) / OUTLIER_ERROR) ** 2, 3
         )
-        # Cells that cannot be compared count a little as mismatches, lest no evidence be the best.
+        # Only half of the offset is forgiven, because a large one suggests another surface.
+        # Cells that cannot be compared count a little as mismatches, or no evidence would win.
         error = np.where(compared, _mean_square(difference - 0.5 * offset), 1)
         error = spread(error, compared + np.float32(1e-3) * self._known, 2)
         error = (

@@ -19,10 +19,10 @@ from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
 
-CONTEXT_CELLS = 14
+CONTEXT_CELLS = 10
 """Width of the surroundings by which the sources of a hole are aligned and judged."""
 
-SOURCE_GAPS = (1, 2, 3, 4, 6, 8, 11, 15, 20, 28, 44)
+SOURCE_GAPS = (1, 2, 4, 7, 11, 17, 27, 44)
 """Frame offsets of the regular sources, in both directions."""
 
 NUM_EXTRA_SOURCES = 8
@@ -117,11 +117,13 @@ class Inpainter:
         for align in (*by_layers, partial(self._flow.align_by_chain, hole)):
             for side in sides:
                 fusion.add_sources(align(side), hole.cells)
+        fusion.add_skipped()
         if fusion.missing.any():
             masks = [self._footage.masks[s][hole.pixel_box] for s in shot]
             extra = find_extra_sources(masks, hole.to_pixels(fusion.missing), {position})
             sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
             fusion.add_sources(by_plane(sources), fusion.missing)
+            fusion.add_skipped()
         unseen = fusion.missing
         parents = [shot[k] for k in find_parents(position, len(shot))]
         for align in (*by_layers, by_plane):

@@ -25,6 +25,9 @@ __all__ = ["HoleLayers", "LayerViews"]
 MOTION_SPACING_CELLS = 8
 """Spacing of the points at which the bijections are evaluated."""
 
+VIEW_SPACING_CELLS = 1.5
+"""Spacing of the rays that find the visible layers."""
+
 MAX_MASKED_FRACTION = 0.6
 """A layer belongs to the removed object if more of its visible area is masked."""
 
@@ -83,11 +86,13 @@ class LayerViews:
         """
         field, footage = self.layers.get_field(window), self.footage
         device, time = field.gain.device, t - self.layers.windows.spans[window].start
-        xy = normalize(footage.to_processing(footage.grid), field.size).reshape(1, -1, 2)
+        grid = cv2.resize(footage.grid, None, None, 1 / VIEW_SPACING_CELLS, 1 / VIEW_SPACING_CELLS)
+        xy = normalize(footage.to_processing(grid), field.size).reshape(1, -1, 2)
         times, points = torch.tensor([time], device=device), torch.from_numpy(xy).to(device)
         rays = field.cast(times, points, None, self.get_bijections(window))
         layer = rays.canonical[..., 2].gather(2, rays.weight.max(2, keepdim=True).indices)
-        labels = layer.cpu().numpy().astype(np.uint8).reshape(footage.size)
+        labels = layer.cpu().numpy().astype(np.uint8).reshape(grid.shape[:2])
+        labels = cv2.resize(labels, footage.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
         masked, count = footage.get_masked(t), field.num_layers
         areas = [np.bincount(part, minlength=count) for part in (labels[masked], labels.ravel())]
         labels[masked] = count
