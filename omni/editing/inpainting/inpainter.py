@@ -66,15 +66,17 @@ class Inpainter:
 
     def inpaint(self, t: int) -> InpaintedFrame:
         """Inpaint the frame with index `t`. The result does not depend on earlier calls."""
-        result = self._get_frame(int(t))
+        result, _ = self._get_frame(int(t))
         return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
 
-    def _render_frame(self, t: int) -> InpaintedFrame:
+    def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
+        """Return the result, and the layers (h, w) with which the masked cells were filled."""
         footage, frame = self._footage, self._footage.frames[t]
         result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
         dilated = dilate(footage.masks[t], footage.margin_px)
+        labels = np.zeros(footage.size, np.uint8)
         for hole in self._find_holes(t):
-            fusion, unseen = self._collect_candidates(hole)
+            fusion, unseen = self._collect_candidates(hole, labels[hole.box])
             box, (fill, rendered, by_flow) = hole.pixel_box, fusion.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
@@ -88,7 +90,7 @@ class Inpainter:
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)
             result.by_flow[box] |= region & by_flow & ~result.unseen[box]
-        return result
+        return result, labels
 
     def _find_holes(self, t: int) -> Iterator[Hole]:
         """Split the mask of a frame into parts that are far enough apart to be filled alone."""
@@ -99,8 +101,11 @@ class Inpainter:
             box = find_box(cells, CONTEXT_CELLS)
             yield Hole(self._footage, t, box, cells[box])
 
-    def _collect_candidates(self, hole: Hole) -> tuple[Fusion, np.ndarray]:
-        """Return the candidates for a hole, and the mask of its cells that no frame reveals."""
+    def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Fusion, np.ndarray]:
+        """Return the candidates for a hole, and the mask of its cells that no frame reveals.
+
+        The frontmost layer of each cell is written to `labels` (R, C).
+        """
         t, fusion = hole.t, Fusion(hole)
         shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
         position = shot.index(t)
@@ -110,10 +115,11 @@ class Inpainter:
             if side
         ]
         regular = [s for side in sides for s in side]
-        by_plane, by_layers = partial(self._flow.align_by_plane, hole), []
+        layers, by_layers = None, []
         if sides and self._views and (window := self._views.find_window(t)) is not None:
             layers = HoleLayers(self._views, window, hole, regular)
-            by_layers = [partial(layers.align, labels=labels) for labels in layers.proposals]
+            by_layers = [partial(layers.align, labels=proposal) for proposal in layers.proposals]
+            labels[hole.cells] = layers.proposals[0][hole.cells]
         for align in (*by_layers, partial(self._flow.align_by_chain, hole)):
             for side in sides:
                 fusion.add_sources(align(side), hole.cells)
@@ -122,17 +128,28 @@ class Inpainter:
             masks = [self._footage.masks[s][hole.pixel_box] for s in shot]
             extra = find_extra_sources(masks, hole.to_pixels(fusion.missing), {position})
             sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
-            fusion.add_sources(by_plane(sources), fusion.missing)
+            fusion.add_sources(self._flow.align_by_plane(hole, sources), fusion.missing)
             fusion.add_skipped()
         unseen = fusion.missing
-        parents = [shot[k] for k in find_parents(position, len(shot))]
-        for align in (*by_layers, by_plane):
-            if (missing := fusion.missing).any():
-                for alignment in align(parents):
-                    fusion.add_completed(
-                        alignment, self._get_frame(alignment.source).image, missing
-                    )
+        if unseen.any():
+            parents = [shot[k] for k in find_parents(position, len(shot))]
+            self._inherit_texture(fusion, parents, layers)
         return fusion, unseen
+
+    def _inherit_texture(
+        self, fusion: Fusion, parents: list[int], layers: HoleLayers | None
+    ) -> None:
+        """Offer the inpainted frames `parents` for the cells that are still missing."""
+        missing = fusion.missing
+        for s in parents:
+            parent, filled = self._get_frame(s)
+            # The layers keep an object that passes in the parent out of the background.
+            if layers and layers.views.find_window(s) == layers.window:
+                alignments = layers.align([s], layers.proposals[0], filled)
+            else:
+                alignments = self._flow.align_by_plane(fusion.hole, [s])
+            for alignment in alignments:
+                fusion.add_completed(alignment, parent.image, missing)
 
 
 def find_parents(t: int, count: int) -> list[int]:

@@ -40,8 +40,8 @@ SAME_SPEED_CELLS = 0.3
 NUM_WHOLE_LAYERS = 2
 """Number of large layers that are also tried for the whole hole, in case an opacity is wrong."""
 
-TRANSPARENCY_PRIOR = 0.01
-"""Weight of the assumption that a layer is transparent. An adjacent frame has a weight of 1."""
+NEIGHBOR_WEIGHT = 0.01
+"""Weight of the opacity around a point, relative to its observation in an adjacent frame."""
 
 
 class LayerViews:
@@ -122,18 +122,25 @@ class HoleLayers:
         frontmost = order[weights.argmax(-1)]
         self.proposals = [frontmost, *(np.full_like(frontmost, layer) for layer in largest)]
 
-    def align(self, sources: Sequence[int], labels: np.ndarray) -> Iterator[Alignment]:
-        """Move each cell with its layer in `labels` (R, C) to the `sources` in the window."""
+    def align(
+        self, sources: Sequence[int], labels: np.ndarray, filled: np.ndarray | None = None
+    ) -> Iterator[Alignment]:
+        """Move each cell with its layer in `labels` (R, C) to the `sources` in the window.
+
+        For an inpainted source, `filled` (h, w) gives the layers that have replaced its mask.
+        """
         for s in (s for s in sources if s in self._span):
             if s not in self._moved:
                 self._moved[s] = self.views.move(self.window, self.hole.t, [s], self._nodes)[0]
             view, depths, _ = self.views.get_view(self.window, s)
+            if filled is not None:
+                view = np.where(view == len(depths), filled, view)
             xy = self._move_cells(s, labels)
             seen = remap_image(view, xy, None, cv2.INTER_NEAREST)
             seen = np.where(seen == len(depths), labels, seen)
             tolerance = SAME_MOTION_CELLS + SAME_SPEED_CELLS * abs(s - self.hole.t)
             alike = length(self._move_cells(s, seen) - xy) < tolerance
-            yield Alignment(s, xy, alike | (depths.take(seen) > depths.take(labels)), False)
+            yield Alignment(s, xy, alike, False)
 
     def _move_cells(self, s: int, labels: np.ndarray) -> np.ndarray:
         """Move each cell to frame `s` with its layer in `labels` (R, C)."""
@@ -158,8 +165,9 @@ class HoleLayers:
                 seen = remap_image(view, xy, len(depths), cv2.INTER_NEAREST)
                 opaque += weight * (seen == layer)
                 observed += (weight * np.append(depths >= depths[layer], False)).take(seen)
-            weights.append(transmittance * opaque / (observed + TRANSPARENCY_PRIOR))
+            opaque += NEIGHBOR_WEIGHT * spread(opaque / (observed + 1e-9), observed, 1)
+            weights.append(transmittance * opaque / (observed + NEIGHBOR_WEIGHT))
             transmittance = transmittance - weights[-1]
-        # Cells in which no layer was observed continue their neighbors.
+        # Cells in which all layers are transparent continue their neighbors.
         smooth = np.atleast_3d(spread(cv2.merge(weights), 1 - transmittance, 1))
         return np.array(order, np.uint8), smooth
