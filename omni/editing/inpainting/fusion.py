@@ -33,10 +33,10 @@ OUTLIER_ERROR = 0.1
 ERROR_PER_FRAME = 0.001
 """Squared color error that is expected for each frame of temporal distance."""
 
-SELECTIVITY = 1.2
+SELECTIVITY = 1.5
 """Power of the inverse error by which candidates are weighted. Higher values blur less."""
 
-MIN_WEIGHT = 0.05
+MIN_WEIGHT = 0.1
 """Weight, relative to the best candidate, that is subtracted so that poor ones leave no ghosts."""
 
 FLOW_PENALTY = 1.5

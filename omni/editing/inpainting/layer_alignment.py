@@ -43,6 +43,9 @@ NUM_WHOLE_LAYERS = 2
 NEIGHBOR_WEIGHT = 0.01
 """Weight of the opacity around a point, relative to its observation in an adjacent frame."""
 
+HIDDEN_NODE_WEIGHT = 0.1
+"""Weight of a layer's motion where another layer is visible instead."""
+
 
 class LayerViews:
     """The volume as the frames of a masked video see it.
@@ -114,9 +117,7 @@ class HoleLayers:
         nodes, self._upsample = make_coarse_grid(hole.grid.shape[:2], MOTION_SPACING_CELLS)
         self._nodes = nodes + (hole.grid[0, 0] - 0.5)
         sources = [s for s in sources if s in self._span]
-        self._moved = dict(
-            zip(sources, views.move(window, hole.t, sources, self._nodes), strict=True)
-        )
+        self._moved = dict(zip(sources, self._move_nodes(sources), strict=True))
         order, weights = self._composite_layers()
         largest = order[np.argsort(-weights[hole.cells].sum(0))[:NUM_WHOLE_LAYERS]]
         frontmost = order[weights.argmax(-1)]
@@ -131,7 +132,7 @@ class HoleLayers:
         """
         for s in (s for s in sources if s in self._span):
             if s not in self._moved:
-                self._moved[s] = self.views.move(self.window, self.hole.t, [s], self._nodes)[0]
+                self._moved[s] = self._move_nodes([s])[0]
             view, depths, _ = self.views.get_view(self.window, s)
             if filled is not None:
                 view = np.where(view == len(depths), filled, view)
@@ -139,8 +140,29 @@ class HoleLayers:
             seen = remap_image(view, xy, None, cv2.INTER_NEAREST)
             seen = np.where(seen == len(depths), labels, seen)
             tolerance = SAME_MOTION_CELLS + SAME_SPEED_CELLS * abs(s - self.hole.t)
-            alike = length(self._move_cells(s, seen) - xy) < tolerance
-            yield Alignment(s, xy, alike, False)
+            visible = length(self._move_cells(s, seen) - xy) < tolerance
+            if labels is self.proposals[0]:  # known to be opaque, so only nearer layers hide it
+                visible |= depths.take(seen) > depths.take(labels)
+            yield Alignment(s, xy, visible, False)
+
+    def _move_nodes(self, sources: Sequence[int]) -> np.ndarray:
+        """Move the coarse grid with every layer, giving (K, L, rows, columns, 2) positions.
+
+        Nothing constrains the deformation of a layer behind the object, so it would bend straight
+        lines there. An affine fit to the motion around the mask replaces it.
+        """
+        t, nodes = self.hole.t, self._nodes
+        moved = self.views.move(self.window, t, sources, nodes)
+        seen = remap_image(self.views.get_view(self.window, t)[0], nodes, None, cv2.INTER_NEAREST)
+        masked = seen == moved.shape[1]
+        basis = np.dstack([nodes - nodes.mean((0, 1)), np.ones_like(masked)])
+        if masked.all() or np.linalg.matrix_rank(basis[~masked]) < basis.shape[-1]:
+            return moved
+        for layer, positions in enumerate(moved.swapaxes(0, 1)):
+            weight = np.where(seen[~masked] == layer, 1, HIDDEN_NODE_WEIGHT)
+            solution = np.linalg.pinv(basis[~masked] * weight[:, None]) * weight
+            positions[:, masked] = basis[masked] @ (solution @ positions[:, ~masked])
+        return moved
 
     def _move_cells(self, s: int, labels: np.ndarray) -> np.ndarray:
         """Move each cell to frame `s` with its layer in `labels` (R, C)."""
@@ -158,7 +180,7 @@ class HoleLayers:
         order = [k for k in order if masked[k] < MAX_MASKED_FRACTION * total[k]] or order[-1:]
         weights, transmittance = [], np.ones(self.hole.cells.shape, np.float32)
         for layer in order:
-            opaque, observed = np.zeros((2, *transmittance.shape), np.float32)
+            opaque, observed = np.zeros_like(transmittance), np.zeros_like(transmittance)
             for s, moved in self._moved.items():
                 view, depths, _ = views[s]
                 xy, weight = self._upsample(moved[layer]), np.float32(1 / abs(s - t) ** 2)
