@@ -141,8 +141,7 @@ class HoleLayers:
             seen = np.where(seen == len(depths), labels, seen)
             tolerance = SAME_MOTION_CELLS + SAME_SPEED_CELLS * abs(s - self.hole.t)
             visible = length(self._move_cells(s, seen) - xy) < tolerance
-            if labels is self.proposals[0]:  # known to be opaque, so only nearer layers hide it
-                visible |= depths.take(seen) > depths.take(labels)
+            visible |= depths.take(seen) > depths.take(labels)
             yield Alignment(s, xy, visible, False)
 
     def _move_nodes(self, sources: Sequence[int]) -> np.ndarray:
