@@ -187,7 +187,8 @@ class SamplingConfig:
     points: Annotated[Int, Field(ge=1, le=1 << 20)] = 96
     """Points per frame pair."""
     pixels: Annotated[Float, Field(ge=0, le=1)] = 0.02
-    """Fraction of all pixels that a layered field renders per step for the photometric loss."""
+    """Pixels of each frame that a layered field renders per step for the photometric loss, as a
+    fraction of the squared short side."""
     tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.9
     """Fraction of the pairs that are drawn from long and imported tracks, at any frame gap."""
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000

@@ -114,7 +114,13 @@ def total_variation(image: Tensor) -> Tensor:
     >>> total_variation(torch.eye(2)).item()
     4.0
     """
-    return image.diff(dim=-1).abs().sum() + image.diff(dim=-2).abs().sum()
+    # The sum is linear for fixed signs. Differentiating it in that form takes far fewer passes.
+    slope = torch.zeros_like(image)
+    for dim in (-1, -2):
+        sign = image.detach().diff(dim=dim).sign_()
+        slope.narrow(dim, 1, sign.shape[dim]).add_(sign)
+        slope.narrow(dim, 0, sign.shape[dim]).sub_(sign)
+    return (slope * image).sum()
 
 
 def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:

@@ -49,7 +49,7 @@ class PixelSampler(CorrespondenceSampler):
 
     def draw(self, progress: float = 1.0) -> PixelBatch:  # noqa: D102
         device, (num_frames, _, columns) = self.device, self.color_error.shape
-        count = round(self.config.pixels * self.height * self.width) >> self.halvings
+        count = round(self.config.pixels * min(self.height, self.width) ** 2) >> self.halvings
         count = max(count, MIN_PIXELS_PER_FRAME)
         error = self.color_error.flatten(1)
         cumulative = torch.lerp(error.mean(1, keepdim=True), error, self.config.mining).cumsum(1)

@@ -58,7 +58,8 @@ def describe_expected_cost(
     else:
         pixels, ray_seconds = num_frames * size[0] * size[1], _LAYER_SECONDS_PER_RAY * slowdown
         # On a GPU, the training steps are negligible next to the preparation on the host.
-        rays = pixels * config.sampling.pixels * config.optim.steps * (device.type == "cpu")
+        rays = num_frames * min(size) ** 2 * config.sampling.pixels * config.optim.steps
+        rays *= device.type == "cpu"
         supervision = config.sampling.num_tracks * num_frames * _TRACK_SECONDS_PER_POSITION
         seconds = (supervision + pixels * _LAYER_INIT_SECONDS_PER_PIXEL) * slowdown
         windows = math.ceil(

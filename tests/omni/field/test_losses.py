@@ -70,3 +70,11 @@ def test_bending_equals_the_squared_second_differences():
     f = torch.randn(3, 6, 6, dtype=torch.float32, generator=torch.Generator().manual_seed(0))
     xx, xy, yy = (f.diff(dim=a).diff(dim=b).square().sum() for a, b in ((2, 2), (1, 2), (1, 1)))
     torch.testing.assert_close(losses.bending(f), (xx + 2 * xy + yy) / f.numel())
+
+
+def test_total_variation_matches_its_definition():
+    image = torch.rand(1, 5, 7, generator=torch.Generator().manual_seed(0), requires_grad=True)
+    expected = image.diff(dim=1).abs().sum() + image.diff(dim=2).abs().sum()
+    actual = losses.total_variation(image)
+    torch.testing.assert_close(actual, expected)
+    torch.testing.assert_close(*(torch.autograd.grad(value, image) for value in (actual, expected)))
