@@ -150,9 +150,7 @@ def inpaint(
         static_mask=_choose_mask_mode(static_mask, track_mask),
         device=device,
     )
-    print(
-        f"{out}: {_format_percent(unseen_fraction)} of the masked area is not visible in any frame"
-    )
+    _print_unseen(out, unseen_fraction)
 
 
 def layers(
@@ -214,6 +212,7 @@ def layers(
     for layer in manifest["layers"]:
         print(f"{layer['name']:<12}{out / layer['path']}")
     print(f"{'manifest':<12}{out / MANIFEST_NAME}")
+    _print_unseen(out, manifest["unseen_fraction"])
 
 
 def propagate(
@@ -385,3 +384,7 @@ def _format_percent(fraction: float) -> str:
     ['0.0 %', 'less than 0.1 %', '25.0 %']
     """
     return "less than 0.1 %" if 0 < fraction < 0.001 else f"{100 * fraction:.1f} %"
+
+
+def _print_unseen(out: Path, fraction: float) -> None:
+    print(f"{out}: {_format_percent(fraction)} of the masked area is not visible in any frame")

@@ -7,6 +7,8 @@ and creases, which are continuous, but not the tracks that slide away with a ref
 Shapes: T frames, R x C nodes. Positions are in processing pixels.
 """
 
+from functools import partial
+
 import cv2
 import numpy as np
 from scipy.ndimage import gaussian_filter1d, grey_closing
@@ -15,13 +17,25 @@ from omni.editing.motion_models import MotionModel, constrains_model, fit_transf
 from omni.geometry.coords import length, transform_points
 from omni.geometry.robust import geman_mcclure
 
-__all__ = ["blur", "fit_global_motion", "rasterize_mesh", "refine_mesh"]
+__all__ = ["blur", "fit_global_motion", "fit_planar_motion", "rasterize_mesh", "refine_mesh"]
 
 MAX_FIT_POINTS = 400
 """Approximate number of tracks from which a global transform is estimated."""
 
 MIN_DEPTH_RATIO = 0.1
 """Smallest ratio between the divisors of a homography, which keeps its horizon off the mesh."""
+
+NUM_PLANE_ITERATIONS = 8
+"""Number of reweighting steps of a planar fit."""
+
+PLANE_SIGMA_FRAMES = 8.0
+"""Gaussian sigma of the time over which a track's distance from the plane is averaged."""
+
+FADE_SIGMA_FRAMES = 2.0
+"""Gaussian sigma of the time over which a track enters or leaves a planar fit."""
+
+MIN_RESIDUAL_PX = 0.1
+"""Lower bound of the typical residual of a global transform."""
 
 LEVEL_SIGMAS_CELLS = (8, 4, 4, 2, 2, 2, 1.5, 1.5, 1.2, 1.2, 1.2, 1.2)
 """Gaussian sigma with which the residuals are averaged in each refinement step."""
@@ -53,36 +67,89 @@ def blur(values: np.ndarray, sigma: float) -> np.ndarray:
     return cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_CONSTANT)
 
 
-def fit_global_motion(
-    nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray, model: MotionModel
-) -> np.ndarray:
-    """Move a mesh by one robust transform per frame.
+def fit_global_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Move a mesh by one robust affine transform per frame, or a simpler one for a line or a dot.
 
     Args:
         nodes: (R, C, 2) positions in the key frame.
         tracks: (T, R, C, 2) tracked positions.
         weight: (T, R, C) reliability of the tracks; zero only for nodes without a track.
-        model: Type of the transform. A simpler one is used where the tracks do not determine it.
 
     Returns:
         (T, R, C, 2) positions of the nodes.
     """
-    tracked = np.random.default_rng(0).permutation(np.argwhere(weight[0] > 0))
-    index = tuple(tracked[:MAX_FIT_POINTS].T)
+    index = _sample_tracks(weight)
     source, mesh = nodes[index].astype(float), np.empty_like(tracks)
-    models: list[MotionModel] = [model, "affine", "similarity", "translation"]
-    models = [name for name in models if constrains_model(source, name)]
-    sigma = np.full(len(source), 0.1)
+    models: list[MotionModel] = ["affine", "similarity", "translation"]
+    model = next(name for name in models if constrains_model(source, name))
+    sigma = np.full(len(source), MIN_RESIDUAL_PX)
     for t in range(len(tracks)):
-        for name in models:
-            matrix = fit_transform(
-                source, tracks[t][index], sigma, weight[t][index], name, np.eye(3)
-            )
-            divisor = nodes @ matrix[2, :2] + matrix[2, 2]
-            if (divisor * np.sign(divisor[0, 0])).min() > MIN_DEPTH_RATIO * np.abs(divisor).max():
-                break
+        matrix = fit_transform(source, tracks[t][index], sigma, weight[t][index], model, np.eye(3))
         mesh[t] = transform_points(matrix, nodes)
     return mesh
+
+
+def fit_planar_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Move a mesh by one homography per frame; see `fit_global_motion`.
+
+    Each track is judged over many frames. On a surface that is not flat, independent robust fits
+    would jump from one face to another.
+    """
+    mesh, index = fit_global_motion(nodes, tracks, weight), _sample_tracks(weight)
+    if not constrains_model(nodes[index], "perspective"):
+        return mesh
+    centered = nodes.astype(float) - nodes.mean((0, 1))
+    basis = np.dstack([centered / np.abs(centered).max(), np.ones(nodes.shape[:2])])
+    rows, columns = index
+    targets, weight = tracks[:, rows, columns], weight[:, rows, columns]
+    # The geometric mean fades a track out before it is lost.
+    weight = np.exp(gaussian_filter1d(np.log(weight + 1e-12), FADE_SIGMA_FRAMES, axis=0))
+    tilts = np.zeros((len(tracks), 2))
+    smooth = partial(gaussian_filter1d, sigma=PLANE_SIGMA_FRAMES, axis=0)
+    for _ in range(NUM_PLANE_ITERATIONS):
+        distance = length(mesh[:, rows, columns] - targets)
+        typical = np.quantile(distance, 0.5, 1, weights=weight, method="inverted_cdf")
+        distance /= np.maximum(typical, MIN_RESIDUAL_PX)[:, None]
+        lasting = np.sqrt(smooth(weight * distance**2) / smooth(weight))
+        robust = weight * geman_mcclure(lasting, OUTLIER_FACTOR)
+        # A passing occluder drags every track for a while, so gross errors also count per frame.
+        robust *= geman_mcclure(distance, 2 * OUTLIER_FACTOR)
+        for t in range(len(mesh)):
+            mesh[t], tilts[t] = _step_homography(
+                basis, index, targets[t], robust[t], mesh[t], tilts[t]
+            )
+    return mesh
+
+
+def _step_homography(
+    basis: np.ndarray,
+    index: tuple[np.ndarray, ...],
+    target: np.ndarray,
+    weight: np.ndarray,
+    mesh: np.ndarray,
+    tilt: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Take a Gauss-Newton step on a homography whose last row is `(*tilt, 1)`.
+
+    It maps the centered homogeneous nodes `basis` (R, C, 3) to `mesh` (R, C, 2). The N nodes
+    `index` have a `target` (N, 2) and a `weight` (N,). Returns the new mesh and tilt.
+    """
+    root = np.sqrt(weight)[:, None]
+    design = root * basis[index] / (1 + basis[index][:, :2] @ tilt)[:, None]
+    by_tilt = np.vstack([-axis[:, None] * design[:, :2] for axis in mesh[index].T])
+    jacobian = np.hstack([np.kron(np.eye(2), design), by_tilt])
+    tilt = tilt + np.linalg.lstsq(jacobian, (root * (target - mesh[index])).T.ravel())[0][-2:]
+    # Limiting the tilt is continuous over time, unlike falling back to an affine transform.
+    limit = (1 - MIN_DEPTH_RATIO) / (1 + MIN_DEPTH_RATIO)
+    tilt /= max(1, np.abs(basis[..., :2] @ tilt).max() / limit)
+    divided = basis / (1 + basis[..., :2] @ tilt)[..., None]
+    return divided @ np.linalg.lstsq(root * divided[index], root * target)[0], tilt
+
+
+def _sample_tracks(weight: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return the rows and columns of at most `MAX_FIT_POINTS` tracked nodes."""
+    tracked = np.random.default_rng(0).permutation(np.argwhere(weight[0] > 0))
+    return tuple(tracked[:MAX_FIT_POINTS].T)
 
 
 def refine_mesh(

@@ -32,6 +32,9 @@ BACKGROUND_MARGIN = 1.0
 FEATHER_FRACTION = 0.08
 """Width of the border over which a frame fades into the next, relative to its short side."""
 
+MIN_OUTLINE_IOU = 0.9
+"""Overlap with the canonical image that a view of an object needs in order to extend it."""
+
 MAX_CANONICAL_SIDE_PX = 4096
 GRID_SPACING_PX = 8
 """Spacing at which the mapping from a canonical image to a frame is evaluated."""
@@ -48,6 +51,7 @@ class ObjectPlane:
         frames: Indices of the sampled frames: the key frame, then the others by distance from it.
         depth: Mean depth rank of the object's pixels, from 0 (front) to 1.
         bounds: (2, 2) smallest and largest canonical position (u, v) of the canonical image.
+        scale: Processing pixels of the key frame per canonical unit.
     """
 
     label: int
@@ -56,6 +60,7 @@ class ObjectPlane:
     frames: list[int]
     depth: float
     bounds: np.ndarray
+    scale: float
 
 
 def find_object_planes(
@@ -100,7 +105,10 @@ def _match_layer(
     margin = (OBJECT_MARGIN if label else BACKGROUND_MARGIN) * (high - low) + GRID_SPACING_PX
     depth = float(np.average(ranks, weights=weights)) / field.num_layers
     bounds = np.array([low - margin, high + margin])
-    return ObjectPlane(label, window, layer, list(points), depth, bounds)
+    # A plane has the scale of some other frame, in which the object may be much smaller.
+    extent = np.ptp(np.percentile(next(iter(points.values())), (2, 98), axis=0), axis=0)
+    scale = float(((extent + 1) / (high - low + 1)).max())
+    return ObjectPlane(label, window, layer, list(points), depth, bounds, scale)
 
 
 def sort_by_depth(labels: Mapping[int, np.ndarray], planes: list[ObjectPlane]) -> list[int]:
@@ -123,10 +131,11 @@ def render_canonical_image(
     labels: Mapping[int, np.ndarray],
     read_frame: Callable[[int], np.ndarray],
 ) -> np.ndarray:
-    """Assemble an object or the background in its canonical plane, at the source's resolution.
+    """Assemble an object or the background in its canonical plane, at the key frame's resolution.
 
     The key frame supplies all that it shows. The others add what is outside it or behind another
-    object. Unlike the volume's own textures, the result has no unobserved texels.
+    object, unless the object has another pose in them. Unlike the volume's own textures, the result
+    has no unobserved texels.
 
     Args:
         layers: The fitted volume.
@@ -138,7 +147,7 @@ def render_canonical_image(
         (H', W', 4) float32 image. Like the frames, it has straight alpha.
     """
     low, high = plane.bounds
-    zoom = min(1 / layers.region.scale, MAX_CANONICAL_SIDE_PX / (high - low).max())
+    zoom = min(plane.scale / layers.region.scale, MAX_CANONICAL_SIDE_PX / (high - low).max())
     width, height = np.ceil(zoom * (high - low)).astype(int).tolist()
     grid, upsample = make_coarse_grid((height, width), GRID_SPACING_PX)
     canvas, total = np.zeros((height, width, 4), np.float32), np.zeros((height, width), np.float32)
@@ -150,14 +159,24 @@ def render_canonical_image(
         xy = np.nan_to_num(xy, nan=-1).clip(-1, max(rows, columns) + 1)
         # Objects change their pose, so fading between frames would show them twice.
         shown = np.isin(labels[t], (0, plane.label)) if plane.label else feather.clip(0, 1)
-        weight = (1 - total) * remap_image(shown.astype(np.float32), xy, 0)
+        shown = remap_image(shown.astype(np.float32), xy, 0)
         colors, alpha = np.dsplit(read_frame(t), [3])
-        canvas += weight[..., None] * remap_image(np.dstack([colors * alpha, alpha]), xy)
+        view = remap_image(np.dstack([colors * alpha, alpha]), xy)
+        if plane.label and not _outlines_agree(canvas[..., 3], view[..., 3], total * shown > 0.5):
+            continue
+        weight = (1 - total) * shown
+        canvas += weight[..., None] * view
         total += weight
     canvas /= np.maximum(total, 1e-6)[..., None]
     canvas = canvas[find_bounding_box(canvas[..., 3] > 0, 1)]
     canvas[..., :3] /= np.maximum(canvas[..., 3:], 1e-6)
     return canvas
+
+
+def _outlines_agree(first: np.ndarray, second: np.ndarray, compared: np.ndarray) -> bool:
+    """Test whether two mattes (H, W) have the same shape inside the mask `compared`."""
+    first, second = first[compared] > 0.5, second[compared] > 0.5
+    return bool((first & second).sum() >= MIN_OUTLINE_IOU * (first | second).sum())
 
 
 @torch.no_grad()

@@ -126,10 +126,13 @@ class Painter:
             for t, paint in self._layers.items()
         }
 
-    def find_flow_frames(self) -> list[int]:
-        """List the frames in which much of the paint falls back to flow; none without a volume."""
+    def find_flow_frames(self) -> dict[int, float]:
+        """Return the fraction of the visible paint that falls back to flow, by frame index.
+
+        Only frames with a large fraction are included, and none if there is no volume.
+        """
         if not self._has_volume:
-            return []
+            return {}
         shots = self._store.shots
         by_flow, total = np.zeros((2, len(shots)))
         for surface in chain.from_iterable(self._surfaces.values()):
@@ -138,7 +141,7 @@ class Painter:
             by_flow += (visible & ~surface.on_layer).sum((1, 2))
             total += visible.sum((1, 2))
         frames = np.flatnonzero(by_flow > REPORTED_FLOW_FRACTION * total).tolist()
-        return [t for t in frames if t not in self._layers]
+        return {t: by_flow[t] / total[t] for t in frames if t not in self._layers}
 
     def render(self, t: int, background: np.ndarray, keep_light: bool = False) -> np.ndarray:
         """Warp the paint to a frame, blending key frames by visibility and temporal distance.

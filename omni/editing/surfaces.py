@@ -15,7 +15,7 @@ from scipy import ndimage
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
-from omni.editing.mesh import fit_global_motion, refine_mesh
+from omni.editing.mesh import fit_global_motion, fit_planar_motion, refine_mesh
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.runtime.progress import progress_bar
 from omni.storage.store import Store
@@ -152,9 +152,10 @@ def _fit_surface(
     )
     weight = (confidence**2 + OCCLUDED_WEIGHT) / (1 + (sigma / (ACCURATE_SIGMA_PX * scale)) ** 2)
     weight *= prior
-    mesh = fit_global_motion(nodes, xy, weight, "perspective" if rigid else "affine")
-    if not rigid:
-        mesh = refine_mesh(mesh, xy, weight, TOLERANCE_PX * scale)
+    if rigid:
+        mesh = fit_planar_motion(nodes, xy, weight)
+    else:
+        mesh = refine_mesh(fit_global_motion(nodes, xy, weight), xy, weight, TOLERANCE_PX * scale)
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
     y, x = _find_nearest(prior == 1)
     return mesh, visibility[:, y, x], support[:, y, x], source[:, y, x] == LAYER

@@ -25,6 +25,9 @@ __all__ = ["render_inpainted", "render_painted", "render_stabilized"]
 MIN_REPORTED_FLOW_FRACTION = 0.2
 """Fraction of a mask that must be filled by flow for its frame to be reported."""
 
+MIN_REPORTED_UNSEEN_FRACTION = 0.2
+"""Fraction of a mask that must be synthesized for its frame to be reported."""
+
 log = logging.getLogger(__name__)
 
 
@@ -42,7 +45,7 @@ def render_painted(
         log.warning(
             "optical flow moves the parts of the paint that the layers explain badly; "
             "check these frames: %s",
-            video.timeline.format_frames(by_flow),
+            _describe_frames(video, by_flow),
         )
     return map_in_order(render_frame, enumerate(video.native_frames()))
 
@@ -57,18 +60,28 @@ def render_inpainted(
     """Inpaint the frames at `indices`, or all frames if it is None; see `Run.inpaint`."""
     all_indices = range(len(video))
     holes = [masks[t] > 0 if t in masks else np.zeros(video.size, bool) for t in all_indices]
-    requested, by_flow = all_indices if indices is None else list(indices), []
+    requested = all_indices if indices is None else list(indices)
+    by_flow, unseen = {}, {}
     with _decode_to_memmap(video) as frames:
         inpainter = Inpainter(frames, holes, predictor, shots)
         for t, result in zip(requested, map_in_order(inpainter.inpaint, requested), strict=True):
-            if result.by_flow[holes[t]].sum() > MIN_REPORTED_FLOW_FRACTION * holes[t].sum():
-                by_flow.append(t)
+            area = max(1, holes[t].sum())
+            if (fraction := result.by_flow[holes[t]].sum() / area) > MIN_REPORTED_FLOW_FRACTION:
+                by_flow[t] = fraction
+            if (fraction := result.unseen[holes[t]].sum() / area) > MIN_REPORTED_UNSEEN_FRACTION:
+                unseen[t] = fraction
             yield result
+    if unseen:
+        log.warning(
+            "much of the mask is not visible in any frame and was synthesized; "
+            "check these frames: %s",
+            _describe_frames(video, unseen),
+        )
     if by_flow and predictor.layers is not None:
         log.warning(
             "optical flow filled the parts of the mask that the layers explain badly; "
             "check these frames: %s",
-            video.timeline.format_frames(by_flow),
+            _describe_frames(video, by_flow),
         )
 
 
@@ -114,3 +127,10 @@ def _decode_to_memmap(video: VideoSource) -> Iterator[np.ndarray]:
         for t, frame in enumerate(video.native_frames()):
             frames[t] = frame
         yield frames
+
+
+def _describe_frames(video: VideoSource, fractions: Mapping[int, float]) -> str:
+    """List frames and name the worst one, given the affected fraction by frame index."""
+    worst, format_frames = max(fractions, key=fractions.__getitem__), video.timeline.format_frames
+    where = f"worst in frame {format_frames([worst])}: " if len(fractions) > 1 else ""
+    return f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"

@@ -1,11 +1,12 @@
 """The `omni inpaint` task: remove masked objects from a video."""
 
 import logging
-from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import numpy as np
 
+from omni.editing.inpainting import UnseenArea
 from omni.io.video.output import EditOutput, check_output_format
 from omni.pipeline.clicks import Objects
 from omni.pipeline.loading import protect_inputs
@@ -71,24 +72,26 @@ def inpaint_video(
     folder, source = locate_run(run, video)
     indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
     still = None if plate is None else indices[0]
-    output = EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
-    opened, labels = select_objects(run, folder, source, masks, objects, label, static_mask, device)
+
+    @cache
+    def plan_output() -> EditOutput:
+        """Report conversions and encoder errors after input errors, but before the fit."""
+        return EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
+
+    opened, labels = select_objects(
+        run, folder, source, masks, objects, label, static_mask, device, on_validated=plan_output
+    )
     object_masks = select_object_masks(opened.add_shadows(labels) if with_shadow else labels, None)
     if plate is None and len(object_masks) < len(source):
         num_unmasked = len(source) - len(object_masks)
         log.warning(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
-    unseen = 0
-
-    def render_frames() -> Iterator[np.ndarray]:
-        nonlocal unseen
-        for t, result in zip(indices, opened.inpaint(object_masks, indices), strict=True):
-            if t in object_masks:  # the filled region is dilated; count only the mask itself
-                unseen += int(result.unseen[object_masks[t] > 0].sum())
-            yield np.dstack([result.image, ~result.unseen]) if holes else result.image
-
+    unseen = UnseenArea(object_masks)
+    frames = (
+        np.dstack([result.image, ~result.unseen]) if holes else result.image
+        for result in unseen.count(indices, opened.inpaint(object_masks, indices))
+    )
     with progress_bar("inpainting", len(indices), unit="frames") as bar:
-        output.write(with_progress(render_frames(), bar.update))
-    masked = sum(int(object_masks[t].sum()) for t in indices if t in object_masks)
-    return unseen / max(1, masked)
+        plan_output().write(with_progress(frames, bar.update))
+    return unseen.fraction

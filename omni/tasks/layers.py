@@ -2,7 +2,8 @@
 
 import json
 import logging
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from os import SEEK_END
@@ -12,6 +13,7 @@ from typing import IO, Any, Literal
 
 import numpy as np
 
+from omni.editing.inpainting import InpaintedFrame, UnseenArea
 from omni.editing.matting import extract_objects, find_bounding_box
 from omni.editing.object_planes import (
     ObjectPlane,
@@ -21,6 +23,7 @@ from omni.editing.object_planes import (
 )
 from omni.errors import OmniError
 from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
 from omni.io.video.output import EditOutput
 from omni.io.video.source import VideoSource
@@ -39,6 +42,7 @@ MANIFEST_NAME = "layers.json"
 CANONICAL_FOLDER = "canonical"
 BACKGROUND = 0
 _CODECS = {"png": None, "exr": None, "prores": "prores"}
+_LAYER_FILE = re.compile(r"(?:background|object_(?P<label>\d+))\.(?:mov|[-\d]+\.(?:png|exr))")
 
 log = logging.getLogger(__name__)
 
@@ -76,10 +80,12 @@ def export_layers(
 
     Returns:
         The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
+        `unseen_fraction` is the fraction of the masked pixels that no frame reveals.
 
     Raises:
         OmniError: There are no objects, the masks are empty or nearly full, the label is unknown,
-            the output would overwrite an input, or a file cannot be read or written.
+            the output would overwrite an input, layers of another export would remain in the
+            folder, or a file cannot be read or written.
     """
     out = Path(out)
     _check_folder(out, run, masks, video)
@@ -87,13 +93,14 @@ def export_layers(
     dtype = next(source.native_frames()).dtype
     if format == "auto":
         format = "exr" if dtype.kind == "f" else "png"
+    known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
+    _reject_stale_layers(out, source, format, known_labels)
     background = EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
     opened, labels = select_objects(
         run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
     )
     if num_unmasked := len(source) - len(labels):
         log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
-    owners = opened.add_shadows(labels) if with_shadow else labels
     volume = opened.predictor.layers
     planes = find_object_planes(volume, labels) if volume else []
     if not planes:
@@ -103,6 +110,10 @@ def export_layers(
             folder,
         )
     order = sort_by_depth(labels, planes)
+    stills = [_describe_canonical(opened, plane, format) for plane in planes]
+    _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
+    owners = opened.add_shadows(labels) if with_shadow else labels
+    unseen = UnseenArea(owners)
     entries: dict[int, dict[str, Any]] = {
         k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
         for k in (BACKGROUND, *order)
@@ -112,7 +123,10 @@ def export_layers(
         (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
         with TemporaryFile(dir=out) as file:
             spool = _Spool(file, source.size)
-            frames = _split_frames(opened, labels, owners, order, planes, background, spool)
+            inpainted = unseen.count(range(len(source)), opened.inpaint(owners))
+            frames = _split_frames(
+                source, inpainted, labels, owners, order, planes, background, spool
+            )
             with progress_bar("separating", len(source), unit="frames") as bar:
                 background.write(with_progress(frames, bar.update))
             with progress_bar(
@@ -122,12 +136,15 @@ def export_layers(
                     output = EditOutput(out / entries[k]["path"], source, "matted", _CODECS[format])
                     images = map(partial(spool.read, k), range(len(source)))
                     output.write(with_progress(images, bar.update))
-                for plane in with_progress(planes, bar.update):
-                    entry = _write_canonical(out, opened, plane, labels, spool, format, dtype)
-                    entries[plane.label]["canonical"].append(entry)
+                for plane, still in with_progress(zip(planes, stills, strict=True), bar.update):
+                    _write_canonical(out / still["path"], opened, plane, labels, spool, dtype)
+                    entries[plane.label]["canonical"].append(still)
     except OSError as error:
         raise make_write_error(out, error) from None
-    manifest = _describe_export(source, format) | {"layers": list(entries.values())}
+    manifest = _describe_export(source, format) | {
+        "unseen_fraction": unseen.fraction,
+        "layers": list(entries.values()),
+    }
     write_atomic(out / MANIFEST_NAME, f"{json.dumps(manifest, indent=2)}\n".encode())
     return manifest
 
@@ -161,7 +178,8 @@ class _Spool:
 
 
 def _split_frames(
-    run: Run,
+    source: VideoSource,
+    inpainted: Iterator[InpaintedFrame],
     labels: dict[int, np.ndarray],
     owners: dict[int, np.ndarray],
     order: list[int],
@@ -170,11 +188,10 @@ def _split_frames(
     spool: _Spool,
 ) -> Iterator[np.ndarray]:
     """Yield the background frames for `output`, and spool the objects and the canonical views."""
-    source = run.video
     views = {t for plane in planes if plane.label == BACKGROUND for t in plane.frames}
     frames = source.native_rgba_frames() if source.has_alpha else source.native_frames()
     opaque = np.ones(source.size, bool)
-    for t, (frame, clean) in enumerate(zip(frames, run.inpaint(owners), strict=True)):
+    for t, (frame, clean) in enumerate(zip(frames, inpainted, strict=True)):
         # Mattes are only valid in the color space in which they were solved.
         original = output.to_output_colors(frame)
         background = output.to_output_colors(np.dstack([clean.image, frame[..., 3:]]))
@@ -189,28 +206,33 @@ def _split_frames(
 
 
 def _write_canonical(
-    out: Path,
+    path: Path,
     run: Run,
     plane: ObjectPlane,
     labels: dict[int, np.ndarray],
     spool: _Spool,
-    format: str,
     source_dtype: np.dtype,
-) -> dict[str, Any]:
-    """Write the canonical image of a plane, and return its entry in the manifest."""
+) -> None:
+    """Write the canonical image of a plane."""
     volume = run.predictor.layers
     assert volume is not None
     image = render_canonical_image(volume, plane, labels, partial(spool.read, plane.label))
-    if format == "exr":
+    if path.suffix == ".exr":
         image[..., :3] *= image[..., 3:]
     else:
         dtype = np.dtype(np.uint8 if source_dtype == np.uint8 else np.uint16)
         image = saturate_cast(image * white_level(dtype), dtype)
+    make_folder(path.parent)
+    write_image(path, image)
+
+
+def _describe_canonical(run: Run, plane: ObjectPlane, format: str) -> dict[str, Any]:
+    """Return the manifest entry of a plane's canonical image."""
+    volume = run.predictor.layers
+    assert volume is not None
     span, suffix = volume.windows.spans[plane.window], "exr" if format == "exr" else "png"
     first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
     path = f"{CANONICAL_FOLDER}/{_name_layer(plane.label)}.{first:04d}-{last:04d}.{suffix}"
-    make_folder(out / CANONICAL_FOLDER)
-    write_image(out / path, image)
     return {"path": path, "first_frame": first, "last_frame": last}
 
 
@@ -227,6 +249,40 @@ def _check_folder(out: Path, run: Path | str, *inputs: object) -> None:
     for folder in folders[1:]:
         for pattern in ("*.png", "*.exr"):
             protect_inputs(folder / pattern, run, *inputs)
+
+
+def _reject_stale_layers(
+    out: Path,
+    source: VideoSource,
+    format: str,
+    labels: Collection[int] | None,
+    stills: Collection[Path] | None = None,
+) -> None:
+    """Raise `OmniError` if `out` holds layer files that this export would not replace.
+
+    The object `labels` and the paths of the canonical `stills` are None while they are unknown.
+    Files are recognized by name, because an interrupted export has no manifest.
+    """
+    patterns = ["*.mov", "background/*", "object_*/*"]
+    if stills is not None:
+        patterns.append(f"{CANONICAL_FOLDER}/*")
+    found = {
+        path: int(match["label"] or BACKGROUND)
+        for pattern in patterns
+        for path in out.glob(pattern)
+        if (match := _LAYER_FILE.fullmatch(path.name))
+        and path.parent in (out, out / CANONICAL_FOLDER, out / path.name.partition(".")[0])
+    }
+    planned = {
+        format_frame_path(out / _make_path(label, format), number)
+        for label in {BACKGROUND, *(found.values() if labels is None else labels)}
+        for number in source.timeline.numbers
+    }
+    if stale := found.keys() - planned.union(stills or ()):
+        raise OmniError(
+            f"{out} holds layers of another export, such as {min(stale).relative_to(out)}, which "
+            "would be mixed with the new ones: give another folder with -o, or move them away"
+        )
 
 
 def _name_layer(label: int) -> str:

@@ -1,6 +1,7 @@
 """Turn `--masks`, `--object` and `--label` into per-frame labels for removal and layer export."""
 
 import logging
+from collections.abc import Callable
 from functools import reduce
 from pathlib import Path
 
@@ -36,11 +37,13 @@ def select_objects(
     static_mask: bool | None,
     device: str | None,
     default_to_all: bool = False,
+    on_validated: Callable[[], object] = lambda: None,
 ) -> tuple[Run, dict[int, np.ndarray]]:
     """Validate a selection of objects, then complete the run and track the masks if necessary.
 
     `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
-    stands for all of the run's objects. See `inpaint_video` for the other arguments.
+    stands for all of the run's objects. `on_validated` is called before the fit and the tracking.
+    See `inpaint_video` for the other arguments.
 
     Returns:
         The run, and (H, W) uint8 labels by frame index, which are 0 outside the selected objects.
@@ -63,6 +66,7 @@ def select_objects(
         problem = "cover nearly everything" if masked_fraction else "are empty"
         origin = "from --object" if objects else f"in {masks or folder}"
         raise OmniError(f"the masks {origin} {problem}: mask only the objects")
+    on_validated()
     opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
         selected = dict.fromkeys(range(len(source)), next(iter(selected.values())))

@@ -5,6 +5,6 @@ weighs the proposals by how well they continue the surroundings, and `spatial` s
 frame shows. `inpainter` combines these steps.
 """
 
-from omni.editing.inpainting.inpainter import InpaintedFrame, Inpainter
+from omni.editing.inpainting.inpainter import InpaintedFrame, Inpainter, UnseenArea
 
-__all__ = ["InpaintedFrame", "Inpainter"]
+__all__ = ["InpaintedFrame", "Inpainter", "UnseenArea"]

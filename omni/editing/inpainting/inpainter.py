@@ -1,6 +1,6 @@
 """Choose the sources of each frame, and fill its holes from them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -17,7 +17,7 @@ from omni.editing.inpainting.spatial import dilate, find_box, synthesize_texture
 from omni.io.images.levels import saturate_cast
 from omni.tracking.predictor import TrackPredictor
 
-__all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
+__all__ = ["InpaintedFrame", "Inpainter", "UnseenArea", "find_extra_sources", "find_parents"]
 
 CONTEXT_CELLS = 10
 """Width of the surroundings by which the sources of a hole are aligned and judged."""
@@ -46,6 +46,29 @@ class InpaintedFrame:
     image: np.ndarray
     unseen: np.ndarray
     by_flow: np.ndarray
+
+
+class UnseenArea:
+    """Running total of the pixels that no frame reveals, inside (H, W) masks by frame index."""
+
+    def __init__(self, masks: Mapping[int, np.ndarray]):
+        self._masks, self._unseen, self._masked = masks, 0, 0
+
+    @property
+    def fraction(self) -> float:
+        """Fraction of the masked pixels counted so far that are unseen."""
+        return self._unseen / max(1, self._masked)
+
+    def count(
+        self, indices: Iterable[int], results: Iterable[InpaintedFrame]
+    ) -> Iterator[InpaintedFrame]:
+        """Yield the results of the frames `indices`, and add them to the total."""
+        for t, result in zip(indices, results, strict=True):
+            if t in self._masks:  # the filled region is dilated; count only the mask itself
+                unseen = result.unseen[self._masks[t] > 0]
+                self._unseen += int(unseen.sum())
+                self._masked += unseen.size
+            yield result
 
 
 class Inpainter:

@@ -65,7 +65,21 @@ def test_frames_that_the_layers_explain_badly_are_reported(plate_run, caplog):
     run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
     run.predictor.layers.get_field(0).bijection.homographies[3, :, 0, 2] += 8
     list(run.inpaint({3: mask, 6: mask}))
-    assert caplog.messages[-1].endswith("check these frames: 1004")
+    assert "explain badly; check these frames: 1004 (" in caplog.messages[-1]
+
+
+def test_frames_that_are_mostly_synthesized_are_reported(plate_run, caplog):
+    masks = make_masks(range(8), np.s_[66:, :70])
+    masks[0, :20, 40:70] = True  # other frames reveal this part
+    list(plate_run.inpaint(dict(enumerate(masks)), [0, 3]))
+    assert "synthesized; check these frames: 1001, 1004 (worst in frame 1004: " in caplog.text
+
+
+def test_input_errors_come_before_notes_on_the_output(truth, tmp_path, caplog):
+    np.save(tmp_path / "clip.npy", truth)
+    with pytest.raises(omni.OmniError, match="absent"):
+        inpaint_video(tmp_path / "clip.npy", tmp_path / "o.mp4", tmp_path / "absent.png")
+    assert "chroma" not in caplog.text
 
 
 def test_a_static_mask_that_covers_everything_is_rejected_before_fitting(truth, tmp_path):

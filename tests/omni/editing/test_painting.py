@@ -70,7 +70,7 @@ def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_fram
         assert min(compute_iou(painter, paint, t) for t in (4, 7)) > 0.9
         edge = painter.render(4, GRAY)[50:78, 90:104, 3]
     assert ((edge > 0.02) & (edge < 0.98)).any()
-    assert painter.find_flow_frames() == list(range(first_flow_frame or 10, 10))
+    assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))
 
 
 def test_paint_across_two_surfaces_moves_with_both(store, fields):

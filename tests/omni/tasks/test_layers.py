@@ -11,7 +11,7 @@ from footage import SIZE, ffmpeg, linear, pan, write_plate
 from PIL import Image
 
 import omni
-from omni.editing.object_planes import find_object_planes, sort_by_depth
+from omni.editing.object_planes import find_object_planes, render_canonical_image, sort_by_depth
 from omni.editing.shadows import ShadowDetector
 from omni.pipeline.stages import preprocess_video
 
@@ -203,3 +203,46 @@ def test_an_input_among_the_layers_is_protected(run, name, tmp_path):
     video = shutil.copytree(run.folder.parent / "clip", tmp_path / name)
     with pytest.raises(omni.OmniError, match="the input"):
         omni.export_layers(video, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "background.mov",
+        "background/background.0007.png",
+        "object_5/object_5.1001.exr",
+        "object_3/object_3.1001.png",
+        "canonical/object_5.0000-0031.png",
+    ],
+)
+def test_layers_of_another_export_are_refused_and_kept(run, name, tmp_path):
+    files = {tmp_path / name, tmp_path / "layers.json"}
+    for path in files:
+        path.parent.mkdir(exist_ok=True)
+        path.touch()
+    with pytest.raises(omni.OmniError, match="another export"):
+        omni.export_layers(run.folder, tmp_path)
+    assert {path for path in tmp_path.rglob("*") if path.is_file()} == files
+
+
+def test_an_interrupted_export_is_repeated_beside_other_files(run, exported, tmp_path, capsys):
+    out = shutil.copytree(exported, tmp_path / "out")
+    (out / "layers.json").rename(out / "object_5_graded.mov")
+    (out / "object_5").rename(out / "object_5_backup")
+    assert run_cli("layers", run.folder, "-o", out) == 0
+    assert read_layers(out) == read_layers(exported) and (out / "object_5_graded.mov").exists()
+    assert "of the masked area is not visible" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("rows", "area"), [(24, 24 * 24), (12, 24 * 16)])
+def test_only_views_with_the_same_outline_complete_an_object(run, rows, area):
+    volume, labels = run.predictor.layers, dict(enumerate(LABELS.copy()))
+    plane = next(plane for plane in find_object_planes(volume, labels) if plane.label == 5)
+    key, *others = plane.frames
+    labels[key][:, 24 + 5 * key :] = 2
+    for t in others:
+        labels[t][8 + rows :] = 0
+    image = render_canonical_image(
+        volume, plane, labels, lambda t: np.dstack([FRAMES[t], labels[t] == 5]).astype(np.float32)
+    )
+    assert image[..., 3].sum() == pytest.approx(area, rel=0.12)
