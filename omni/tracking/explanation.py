@@ -9,6 +9,7 @@ from itertools import groupby
 
 import numpy as np
 
+from omni.core.subsampling import evenly_spaced_indices
 from omni.geometry.coords import length
 from omni.io.tracks.api import Tracks
 from omni.tracking.selection.candidates import SOURCES
@@ -55,8 +56,9 @@ class Explanation:
     def select_key_frames(self, max_frames: int) -> list[int]:
         """Return the sorted indices of at most `max_frames` informative frames.
 
-        In order of priority, these are the query frame, pins, both sides of each jump, and the
-        changes of source or visibility with the largest change in confidence.
+        In order of priority, these are the query frame, pins, both sides of each jump, the changes
+        of source or visibility with the largest change in confidence, and the first, middle and
+        last frames.
         """
         query = round(float(self.track.query_points[0, 0]))
         ranked = [query, *np.flatnonzero(self.pins)]
@@ -67,6 +69,7 @@ class Explanation:
         )
         change = np.where(changed, np.abs(np.diff(self.track.confidence[0])), 0)
         ranked += [t + 1 for t in np.argsort(-change) if change[t] > 0]
+        ranked += evenly_spaced_indices(len(self.source), 3).tolist()
         return sorted(list(dict.fromkeys(map(int, ranked)))[:max_frames])
 
     def __str__(self) -> str:

@@ -30,7 +30,8 @@ def test_explanation_reports_source_and_invisibility(run):
         and not explanation.jumps.any()
     )
     assert run.without_fit().explain(ON_SQUARE).source[0] == "flow chain"
-    assert explanation.select_key_frames(9)[0] == 0
+    assert explanation.select_key_frames(1) == [0]
+    assert {0, run.store.num_frames - 1} < set(explanation.select_key_frames(9))
     np.testing.assert_array_equal(
         explanation.track.tracks, run.tracks(np.array([ON_SQUARE])).tracks
     )
