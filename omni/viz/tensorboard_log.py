@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-import cv2
 import imageio.v3 as iio
 import numpy as np
 import torch
@@ -16,11 +15,13 @@ from torch.utils.tensorboard import SummaryWriter
 
 from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
+from omni.io.images.encoding import encode_image
 from omni.viz.animation import encode_animation
 
 __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files"]
 
 _MAX_POINTS = 20_000
+_JPEG_QUALITY = 90
 
 
 class TensorBoardWriter:
@@ -61,10 +62,10 @@ class TensorBoardWriter:
             self._writer.add_scalar(name, float(value), step)
 
     def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
-        """Log an (h, w, 3) uint8 RGB image."""
-        # OpenCV's PNG encoder is tuned for speed, unlike Pillow's.
-        _, data = cv2.imencode(".png", cv2.cvtColor(image, cv2.COLOR_RGB2BGR))
-        self._add_encoded_image(tag, data.tobytes(), step)
+        """Log an (h, w, 3) uint8 RGB image as JPEG."""
+        # TensorBoard computes checksums in pure Python, which takes seconds for a run's PNGs.
+        data = encode_image(image, ".jpg", quality=_JPEG_QUALITY, subsampling="4:4:4")
+        self._add_encoded_image(tag, data, step)
 
     def add_animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0

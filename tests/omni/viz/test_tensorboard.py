@@ -155,7 +155,7 @@ def fetch_image(server, tag: str, row: int) -> tuple[Image.Image, str, int]:
 
 def test_more_than_ten_images_per_tag_are_served(server):
     image, content_type, count = fetch_image(server, "tracks/depth", 3)
-    assert (content_type, image.size, count) == ("image/png", (40, 30), 15)
+    assert (content_type, image.size, count) == ("image/jpeg", (40, 30), 15)
     assert (np.asarray(image) == 3).all()
 
 
