@@ -16,7 +16,7 @@ from scipy.spatial import cKDTree
 from omni.editing.camera_path import smooth_path
 from omni.editing.motion_models import MIN_POINTS, NUM_ITERATIONS
 from omni.errors import OmniError
-from omni.geometry.coords import inside, length, pixel_centers, transform_points
+from omni.geometry.coords import inside, length, pixel_centers, remap_image, transform_points
 from omni.geometry.covariance import decompose_covariance, propagate_covariance
 from omni.geometry.splines import piecewise_linear
 from omni.io.images.levels import saturate_cast
@@ -217,15 +217,10 @@ def sample_image(image: np.ndarray, source_xy: np.ndarray) -> tuple[np.ndarray, 
     Returns:
         The float32 samples and an (H, W) bool mask of the positions inside the image.
     """
-    x, y = np.moveaxis(source_xy.astype(np.float32) - np.float32(0.5), -1, 0)
-    samples = cv2.remap(image, x, y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
+    samples = remap_image(image, source_xy, interpolation=cv2.INTER_CUBIC)
     return samples.astype(np.float32), inside(source_xy, image.shape[:2])
 
 
 def _upsample(values: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     """Upsample a grid with spacing `SPLINE_STEP_PX` to every pixel of an (H, W) image."""
-    rows, columns = (
-        (np.arange(side, dtype=np.float32) + 0.5) / SPLINE_STEP_PX - 0.5 for side in size
-    )
-    x, y = np.meshgrid(columns, rows)
-    return cv2.remap(values, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    return remap_image(values, pixel_centers(size) / SPLINE_STEP_PX)

@@ -17,7 +17,7 @@ import cv2
 import numpy as np
 
 from omni.editing.consensus import MotionConsensus, log_odds
-from omni.geometry.coords import inside, length, pixel_centers, rescale
+from omni.geometry.coords import inside, length, pixel_centers, remap_image, rescale
 from omni.tracking.anchors import Anchors
 from omni.tracking.layer_predictor import WELL_RENDERED_ERROR, LayerEstimate
 from omni.tracking.objects import assign_objects
@@ -71,8 +71,7 @@ class Warp:
         Args:
             image: (H, W) or (H, W, C) image; uint8, uint16 or float32. Its border is replicated.
         """
-        x, y = np.moveaxis(self.xy - np.float32(0.5), -1, 0)
-        return cv2.remap(image, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+        return remap_image(image, self.xy)
 
 
 class Warper:

@@ -6,11 +6,10 @@ supervision. Their correspondences are extended frame by frame with adjacent flo
 Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
 """
 
-import cv2
 import numpy as np
 
 from omni.config import FlowConfig
-from omni.geometry.coords import pixel_centers
+from omni.geometry.coords import pixel_centers, remap_image
 from omni.preprocess.consistency.appearance import feature_similarity
 from omni.storage.codec import CONSISTENCY_BY_CODE, NO_FLOW, PairMaps, decode_flow, encode_flow
 from omni.storage.store import Store
@@ -53,24 +52,18 @@ class FlowChainer:
         head_flow = output[head][::stride, ::stride]
         start = pixel_centers(store.size)[::spacing, ::spacing]
         middle = start + decode_flow(head_flow)
-        end = middle + _sample(decode_flow(store.flow[link]), middle)
+        end = middle + remap_image(decode_flow(store.flow[link]), middle)
 
         chained = ~direct & (head_flow[..., 0] != NO_FLOW)
         # Every pixel that the interpolation reads must be reliable.
         chained &= (
-            _sample((~self._reliable[store.consistency[link]]).astype(np.float32), middle) == 0
+            remap_image((~self._reliable[store.consistency[link]]).astype(np.float32), middle) == 0
         )
         color = store.frames[source, ::spacing, ::spacing].astype(np.float32)
-        color_change = np.linalg.norm(_sample(store.frames[target], end) - color, axis=-1)
+        color_change = np.linalg.norm(remap_image(store.frames[target], end) - color, axis=-1)
         chained &= color_change < MAX_COLOR_DISTANCE
         if self._config.appearance_threshold and store.descriptors is not None:
             features = store.descriptors[source], store.descriptors[target]
             similarity = feature_similarity(*features, start[chained], end[chained], store.size)
             chained[np.nonzero(chained)] = similarity > self._config.appearance_threshold
         output[k][chained] = encode_flow((end - start)[chained])
-
-
-def _sample(image: np.ndarray, xy: np.ndarray) -> np.ndarray:
-    """Sample an image bilinearly at (h, w, 2) pixel positions, replicating its border."""
-    x, y = xy[..., 0] - 0.5, xy[..., 1] - 0.5
-    return cv2.remap(image, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
