@@ -48,11 +48,11 @@ def run_script(folder, tmp_path, monkeypatch):
 
 def test_ablation_scores_every_variant(run_script, capsys):
     rows = {row["method"]: row for row in run_script("ablation.py --data tiny.npz")}
-    assert len(rows) == 10 and all(0 < row["delta_avg"] <= 1 for row in rows.values())
-    assert "| mean | free-form |" in capsys.readouterr().out
-    full = rows["full"]
-    assert 0 < full["field delta_avg"] <= 1 and full["field delta_avg"] != full["delta_avg"]
-    assert full["occluded error"] > 0 and full["psnr"] > 5
+    assert len(rows) == 10 and all(0 < row["AJ"] <= 1 for row in rows.values())
+    assert "| mean | frozen opacity |" in capsys.readouterr().out
+    assert 0 < rows["full"]["field AJ"] <= 1 and rows["full"]["psnr"] > 15
+    for variant in "frozen opacity", "no photometric", "no flow", "no mining":
+        assert rows[variant]["psnr"] != rows["full"]["psnr"], "each variant is fitted anew"
 
 
 def test_removal_scores_both_occluders(run_script):

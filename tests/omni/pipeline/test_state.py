@@ -45,7 +45,9 @@ COMMANDS = {
     ],
     "track": [*PREPROCESSING, CHAINS, "plate.mp4"],
     "optimize": [*PREPROCESSING, CHAINS, "fit", "export", "plate.mp4"],
-    "paint --image layer.png -o out/####.png": [*PREPROCESSING, "fit", "anchors", "painting"],
+    "paint --image layer.png -o out/####.png": [
+        *(*PREPROCESSING, "fit", "tracking the paint", "painting")
+    ],
     "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "fit", "inpainting"],
     "layers --masks mask.png --with-shadow -o out": [
         *(*PREPROCESSING, "fit", "shadow 1", "separating", "layers")
