@@ -1,7 +1,5 @@
 """Dispatch commands and report failures as one-line messages."""
 
-import atexit
-import gc
 import io
 import logging
 import os
@@ -62,7 +60,6 @@ def main(args: list[str] | None = None) -> None:
     # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     retain_freed_memory()
-    atexit.register(gc.freeze)  # Collecting the objects of torch at exit takes over a second.
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")
