@@ -7,9 +7,13 @@ and a badly rendered one never is. A small network decides the cases in between,
 visibility, confidence and sigma of the result. It is trained on generated clips by
 `scripts/train_layer_gate.py`.
 
+A low rendering error is not sufficient on segmented objects, where layers can reproduce the colors
+of limbs and reflections without following the surface. There, the network and the mask decide.
+
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
+from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -28,6 +32,7 @@ from omni.tracking.layer_predictor import (
     LayerEstimate,
     LayerPredictor,
 )
+from omni.tracking.objects import ObjectTracker, assign_objects
 from omni.tracking.selection.candidates import LAYER
 from omni.tracking.selection.network import Selection
 
@@ -155,11 +160,15 @@ def compute_gate_features(
 
 
 def fuse_layer_tracks(
-    flow: Selection, volume: LayerEstimate, frames: np.ndarray, layers: LayerPredictor
+    flow: Selection,
+    volume: LayerEstimate,
+    frames: np.ndarray,
+    layers: LayerPredictor,
+    objects: Sequence[ObjectTracker],
 ) -> None:
     """Overwrite `flow` with the volume's positions and visibility wherever the gate accepts them.
 
-    See `compute_gate_features` for the arguments.
+    `objects` provide the masks. See `compute_gate_features` for the other arguments.
     """
     scale = tolerance_scale(layers.size)
     features = compute_gate_features(flow, volume, frames, layers)
@@ -168,31 +177,52 @@ def fuse_layer_tracks(
     preference = gaussian_filter1d(preference, CHOICE_SIGMA_FRAMES)
     agree = length(volume.xy - flow.xy) < AGREEMENT_RADIUS_PX * scale
     well_rendered = volume.error + _measure_contradiction(flow, volume, scale) < WELL_RENDERED_ERROR
+    on_object, leaves_mask = _compare_with_masks(flow, volume, frames, objects)
+    trusted = well_rendered & ~on_object
     both_occluded = np.maximum(volume.visibility, flow.visibility) < 0.5
-    accepted = well_rendered | agree | both_occluded | (preference > MIN_PREFERENCE)
-    accepted &= volume.error < MAX_TRACK_ERROR
+    preferred = trusted | both_occluded | (preference > MIN_PREFERENCE)
+    accepted = (agree | (preferred & ~leaves_mask)) & (volume.error < MAX_TRACK_ERROR)
     # Where both networks rate the same position, their mean is better than either.
     confidence = np.where(agree, (confidence + flow.confidence) / 2, confidence)
     visibility = np.where(agree, (visibility + flow.visibility) / 2, visibility)
+    # The layers of one object overlap, so their opacity must not hide a point that flow confirms.
+    floor = flow.confidence * (on_object & agree)
     fused = Selection(
-        xy=blend_positions(flow, volume, scale),
-        confidence=np.minimum(confidence, visibility),
-        visibility=visibility,
+        xy=blend_positions(flow, volume, scale, np.where(trusted, 1, preference)),
+        confidence=np.maximum(np.minimum(confidence, visibility), floor),
+        visibility=np.maximum(visibility, floor),
         sigma=scale * output[3].exp().numpy(),
         source=np.dstack([np.full_like(flow.source[..., 0], LAYER), flow.source[..., 0]]),
     )
     flow.update(np.arange(len(frames)), accepted, fused)
 
 
-def blend_positions(flow: Selection, volume: LayerEstimate, scale: float) -> np.ndarray:
+def blend_positions(
+    flow: Selection, volume: LayerEstimate, scale: float, max_weight: np.ndarray | float = 1.0
+) -> np.ndarray:
     """Return the volume's positions (N, T, 2), averaged by variance with flow that agrees.
 
-    `scale` is the `tolerance_scale` of the frames.
+    `scale` is the `tolerance_scale` of the frames. `max_weight` (N, T) limits the volume's share
+    of the average.
     """
     offset = flow.xy - volume.xy
     agree = length(offset) < AGREEMENT_RADIUS_PX * scale
-    weight = agree / (1 + (flow.sigma / (VOLUME_SIGMA_PX * scale)) ** 2)
-    return volume.xy + weight[..., None] * offset
+    by_variance = 1 / (1 + (flow.sigma / (VOLUME_SIGMA_PX * scale)) ** 2)
+    flow_weight = agree * np.maximum(by_variance, 1 - max_weight)
+    return volume.xy + flow_weight[..., None] * offset
+
+
+def _compare_with_masks(
+    flow: Selection, volume: LayerEstimate, frames: np.ndarray, objects: Sequence[ObjectTracker]
+) -> tuple[np.ndarray, np.ndarray]:
+    """Mark the queries (N, 1) on an object, and where (N, T) only the volume leaves its mask."""
+    count, num_frames = flow.sigma.shape
+    on_object, leaves_mask = np.zeros((count, 1), bool), np.zeros((count, num_frames), bool)
+    for tracker, rows in assign_objects(objects, frames, volume.xy[np.arange(count), frames]):
+        paths = np.stack([flow.xy[rows], volume.xy[rows]])
+        flow_on_mask, volume_on_mask = tracker.measure_coverage(np.arange(num_frames), paths) > 0
+        on_object[rows], leaves_mask[rows] = True, flow_on_mask & ~volume_on_mask
+    return on_object, leaves_mask
 
 
 def _measure_contradiction(flow: Selection, volume: LayerEstimate, scale: float) -> np.ndarray:

@@ -517,9 +517,8 @@ class TrackPredictor:
         for rows in chunk_slices(
             len(queries), self._compute_batch_size(MAX_CANDIDATE_POSITIONS, 4)
         ):
-            fuse_layer_tracks(
-                selected.subset(rows), volume.subset(rows), points.frames[rows], self.layers
-            )
+            flow, frames = selected.subset(rows), points.frames[rows]
+            fuse_layer_tracks(flow, volume.subset(rows), frames, self.layers, self.objects)
 
     def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
         """Track queries (N, 3) in the anchors' frame, once per processing pixel that contains any.
