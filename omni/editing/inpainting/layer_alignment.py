@@ -40,6 +40,10 @@ SAME_SPEED_CELLS = 0.3
 NUM_WHOLE_LAYERS = 2
 """Number of large layers that are also tried for the whole hole, in case an opacity is wrong."""
 
+MIN_WHOLE_LAYER_SHARE = 0.1
+"""Fraction of the hole that such a layer must cover. The motion of an unrelated layer would fetch
+arbitrary pixels for the cells that no frame reveals."""
+
 NEIGHBOR_WEIGHT = 0.01
 """Weight of the opacity around a point, relative to its observation in an adjacent frame."""
 
@@ -119,7 +123,9 @@ class HoleLayers:
         sources = [s for s in sources if s in self._span]
         self._moved = dict(zip(sources, self._move_nodes(sources), strict=True))
         order, weights = self._composite_layers()
-        largest = order[np.argsort(-weights[hole.cells].sum(0))[:NUM_WHOLE_LAYERS]]
+        areas = weights[hole.cells].sum(0)
+        ranked = np.argsort(-areas)[:NUM_WHOLE_LAYERS]
+        largest = order[ranked[areas[ranked] >= MIN_WHOLE_LAYER_SHARE * areas.sum()]]
         frontmost = order[weights.argmax(-1)]
         self.proposals = [frontmost, *(np.full_like(frontmost, layer) for layer in largest)]
 
