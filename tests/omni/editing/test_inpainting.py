@@ -126,6 +126,11 @@ def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth, chan
         )
 
 
+def test_the_motion_of_a_distant_object_does_not_reveal_the_background(plate_run, truth):
+    masks = make_masks(slice(None), np.s_[66:90, 12:42])
+    assert make_inpainter(plate_run, truth, masks).inpaint(0).unseen[76:80, 25:29].all()
+
+
 def test_a_fully_masked_frame_is_filled(plate_run, truth):
     masks = make_masks([3], np.s_[:, :])
     result = make_inpainter(plate_run, truth, masks).inpaint(3)
