@@ -32,7 +32,7 @@ from omni.tracking.layer_predictor import (
     LayerEstimate,
     LayerPredictor,
 )
-from omni.tracking.objects import ObjectTracker, assign_objects
+from omni.tracking.objects import AGREEMENT_RADIUS_PX, ObjectTracker, assign_objects
 from omni.tracking.selection.candidates import LAYER
 from omni.tracking.selection.network import Selection
 
@@ -50,9 +50,6 @@ GATE_WEIGHTS_PATH = Path(__file__).with_name("layer_gate.safetensors")
 
 MAX_TRACK_ERROR = 1.5
 """`LayerEstimate.error` above which the volume is rejected, however unreliable the flow is."""
-
-AGREEMENT_RADIUS_PX = 3.0
-"""Distance within which the two positions are averaged, at a 256 px short side."""
 
 VOLUME_SIGMA_PX = 0.5
 """Typical standard deviation of a well-rendered track, at a 256 px short side."""

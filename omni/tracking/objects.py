@@ -20,7 +20,7 @@ from omni.tracking.fusion import bridge_gaps
 from omni.tracking.selection.candidates import CUTOUT
 from omni.tracking.selection.network import Selection
 
-__all__ = ["ObjectTracker", "assign_objects", "combine_tracks"]
+__all__ = ["AGREEMENT_RADIUS_PX", "ObjectTracker", "assign_objects", "combine_tracks"]
 
 MASK_TOLERANCE_PX = 2.0
 """Distance from a mask within which a point counts as on the object, at a 256 px short side."""
