@@ -17,6 +17,7 @@ register_sibling_packages()
 
 _DEFINING_MODULES = {
     "Config": "config",
+    "MotionField": "field.motion",
     "OmniError": "errors",
     "Run": "pipeline.run",
     "Tracks": "io.tracks.api",

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 import torch
-from fits import get_windows, make_trainer
+from fits import get_field, make_trainer
 from footage import SIZE, pan
 from PIL import Image
 
 import omni
-from omni.config import Config, LossConfig, ModelConfig, OptimConfig, SamplingConfig, Term
+from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
 from omni.core.timeline import Timeline
 from omni.field.trainer import Trainer
 from omni.geometry.coords import pixel_centers
@@ -196,35 +196,35 @@ def small_store(scene, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def small_config():
-    """The default layered model, small enough to fit the small store in a second."""
+    """The default components, small enough to fit the small store in a second."""
     return Config(
-        sampling=SamplingConfig(pairs=16, points=12, pixels=0.2),
-        optim=OptimConfig(steps=40, evaluate_every=20),
+        model=ModelConfig(grid_nodes=16),
+        optim=OptimConfig(warm_start_steps=40, steps=40, evaluate_every=20),
     )
 
 
 @pytest.fixture(scope="session")
 def neural_config():
-    """A neural field that fits the small store in a few seconds."""
+    """MLP conditioners and a hash grid that fit the small store in a few seconds."""
+    model = ModelConfig(
+        conditioner="mlp",
+        couplings=3,
+        hidden=32,
+        code_dim=8,
+        volume="hash",
+        hash_levels=6,
+        hash_log2_size=14,
+    )
     return Config(
-        model=ModelConfig("neural", hidden=32, code_dim=8, grid_levels=3),
-        loss=LossConfig(
-            flow=Term(1.0),
-            photometric=Term(5.0),
-            photometric_penalty="l2",
-            acceleration=Term(0.15),
-            distortion=Term(0.01),
-        ),
-        sampling=SamplingConfig(pairs=16, points=12, tracks=0.25, mining=0.3),
+        model=model,
+        sampling=SamplingConfig(color_rays=256),
         optim=OptimConfig(
-            steps=150,
-            warmup=10,
-            eps=1e-8,
-            evaluate_every=50,
-            lr_mapping=5e-3,
-            lr_code=5e-3,
-            lr_canonical=0.05,
-            lr_motion=1e-3,
+            warm_start_steps=40,
+            steps=40,
+            evaluate_every=20,
+            lr_warm_start=2e-3,
+            lr_bijection=2e-4,
+            lr_volume=3e-3,
         ),
     )
 
@@ -235,8 +235,8 @@ class Fitted:
     scalars: list
 
     @property
-    def windows(self):
-        return get_windows(self.trainer)
+    def field(self):
+        return get_field(self.trainer)
 
 
 @pytest.fixture(scope="session")
@@ -270,6 +270,7 @@ def plate_run(tmp_path_factory):
         "threads=1",
         "flow.workers=1",
         "flow.max_gap=8",
+        "optim.warm_start_steps=60",
         "optim.steps=40",
         "sampling.num_tracks=900",
         "output.grid=24",

@@ -1,6 +1,6 @@
 """Helpers that create trainers and predictors for videos of a single window."""
 
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.pipeline.fitting import make_trainers
 
 
@@ -9,6 +9,6 @@ def make_trainer(store, config, checkpoint, device):
     return next(make_trainers(store, config, checkpoint, device))
 
 
-def get_windows(trainer):
-    """Return a trainer's field in evaluation mode, in the form that predictors take."""
-    return FieldWindows.single(trainer.field.eval())
+def get_field(trainer):
+    """Return a trainer's field in the form that predictors take."""
+    return MotionField.single(trainer.store, trainer.field)

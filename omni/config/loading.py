@@ -160,19 +160,17 @@ def _check_dependencies(config: Config) -> None:
         )
 
 
-_UNUSED_BY_MODEL = {
-    "layered": (
-        *("model.couplings", "model.hidden", "model.layers", "model.octaves", "model.scale_bound"),
-        *("model.code_dim", "model.canonical_hidden", "model.grid_levels", "model.grid_log2_size"),
-        "optim.lr_motion",
-    ),
-    "neural": ("model.max_layers", "model.window", "sampling.pixels", "optim.lr_density"),
+_UNUSED_BY_COMPONENT = {
+    "grid": ("couplings", "hidden", "layers", "octaves", "code_dim"),
+    "mlp": ("grid_nodes",),
+    "voxels": ("hash_levels", "hash_log2_size", "hash_hidden"),
+    "hash": (),
 }
 
 
 def _reject_unused(config: Config, keys: Collection[str]) -> None:
     """Raise `OmniError` if the rest of a `Config` makes one of the explicitly set `keys` unused."""
-    flow, resolution, model = config.flow, config.data.resolution, config.model.type
+    flow, resolution, model = config.flow, config.data.resolution, config.model
     no_raft = flow.provider in ("dis", "search", "gmflow", "mixed-gmflow")
     for key, unused, cause in (
         ("flow.raft", no_raft, f"flow.provider={flow.provider}"),
@@ -180,7 +178,11 @@ def _reject_unused(config: Config, keys: Collection[str]) -> None:
         ("flow.updates", no_raft, f"flow.provider={flow.provider}"),
         ("flow.max_gap", flow.pairs == "exhaustive", "flow.pairs=exhaustive"),
         ("flow.resolution", 0 < flow.resolution < resolution, f"data.resolution={resolution}"),
-        *((key, True, f"model.type={model}") for key in _UNUSED_BY_MODEL[model]),
+        *(
+            (f"model.{name}", True, f"model.{component}={choice}")
+            for component, choice in (("conditioner", model.conditioner), ("volume", model.volume))
+            for name in _UNUSED_BY_COMPONENT[choice]
+        ),
         (
             "optim.patience",
             config.optim.patience and not config.sampling.held_out,

@@ -18,7 +18,6 @@ __all__ = [
     "ObjectConfig",
     "OptimConfig",
     "OutputConfig",
-    "RenderConfig",
     "SamplingConfig",
     "Term",
     "TrackSource",
@@ -135,132 +134,100 @@ class ObjectConfig:
 
 @settings_section("model.")
 class ModelConfig:
-    """Architecture of the bijections and the canonical volume.
+    """Architecture of the bijections and the canonical volume."""
 
-    `max_layers` and `window` apply to the layered field, and the other sizes to the neural one.
-    """
-
-    type: Literal["layered", "neural"] = "layered"
-    """layered: textured planes that move by homographies and couplings. neural: the 3D volume of
-    OmniMotion, which needs the loss weights and learning rates of an omnimotion preset."""
-    max_layers: Annotated[Int, Field(ge=1, le=64)] = 12
-    """Largest number of layers per window."""
     window: Annotated[Int, Field(ge=4, le=1000)] = 100
     """Largest number of frames that share one volume. Longer shots and wide pans are split into
     overlapping windows."""
-    couplings: Annotated[Int, Field(ge=1, le=64)] = 3
-    """Number of Real-NVP affine coupling layers of a neural field; each transforms one axis."""
+    bands: Annotated[Int, Field(ge=1, le=32)] = 12
+    """Largest number of depth bands per window. Each holds an object or a group of surfaces that
+    move together."""
+    band_knots: Annotated[Int, Field(ge=2, le=7)] = 3
+    """Number of depth knots of a band whose motion is not that of a plane."""
+    samples: Annotated[Int, Field(ge=2, le=256)] = 4
+    """Samples per ray, at most one per depth knot. Empty space is skipped."""
+    conditioner: Literal["grid", "mlp"] = "grid"
+    """Conditioner of the coupling layers: a grid per frame, or the MLP of OmniMotion, which needs
+    the learning rates of the omnimotion preset."""
+    grid_nodes: Annotated[Int, Field(ge=2, le=256)] = 32
+    """Nodes per side of the finest conditioner grid."""
+    couplings: Annotated[Int, Field(ge=2, le=64)] = 6
+    """Number of coupling layers with an MLP; they transform x, y and depth in turn."""
     hidden: Annotated[Int, Field(ge=1, le=4096)] = 64
-    """Hidden width of a neural field's coupling networks."""
+    """Hidden width of a conditioner MLP."""
     layers: Annotated[Int, Field(ge=1, le=64)] = 2
-    """Number of hidden layers per coupling network of a neural field."""
+    """Number of hidden layers of a conditioner MLP."""
     octaves: Annotated[Int, Field(ge=0, le=16)] = 4
-    """Octaves in the positional encoding of a neural field's couplings."""
-    scale_bound: Annotated[Float, Field(ge=1e-3, le=16)] = 0.5
-    """Bound on the absolute log-scale of a neural field's couplings."""
+    """Octaves in the positional encoding of a conditioner MLP."""
     code_dim: Annotated[Int, Field(ge=1, le=4096)] = 32
-    """Dimension of a neural field's per-frame latent code."""
-    canonical_hidden: Annotated[Int, Field(ge=1, le=4096)] = 32
-    """Hidden width of a neural field's canonical network."""
-    grid_levels: Annotated[Int, Field(ge=1, le=32)] = 5
-    """Number of resolution levels in a neural field's feature grid."""
-    grid_log2_size: Annotated[Int, Field(ge=3, le=28)] = 15
-    """Base-2 logarithm of the maximum entries per level of that grid. Larger levels are hashed."""
-
-
-@settings_section("render.")
-class RenderConfig:
-    """Volume rendering along rays. Depth ranges from 0 (near) to 2 (far)."""
-
-    samples: Annotated[Int, Field(ge=1, le=1024)] = 4
-    """Samples per ray: at most this many layers, or this many strata of a neural volume."""
-    occlusion_margin: Annotated[Float, Field(ge=1e-6, le=2)] = 0.1
-    """Depth interval in front of a point in which density does not occlude it."""
+    """Dimension of the per-frame latent code of a conditioner MLP."""
+    volume: Literal["voxels", "hash"] = "voxels"
+    """Canonical volume: a voxel grid, or a hash grid with an MLP, which uses tiny-cuda-nn on CUDA
+    if it is installed."""
+    hash_levels: Annotated[Int, Field(ge=1, le=32)] = 8
+    """Number of resolution levels of the hash grid."""
+    hash_log2_size: Annotated[Int, Field(ge=3, le=28)] = 17
+    """Base-2 logarithm of the maximum entries per level of the hash grid."""
+    hash_hidden: Annotated[Int, Field(ge=1, le=4096)] = 32
+    """Hidden width of the hash grid's MLP."""
 
 
 @settings_section("sampling.")
 class SamplingConfig:
-    """Sampling of correspondences for the training batches."""
+    """Supervision of the fit. Each step draws rays from every frame of a window.
 
-    pairs: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
-    """Frame pairs per optimization step."""
-    points: Annotated[Int, Field(ge=1, le=1 << 20)] = 96
-    """Points per frame pair."""
-    pixels: Annotated[Float, Field(ge=0, le=1)] = 0.02
-    """Pixels of each frame that a layered field renders per step for the photometric loss, as a
-    fraction of the squared short side."""
-    tracks: Annotated[Float, Field(ge=0, le=0.9)] = 0.9
-    """Fraction of the pairs that are drawn from long and imported tracks, at any frame gap."""
+    The numbers of rays apply at a short side of 256 processing pixels, and grow with its square.
+    """
+
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
     """Largest number of long tracks per window."""
-    mining: Annotated[Float, Field(ge=0, le=1)] = 0.5
-    """Fraction of the points that are drawn where the residual is large (hard example mining)."""
-    adjacent: Annotated[Float, Field(ge=0, le=1)] = 0.0
-    """Fraction of the flow pairs reserved for adjacent frames. The others cover all gaps evenly."""
-    gap_start: Annotated[Int, Field(ge=0, le=1 << 20)] = 0
-    """Longest frame gap at the first step. It grows to the longest stored gap halfway through the
-    fit; 0 disables this curriculum."""
-    occluded_gap: Annotated[Int, Field(ge=0, le=1 << 20)] = 0
-    """Longest frame gap at which reliable flow of occluded points enters the flow loss."""
     held_out: Annotated[Float, Field(ge=0, le=0.9)] = 0.05
-    """Fraction of the reliable correspondences that are held out for validation."""
+    """Fraction of the long tracks that are excluded from initialization and training, and on which
+    the field is validated."""
+    track_rays: Annotated[Int, Field(ge=1, le=1 << 20)] = 128
+    """Rays per frame and step that long tracks supervise, at any frame gap."""
+    flow_rays: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
+    """Rays per frame and step that optical flow supervises."""
+    color_rays: Annotated[Int, Field(ge=1, le=1 << 20)] = 768
+    """Rays per frame and step of the photometric loss."""
+    mining: Annotated[Float, Field(ge=0, le=1)] = 0.5
+    """Fraction of the rays that are drawn in proportion to their error (hard example mining)."""
 
 
 @settings_section("loss.")
 class LossConfig:
     """Weight schedules of the loss terms."""
 
-    flow: Term = Term(0.8)
+    flow: Term = Term(1.0)
     """Error between predicted and measured correspondences."""
-    flow_penalty: Literal["robust", "l1"] = "robust"
-    """Penalty of the flow loss. robust: Cauchy of the residual divided by its sigma. l1:
-    absolute error in pixels."""
-    flow_difference: Term = Term()
-    """Error of the flow differences between random pairs of points."""
-    photometric: Term = Term(1.0)
+    photometric: Term = Term(100.0)
     """Error between rendered and observed colors."""
-    photometric_penalty: Literal["robust", "l2"] = "robust"
-    """Penalty of the photometric loss. robust: Charbonnier. l2: squared error."""
-    photometric_difference: Term = Term()
-    """Error of the color differences between random pairs of points."""
-    acceleration: Term = Term(0.02)
+    acceleration: Term = Term(0.1)
     """Second temporal difference of the 3D trajectories."""
+    smoothness: Term = Term(0.5)
+    """Differences between adjacent nodes of the conditioner grids."""
+    depth: Term = Term(0.5)
+    """Rendering weight away from the pseudo-depth of the long tracks."""
     distortion: Term = Term(0.2, 0.3, 0.8)
-    """Spread of the compositing weights along a ray (mip-NeRF 360)."""
-    depth_range: Term = Term(1.0)
-    """Penalty on samples of a neural field that are mapped outside the depth range."""
-    bending: Term = Term(0.015)
-    """Thin-plate energy of the deformation of each layer."""
-    opacity_variation: Term = Term(0.4)
-    """Total variation of the opacity of each layer."""
+    """Spread of the rendering weights along a ray."""
 
 
 @settings_section("optim.")
 class OptimConfig:
     """Optimizer, early stopping and checkpoints."""
 
+    warm_start_steps: Annotated[Int, Field(ge=0, le=1 << 40)] = 200
+    """Number of steps per window that fit the bijections to the long tracks before rendering."""
     steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 100
-    """Maximum number of optimization steps per window."""
-    lr_mapping: Annotated[Float, Field(ge=0, le=10)] = 0.08
-    """Learning rate of the couplings; in pixels for a layered field."""
-    lr_code: Annotated[Float, Field(ge=0, le=10)] = 3e-3
-    """Learning rate of the frame codes, which are gain maps in a layered field."""
-    lr_canonical: Annotated[Float, Field(ge=0, le=10)] = 0.02
+    """Maximum number of rendering steps per window."""
+    lr_warm_start: Annotated[Float, Field(ge=0, le=10)] = 0.1
+    """Learning rate of the couplings in the warm start; in cells for a grid."""
+    lr_bijection: Annotated[Float, Field(ge=0, le=10)] = 0.005
+    """Learning rate of the couplings during rendering."""
+    lr_volume: Annotated[Float, Field(ge=0, le=10)] = 0.02
     """Learning rate of the canonical volume."""
-    lr_density: Annotated[Float, Field(ge=0, le=10)] = 0.6
-    """Learning rate of the density of a layered field."""
-    lr_motion: Annotated[Float, Field(ge=0, le=10)] = 2e-4
-    """Learning rate of the global motion of a neural field."""
-    warmup: Annotated[Int, Field(ge=0, le=1 << 40)] = 5
-    """Number of steps of linear learning rate warm-up."""
-    clip: Annotated[Float, Field(ge=0, le=1e9)] = 1.0
-    """Maximum gradient norm of the coupling networks; 0 disables clipping."""
-    betas: tuple[Float, Float] = (0.9, 0.99)
-    """Decay rates of Adam's first and second moment estimates."""
-    eps: Annotated[Float, Field(ge=1e-20, le=1)] = 3e-7
-    """Adam's epsilon. Parameters whose gradient is smaller move slowly."""
     evaluate_every: Annotated[Int, Field(ge=1, le=1 << 40)] = 50
-    """Steps between evaluations on the held-out correspondences."""
+    """Steps between evaluations on the held-out tracks."""
     patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
     """Number of evaluations without improvement after which the fit stops; 0 disables early
     stopping."""
@@ -273,12 +240,10 @@ class TrackingConfig:
     """Track prediction. Changing these settings repeats neither preprocessing nor the fit."""
 
     confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
-    """Confidence above which a point is flagged visible; its power 2/3 applies to tracks from
-    the layered volume. Ignored if output.source is field."""
+    """Confidence above which a point is flagged visible. Ignored if output.source is field."""
     visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
     """Visibility probability above which a point is flagged visible even at low confidence; 1
-    disables this rule. Ignored for tracks from the layered volume, and if output.source is
-    field."""
+    disables this rule. Ignored if output.source is field."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
     sharp turns. Ignored if output.source is field."""
@@ -294,8 +259,8 @@ class OutputConfig:
     """Tracks and videos that `omni optimize` writes."""
 
     source: TrackSource = "fused"
-    """Source of the tracks. fused selects among flow chains and the field; field uses only the
-    fitted field."""
+    """Source of the tracks. fused combines the tracks from optical flow with those of the fitted
+    field; field uses only the field."""
     grid: Annotated[Int, Field(ge=1, le=1 << 16)] = 16
     """Spacing of the default query grid in original pixels. It is widened for videos with several
     shots."""
@@ -329,7 +294,6 @@ class Config:
     descriptors: DescriptorConfig = field(default_factory=DescriptorConfig)
     objects: ObjectConfig = field(default_factory=ObjectConfig)
     model: ModelConfig = field(default_factory=ModelConfig)
-    render: RenderConfig = field(default_factory=RenderConfig)
     sampling: SamplingConfig = field(default_factory=SamplingConfig)
     loss: LossConfig = field(default_factory=LossConfig)
     optim: OptimConfig = field(default_factory=OptimConfig)

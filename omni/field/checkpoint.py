@@ -11,8 +11,6 @@ import torch
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
-from omni.field.model.layered import LayeredField
-from omni.field.model.neural import NeuralField
 from omni.runtime.files import open_archive, write_atomic
 from omni.runtime.memory import is_out_of_memory
 
@@ -25,7 +23,7 @@ __all__ = [
     "save_checkpoint",
 ]
 
-FORMAT_VERSION = 3
+FORMAT_VERSION = 4
 
 _ALLOWED_GLOBALS = {
     "collections OrderedDict",
@@ -83,7 +81,7 @@ def load_field(
     device: torch.device,
     state: dict[str, Any] | None = None,
 ) -> tuple[Field, Config, int]:
-    """Load the field of a checkpoint in evaluation mode.
+    """Load the field of a checkpoint, with frozen parameters.
 
     Args:
         path: Checkpoint file.
@@ -118,9 +116,7 @@ def load_field(
         )
 
     def build(target: torch.device | str) -> Field:
-        if config.model.type == "layered":
-            return LayeredField.like(weights, frames, size, config.render)
-        return NeuralField(frames, config.model, config.render, target)
+        return Field.like(weights, frames, size, config.model, target)
 
     try:
         # An untrusted file can describe a huge field, so check its size before allocating it.
@@ -135,7 +131,7 @@ def load_field(
         if is_out_of_memory(error):
             raise
         raise damaged from None
-    return field.to(device).eval(), config, step
+    return field.to(device).requires_grad_(False), config, step
 
 
 def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -> None:

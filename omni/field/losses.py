@@ -1,154 +1,65 @@
 """Loss terms of the fit, as pure functions.
 
-Flow residuals are in pixels at the processing resolution. The robust loss divides them by their
-standard deviation, so that its weight is independent of the resolution.
-
-Shapes: K frame pairs, N points per pair.
+Each returns one value per ray or point. Positions are in pixels at a 256 px short side, so that the
+weights of the terms do not depend on the resolution. S is the number of samples per ray.
 """
-
-from collections.abc import Mapping
 
 import torch
 from torch import Tensor
 
-__all__ = [
-    "acceleration",
-    "bending",
-    "depth_range",
-    "flow_l1",
-    "flow_robust",
-    "pairwise_difference",
-    "photometric",
-    "photometric_robust",
-    "total_variation",
-    "weighted_sum",
-]
+__all__ = ["acceleration", "depth_prior", "flow", "photometric"]
 
-COLOR_SCALE = 0.01
-"""Color residual above which the robust penalty is linear: about the noise of a clean video."""
+OUTLIER_SCALE_PX = 2.0
+"""Position error beyond which the penalty grows only logarithmically."""
+
+POSITION_NOISE_PX = 0.2
+COLOR_NOISE = 0.01
+"""Errors below which the penalties are quadratic: about the noise of a clean video."""
 
 
-def flow_robust(residual: Tensor, sigma: Tensor, weight: Tensor) -> Tensor:
-    """Compute the weighted mean Cauchy penalty `log(1 + |residual / sigma|^2)`.
+def flow(residual: Tensor, scale: float = OUTLIER_SCALE_PX) -> Tensor:
+    """Compute the robust length `s log(1 + |residual| / s)` (...) of position errors (..., D).
 
-    Its gradient vanishes for large residuals, such as those of tracks on another surface.
+    Up to the scale s, it is close to the L1 loss of OmniMotion, eq. 6. Its gradient vanishes for
+    large errors, such as those of tracks on another surface.
 
-    Args:
-        residual: (K, N, 2) predicted minus measured target positions, in pixels. Predictions
-            outside the frame are included, so that they still receive a gradient.
-        sigma: (K, N) standard deviations of the measurements, in pixels.
-        weight: (K, N) weights of the correspondences.
-
-    >>> residual, ones = torch.tensor([[[3.0, 4.0]]]), torch.ones(1, 1)
-    >>> round(flow_robust(residual, 5 * ones, ones).item(), 3)
-    0.693
+    >>> round(flow(torch.tensor([3.0, 4.0]), 5.0).item(), 2)
+    3.47
     """
-    return _weighted_mean(torch.log1p(residual.square().sum(-1) / sigma.square()), weight)
-
-
-def flow_l1(residual: Tensor, weight: Tensor) -> Tensor:
-    """Compute the weighted mean absolute flow error per axis, in pixels.
-
-    Args:
-        residual: (K, N, 2) predicted minus measured target positions, in pixels.
-        weight: (K, N) weights of the correspondences.
-
-    Source: OmniMotion, eq. 6.
-
-    >>> flow_l1(torch.tensor([[[3.0, -4.0]]]), torch.ones(1, 1)).item()
-    3.5
-    """
-    return _weighted_mean(residual.abs().mean(-1), weight)
-
-
-def pairwise_difference(residual: Tensor, weight: Tensor) -> Tensor:
-    """Compute the L1 error of differences between random pairs of points in the same frame.
-
-    Points are sampled in random order, so each one is paired with its successor.
-
-    Args:
-        residual: (K, N, D) predicted minus measured colors or positions.
-        weight: (K, N) weights of the points. A pair has the smaller of its two weights.
-
-    Source: OmniMotion, supplement, the auxiliary gradient losses.
-
-    >>> pairwise_difference(torch.tensor([[[5.0], [5.0], [8.0]]]), torch.ones(1, 3)).item()
-    1.5
-    """
-    return _weighted_mean(
-        residual.diff(dim=1).abs().mean(-1), torch.minimum(weight[:, 1:], weight[:, :-1])
-    )
+    squared = sum(part.square() for part in residual.unbind(-1)) + POSITION_NOISE_PX**2
+    return scale * (torch.as_tensor(squared).sqrt() / scale).log1p()
 
 
 def photometric(color: Tensor, observed: Tensor) -> Tensor:
-    """Compute the mean squared error between rendered and observed colors (K, N, 3) in [0, 1]."""
-    return (color - observed).square().mean()
+    """Compute the Charbonnier penalty (...) of the RMS difference of colors (..., 3) in [0, 1].
 
+    Source: OmniMotion, eq. 7, made robust to reflections and other changes of appearance.
 
-def photometric_robust(color: Tensor, observed: Tensor) -> Tensor:
-    """Compute the mean Charbonnier penalty `sqrt(1 + r^2) - 1` of colors (K, N, 3) in [0, 1].
-
-    The residual r is the root mean square over the channels, in units of `COLOR_SCALE`.
+    >>> round(photometric(torch.full((3,), 0.5), torch.zeros(3)).item(), 3)
+    0.5
     """
-    return (1 + (color - observed).square().mean(-1) / COLOR_SCALE**2).sqrt().mean() - 1
-
-
-def bending(grids: Tensor) -> Tensor:
-    """Compute the thin-plate energy `f_xx^2 + 2 f_xy^2 + f_yy^2` per node of grids (..., G, G).
-
-    Source: Bookstein, Principal warps, 1989.
-
-    >>> bending(torch.arange(16.0).view(4, 4)).item()
-    0.0
-    """
-    # Matrix products are much faster than differences of slices, especially in the backward pass.
-    first = torch.eye(grids.shape[-1], device=grids.device).diff(dim=0)
-    second = first.diff(dim=0)
-    slope, curvature = first.T @ first, second.T @ second
-    return (grids * (grids @ curvature + curvature @ grids + 2 * slope @ grids @ slope)).mean()
-
-
-def total_variation(image: Tensor) -> Tensor:
-    """Sum the absolute differences between adjacent pixels of an image (..., H, W).
-
-    >>> total_variation(torch.eye(2)).item()
-    4.0
-    """
-    # The sum is linear for fixed signs. Differentiating it in that form takes far fewer passes.
-    slope = torch.zeros_like(image)
-    for dim in (-1, -2):
-        sign = image.detach().diff(dim=dim).sign_()
-        slope.narrow(dim, 1, sign.shape[dim]).add_(sign)
-        slope.narrow(dim, 0, sign.shape[dim]).sub_(sign)
-    return (slope * image).sum()
+    return ((color - observed).square().mean(-1) + COLOR_NOISE**2).sqrt()
 
 
 def acceleration(before: Tensor, now: Tensor, after: Tensor) -> Tensor:
-    """Compute the mean absolute second difference of 3D positions (..., 3) one frame apart.
+    """Compute the robust length (...) of the second difference of positions (..., 3).
 
     Source: OmniMotion, eq. 8.
 
-    >>> acceleration(*(torch.tensor([[x, x, x]]) for x in (0.0, 1.0, 4.0))).item()
-    2.0
+    >>> steady, turning = torch.tensor([[0.0, 1.0, 2.0], [0.0, 1.0, 0.0]])[..., None]
+    >>> bool(acceleration(*steady) < acceleration(*turning))
+    True
     """
-    return (before - 2 * now + after).abs().mean()
+    return flow(before - 2 * now + after)
 
 
-def depth_range(depth: Tensor, near: float, far: float) -> Tensor:
-    """Compute the mean squared distance of mapped depths from the interval [near, far].
+def depth_prior(weight: Tensor, depth: Tensor, expected: Tensor) -> Tensor:
+    """Compute the negative log (...) of the rendering weight within one knot of an expected depth.
 
-    >>> depth_range(torch.tensor([0.5, 2.5]), 0.0, 2.0).item()
-    0.125
+    Args:
+        weight: (S, ...) rendering weights.
+        depth: (S, ...) depths of the samples, in knots.
+        expected: (...) pseudo-depth of each ray.
     """
-    return ((near - depth).clamp(min=0) + (depth - far).clamp(min=0)).square().mean()
-
-
-def weighted_sum(terms: Mapping[str, Tensor], weights: Mapping[str, float | Tensor]) -> Tensor:
-    """Sum the loss terms, multiplying each by the weight of the same name."""
-    weighted = sum(weights[name] * term for name, term in terms.items())
-    assert isinstance(weighted, Tensor), "there is always a flow term"
-    return weighted
-
-
-def _weighted_mean(values: Tensor, weight: Tensor) -> Tensor:
-    return (values * weight).sum() / weight.sum().clamp(min=1)
+    nearness = (1 - (depth - expected).abs()).clamp(min=0)
+    return -((weight * nearness).sum(0) + 0.01).log()

@@ -1,26 +1,48 @@
-"""Create the optimizer of a field."""
+"""Create the optimizers of the warm start and of rendering."""
+
+from collections.abc import Iterable, Mapping
 
 import torch
+from torch import nn
 
 from omni.config import OptimConfig
 from omni.field.model.field import Field
 
-__all__ = ["make_optimizer"]
+__all__ = ["make_adam", "make_optimizer"]
+
+BETAS = (0.9, 0.99)
+
+EPSILON = 1e-4
+"""Adam's epsilon. It is large, so that grid nodes that few rays reach move slowly."""
+
+VOLUME_EPSILON = 1e-5
+
+GAIN_RATE = 3e-3
+"""Learning rate of the exposure of each frame."""
 
 
 def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
-    """Create an Adam optimizer with one parameter group per component of the field.
+    """Create the optimizer of a field that is already on its device; see `make_adam`."""
+    groups = {
+        "bijection": (field.bijection.parameters(), optim.lr_bijection),
+        "volume": (field.volume.parameters(), optim.lr_volume),
+        "gain": ([field.gain], GAIN_RATE),
+    }
+    optimizer = make_adam(groups)
+    optimizer.param_groups[1]["eps"] = VOLUME_EPSILON
+    return optimizer
 
-    Args:
-        field: Field to optimize, already on its device.
-        optim: Learning rates and Adam coefficients.
 
-    Returns:
-        The optimizer. Each group has a `name` and an unscheduled learning rate `base`.
+def make_adam(groups: Mapping[str, tuple[Iterable[nn.Parameter], float]]) -> torch.optim.Optimizer:
+    """Create a fused Adam optimizer from parameters and their learning rate, by name.
+
+    Each parameter group has its `name` and its unscheduled learning rate `base`.
     """
-    groups = [
-        {"params": parameters, "name": name, "base": getattr(optim, f"lr_{name}")}
-        for name, parameters in field.group_parameters().items()
-    ]
-    on_gpu = next(field.parameters()).is_cuda
-    return torch.optim.Adam(groups, betas=optim.betas, eps=optim.eps, fused=True, capturable=on_gpu)
+    parameters = {name: list(group[0]) for name, group in groups.items()}
+    return torch.optim.Adam(
+        [{"params": parameters[name], "name": name, "base": groups[name][1]} for name in groups],
+        betas=BETAS,
+        eps=EPSILON,
+        fused=True,
+        capturable=next(iter(parameters.values()))[0].is_cuda,
+    )

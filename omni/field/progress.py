@@ -15,7 +15,7 @@ from omni.config.merging import to_dict
 from omni.errors import DamagedError
 from omni.field.checkpoint import is_count, load_checkpoint, load_field
 from omni.field.model.field import Field
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
@@ -31,7 +31,7 @@ __all__ = [
     "read_window",
 ]
 
-FIT_SETTINGS = ("seed", "model", "render", "sampling", "loss", "optim")
+FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
 """Settings that affect a fit other than through the store."""
 
 
@@ -100,17 +100,17 @@ def read_fit_progress(
 
 def load_windows(
     checkpoint: Path, state: dict[str, Any], store: Store, device: torch.device
-) -> tuple[FieldWindows, Config, int]:
+) -> tuple[MotionField, Config, int]:
     """Open the windows that have been trained so far.
 
     Args:
         checkpoint: Checkpoint file.
         state: Result of `load_checkpoint(checkpoint)`.
         store: Preprocessed video.
-        device: Device of the fields.
+        device: Device of the field.
 
     Returns:
-        The fields, the settings they were trained with, and the step counted over all windows.
+        The field, the settings it was trained with, and the step counted over all windows.
 
     Raises:
         OmniError: The checkpoint is inconsistent, or does not match the video.
@@ -131,9 +131,7 @@ def load_windows(
             return field
         path = archive_path(checkpoint, index)
         if saved := read_window(path, str(state.get("key")), index):
-            archived = load_field(path, len(spans[index]), size, device, saved)[0]
-            if type(archived) is type(field):
-                return archived
+            return load_field(path, len(spans[index]), size, device, saved)[0]
         raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
-    return FieldWindows(spans, load), config, last * config.optim.steps + step
+    return MotionField(store, spans, load, device), config, last * config.optim.steps + step

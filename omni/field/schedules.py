@@ -1,10 +1,11 @@
-"""Schedules of the loss weights, the learning rate and the frame-gap curriculum."""
+"""Schedules of the loss weights and the learning rate."""
 
-import math
+from omni.config import Term
 
-from omni.config import OptimConfig, Term
+__all__ = ["learning_rate", "ramp"]
 
-__all__ = ["learning_rate", "max_frame_gap", "ramp"]
+WARMUP_STEPS = 10
+"""Steps over which the learning rate rises, while the moment estimates of Adam are noisy."""
 
 
 def ramp(term: Term, fraction: float) -> float:
@@ -22,24 +23,10 @@ def ramp(term: Term, fraction: float) -> float:
     return term.weight * (fraction - term.begin) / (term.end - term.begin)
 
 
-def learning_rate(optim: OptimConfig, step: int) -> float:
-    """Return the learning rate multiplier: a linear warm-up times a cosine decay from 1 to 0.02.
+def learning_rate(step: int, steps: int) -> float:
+    """Return the learning rate multiplier: a short linear warm-up, then a linear decay to 0.
 
-    >>> round(learning_rate(OptimConfig(steps=100, warmup=0), 50), 2)
-    0.51
+    >>> learning_rate(0, 100), learning_rate(50, 100)
+    (0.1, 0.5)
     """
-    fraction = min(step / optim.steps, 1.0)
-    warmup = min((step + 1) / optim.warmup, 1.0) if optim.warmup > 0 else 1.0
-    return warmup * (0.02 + 0.98 * 0.5 * (1 + math.cos(math.pi * fraction)))
-
-
-def max_frame_gap(first: int, longest: int, fraction: float) -> float:
-    """Return the curriculum's largest frame gap at a fraction of the fit.
-
-    It grows linearly from `first` to `longest` during the first half. The paper's code grows it by
-    a fixed 50 frames, and so never trains the longest pairs of a video with more than 71 frames.
-
-    >>> max_frame_gap(20, 100, 0.25)
-    60.0
-    """
-    return min(first + max(longest - first, 0) * 2 * fraction, longest)
+    return min((step + 1) / min(WARMUP_STEPS, steps), 1 - step / steps)

@@ -26,17 +26,15 @@ from omni.field.checkpoint import (
     save_checkpoint,
 )
 from omni.field.held_out import METRIC_NAMES, evaluate_held_out
-from omni.field.layers.initialization import initialize_layers
+from omni.field.initialization.initial_field import initialize_field
+from omni.field.long_tracks import Supervision
 from omni.field.model.field import Field
-from omni.field.model.neural import NeuralField
-from omni.field.objective import Objective
 from omni.field.optimizer import make_optimizer
-from omni.field.pixel_sampling import PixelSampler
 from omni.field.progress import fit_key, read_window
-from omni.field.sampling import Batch, CorrespondenceSampler, LongTracks, Residuals
+from omni.field.reader import FieldReader
+from omni.field.sampling import Batch, RaySampler, Residuals
 from omni.field.schedules import learning_rate
 from omni.field.update import CapturedUpdate, Update, term_weights
-from omni.preprocess.global_motion import estimate_global_motion
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import Interrupted, handle_stop_signals
@@ -46,9 +44,6 @@ from omni.storage.store import Store
 __all__ = ["Trainer"]
 
 log = logging.getLogger(__name__)
-
-NUM_HELD_OUT = 8192
-"""Number of held-out correspondences per evaluation."""
 
 MAX_ROLLBACKS = 3
 """Number of rollbacks after which another divergence ends the fit."""
@@ -67,7 +62,7 @@ class Trainer:
         config: Settings of the run.
         checkpoint: File to resume from and save to.
         device: Device of the model and the training data.
-        tracks: Long tracks through the store's frames. A layered field requires them.
+        supervision: Long tracks through the store's frames.
         imported: Hash of imported tracks and pins that supervise the fit; empty if there are none.
         windows: Frames of all windows of the fit, if the store is one of several.
 
@@ -82,33 +77,23 @@ class Trainer:
         config: Config,
         checkpoint: Path,
         device: torch.device,
-        tracks: LongTracks | None = None,
+        supervision: Supervision,
         imported: str = "",
         windows: Sequence[range] = (),
     ):
         self.store, self.config, self.device = store, config, device
-        self.path, self.tracks = checkpoint, tracks
+        self.path, self.supervision = checkpoint, supervision
         self.on_scalars: Callable[[int, dict[str, float]], None] = lambda step, values: None
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
         self.key, self.windows = fit_key(store, config, imported), windows or [store.span]
         self.window = self.windows.index(store.span)
         self.generator = torch.Generator(device).manual_seed(config.seed)
-        self.field = self._make_field().to(device)
-        sampler = PixelSampler if config.model.type == "layered" else CorrespondenceSampler
-        self.sampler = sampler(
-            store,
-            config.sampling,
-            config.flow.cycle_threshold,
-            device,
-            self.generator,
-            tracks,
-        )
+        self.sampler = RaySampler(store, config, supervision.training, self.generator)
+        self.field = self._make_field()
         self.optimizer = make_optimizer(self.field, config.optim)
         self.step, self.lr_scale, self.rollbacks = 0, 1.0, 0
         self.history: list[dict[str, float]] = []
-        self.objective = Objective(config, store.size, store.num_frames)
         self.update, self._skipped_updates = self._make_update(), torch.zeros((), device=device)
-        self.held_out = self.sampler.held_out(NUM_HELD_OUT, seed=config.seed)
         self._stop_signal: int | None = None
 
     def run(self) -> None:
@@ -179,9 +164,10 @@ class Trainer:
                 self._roll_back()
                 bar.n = self.step
                 return
-            self.history.append({"step": self.step, **result})
-            self.on_scalars(self.global_step, {f"held_out/{k}": v for k, v in result.items()})
-            bar.set_postfix(held_out=f"{result['median']:.2f}px", refresh=False)
+            if result:
+                self.history.append({"step": self.step, **result})
+                self.on_scalars(self.global_step, {f"held_out/{k}": v for k, v in result.items()})
+                bar.set_postfix(held_out=f"{result['median']:.2f}px", refresh=False)
             self._last_good_state = self.state()
         interval = min(IMAGE_INTERVAL_STEPS, -(-optim.steps // 2))
         if self.step % interval == 0 and not self.finished:
@@ -193,7 +179,7 @@ class Trainer:
         try:
             result = self._apply_batch(fraction)
         except Exception as error:
-            if not is_out_of_memory(error) or self.sampler.batch_pairs == 1:
+            if not is_out_of_memory(error) or max(self.sampler.counts) == 1:
                 raise
             result = None
         if result is None:  # outside the handler, whose traceback keeps the batch alive
@@ -215,12 +201,9 @@ class Trainer:
         Returns:
             The batch, its residuals, the loss terms, and whether the update was applied.
         """
-        config, batch = self.config, self.sampler.draw(fraction)
-        shape = *batch.visible.shape, config.render.samples
-        jitter = torch.rand(shape, generator=self.generator, device=self.device).sub(0.5)
-        weights = term_weights(config.loss, fraction)
-        rate = self.lr_scale * learning_rate(config.optim, self.step)
-        terms, residual, finite = self.update(batch, jitter, weights, rate)
+        batch, weights = self.sampler.draw(), term_weights(self.config.loss, fraction)
+        rate = self.lr_scale * learning_rate(self.step, self.config.optim.steps)
+        terms, residual, finite = self.update(batch, weights, rate)
         return batch, residual, terms, finite
 
     def _should_synchronize(self) -> bool:
@@ -231,19 +214,18 @@ class Trainer:
 
     def _make_update(self) -> Update | CapturedUpdate:
         """Create the update function for the current field, as a CUDA graph on a GPU."""
-        clip = self.config.optim.clip or float("inf")
-        update = Update(self.field, self.optimizer, self.objective, clip)
+        update = Update(self.field, self.optimizer)
         return CapturedUpdate(update) if self.device.type == "cuda" else update
 
     def evaluate(self) -> dict[str, float]:
         """Compute the held-out metrics of the current field; see `evaluate_held_out`."""
-        margin = self.config.render.occlusion_margin
-        return evaluate_held_out(self.field, self.held_out, self.store.size, margin)
+        reader = FieldReader(self.field, self.store.frames)
+        return evaluate_held_out(reader, self.supervision.held_out)
 
     def _all_finite(self, result: dict[str, float]) -> bool:
         """Return whether the held-out error and all parameters are finite."""
         finite = [torch.isfinite(parameter).all() for parameter in self.field.parameters()]
-        return math.isfinite(result["mean"]) and bool(torch.stack(finite).all())
+        return all(map(math.isfinite, result.values())) and bool(torch.stack(finite).all())
 
     def state(self) -> dict[str, Any]:
         """Return a copy of the complete training state, as tensors and plain values."""
@@ -346,15 +328,15 @@ class Trainer:
         self.generator.manual_seed(self.config.seed + 1000003 * rollbacks)
 
     def _halve_batch(self) -> None:
-        """Continue with half as many pairs per batch."""
+        """Continue with half as many rays per batch."""
         self.sampler.halvings += 1
         self.optimizer.zero_grad(set_to_none=True)
         if self.device.type == "cuda":
             torch.cuda.empty_cache()
         log.warning(
-            "out of memory at step %d: continuing with batches of %d pairs",
+            "out of memory at step %d: continuing with %d rays per frame",
             self.step,
-            self.sampler.batch_pairs,
+            sum(self.sampler.counts),
         )
 
     def _has_stalled(self) -> bool:
@@ -363,16 +345,16 @@ class Trainer:
         return 0 < count < len(means) and min(means[-count:]) > 0.99 * min(means[:-count])
 
     def _make_field(self) -> Field:
-        """Create the initial field, or load that of the checkpoint, which defines the layers."""
+        """Initialize the field, or load that of the checkpoint, which defines its shape."""
         config, store, device = self.config, self.store, self.device
         if state := read_window(self.path, self.key, self.window):
-            return load_field(self.path, store.num_frames, store.size, device, state)[0].train()
-        if config.model.type == "layered":
-            assert self.tracks is not None, "layers are initialized from tracks"
-            objects = store.objects if config.objects.cutouts else None
-            return initialize_layers(store.frames, objects, self.tracks, config, device)
-        torch.manual_seed(config.seed)
-        field = NeuralField(store.num_frames, config.model, config.render, device)
-        motion = estimate_global_motion(store, config.flow.cycle_threshold)
-        field.motion.matrices.detach().copy_(torch.from_numpy(motion))
+            field = load_field(self.path, store.num_frames, store.size, device, state)[0]
+            return field.requires_grad_()
+        objects, tracks = (
+            store.objects if config.objects.cutouts else None,
+            self.supervision.training,
+        )
+        field, self.sampler.track_depth = initialize_field(
+            store.frames, objects, tracks, config, device
+        )
         return field

@@ -1,6 +1,6 @@
 """One optimization step, run eagerly or as a CUDA graph.
 
-A step consists of about 2,000 small operations, so kernel launches dominate its time on a GPU.
+A step consists of thousands of small operations, so kernel launches dominate its time on a GPU.
 Capturing them in a CUDA graph removes that overhead.
 """
 
@@ -11,9 +11,8 @@ import torch
 from torch import Tensor
 
 from omni.config import LossConfig, Term
-from omni.field import losses
 from omni.field.model.field import Field
-from omni.field.objective import Objective
+from omni.field.objective import compute_losses
 from omni.field.sampling import Batch, Residuals
 from omni.field.schedules import ramp
 from omni.runtime.memory import is_out_of_memory
@@ -42,25 +41,20 @@ class Update:
     """An optimization step in eager mode.
 
     Args:
-        field: Field in training mode.
+        field: Field to train.
         optimizer: Fused Adam optimizer of the field.
-        objective: Computes the loss terms.
-        clip: Maximum gradient norm of the bijection, or infinity to disable clipping.
     """
 
-    def __init__(
-        self, field: Field, optimizer: torch.optim.Optimizer, objective: Objective, clip: float
-    ):
-        self.field, self.optimizer, self.objective, self.clip = field, optimizer, objective, clip
+    def __init__(self, field: Field, optimizer: torch.optim.Optimizer):
+        self.field, self.optimizer = field, optimizer
 
     def __call__(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
+        self, batch: Batch, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Update the parameters, unless the loss or a gradient is not finite.
 
         Args:
-            batch: K pairs of N correspondences.
-            jitter: (K, N, S) offsets of the ray samples within their bins, in [-0.5, 0.5].
+            batch: Rays of every frame.
             weights: Weight of each loss term.
             rate: Learning rate multiplier.
 
@@ -68,20 +62,22 @@ class Update:
             The loss terms and their total, the residuals for hard mining, and a
                 boolean tensor that is true if the parameters were updated.
         """
-        terms, residual, finite = self.compute_gradients(batch, jitter, weights)
+        terms, residual, finite = self.compute_gradients(batch, weights)
         self.set_rate(rate)
         self.apply(finite)
         return terms, residual, finite
 
     def compute_gradients(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float | Tensor]
+        self, batch: Batch, weights: Mapping[str, float | Tensor]
     ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Run the forward and backward pass, and return the same values as `__call__`."""
         self.optimizer.zero_grad(set_to_none=True)
-        terms, residual = self.objective.compute_terms(self.field, batch, jitter)
-        loss = losses.weighted_sum(terms, weights)
-        loss.backward()
-        finite = self._clip_gradients() & torch.isfinite(loss.detach())
+        terms, residual = compute_losses(self.field, batch)
+        loss = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
+        # Summing over frames makes the gradient of each frame independent of their number.
+        (self.field.num_frames * loss).backward()
+        sums = [p.grad.sum() for p in self.field.parameters() if p.grad is not None]
+        finite = torch.stack([loss.detach(), *sums]).isfinite().all()
         values = {name: value.detach() for name, value in terms.items()}
         return values | {"total": loss.detach()}, residual, finite
 
@@ -98,15 +94,7 @@ class Update:
         # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
         vars(self.optimizer)["found_inf"] = (~finite).float()
         self.optimizer.step()
-
-    def _clip_gradients(self) -> Tensor:
-        """Clip the gradient of the bijection, and return whether all gradients are finite."""
-        mapping = list(self.field.bijection.parameters())
-        mapping_ids = {id(p) for p in mapping}
-        others = [p.grad for p in self.field.parameters() if id(p) not in mapping_ids]
-        norm = torch.nn.utils.clip_grad_norm_(mapping, self.clip)
-        other_norm = torch.nn.utils.get_total_norm([grad for grad in others if grad is not None])
-        return torch.isfinite(norm) & torch.isfinite(other_norm)
+        self.field.bijection.project()
 
 
 class CapturedUpdate:
@@ -125,43 +113,40 @@ class CapturedUpdate:
         self.capture_failed = False
 
     def __call__(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
+        self, batch: Batch, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Update the parameters like `Update`. The next call overwrites the returned tensors."""
-        arguments = batch, jitter, weights, rate
-        with torch.cuda.device(jitter.device):  # streams and graphs use the current device
+        arguments = batch, weights, rate
+        with torch.cuda.device(batch.xy.device):  # streams and graphs use the current device
             if self.capture_failed:
                 return self.update(*arguments)
-            if self._graph is None or self._batch.visible.shape != batch.visible.shape:
+            if self._graph is None or self._batch.xy.shape != batch.xy.shape:
                 self._graph = None  # free its memory before capturing again
-                if not self._capture_and_verify(batch, jitter, weights):
+                if not self._capture_and_verify(batch, weights):
                     self._graph, self.capture_failed = None, True
                     return self.update(*arguments)
             return self._replay(*arguments)
 
     def _replay(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
+        self, batch: Batch, weights: Mapping[str, float], rate: float
     ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
         """Copy the inputs into the graph's static tensors and replay it."""
         assert self._graph is not None
         for name, value in vars(batch).items():
             getattr(self._batch, name).copy_(value)
-        self._jitter.copy_(jitter)
         for name, weight in weights.items():
             self._weights[name].fill_(weight)
         self.update.set_rate(rate)
         self._graph.replay()
         return self._results
 
-    def _capture_and_verify(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float]
-    ) -> bool:
+    def _capture_and_verify(self, batch: Batch, weights: Mapping[str, float]) -> bool:
         """Capture the graph, and return whether two replays match two eager updates.
 
         The field and optimizer are restored afterward. The check uses the full learning rate,
         because steps during the warm-up are too small to reveal a broken graph.
         """
-        arguments, before = (batch, jitter, weights, 1.0), self._take_snapshot()
+        arguments, before = (batch, weights, 1.0), self._take_snapshot()
         try:
             self._capture(*arguments)
             losses, deltas = [], []
@@ -188,17 +173,14 @@ class CapturedUpdate:
         log.warning(message, *losses, verdict)
         return False
 
-    def _capture(
-        self, batch: Batch, jitter: Tensor, weights: Mapping[str, float], rate: float
-    ) -> None:
+    def _capture(self, batch: Batch, weights: Mapping[str, float], rate: float) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
-        optimizer, device = self.update.optimizer, jitter.device
-        self._batch = type(batch)(*(value.clone() for value in vars(batch).values()))
-        self._jitter = jitter.clone()
+        optimizer, device = self.update.optimizer, batch.xy.device
+        self._batch = Batch(*(value.clone() for value in vars(batch).values()))
         self._weights = {name: torch.tensor(float(w), device=device) for name, w in weights.items()}
         for group in optimizer.param_groups:
             group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
-        inputs = self._batch, self._jitter, self._weights
+        inputs = self._batch, self._weights
         stream = torch.cuda.Stream()
         stream.wait_stream(torch.cuda.current_stream())
         with torch.cuda.stream(stream):

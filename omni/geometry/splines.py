@@ -11,8 +11,7 @@ __all__ = [
     "bspline_weights",
     "catmull_rom_weights",
     "evaluate_spline",
-    "interpolate_frames",
-    "linear_basis",
+    "locate_cells",
     "num_control_points",
     "piecewise_linear",
 ]
@@ -91,25 +90,19 @@ def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     return torch.einsum("bk,bk...->b...", weights, table[index])
 
 
-def interpolate_frames(table: Tensor, times: Tensor) -> Tensor:
-    """Interpolate per-frame values (T, ...) linearly at times (B,). Integer times are faster.
+def locate_cells(position: Tensor, count: int | Tensor) -> tuple[Tensor, Tensor]:
+    """Find positions (...) among `count` nodes at 0, 1, ..., for linear interpolation.
 
-    >>> interpolate_frames(torch.tensor([0.0, 10.0]), torch.tensor([0.25, 3.0])).tolist()
-    [2.5, 10.0]
+    Returns:
+        The int64 index (...) of the node before each position, and the fraction (...) of the way to
+        the next one. Positions beyond the ends are clamped, and NaN counts as 0.
+
+    >>> [part.tolist() for part in locate_cells(torch.tensor([0.25, 7.0]), 3)]
+    [[0, 1], [0.25, 1.0]]
     """
-    times = times.clamp(0, len(table) - 1)
-    if not times.is_floating_point():
-        return table.index_select(0, times)
-    before, after = (table.index_select(0, t.long()) for t in (times, times.ceil()))
-    return torch.lerp(
-        before, after, times.frac().to(table.dtype).view(-1, *[1] * (table.dim() - 1))
-    )
-
-
-def linear_basis(count: int, knots: int, device: torch.device) -> Tensor:
-    """Return the matrix (count, knots) that upsamples values linearly, keeping both ends."""
-    position = torch.linspace(0, knots - 1, count, device=device)[:, None]
-    return (1 - (position - torch.arange(knots, device=device)).abs()).clamp(min=0)
+    position = position.nan_to_num().clamp(min=0).clamp(max=count - 1)
+    cell = position.detach().long().clamp(max=count - 2)
+    return cell, position - cell
 
 
 def piecewise_linear(times: np.ndarray, knots: np.ndarray, values: np.ndarray) -> np.ndarray:

@@ -15,7 +15,6 @@ from omni.runtime.progress import progress_bar
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.tracking.dense import open_anchor_stage, track_anchors
-from omni.tracking.layer_gate import GATE_WEIGHTS_PATH
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.tracking.selection.nodes import make_node_grid
@@ -42,7 +41,7 @@ def select_anchor_frames(frames: Iterable[int], num_frames: int) -> list[int]:
 def hash_anchor_inputs(store: Store, config: Config, checkpoint: Path | None) -> str:
     """Hash everything that anchors depend on. `checkpoint` is None if the fit is not used."""
     stages = {name: stage["key"] for name, stage in store.manifest["stages"].items()}
-    checkpoints = [] if checkpoint is None else [checkpoint, GATE_WEIGHTS_PATH]
+    checkpoints = [] if checkpoint is None else [checkpoint]
     files = digest_files(*checkpoints, RunPaths(store.run).matches, SELECTOR_WEIGHTS_PATH)
     return digest(stages, vars(config.tracking), files)
 

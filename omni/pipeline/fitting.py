@@ -17,7 +17,7 @@ from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.storage.window import select_window
 from omni.tracking.corrections import Edit
-from omni.tracking.supervision import build_long_tracks
+from omni.tracking.supervision import build_supervision
 
 __all__ = ["make_trainers"]
 
@@ -59,10 +59,9 @@ def make_trainers(
         if len(windows) > 1:
             first, last = store.timeline.numbers[[span[0], span[-1]]]
             log.info("window %d of %d: frames %g to %g", index + 1, len(windows), first, last)
-        window, tracks = select_window(store, span), None
-        if config.sampling.tracks or config.model.type == "layered":
-            tracks = build_long_tracks(window, config, device, matches, pinned)
-        yield Trainer(window, config, checkpoint, device, tracks, imported, windows)
+        window = select_window(store, span)
+        supervision = build_supervision(window, config, device, matches, pinned)
+        yield Trainer(window, config, checkpoint, device, supervision, imported, windows)
         store.release()
         if not is_last:
             make_folder(folder)

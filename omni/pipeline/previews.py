@@ -86,10 +86,9 @@ def visualize(
                 tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed)
             overlay = draw_tracks(read_display_frames(opened, video), tracks)
             write_preview(opened.paths.overlay, overlay, fps, store.timeline.numbers)
-            field_predictor = opened.predictor.field_predictor
-            if field_predictor is None or opened.fitted is None:
+            if opened.fitted is None:
                 return
-            render_videos(field_predictor, folder, output.render_side, output.render_frames)
+            render_videos(opened.field, store, output.render_side, output.render_frames)
             with Summaries(opened.paths.tensorboard, opened.config) as summaries:
                 summaries.log_results(opened.fitted[1], store, tracks, opened.report)
 

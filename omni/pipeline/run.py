@@ -20,7 +20,7 @@ from omni.editing.propagation import MaskPropagator
 from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
 from omni.errors import OmniError
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.io.video.source import VideoSource
@@ -148,12 +148,30 @@ class Run:
         return (RunPaths(self.paths.refit) if use_refit else self.paths).checkpoint
 
     @property
-    def fitted(self) -> tuple[FieldWindows, int] | None:
-        """The field of each window and the number of training steps, or None without a fit."""
+    def fitted(self) -> tuple[MotionField, int] | None:
+        """The field and the number of training steps, or None without a fit."""
         path = self.checkpoint
         if not self._uses_fit or (path not in self._cache and not path.is_file()):
             return None
         return self._cached(path, lambda: self.state.load_fit(path, self.store, self.device))
+
+    @property
+    def field(self) -> MotionField:
+        """The fitted field, which maps points between any two times and renders color and depth.
+
+        Manual corrections affect it only through a refit.
+
+        Raises:
+            OmniError: The run has no fit.
+
+        Examples:
+            >>> moved = run.field([[95, 103]], source=0, target=12.5)  # doctest: +SKIP
+        """
+        if self.fitted is None:
+            raise OmniError(
+                f"{self.folder} has no fitted field: run `omni fit {self.folder}` first"
+            )
+        return self.fitted[0]
 
     @property
     def predictor(self) -> TrackPredictor:
@@ -186,8 +204,8 @@ class Run:
         """Return a view of this run whose tracks come from the given source.
 
         Args:
-            source: "field" for the fitted field alone, "fused" for the selection among flow chains
-                and the field, or "auto" for the setting `output.source`.
+            source: "field" for the fitted field alone, "fused" for its combination with the tracks
+                from optical flow, or "auto" for the setting `output.source`.
 
         Raises:
             OmniError: The source is unknown, or it is "field" and the run has no fit.

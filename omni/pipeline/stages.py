@@ -229,8 +229,6 @@ def fit(
         if not pins:
             log.info("skipping the refit: no track has been corrected with a pin")
             return
-    if matches is not None and not settings.sampling.tracks and settings.model.type == "neural":
-        log.warning("the fit ignores the imported matches because sampling.tracks is 0")
     checkpoint = RunPaths(folder).checkpoint
     step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
@@ -260,7 +258,7 @@ def fit(
                 trainer.run()
             record["steps"] = trainer.global_step
             record["windows"] = [[span[0], span[-1]] for span in trainer.windows]
-            if settings.sampling.held_out:
+            if trainer.history:
                 record["held_out"] = trainer.history
             record["rollbacks"] += trainer.rollbacks
             if trainer.diverged:

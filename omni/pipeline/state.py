@@ -18,8 +18,8 @@ import torch
 from omni.config import Config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint
+from omni.field.motion import MotionField
 from omni.field.progress import has_same_frames, load_windows, read_fit_progress
-from omni.field.windows import FieldWindows
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.pipeline.edit_log import EditLog
@@ -115,11 +115,11 @@ class RunState:
 
     def load_fit(
         self, path: Path, store: Store, device: torch.device
-    ) -> tuple[FieldWindows, int] | None:
+    ) -> tuple[MotionField, int] | None:
         """Load the checkpoint of the fit or the refit, with a warning unless it is complete.
 
         Returns:
-            The fields and the step, or None if there is no fit of the stored frames.
+            The field and the step, or None if there is no fit of the stored frames.
 
         Raises:
             OmniError: The checkpoint is damaged or has an unsupported format.
@@ -129,8 +129,8 @@ class RunState:
         checkpoint, folder = load_checkpoint(path), self.paths.folder
         fitted, problem = None, "belongs to other frames and is not used"
         if has_same_frames(checkpoint, store):
-            windows, config, step = load_windows(path, checkpoint, store, device)
-            fitted = windows, step
+            field, config, step = load_windows(path, checkpoint, store, device)
+            fitted = field, step
             pins = [] if path == self.paths.checkpoint else EditLog(path.parent).active
             if (status := self._inspect_checkpoint(path, store, pins)) is Status.COMPLETE:
                 return fitted
@@ -138,8 +138,8 @@ class RunState:
             if status is Status.PARTIAL or checkpoint.get("finished") is not True:
                 total = config.optim.steps * len(checkpoint["windows"])
                 problem = f"is unfinished (step {step} of {total})"
-                if len(windows) < len(checkpoint["windows"]):
-                    last = store.timeline.numbers[windows.spans[-1][-1]]
+                if checkpoint["window"] + 1 < len(checkpoint["windows"]):
+                    last = store.timeline.numbers[field.frames[-1]]
                     problem += f" and has no field after frame {last:g}"
                 elif checkpoint.get("finished") is True:
                     problem = "has a missing or damaged window"

@@ -1,14 +1,12 @@
 """One-line summaries of a run's expected cost and of the quality of its result."""
 
-import math
 import timeit
 
 import numpy as np
 import torch
 
 from omni.config import Config
-from omni.field.cost import FitCost, estimate_fit_cost
-from omni.field.windows import OVERLAP_FRACTION
+from omni.field.cost import estimate_fit_cost
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.runtime.threads import single_threaded_opencv
@@ -18,20 +16,14 @@ __all__ = ["describe_expected_cost", "summarize_quality"]
 _REFERENCE_FLOW_SECONDS = 0.051
 """Result of `_time_reference_flow` on the CPU on which the following times were measured."""
 
-_LAYER_INIT_SECONDS_PER_PIXEL = 4e-6
-"""Time to initialize the layers, per pixel of the video."""
-
-_LAYER_SECONDS_PER_RAY = 2.5e-6
-"""Time to train on one ray of a layered field on a CPU."""
-
-_WINDOW_BYTES_PER_PIXEL = 160
-"""Typical size of one finished window of a layered fit, per pixel of a frame."""
+_INITIALIZATION_SECONDS_PER_PIXEL = 2e-6
+"""Time to estimate the pseudo-depth and the initial volume, per pixel of the video."""
 
 _TRACK_SECONDS_PER_POSITION = 8.5e-5
 """Time of fused tracking per point and frame."""
 
-_NUM_TRACKING_PASSES = {"layered": 1.5, "neural": 2.5}
-"""Points are tracked before the fit, and again after a neural one. The overlay adds about half."""
+_NUM_TRACKING_PASSES = 1.5
+"""Points are tracked with flow once, before the fit. The overlay adds about half."""
 
 _MIN_GRADIENT_GRAY_LEVELS = 1.5
 """Mean difference of adjacent pixels below which a frame is reported as textureless."""
@@ -53,27 +45,16 @@ def describe_expected_cost(
         device: Device on which the field is fitted.
     """
     slowdown = _time_reference_flow() / _REFERENCE_FLOW_SECONDS
-    if config.model.type == "neural":
-        cost = estimate_fit_cost(config, num_frames, device)
-    else:
-        pixels, ray_seconds = num_frames * size[0] * size[1], _LAYER_SECONDS_PER_RAY * slowdown
-        # On a GPU, the training steps are negligible next to the preparation on the host.
-        rays = num_frames * min(size) ** 2 * config.sampling.pixels * config.optim.steps
-        rays *= device.type == "cpu"
-        supervision = config.sampling.num_tracks * num_frames * _TRACK_SECONDS_PER_POSITION
-        seconds = (supervision + pixels * _LAYER_INIT_SECONDS_PER_PIXEL) * slowdown
-        windows = math.ceil(
-            (num_frames / config.model.window - OVERLAP_FRACTION) / (1 - OVERLAP_FRACTION)
-        )
-        disk = max(1, windows) * size[0] * size[1] * _WINDOW_BYTES_PER_PIXEL
-        cost = FitCost(seconds + rays * ray_seconds, ray_seconds, disk)
-    per_position = 2 * cost.ray_seconds  # to the target frame and back
+    cost = estimate_fit_cost(config, num_frames, size, device)
+    preparation = config.sampling.num_tracks * _TRACK_SECONDS_PER_POSITION
+    preparation += size[0] * size[1] * _INITIALIZATION_SECONDS_PER_PIXEL
+    fitting = cost.seconds + preparation * num_frames * slowdown
+    per_position = cost.position_seconds
     if config.output.source == "fused":
-        passes = _NUM_TRACKING_PASSES[config.model.type]
-        per_position += passes * _TRACK_SECONDS_PER_POSITION * slowdown
+        per_position += _NUM_TRACKING_PASSES * _TRACK_SECONDS_PER_POSITION * slowdown
     tracking = points * num_frames * per_position
     return (
-        f"fit about {_format_duration(cost.seconds)}, tracks about {_format_duration(tracking)}, "
+        f"fit about {_format_duration(fitting)}, tracks about {_format_duration(tracking)}, "
         f"checkpoint {max(cost.checkpoint_bytes / 1e6, 1):.0f} MB on disk"
     )
 
@@ -103,7 +84,7 @@ def summarize_quality(run: Run, tracks: Tracks) -> str:
     stages = run.report.get("stages", {})
     statistics = [f"{100 * tracks.visible.mean():.0f} % of the tracked positions are visible"]
     if held_out := stages.get("fit", {}).get("held_out"):
-        statistics.append(f"median error on held-out flow {held_out[-1]['median']:.2f} px")
+        statistics.append(f"median error on held-out tracks {held_out[-1]['median']:.2f} px")
     seconds = sum(record.get("seconds", 0) for record in stages.values())
     statistics.append(f"{_format_duration(seconds)} in total")
     return ", ".join(statistics) + "".join(f"; {note}" for note in _list_difficulties(run))

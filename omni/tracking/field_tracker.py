@@ -8,7 +8,7 @@ import numpy as np
 from omni.runtime.progress import Progress
 from omni.tracking.explanation import TRACK_SOURCES
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.candidates import FIELD, LAYER
+from omni.tracking.selection.candidates import FIELD
 from omni.tracking.uncertainty import MIN_SIGMA_PX, estimate_inlier_probability
 
 __all__ = ["FieldTracker"]
@@ -24,15 +24,17 @@ class FieldTracker(TrackPredictor):
     def _track_at(
         self, queries: np.ndarray, times: np.ndarray, progress: Progress
     ) -> dict[str, np.ndarray]:
-        assert self.field_predictor is not None
-        estimate = self.field_predictor.predict(queries, times, progress)
+        assert self.field is not None
+        estimate = self.field.track(queries, times)
+        progress(len(queries))
+        xy = self.region.to_processing(estimate.xy)
         elapsed = np.abs(times - queries[:, :1])
-        reasons = self._find_unobservable(queries, estimate.xy, np.rint(times).astype(int))
+        reasons = self._find_unobservable(queries, xy, np.rint(times).astype(int))
         visibility = np.where(elapsed < 1e-3, 1, estimate.visibility)
         visibility *= ~np.any(list(reasons.values()), axis=0)
-        sigma = MIN_SIGMA_PX + estimate.sigma
+        sigma = MIN_SIGMA_PX + estimate.sigma * self.region.scale
         return {
-            "tracks": self.region.to_original(estimate.xy),
+            "tracks": estimate.xy,
             "visible": visibility > 0.5,
             "visibility": visibility,
             "confidence": visibility * estimate_inlier_probability(sigma, self.size),
@@ -42,7 +44,6 @@ class FieldTracker(TrackPredictor):
         }
 
     def _select_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        assert self.field_predictor is not None
-        visibility = self.field_predictor.predict(queries, np.arange(self.num_frames)).visibility
-        source = TRACK_SOURCES[LAYER if self.layers else FIELD]
+        assert self.field is not None
+        visibility, source = self.field.track(queries).visibility, TRACK_SOURCES[FIELD]
         return np.broadcast_to([source, ""], (*visibility.shape, 2)), visibility

@@ -1,25 +1,21 @@
 """Turn per-frame position estimates into complete trajectories.
 
 A flow chain has subpixel accuracy while its links are cycle consistent, and it detects when it is
-lost. Its gaps are bridged by the field's track, shifted to meet the chain at both ends, or linearly
-if there is no field.
+lost. Its gaps are bridged linearly.
 
 A flow chain is a track made by composing optical flows from frame to frame. Each flow is one link.
 
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
-from dataclasses import dataclass
-
 import numpy as np
 
-from omni.core.records import ArrayRecord
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import UNVERIFIED, Chains
 from omni.tracking.gaps import NO_FRAME, find_known_neighbors
 from omni.tracking.smoothing import Trajectories, fit_splines
 
-__all__ = ["FieldEstimate", "bridge_gaps", "complete_chains", "smooth_positions"]
+__all__ = ["bridge_gaps", "complete_chains", "smooth_positions"]
 
 SIGMA_FLOOR_PX = 0.3
 """Added in quadrature to each position's standard deviation, which bounds its weight."""
@@ -28,38 +24,19 @@ QUERY_WEIGHT = 100.0
 """Weight of the query itself: its position is given, not measured."""
 
 
-@dataclass
-class FieldEstimate(ArrayRecord):
-    """The field's estimate of N points: positions and visibility in T frames.
-
-    Attributes:
-        xy: (N, T, 2) float32 processing pixels.
-        visibility: (N, T) float32 probability that the point is visible.
-        sigma: (N, T) float32 standard deviation per axis, in processing pixels.
-    """
-
-    xy: np.ndarray
-    visibility: np.ndarray
-    sigma: np.ndarray
-
-
-def complete_chains(
-    chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
-) -> np.ndarray:
+def complete_chains(chains: Chains, camera: GlobalAffineMotion) -> np.ndarray:
     """Fill the gaps of flow chains, in stabilized coordinates so that camera shake is preserved.
 
     Args:
         chains: Flow chains of N points.
         camera: Global motion of the video.
-        field: Tracks predicted by the field, which guide the interpolation, or None.
 
     Returns:
         (N, T, 2) positions in every frame.
     """
     level = chains.level.T
     measured = camera.stabilize(chains.xy.transpose(1, 0, 2))
-    guide = None if field is None else camera.stabilize(field.xy)
-    xy = bridge_gaps(measured, (level > UNVERIFIED) | _find_unverified_ends(level), guide)
+    xy = bridge_gaps(measured, (level > UNVERIFIED) | _find_unverified_ends(level))
     return camera.restore(xy, np.arange(xy.shape[1]))
 
 
@@ -93,23 +70,19 @@ def smooth_positions(
     return fit_splines(xy, weight, camera, smoothing, timestamps)
 
 
-def bridge_gaps(xy: np.ndarray, known: np.ndarray, field: np.ndarray | None) -> np.ndarray:
+def bridge_gaps(xy: np.ndarray, known: np.ndarray) -> np.ndarray:
     """Interpolate a chain's positions in the frames where it is unknown.
 
-    With a field, the chain's offset from the field's track is interpolated linearly; without one,
-    the position itself is. Before the first and after the last known frame, it stays constant.
+    Before the first and after the last known frame, the position stays constant.
 
     Args:
         xy: (N, T, 2) chain positions.
         known: (N, T) mask of the positions to keep.
-        field: (N, T, 2) positions predicted by the field, or None.
 
     Returns:
         (N, T, 2) float32 positions.
     """
-    guide = 0 if field is None else field
-    bridged = guide + _interpolate_gaps(xy - guide, known)
-    return np.where(known[..., None], xy, bridged).astype(np.float32)
+    return np.where(known[..., None], xy, _interpolate_gaps(xy, known)).astype(np.float32)
 
 
 def _find_unverified_ends(level: np.ndarray) -> np.ndarray:

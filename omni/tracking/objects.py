@@ -94,7 +94,7 @@ class ObjectTracker:
             return expanded
 
         return Selection(
-            xy=bridge_gaps(expand(path), expand(np.ones_like(on_mask)) > 0, None),
+            xy=bridge_gaps(expand(path), expand(np.ones_like(on_mask)) > 0),
             confidence=expand(local.confidence * on_mask),
             visibility=expand(local.visibility * on_mask),
             sigma=expand(local.sigma / cutout.zoom, OCCLUDED_SIGMA_PX * self.scale),

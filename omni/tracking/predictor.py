@@ -16,8 +16,7 @@ from omni.config import TrackingConfig
 from omni.core.cutout import Cutout
 from omni.core.records import ArrayRecord
 from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
-from omni.field.model.layered import LayeredField
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers
 from omni.io.tracks.api import Tracks
@@ -28,14 +27,11 @@ from omni.storage.store import Store
 from omni.tracking.anchors import Anchors, interpolate_anchors
 from omni.tracking.chaining import chain_flows
 from omni.tracking.chunking import AdaptiveChunker
+from omni.tracking.combination import combine_with_field
 from omni.tracking.corrections import Corrections, Edit, match_query
 from omni.tracking.explanation import PINNED_NEIGHBOR, TRACK_SOURCES, Explanation
-from omni.tracking.field_predictor import FieldPredictor
-from omni.tracking.fusion import FieldEstimate, smooth_positions
+from omni.tracking.fusion import smooth_positions
 from omni.tracking.imported import ImportedTracks
-from omni.tracking.layer_gate import fuse_layer_tracks
-from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
-from omni.tracking.neural_predictor import NeuralPredictor
 from omni.tracking.objects import ObjectTracker, assign_objects
 from omni.tracking.pins import (
     ControlPoints,
@@ -48,7 +44,7 @@ from omni.tracking.scene import SceneAnalysis
 from omni.tracking.selection.candidates import (
     ANCHOR,
     CUTOUT,
-    LAYER,
+    FIELD,
     NODE,
     SOURCES,
     Candidates,
@@ -101,7 +97,7 @@ class TrackPredictor:
 
     Args:
         store: Preprocessed frames and flows.
-        windows: Fitted fields, whose device is used for inference. None tracks with flow alone.
+        field: Fitted field, whose device is used for inference. None tracks with flow alone.
         chunk: Number of points to process at once.
         matches: Another tracker's tracks on the same frames, used as additional correspondences.
         settings: Tracking settings. Defaults to `TrackingConfig()`.
@@ -110,8 +106,7 @@ class TrackPredictor:
         output_guard: Check that the returned tracks apply to a path before saving to it.
 
     Attributes:
-        field_predictor: Predictor for the field alone, or None without a field.
-        layers: The same predictor if the field is layered, otherwise None.
+        field: The fitted field, or None.
         scene: Cached query-independent properties of the video.
         objects: Trackers of the objects that have a cutout.
         anchors: Anchors set by `with_anchors`, or None.
@@ -121,7 +116,7 @@ class TrackPredictor:
     def __init__(
         self,
         store: Store,
-        windows: FieldWindows | None,
+        field: MotionField | None,
         chunk: int,
         matches: Tracks | None = None,
         settings: TrackingConfig | None = None,
@@ -134,17 +129,9 @@ class TrackPredictor:
         self.region, self.timeline = store.region, store.timeline
         self.size, self.video_size = store.size, store.video_size
         self.num_frames, self.frames = store.num_frames, store.frames
-        self.field_predictor: FieldPredictor | None = None
-        self.layers: LayerPredictor | None = None
-        if windows is None:
-            self._chunker = AdaptiveChunker(chunk, device or torch.device("cpu"))
-        else:
-            if isinstance(windows[-1], LayeredField):
-                self.layers = LayerPredictor(store, windows, chunk)
-            self.field_predictor = self.layers or NeuralPredictor(store, windows, chunk)
-            # Shared, so that running out of memory also shrinks the field's batches.
-            self._chunker = self.field_predictor.chunker
-        self.device = self._chunker.device
+        self.field = field
+        self.device = (device or torch.device("cpu")) if field is None else field.device
+        self._chunker = AdaptiveChunker(chunk, self.device)
         self.scene = SceneAnalysis(store, self.settings, self.device)
         self.flow_graph = self.scene.flow_graph
         self.anchors: Anchors | None = None
@@ -177,7 +164,7 @@ class TrackPredictor:
     def with_selection_cache(self, cache: SelectionCache) -> Self:
         """Return a view that keeps its tracks from flow in `cache`, and reuses those it finds.
 
-        A layered field only modifies these tracks afterward, so predictors with and without one
+        The field only modifies these tracks afterward, so predictors with and without one
         can share a cache if their store, matches, settings and network are the same.
         """
         view = copy(self)
@@ -311,18 +298,15 @@ class TrackPredictor:
         return Explanation(track, source, runner_up, reason, np.isin(frames, pin_frames))
 
     def _trace_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Describe the two best sources (N, T, 2) and any occlusion (N, T), naming the layers."""
+        """Name the two best sources (N, T, 2), and describe any occlusion (N, T)."""
         sources, visibility = self._select_sources(queries)
         best, occlusion = sources[..., 0], np.full(visibility.shape, "occluded")
-        if self.layers is not None:
-            volume = self.layers.predict(queries, np.arange(self.num_frames))
-            on_layer = (best == TRACK_SOURCES[LAYER]) & (volume.layer != NO_LAYER)
-            name = np.char.mod("layer %d", volume.layer)
-            if len(self.layers.windows) > 1:
-                name = np.char.add(name, np.char.mod(" of window %d", volume.window + 1))
-            best = np.where(on_layer, name, best)
-            by_layer = np.char.mod("occluded by layer %d", volume.occluder)
-            occlusion = np.where(on_layer & (volume.occluder != NO_LAYER), by_layer, occlusion)
+        if self.field is not None:
+            tracks = self.field.track(queries)
+            in_field = (best == TRACK_SOURCES[FIELD]) & np.isfinite(tracks.depth)
+            best = np.where(in_field, np.char.mod("field at depth %.0f", tracks.depth), best)
+            by_surface = np.char.mod("occluded by a surface at depth %.0f", tracks.occluder)
+            occlusion = np.where(in_field & np.isfinite(tracks.occluder), by_surface, occlusion)
         return np.dstack([best, sources[..., 1]]), np.where(visibility < 0.5, occlusion, "")
 
     def _select_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -476,7 +460,7 @@ class TrackPredictor:
         arguments and errors.
         """
         points = self._prepare_points(self._check_queries(queries))
-        if self._selections is None or points.field is not None or self.anchors is not None:
+        if self._selections is None or self.anchors is not None:
             selected = self._track_with_flow(points, progress)
         else:
             key = points.frames.tobytes() + points.xy.tobytes()
@@ -485,7 +469,7 @@ class TrackPredictor:
             else:
                 self._selections[key] = self._track_with_flow(points, progress)
             selected = deepcopy(self._selections[key])
-        self._fuse_layers(points, selected)
+        self._combine_with_field(points, selected)
         return self._smooth(points, selected), selected
 
     def _track_with_flow(self, points: "_Points", progress: Progress) -> Selection:
@@ -507,18 +491,14 @@ class TrackPredictor:
             selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
         return selected
 
-    def _fuse_layers(self, points: "_Points", selected: Selection) -> None:
-        """Replace the selected tracks by those of a layered volume wherever it is reliable."""
-        if self.layers is None:
-            return
-        queries = self.region.make_queries(0, points.xy)
-        queries[:, 0] = points.frames
-        volume = self.layers.predict(queries, np.arange(self.num_frames))
-        for rows in chunk_slices(
-            len(queries), self._compute_batch_size(MAX_CANDIDATE_POSITIONS, 4)
-        ):
-            flow, frames = selected.subset(rows), points.frames[rows]
-            fuse_layer_tracks(flow, volume.subset(rows), frames, self.layers, self.objects)
+    def _combine_with_field(self, points: "_Points", selected: Selection) -> None:
+        """Update the tracks from flow with those of the field, if there is one."""
+        if self.field is not None:
+            queries = self.region.make_queries(0, points.xy)
+            queries[:, 0] = points.frames
+            corner = np.array(self.region.corner[::-1])  # rounding can leave the region
+            queries[:, 1:] = queries[:, 1:].clip(corner, corner + self.region.extent)
+            combine_with_field(selected, self.field.track(queries), self.region)
 
     def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
         """Track queries (N, 3) in the anchors' frame, once per processing pixel that contains any.
@@ -540,7 +520,7 @@ class TrackPredictor:
             if len(unresolved):
                 refined = self._select(points.subset(unresolved))
                 selected.update(unresolved, ~resolved[unresolved], refined)
-            self._fuse_layers(points, selected)
+            self._combine_with_field(points, selected)
             path = self._smooth(points, selected)
             return path, selected, self._predict_ellipses(path, selected, points.frames)
 
@@ -574,8 +554,8 @@ class TrackPredictor:
             )
             ellipses[rows] = self.network.error_model(features.to(self.device)).cpu().numpy()
         ellipses[..., 0] *= min(self.size) / REFERENCE_SIDE_PX
-        # The gate's sigma is already calibrated, so only the shape of its ellipse is predicted.
-        np.copyto(ellipses[..., 0], selected.sigma, where=selected.source[..., 0] == LAYER)
+        # The field's sigma is already calibrated, so only the shape of its ellipse is predicted.
+        np.copyto(ellipses[..., 0], selected.sigma, where=selected.source[..., 0] == FIELD)
         return ellipses
 
     def _smooth(self, points: "_Points", selected: Selection) -> Trajectories:
@@ -619,7 +599,7 @@ class TrackPredictor:
         own_chains, node_chains = chain_flows(
             self.flow_graph, start_frames, start_xy, self._imported, report_chaining
         ).split(count)
-        own_tracks = SourceTracks.from_chains(own_chains, self.camera, points.field)
+        own_tracks = SourceTracks.from_chains(own_chains, self.camera)
         if anchors is None:
             node_tracks, source = SourceTracks.from_chains(node_chains, self.camera), NODE
         else:
@@ -630,7 +610,6 @@ class TrackPredictor:
             batch = points.subset(rows)
             candidates = gather_candidates(
                 own_tracks.subset(rows),
-                batch.field,
                 node_tracks,
                 source,
                 neighbors.subset(rows),
@@ -641,16 +620,15 @@ class TrackPredictor:
             report_scoring(len(batch.xy) / count)
 
     def _prepare_points(self, queries: np.ndarray) -> "_Points":
-        """Move queries (N, 3) to their nearest frames and evaluate a neural field, if any."""
-        frames = np.rint(queries[:, 0]).astype(int)
-        xy, field = self.region.query_positions(queries), None
-        times, fractional = np.arange(self.num_frames), queries[:, 0] != frames
-        if self.field_predictor is not None and fractional.any():
-            paths = self.field_predictor.predict(queries[fractional], times).xy
-            xy[fractional] = paths[np.arange(len(paths)), frames[fractional]]
-        if isinstance(self.field_predictor, NeuralPredictor):
-            field = self.field_predictor.predict(queries, times)
-        return _Points(frames, xy, field)
+        """Move queries (N, 3) to their nearest frames, along the field if there is one."""
+        frames, xy = np.rint(queries[:, 0]).astype(int), self.region.query_positions(queries)
+        if self.field is not None and (fractional := queries[:, 0] != frames).any():
+            between = queries[fractional]
+            with torch.no_grad():
+                moved = self.field(between[:, :0:-1], between[:, 0], frames[fractional]).cpu()
+            moved_xy = self.region.to_processing(moved.numpy())
+            xy[fractional] = np.where(np.isfinite(moved_xy), moved_xy, xy[fractional])
+        return _Points(frames, xy)
 
     def _compute_batch_size(self, max_positions: int, per_frame: int) -> int:
         """Return how many points fit in `max_positions` if each has `per_frame` in every frame."""
@@ -667,9 +645,7 @@ class _Points(ArrayRecord):
     Attributes:
         frames: (N,) query frames.
         xy: (N, 2) query positions in processing pixels.
-        field: Tracks predicted by a neural field, which become a candidate, or None.
     """
 
     frames: np.ndarray
     xy: np.ndarray
-    field: FieldEstimate | None = None

@@ -8,7 +8,7 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.field.sampling import LongTracks
+from omni.field.long_tracks import LongTracks, Supervision
 from omni.geometry.coords import inside, length, pixel_centers, transform_points
 from omni.io.tracks.api import Tracks
 from omni.runtime.progress import progress_bar
@@ -17,7 +17,7 @@ from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.predictor import TrackPredictor
 
-__all__ = ["convert_to_long_tracks", "build_long_tracks"]
+__all__ = ["build_supervision", "convert_to_long_tracks"]
 
 PINNED_FRACTION = 0.25
 """Fraction of the supervision made up of pinned tracks, which would otherwise rarely be sampled."""
@@ -39,14 +39,16 @@ MAX_PARALLAX_PX = 2.0
 """Deviation from the dominant motion beyond which a pixel is not sampled more often."""
 
 
-def build_long_tracks(
+def build_supervision(
     store: Store,
     config: Config,
     device: torch.device,
     matches: Tracks | None = None,
     pinned: Tracks | None = None,
-) -> LongTracks:
+) -> Supervision:
     """Collect the tracks that supervise the fit of a video or of one window.
+
+    Only the tracker's own tracks are held out, never imported or pinned ones.
 
     Args:
         store: Preprocessed frames and flows, in which the tracker's result is cached.
@@ -65,14 +67,16 @@ def build_long_tracks(
         _is_plausible,
     )
     values = torch.from_numpy(packed).float()
-    parts = [LongTracks(values[..., :2], values[..., 2], values[..., 3].clamp(0, 1))]
+    tracks = LongTracks(values[..., :2], values[..., 2], values[..., 3].clamp(0, 1))
+    split = tracks.hold_out(config.sampling.held_out, config.seed)
+    parts = [split.training]
     if matches is not None:
         parts.append(convert_to_long_tracks(matches, store))
     if pinned is not None:
         count = round(PINNED_FRACTION / (1 - PINNED_FRACTION) * sum(len(part.xy) for part in parts))
         repeated = np.arange(max(len(pinned.tracks), count)) % len(pinned.tracks)
         parts.append(convert_to_long_tracks(pinned, store).subset(repeated))
-    return LongTracks.concatenate(parts)
+    return Supervision(LongTracks.concatenate(parts), split.held_out)
 
 
 def _is_plausible(packed: np.ndarray) -> bool:
@@ -99,7 +103,7 @@ def _track_samples(store: Store, config: Config, device: torch.device) -> np.nda
     with progress_bar("long tracks", len(queries), unit="tracks") as bar:
         selected = predictor.select(queries, bar.update)
     sigma = np.maximum(selected.sigma, MIN_SUPERVISION_SIGMA_PX)
-    confidence = selected.confidence * (selected.confidence > 0.5) * inside(selected.xy, store.size)
+    confidence = selected.confidence * inside(selected.xy, store.size)
     components = predictor.scene.components  # no flow links different ones, such as two shots
     confidence *= components == components[queries[:, :1].astype(int)]
     at_query = np.arange(len(queries)), queries[:, 0].astype(int)

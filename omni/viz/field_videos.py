@@ -4,20 +4,22 @@ from pathlib import Path
 
 import numpy as np
 
+from omni.field.motion import MotionField
+from omni.geometry.coords import processing_size
 from omni.runtime.progress import progress_bar
 from omni.storage.layout import RunPaths
-from omni.tracking.field_predictor import FieldPredictor
+from omni.storage.store import Store
 from omni.viz.images import depth_to_image
 
 __all__ = ["render_videos"]
 
 
-def render_videos(predictor: FieldPredictor, folder: Path, side: int, max_frames: int) -> None:
-    """Write `color.mp4` and `depth.mp4` into a folder.
+def render_videos(field: MotionField, store: Store, side: int, max_frames: int) -> None:
+    """Write `color.mp4` and `depth.mp4` into the run folder.
 
     Args:
-        predictor: Track predictor of a fitted run.
-        folder: Output folder.
+        field: Fitted field. Frames that it does not cover are black.
+        store: Preprocessed data of the run.
         side: Short side of the rendered frames in pixels.
         max_frames: Maximum number of evenly spaced frames to render.
 
@@ -27,17 +29,19 @@ def render_videos(predictor: FieldPredictor, folder: Path, side: int, max_frames
     # Imported lazily so that TensorBoard logging works without the video encoders.
     from omni.io.video.writing import write_video
 
-    step = -(-predictor.num_frames // max_frames)
-    rate = predictor.timeline.playback_fps / step
-    colors, depths = [], []
-    times = range(0, predictor.num_frames, step)
+    step = -(-store.num_frames // max_frames)
+    rate = store.timeline.playback_fps / step
+    size, colors, depths = processing_size(store.size, min(side, *store.size)), [], []
+    times = range(0, store.num_frames, step)
     with progress_bar("render", len(times), unit="frames") as bar:
         for time in times:
-            color, depth = predictor.render(time, side)
+            color, depth = np.zeros((*size, 3), np.float32), np.zeros(size, np.float32)
+            if field.covers(time):
+                color, depth = (image.cpu().numpy() for image in field.render(time, size))
             colors.append((color * 255).round().astype(np.uint8))
             depths.append(depth)
             bar.update()
-    write_video(RunPaths(folder).color_video, iter(colors), rate)
+    write_video(RunPaths(store.run).color_video, iter(colors), rate)
     # Stack the frames so that they share one color scale.
     depth_images = depth_to_image(np.concatenate(depths)).reshape(len(depths), *colors[0].shape)
-    write_video(RunPaths(folder).depth_video, iter(depth_images), rate)
+    write_video(RunPaths(store.run).depth_video, iter(depth_images), rate)

@@ -8,33 +8,29 @@ import numpy as np
 import torch
 
 from omni.config import Config, to_yaml
-from omni.field.model.field import Field
-from omni.field.model.layered import LayeredField
+from omni.field.motion import MotionField
 from omni.field.trainer import Trainer
-from omni.field.windows import FieldWindows
-from omni.geometry.coords import normalize, pixel_centers, processing_size
+from omni.geometry.coords import pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
-from omni.tracking.layer_predictor import LayerPredictor
-from omni.tracking.neural_predictor import NeuralPredictor
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
-from omni.viz.layers import draw_depth_order, draw_texture
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tracks import draw_tracks
+from omni.viz.volume import draw_depth_slice
 
 __all__ = ["Summaries", "format_summary_table"]
 
-RENDER_SIDE_PX = 128
-"""Short side of rendered images. One rendering costs about ten training steps."""
+RENDER_SIDE_PX = 256
+"""Short side of the rendered color and depth."""
 
-LAYERED_SIDE_PX = 256
-"""Short side for a layered field, whose rays are much cheaper."""
+FLOW_SIDE_PX = 128
+"""Short side of the rendered flow and of the 3D surface."""
 
 MAX_ANIMATED_TRACKS = 400
 
 DEPTH_EXTENT = 0.5
-"""Length of one depth unit in the 3D view, relative to the short side. Depth is not metric."""
+"""Length of the depth range in the 3D view, relative to the short side. Depth is not metric."""
 
 
 class Summaries:
@@ -60,16 +56,13 @@ class Summaries:
         """Log the scalar metrics of one training step."""
         self.writer.add_scalars(values, step)
 
+    @torch.no_grad()
     def log_images(self, trainer: Trainer) -> None:
-        """Log the color, depth, flow and 3D surface of the middle frame, and any layers."""
-        store, field, step = trainer.store, trainer.field, trainer.global_step
-        frame = store.num_frames // 2
-        layered = isinstance(field, LayeredField)
-        predictor = (LayerPredictor if layered else NeuralPredictor)(
-            store, FieldWindows.single(field), self.config.output.chunk
-        )
-        color, depth = predictor.render(frame, LAYERED_SIDE_PX if layered else RENDER_SIDE_PX)
-        size = color.shape[:2]
+        """Log the middle frame's color, depth, flow and 3D surface, and slices of the volume."""
+        store, step = trainer.store, trainer.global_step
+        field, frame = MotionField.single(store, trainer.field), store.num_frames // 2
+        size = processing_size(store.size, min(RENDER_SIDE_PX, *store.size))
+        color, depth = (image.cpu().numpy() for image in field.render(frame, size))
         observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)
@@ -78,18 +71,16 @@ class Summaries:
             "field/reconstruction", side_by_side(panels, ["frame", "rendered", "error"]), step
         )
         self.writer.add_image("field/depth", depth_to_image(depth), step)
-        if isinstance(field, LayeredField):
-            self.writer.add_image("field/depth_order", draw_depth_order(field, frame, size), step)
-            group = (
-                f"layers of window {trainer.window + 1}" if len(trainer.windows) > 1 else "layers"
-            )
-            for layer in range(field.num_layers):
-                self.writer.add_image(f"{group}/{layer:02d}", draw_texture(field, layer), step)
-        size = processing_size(size, min(RENDER_SIDE_PX, *size))
+        group = f"volume of window {trainer.window + 1}" if len(trainer.windows) > 1 else "volume"
+        num_knots = len(trainer.field.bijection.bands)
+        for knot in range(num_knots):
+            image = draw_depth_slice(trainer.field, knot)
+            self.writer.add_image(f"{group}/depth {knot:02d}", image, step)
+        size = processing_size(size, min(FLOW_SIDE_PX, *size))
         depth, rendered = _resize(depth, size), _resize(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
-        vertices = np.dstack([pixels, depth * DEPTH_EXTENT * min(store.size)])
+        vertices = np.dstack([pixels, depth / num_knots * DEPTH_EXTENT * min(store.size)])
         self.writer.add_point_cloud(
             "field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step
         )
@@ -116,15 +107,14 @@ def format_summary_table(report: dict[str, Any]) -> str:
         last = history[-1]
         lines.append("")
         lines.append(
-            f"Held-out correspondences: median {last['median']:.2f} px, "
+            f"Held-out tracks: median {last['median']:.2f} px, "
             f"{100 * last['within_1px']:.0f} % within 1 px (processing resolution)."
         )
     return "\n".join(lines)
 
 
-@torch.no_grad()
 def _draw_flow_comparison(
-    field: Field, store: Store, frame: int, size: tuple[int, int]
+    field: MotionField, store: Store, frame: int, size: tuple[int, int]
 ) -> np.ndarray:
     """Draw the stored and the rendered flow side by side, for the longest pair from `frame`."""
     pairs = store.pairs
@@ -133,13 +123,9 @@ def _draw_flow_comparison(
         candidates = np.arange(len(pairs))
     k = candidates[np.abs(pairs[candidates, 1] - pairs[candidates, 0]).argmax()]
     source, target = pairs[k]
-    device = next(field.parameters()).device
-    xy = normalize(torch.from_numpy(pixel_centers(size)), size).reshape(1, -1, 2).to(device)
-    rays = field.cast(torch.tensor([float(source)], device=device), xy)
-    target_points, _ = field.map_rays(rays, torch.tensor([float(target)], device=device))
-    height, width = store.size
-    pixels = np.array([width, height], np.float32) / 2
-    rendered = ((target_points[..., :2] - xy).view(*size, 2).cpu().numpy()) * pixels
+    xy = rescale(pixel_centers(size), size, store.size)
+    moved = field(store.region.to_original(xy), source, target).cpu().numpy()
+    rendered = store.region.to_processing(moved) - xy
     measured = _resize(decode_flow(store.flow[k]), size)
     limit = float(np.percentile(np.linalg.norm(measured, axis=-1), 99)) + 1e-3
     panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]

@@ -1,210 +1,83 @@
-"""Bijections between each frame's local volume and the canonical volume.
+"""The bijection between each frame's local volume and the canonical volume.
 
-A local point is first stabilized by an affine transform of x and y, and then mapped to canonical
-space by Real NVP coupling layers. Its coordinates are normalized x and y, and z = depth - 1, all
-roughly in [-1, 1].
+It is a stack of coupling layers (Dinh et al., Real NVP). Each transforms some coordinates of a point
+depending on the others and on time, so it can be inverted exactly.
 
-Shapes: K groups of points that share a time, N points per group, H hidden units, T frames.
+Local points are (x, y, depth) with x and y in processing pixels. Canonical points have x and y in
+the unit square. Depth is in knots in both; see `omni.field.model.bands`.
 """
-
-from collections.abc import Iterable, Mapping
-from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import leaky_relu
 
-from omni.field.model.networks import encoded_width, positional_encoding
-from omni.geometry.splines import (
-    bspline_weights,
-    catmull_rom_weights,
-    evaluate_spline,
-    num_control_points,
-)
+from omni.config import ModelConfig
+from omni.field.model.bands import DepthBands
+from omni.field.model.grid_coupling import GridCoupling
+from omni.field.model.mlp_coupling import MlpCoupling
+from omni.field.model.plane_coupling import PlaneCoupling
 
-__all__ = ["Coupling", "GlobalMotion", "RealNVP", "SplineCode"]
+__all__ = ["Bijection"]
 
-COUPLING_AXES = (2, 1, 0)
-"""Axis changed by successive couplings: z, y, x, z, y, x, ..."""
-
-KNOT_SPACING_FRAMES = 3.0
-"""Frames per control point of the frame code."""
+COARSE_FACTOR = 4
+"""Ratio of the cell sizes of the coarse and the fine grids."""
 
 
-class SplineCode(nn.Module):
-    """Latent frame code, parameterized as a cubic B-spline so that it is smooth in time."""
+class Bijection(nn.Module):
+    """An invertible 3D map for every time of a video.
 
-    def __init__(self, num_frames: int, dim: int):
-        super().__init__()
-        count = num_control_points(num_frames, KNOT_SPACING_FRAMES)
-        self.points = nn.Parameter(torch.empty(count, dim))
-        # `load_field` builds a field on the meta device, where initialization has no effect but
-        # makes PyTorch import its compiler, which takes a second.
-        if not self.points.is_meta:
-            nn.init.normal_(self.points, std=0.1)
-
-    def forward(self, times: Tensor) -> Tensor:
-        """Evaluate the codes (K, dim) at times (K,), in frames."""
-        return evaluate_spline(
-            self.points, *bspline_weights(times, KNOT_SPACING_FRAMES, len(self.points))
-        )
-
-
-class Coupling(nn.Module):
-    """Affine coupling of one axis given the other two and the frame code.
-
-    forward (local to canonical): `v' = (v - t) exp(-s)`; inverse: `v = v' exp(s) + t`.
-    `s` is bounded by `bound * tanh(raw / bound)`, which has a gradient everywhere, unlike the
-    hard clamp in OmniMotion.
-
-    Source: Dinh et al., Real NVP, eq. 7-8; OmniMotion supplement, one axis per layer.
-    """
-
-    def __init__(
-        self,
-        axis: int,
-        octaves: int,
-        code_dim: int,
-        hidden: int,
-        layers: int,
-        bound: float,
-    ):
-        super().__init__()
-        self.axis, self.bound = axis, bound
-        self.input_axes = [a for a in range(3) if a != axis]
-        self.entry = nn.Linear(2 * encoded_width(octaves) + code_dim, hidden)
-        self.layers = nn.ModuleList(nn.Linear(hidden, hidden) for _ in range(layers - 1))
-        self.output = nn.Linear(hidden, 2)
-        nn.init.zeros_(self.output.weight)  # so that every bijection starts as the identity
-        nn.init.zeros_(self.output.bias)
-
-    def embed(self, code: Tensor) -> Tensor:
-        """Precompute the frame code's contribution (K, 1, H) to the first layer."""
-        split = self.entry.in_features - code.shape[-1]
-        return (code @ self.entry.weight[:, split:].T + self.entry.bias)[:, None]
-
-    def scale_shift(
-        self, encoded: Mapping[int, Tensor], embedding: Tensor
-    ) -> tuple[Tensor, Tensor]:
-        """Predict the log scale and the shift, each (K, N).
-
-        Args:
-            encoded: Positional encodings of the conditioning coordinates, by axis.
-            embedding: Output of `embed`.
-        """
-        h = torch.cat([encoded[a] for a in self.input_axes], dim=-1)
-        h = leaky_relu(h @ self.entry.weight[:, : h.shape[-1]].T + embedding)
-        for layer in self.layers:
-            h = leaky_relu(layer(h))
-        raw, shift = self.output(h).unbind(-1)
-        return self.bound * torch.tanh(raw / self.bound), shift
-
-
-class RealNVP(nn.Module):
-    """Stack of coupling layers conditioned on a frame code, with a closed-form inverse.
-
-    Points may have a higher precision than the networks. A round trip of float64 points through
-    float32 networks is accurate to 1e-9, because both directions condition on identical values.
+    Times are in frames and broadcast against the points. Whole frames are faster as integers.
 
     Args:
-        code: Module that maps times (K,) to codes (K, code_dim).
-        code_dim: Dimension of the frame code.
-        couplings: Number of coupling layers.
-        octaves: Number of frequencies in the positional encoding.
-        **coupling: Additional arguments of `Coupling`.
+        num_frames: Number of frames, at least 2.
+        num_knots: Number of depth knots, at least 2.
+        model: Type and size of the conditioners.
+
+    Attributes:
+        bands: Division of depth into bands, which the map preserves.
+        planes: First layer, which removes the dominant motion of each band.
+        couplings: Trained layers over x, y and depth.
     """
 
-    def __init__(
-        self,
-        code: nn.Module,
-        code_dim: int,
-        couplings: int,
-        octaves: int,
-        **coupling: Any,
-    ):
+    def __init__(self, num_frames: int, num_knots: int, model: ModelConfig):
         super().__init__()
-        self.code, self.octaves = code, octaves
-        self.couplings = nn.ModuleList(
-            Coupling(COUPLING_AXES[i % 3], octaves, code_dim, **coupling) for i in range(couplings)
-        )
+        self.bands = DepthBands(num_knots)
+        self.planes = PlaneCoupling(num_frames, num_knots)
+        if model.conditioner == "grid":
+            fine, coarse = model.grid_nodes, max(2, model.grid_nodes // COARSE_FACTOR)
+            grids = (0, coarse), (1, coarse), (0, fine), (1, fine), (2, coarse)
+            layers = [GridCoupling(axis, num_frames, num_knots, nodes) for axis, nodes in grids]
+            self.couplings = nn.ModuleList(layers)
+        else:
+            self.couplings = nn.ModuleList(
+                MlpCoupling(k % 3, num_frames, model) for k in range(model.couplings)
+            )
 
-    def embed(self, times: Tensor) -> list[Tensor]:
-        """Compute the time embedding (K, 1, H) of each coupling layer at times (K,)."""
-        code = self.code(times)
-        return [layer.embed(code) for layer in cast("Iterable[Coupling]", self.couplings)]
+    def forward(self, points: Tensor, times: Tensor) -> Tensor:
+        """Map local points (..., 3) at times (...) to canonical points (..., 3)."""
+        for layer in (self.planes, *self.couplings):
+            points = layer(points, times, self.bands, False)
+        return points
 
-    def forward(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Map local points to canonical space.
+    def inverse(self, points: Tensor, times: Tensor) -> Tensor:
+        """Map canonical points (..., 3) to local points (..., 3) at times (...)."""
+        return self.planes(self.deform(points, times), times, self.bands, True)
 
-        Args:
-            points: (K, N, 3) local points.
-            embedding: Output of `embed` for the K times.
+    def deform(self, points: Tensor, times: Tensor) -> Tensor:
+        """Apply the inverse of the trained layers only, leaving points (..., 3) in the square."""
+        points = points.expand(*torch.broadcast_shapes(points.shape[:-1], times.shape), 3)
+        for layer in reversed(self.couplings):
+            points = layer(points, times, self.bands, True)
+        return points
 
-        Returns:
-            Canonical points (K, N, 3) and log absolute Jacobian determinants (K, N).
-        """
-        return self._apply_couplings(
-            points, list(zip(self.couplings, embedding, strict=True)), False
-        )
+    def project(self) -> None:
+        """Restore the invertibility of the grids after an update of their parameters."""
+        for layer in self._list_grids():
+            layer.project(self.bands)
 
-    def inverse(self, points: Tensor, embedding: list[Tensor]) -> tuple[Tensor, Tensor]:
-        """Map canonical points to local space. Shapes are the same as in `forward`."""
-        pairs = list(zip(self.couplings, embedding, strict=True))[::-1]
-        return self._apply_couplings(points, pairs, True)
+    def measure_roughness(self) -> Tensor:
+        """Return the membrane energy of the grids. It is zero for MLPs, which are smooth."""
+        energies = (layer.measure_roughness(self.bands) for layer in self._list_grids())
+        return sum(energies, self.bands.limits.new_zeros(()))
 
-    def _apply_couplings(self, points: Tensor, pairs: list, inverse: bool) -> tuple[Tensor, Tensor]:
-        """Apply (coupling, embedding) pairs in order, and accumulate the log determinant."""
-        values = list(points.unbind(-1))
-        # Encodings are computed on demand and cached until their axis changes.
-        encoded: dict[int, Tensor] = {}
-        log_det = torch.zeros_like(values[0])
-        for layer, embedding in pairs:
-            for input_axis in layer.input_axes:
-                if input_axis not in encoded:
-                    # Condition in the precision of the networks.
-                    value = values[input_axis].to(embedding.dtype)
-                    encoded[input_axis] = positional_encoding(value, self.octaves)
-            scale, shift = (v.to(points.dtype) for v in layer.scale_shift(encoded, embedding))
-            axis = layer.axis
-            if inverse:
-                values[axis] = values[axis] * scale.exp() + shift
-                log_det = log_det + scale
-            else:
-                values[axis] = (values[axis] - shift) * (-scale).exp()
-                log_det = log_det - scale
-            encoded.pop(axis, None)
-        return torch.stack(values, dim=-1), log_det
-
-
-class GlobalMotion(nn.Module):
-    """Per-frame affine transform of x and y into a common stabilized plane.
-
-    It absorbs camera motion, so that the coupling layers only have to fit the residual motion. The
-    matrices are interpolated between frames with a Catmull-Rom spline.
-    """
-
-    def __init__(self, num_frames: int):
-        super().__init__()
-        identity = torch.tensor([[1.0, 0.0, 0.0], [0.0, 1.0, 0.0]])
-        self.matrices = nn.Parameter(torch.empty(num_frames, 2, 3).copy_(identity))
-
-    def at(self, times: Tensor) -> Tensor:
-        """Interpolate the matrices (K, 2, 3) at times (K,), in frames."""
-        return evaluate_spline(self.matrices, *catmull_rom_weights(times, len(self.matrices)))
-
-    @staticmethod
-    def stabilize(points: Tensor, matrix: Tensor) -> Tensor:
-        """Transform local points (K, N, 3) to the stabilized plane with matrices (K, 2, 3)."""
-        matrix = matrix.to(points.dtype)
-        xy = points[..., :2] @ matrix[..., :2].mT + matrix[..., None, :, 2]
-        return torch.cat([xy, points[..., 2:]], dim=-1)
-
-    @staticmethod
-    def restore(points: Tensor, matrix: Tensor) -> Tensor:
-        """Transform stabilized points (K, N, 3) back to local space, inverting `stabilize`."""
-        matrix = matrix.to(points.dtype)
-        a, b, c, d = matrix[..., :2].flatten(-2).unbind(-1)
-        adjugate = torch.stack([d, -b, -c, a], dim=-1).unflatten(-1, (2, 2))
-        inverse = adjugate / (a * d - b * c)[..., None, None]
-        xy = (points[..., :2] - matrix[..., None, :, 2]) @ inverse.mT
-        return torch.cat([xy, points[..., 2:]], dim=-1)
+    def _list_grids(self) -> list[GridCoupling]:
+        return [layer for layer in self.couplings if isinstance(layer, GridCoupling)]

@@ -1,108 +1,152 @@
-"""The interface of a quasi-3D field: bijections, a canonical volume and rays through it.
+"""The quasi-3D field of one window of frames: a canonical volume and a bijection to every frame.
 
-Everything here is in normalized coordinates: x, y in [-1, 1] per axis, depth in [0, 2] along
-orthographic rays. Shapes: K groups sharing one time, N points per group, S samples per ray.
+Rays are orthographic. Positions are in processing pixels, times in frames from the start of the
+window, and depths in knots; see `omni.field.model.bands`.
+
+Shapes: T frames, K depth knots, S samples per ray.
+
+Source: Wang et al., Tracking Everything Everywhere All at Once (OmniMotion), section 4.
 """
 
-from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from collections.abc import Mapping
+from typing import NamedTuple, Self
 
+import torch
 from torch import Tensor, nn
 
-from omni.config import RenderConfig
+from omni.config import ModelConfig
 from omni.field.model import rendering
+from omni.field.model.bijection import Bijection
+from omni.field.model.volume import HashVolume, VoxelGrid, activate
 
-__all__ = ["Field", "Rays"]
+__all__ = ["MIN_TRAINED_WEIGHT", "OCCUPANCY_CELL_PX", "Field", "Rays"]
+
+OCCUPANCY_CELL_PX = 4
+"""Side length of a cell of the occupancy grid."""
+
+MIN_TRAINED_WEIGHT = 0.002
+"""Rendering weight below which a sample receives no gradient in training."""
 
 
-@dataclass
-class Rays:
-    """Samples along pixel rays, mapped to canonical space.
+class Rays(NamedTuple):
+    """Samples along pixel rays, from front to back.
 
     Attributes:
-        canonical: (K, N, S, 3) canonical positions.
-        depth: (K, N, S) depths in the local volume.
-        weight: (K, N, S) rendering weights.
-        color: (K, N, S, 3) colors in [0, 1].
-        step: Length of the ray segment that a sample stands for; 0 for thin layers.
+        weight: (S, ...) rendering weights, which sum to 1.
+        depth: (S, ...) depths in the frame.
+        canonical: (S, ..., 3) canonical positions.
+        color: (S, ..., 3) colors, nominally in [0, 1].
     """
 
-    canonical: Tensor
-    depth: Tensor
     weight: Tensor
+    depth: Tensor
+    canonical: Tensor
     color: Tensor
-    step: float
-
-    def composite_color(self) -> Tensor:
-        """Render the color (K, N, 3) of each ray."""
-        return rendering.composite(self.weight, self.color)
-
-    def composite_depth(self) -> Tensor:
-        """Render the expected depth (K, N) of each ray."""
-        return rendering.composite(self.weight, self.depth[..., None])[..., 0]
-
-    def transmittance_at(self, depth: Tensor) -> Tensor:
-        """Compute the fraction of light (K, N) that reaches a depth (K, N) on each ray."""
-        return rendering.transmittance_at(self.weight, self.depth, self.step, depth)
 
 
-class Field(nn.Module, ABC):
-    """A canonical volume of density and color, with a bijection to the local volume at any time.
+class Field(nn.Module):
+    """Density and color in canonical space, and the motion of that space over time.
 
-    In `eval` mode, points are mapped in double precision.
+    Args:
+        size: Processing size (h, w).
+        samples: Maximum number of samples per ray.
+        bijection: Map between the frames and canonical space.
+        volume: Density and color in canonical space.
 
     Attributes:
-        num_frames: Number of frames.
-        render: Ray sampling settings.
-        bijection: Trained part of the mapping between local and canonical space.
-        volume: Density and color in canonical space.
+        occupancy: (S, T, rows, columns) uint8 knots at which the rays through each cell of each
+            frame are sampled, from front to back. It only skips empty space.
+        gain: (T, 3) relative change of each frame's exposure.
     """
 
-    bijection: nn.Module
-    volume: nn.Module
+    occupancy: Tensor
 
-    def __init__(self, num_frames: int, render: RenderConfig):
+    def __init__(
+        self,
+        size: tuple[int, int],
+        samples: int,
+        bijection: Bijection,
+        volume: VoxelGrid | HashVolume,
+    ):
         super().__init__()
-        self.num_frames, self.render = num_frames, render
+        self.num_frames, self.size = len(bijection.planes.motion), size
+        self.bijection, self.volume = bijection, volume
+        self.gain = nn.Parameter(torch.zeros(self.num_frames, 3))
+        cells = (-(-side // OCCUPANCY_CELL_PX) for side in size)
+        shape = min(samples, len(bijection.bands)), self.num_frames, *cells
+        self.register_buffer("occupancy", torch.zeros(shape, dtype=torch.uint8))
 
-    @abstractmethod
-    def cast(self, times: Tensor, xy: Tensor, jitter: Tensor | None = None) -> Rays:
+    @classmethod
+    def like(
+        cls,
+        state: Mapping[str, Tensor],
+        num_frames: int,
+        size: tuple[int, int],
+        model: ModelConfig,
+        device: torch.device | str = "cpu",
+    ) -> Self:
+        """Create an empty field for the state dict `state`, to be moved to `device` afterward."""
+        num_knots = len(state["bijection.bands.limits"])
+        volume = (
+            VoxelGrid(num_knots, len(state["volume.voxels"]))
+            if model.volume == "voxels"
+            else HashVolume(num_knots, model, device)
+        )
+        return cls(size, model.samples, Bijection(num_frames, num_knots, model), volume)
+
+    def validate(self) -> None:
+        """Raise `ValueError` unless the buffers, which may be untrusted, are consistent."""
+        bands, planes = self.bijection.bands, self.bijection.planes
+        near, far = bands.limits.cpu().T
+        knots = torch.arange(len(bands))
+        a, b, _, c, d = planes.motion.cpu()[..., :5].unbind(-1)
+        checks = [
+            len(bands) > 1 and self.num_frames > 1,
+            all(torch.isfinite(buffer.float()).all() for buffer in self.buffers()),
+            int(self.occupancy.max()) < len(bands),
+            ((near >= 0) & (near <= knots) & (knots <= far) & (far < len(bands))).all(),
+            (a * d != b * c).all() and (planes.boxes[:, 2:] > 0).all(),
+        ]
+        if isinstance(self.volume, VoxelGrid):  # the kernels do not check bounds
+            count, slices = len(self.volume.voxels), self.volume.layout.tolist()
+            checks += [i >= 0 and min(h, w) > 1 and i + h * w <= count for i, h, w in slices]
+        if not all(checks):
+            raise ValueError("invalid geometry of the field")
+
+    def cast(self, xy: Tensor, times: Tensor, jitter: Tensor | None = None) -> Rays:
         """Sample pixel rays, and evaluate the canonical volume along them.
 
         Args:
-            times: (K,) times in frames, which may be fractional.
-            xy: (K, N, 2) normalized pixel positions.
-            jitter: (K, N, S) sample offsets in [-0.5, 0.5] for training, or None for bin centers.
-
-        Returns:
-            Rays with (K, N, S) samples.
+            xy: (..., 2) pixel positions.
+            times: (...) times, which may be fractional and are broadcast against the positions.
+            jitter: (...) offsets of the samples from their knots in [-0.5, 0.5], for training.
         """
+        frames = self.find_frames(times)
+        depth = self._find_occupied(xy, frames).float()
+        if jitter is not None:
+            depth = self.bijection.bands.shift(depth, jitter)
+        local = torch.cat([xy.expand(*depth.shape, 2), depth[..., None]], -1)
+        canonical = self.bijection(local, times)
+        values = self.volume(canonical)
+        density, color = activate(values)
+        weight = rendering.weights(density)
+        if jitter is not None and values.requires_grad:
+            # Most samples are empty or hidden, and the CPU kernels skip gradients that are zero.
+            contributes = weight.detach()[..., None] > MIN_TRAINED_WEIGHT
+            values.register_hook(lambda grad: grad * contributes)
+        gain = self.gain.index_select(0, frames.flatten()).view(*frames.shape, 3)
+        return Rays(weight, depth, canonical, color * (1 + gain))
 
-    @abstractmethod
-    def from_canonical(self, times: Tensor, points: Tensor) -> Tensor:
-        """Map (K, N, 3) canonical points to local (x, y, depth) at (K,) times."""
+    def find_frames(self, times: Tensor) -> Tensor:
+        """Return the index (...) of the frame nearest to each time (...)."""
+        frames = times.round().long() if times.is_floating_point() else times
+        return frames.clamp(0, self.num_frames - 1)
 
-    @abstractmethod
-    def group_parameters(self) -> dict[str, list[nn.Parameter]]:
-        """Group the parameters by their learning rate, which is the setting `optim.lr_NAME`."""
-
-    def validate(self) -> None:
-        """Raise `ValueError` if a state that was loaded from an untrusted file is unusable."""
-
-    def map_rays(self, rays: Rays, times: Tensor) -> tuple[Tensor, Tensor]:
-        """Map ray samples to other times and composite their positions.
-
-        Args:
-            rays: Output of `cast`.
-            times: (K,) target times in frames.
-
-        Returns:
-            Composited x, y and depth (K, N, 3), and the positions of all samples (K, N, S, 3).
-        """
-        flat = rays.canonical.flatten(1, 2)
-        mapped = self.from_canonical(times, flat).view(rays.canonical.shape)
-        return rendering.composite(rays.weight, mapped), mapped
-
-    def _promote_precision(self, points: Tensor) -> Tensor:
-        """Convert points to double precision, except during training."""
-        return points if self.training else points.double()
+    def _find_occupied(self, xy: Tensor, frames: Tensor) -> Tensor:
+        """Look up the knots (S, ...) that may be occupied at positions (..., 2) of frames (...)."""
+        samples, _, rows, columns = self.occupancy.shape
+        x, y = (xy.detach().nan_to_num() / OCCUPANCY_CELL_PX).unbind(-1)
+        row, column = y.clamp(0, rows - 1).long(), x.clamp(0, columns - 1).long()
+        cell = (frames * rows + row) * columns + column
+        knots = self.occupancy.flatten(1).gather(1, cell.flatten().expand(samples, -1))
+        return knots.view(samples, *cell.shape)

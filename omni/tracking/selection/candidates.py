@@ -1,7 +1,7 @@
 """Gather K track hypotheses per point, each with a position in every frame.
 
-The first candidate is always the point's own flow chain. The others come from the field, the static
-scene and the tracks of nearby grid nodes. `omni.tracking.selection.network` selects among them.
+The first candidate is always the point's own flow chain. The others come from the static scene and
+the tracks of nearby grid nodes. `omni.tracking.selection.network` selects among them.
 
 A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
 optical flows from frame to frame. A node is a point of a coarse regular grid in the query frame. An
@@ -22,7 +22,7 @@ from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex, rotate_and_scale
 from omni.geometry.frame_weights import frame_weights, weighted_time_offsets
 from omni.tracking.chaining import LOOSE, STRICT, UNVERIFIED, Chains
-from omni.tracking.fusion import FieldEstimate, complete_chains
+from omni.tracking.fusion import complete_chains
 from omni.tracking.gaps import count_frames_to_known
 from omni.tracking.reconstruction import ReconstructionCache
 from omni.tracking.selection.nodes import Neighbors
@@ -32,8 +32,8 @@ __all__ = [
     "REDETECTED",
     "ANCHOR",
     "CAMERA",
+    "FIELD",
     "TRACK_FEATURES",
-    "LAYER",
     "NODE",
     "OWN",
     "SOURCES",
@@ -42,11 +42,11 @@ __all__ = [
     "gather_candidates",
 ]
 
-SOURCES = ("flow chain", "field", "camera motion", "static", "neighbor", "anchor")
-"""Names of the candidate sources: the point's own chain; a neural field; the reprojected static
-scene; a fixed image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
+SOURCES = ("flow chain", "camera motion", "static", "neighbor", "anchor")
+"""Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed image
+position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
 
-OWN, FIELD, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
+OWN, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
 
 REDETECTED = len(SOURCES)
 """Source of a position that re-detection replaced after the selection."""
@@ -54,8 +54,8 @@ REDETECTED = len(SOURCES)
 CUTOUT = len(SOURCES) + 1
 """Source of a position that was tracked in an object's cutout."""
 
-LAYER = len(SOURCES) + 2
-"""Source of a position that moves with a layer of the canonical volume."""
+FIELD = len(SOURCES) + 2
+"""Source of a position that comes from the fitted field."""
 
 TRACK_FEATURES = (
     "reliable",  # the point is visible and accurately located
@@ -111,9 +111,7 @@ class SourceTracks(ArrayRecord):
     features: np.ndarray
 
     @classmethod
-    def from_chains(
-        cls, chains: Chains, camera: GlobalAffineMotion, field: FieldEstimate | None = None
-    ) -> Self:
+    def from_chains(cls, chains: Chains, camera: GlobalAffineMotion) -> Self:
         """Create source tracks from flow chains, filling their gaps with `complete_chains`."""
         level, scale = chains.level.T, REFERENCE_SIDE_PX / min(camera.size)
         strict, known = level == STRICT, level >= LOOSE
@@ -130,7 +128,7 @@ class SourceTracks(ArrayRecord):
         features = np.stack(
             [*values, *(array.T for array in link_statistics)], -1, dtype=np.float32
         )
-        return cls(complete_chains(chains, camera, field), features)
+        return cls(complete_chains(chains, camera), features)
 
     @classmethod
     def from_selection(cls, xy: np.ndarray, quality: np.ndarray, size: tuple[int, int]) -> Self:
@@ -184,7 +182,6 @@ class Candidates:
 
 def gather_candidates(
     own: SourceTracks,
-    field: FieldEstimate | None,
     nodes: SourceTracks,
     source: int,
     neighbors: Neighbors,
@@ -195,7 +192,6 @@ def gather_candidates(
 
     Args:
         own: The points' own flow chains.
-        field: Tracks predicted by the field, or None.
         nodes: Tracks of the grid nodes that `neighbors.index` refers to.
         source: `NODE` if these are flow chains, or `ANCHOR` if they are final tracks. Anchors
             already incorporate the field and the static scene, so those candidates are omitted.
@@ -215,10 +211,6 @@ def gather_candidates(
         )
         fixed = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
         direct += [(STATIC, fixed, unknown), *((CAMERA, path, unknown) for path in reprojected)]
-        if field is not None:
-            field_features = unknown.copy()
-            field_features[..., VISIBLE] = field.visibility
-            direct.append((FIELD, field.xy, field_features))
     sources, xy, features = zip(*direct, strict=True)
     node_xy, node_features = (
         values[neighbors.index].swapaxes(1, 2) for values in (nodes.xy, nodes.features)

@@ -1,8 +1,8 @@
 """Compute the input features of the selection network.
 
 They cover each candidate's track statistics, appearance, source, and distance from the point's own
-chain and from the field. Lengths are scaled to a 256 px short side and time is measured in frame
-weights, so features do not depend on resolution or pauses. The trained weights fix their order.
+chain. Lengths are scaled to a 256 px short side and time is measured in frame weights, so features
+do not depend on resolution or pauses. The trained weights fix their order.
 
 A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
 optical flows from frame to frame. The point's own chain starts at its query. A frame weight
@@ -22,13 +22,11 @@ from omni.tracking.appearance import (
     compute_distinctness,
 )
 from omni.tracking.selection.candidates import (
-    FIELD,
     LOG_OFFSET_PX,
     MAX_DISTANCE_PX,
     OWN,
     RELIABLE,
     SOURCES,
-    VISIBLE,
     Candidates,
 )
 
@@ -44,10 +42,7 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
     frames, scale, points = candidates.frames, np.float32(candidates.scale), np.arange(len(xy))
     reliable = track_features[:, :, OWN, RELIABLE]
     chain_distance = np.minimum(length(xy - xy[:, :, [OWN]]) / scale, MAX_DISTANCE_PX)
-    reliable_weights, normalized_weights = (
-        reliable * weights,
-        weights / weights.sum(1, keepdims=True),
-    )
+    reliable_weights = reliable * weights
     mean_chain_distance = np.einsum("ntk,nt->nk", chain_distance, reliable_weights) / (
         reliable_weights.sum(1)[:, None] + 1
     )
@@ -62,40 +57,18 @@ def compute_candidate_features(candidates: Candidates, video: np.ndarray) -> tor
         )
         for gap in DIVERGENCE_GAPS_FRAMES
     ]
-    # Without a field candidate, the field counts as far away and undecided about visibility.
-    field_distance, field_visibility = (
-        np.full_like(chain_distance, MAX_DISTANCE_PX),
-        np.full_like(reliable, 0.5),
-    )
-    for k in np.flatnonzero(candidates.source == FIELD):
-        field_distance, field_visibility = (
-            np.minimum(length(xy - xy[:, :, [k]]) / scale, MAX_DISTANCE_PX),
-            track_features[:, :, k, VISIBLE],
-        )
     appearance = compute_appearance_features(
         video, xy, frames, reliable > 0.5, candidates.similarity
     )
     appearance[..., COLOR_ERROR_CHANNELS] = np.log1p(appearance[..., COLOR_ERROR_CHANNELS])
     per_track = [
-        *np.log(
-            np.stack(
-                [
-                    mean_chain_distance,
-                    *divergence,
-                    np.einsum("ntk,nt->nk", field_distance, normalized_weights),
-                ]
-            )
-            + LOG_OFFSET_PX
-        ),
+        *np.log(np.stack([mean_chain_distance, *divergence]) + LOG_OFFSET_PX),
         np.log1p(length(candidates.offset) / scale),
         *np.log(candidates.contrast.transpose(2, 0, 1) + 2),
         np.log1p(compute_distinctness(video, xy[points, frames, OWN], frames))[:, None],
         *np.eye(len(SOURCES))[:, None, candidates.source],
     ]
-    per_frame = [
-        *np.log(np.stack([chain_distance, field_distance]) + LOG_OFFSET_PX),
-        *np.stack([np.log1p(np.abs(elapsed)), field_visibility])[..., None],
-    ]
+    per_frame = [np.log(chain_distance + LOG_OFFSET_PX), np.log1p(np.abs(elapsed))[..., None]]
     varying, constant = (
         np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32)
         for values in (per_frame, per_track)

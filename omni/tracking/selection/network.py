@@ -33,7 +33,7 @@ from omni.config import TrackingConfig
 from omni.core.records import ArrayRecord
 from omni.geometry.coords import length
 from omni.geometry.robust import gaussian
-from omni.tracking.selection.candidates import LAYER, OWN, Candidates
+from omni.tracking.selection.candidates import OWN, Candidates
 from omni.tracking.uncertainty import ErrorModel
 
 __all__ = ["SELECTOR_WEIGHTS_PATH", "Selection", "SelectionNetwork", "load_default_network"]
@@ -63,9 +63,6 @@ KERNEL_SIZE = 5
 DILATIONS = (1, 4)
 """Dilation of each temporal convolution, in frames."""
 
-LAYER_THRESHOLD_EXPONENT = 2 / 3
-"""Raises the confidence threshold from 0.3 to 0.45 on layers, which need no texture."""
-
 SELECTOR_WEIGHTS_PATH = Path(__file__).with_name("network.safetensors")
 
 SIGMA_RANGE_PX = 0.05, 128.0
@@ -82,7 +79,7 @@ class Selection(ArrayRecord):
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 indices into `SOURCES` of the best and second-best candidates.
-            `REDETECTED`, `CUTOUT` and `LAYER` mark positions that were replaced afterward.
+            `REDETECTED`, `CUTOUT` and `FIELD` mark positions that were replaced afterward.
     """
 
     xy: np.ndarray
@@ -101,14 +98,11 @@ class Selection(ArrayRecord):
 
         For a Jaccard index J, the optimal confidence threshold is J / (1 + J), or 0.4 at J = 0.67.
         The default is lower, so that textureless surfaces are less often flagged as occluded.
-        On a layer, the unfiltered confidence decides, because opacity resolves brief occlusions.
         """
         scores = np.stack([self.confidence, self.visibility])
         confidence, visibility = median_filter(scores, (1, 1, MEDIAN_WINDOW_FRAMES), mode="nearest")
         flags = confidence > settings.confidence_threshold
-        flags |= visibility > settings.visibility_threshold
-        on_layer = self.confidence > settings.confidence_threshold**LAYER_THRESHOLD_EXPONENT
-        return np.where(self.source[..., 0] == LAYER, on_layer, flags)
+        return flags | (visibility > settings.visibility_threshold)
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
         """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is set."""

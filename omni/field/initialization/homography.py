@@ -11,9 +11,10 @@ import numpy as np
 from scipy.linalg import solveh_banded
 from scipy.ndimage import gaussian_filter1d
 
-from omni.field.model.layer_motion import MIN_HOMOGENEOUS_SCALE
+__all__ = ["fit_homographies", "project", "to_matrices"]
 
-__all__ = ["fit_homographies", "project"]
+MIN_HOMOGENEOUS_SCALE = 0.02
+"""Lower bound on the divisor of a homography. Points beyond a plane's horizon are not mirrored."""
 
 ACCELERATION_PENALTY = np.array([45, 45, 0.02, 45, 45, 0.02, 2e7, 2e7])
 """Weights of the squared second differences in time of (a11, a12, b1, a21, a22, b2, g1, g2)."""
@@ -53,13 +54,14 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
         iterations: Number of Gauss-Newton steps after the affine initialization.
 
     Returns:
-        (T, 3, 3) transforms from the canonical plane to each frame. That plane is the frame with
-        the most weight, with its origin at the centroid of the tracks.
+        (T, 8) parameters (a11, a12, b1, a21, a22, b2, g1, g2) of the transforms from the canonical
+        plane to each frame. That plane is the frame with the most weight, with its origin at the
+        centroid of the tracks.
     """
     xy, robust = xy.astype(np.float64), weight + 1e-9
     parameters = np.pad(_chain_affine(xy, weight).reshape(-1, 6), ((0, 0), (0, 2)))
     for _ in range(iterations):
-        homographies = _to_matrices(parameters)
+        homographies = to_matrices(parameters)
         back = project(np.linalg.inv(homographies), xy)
         canonical = np.einsum("tcn,tn->cn", back, robust) / robust.sum(0)
         predicted = project(homographies, canonical)
@@ -69,7 +71,9 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
         weighted = jacobian * np.tile(robust, 2)[:, None]
         gradient = (weighted @ residual.reshape(len(xy), -1, 1))[..., 0]
         parameters += _solve_step(weighted @ jacobian.mT, gradient, parameters)
-    return _to_matrices(parameters)
+    affine = parameters[:, :6].reshape(-1, 2, 3)
+    affine[..., :2] = _limit_scale(affine[..., :2])
+    return np.column_stack([affine.reshape(-1, 6), parameters[:, 6:]])
 
 
 def _chain_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
@@ -104,7 +108,7 @@ def _limit_scale(linear: np.ndarray) -> np.ndarray:
     return left * scales.clip(*SCALE_RANGE)[..., None, :] @ right
 
 
-def _to_matrices(parameters: np.ndarray) -> np.ndarray:
+def to_matrices(parameters: np.ndarray) -> np.ndarray:
     """Convert parameters (T, 8) to homographies (T, 3, 3)."""
     matrices = np.column_stack([parameters, np.ones(len(parameters))]).reshape(-1, 3, 3)
     perspective = matrices[:, :2, 2:] * matrices[:, 2:, :2]

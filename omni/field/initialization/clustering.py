@@ -1,28 +1,28 @@
-"""Cluster tracks into layers that each move by one sequence of homographies.
+"""Find the clusters of tracks that each move by one sequence of homographies.
 
 Motion hypotheses are grown from small groups of tracks, and those that together explain the most
-tracks are kept, as in greedy facility location. Layers follow motion rather than objects: a room
+tracks are kept, as in greedy facility location. Clusters follow motion rather than objects: a room
 needs several planes.
 
-Shapes: T frames, N tracks, L layers. Positions are in pixels at a 256 px short side.
+Shapes: T frames, N tracks. Positions are in pixels at a 256 px short side.
 """
 
 import numpy as np
 
-from omni.field.layers.homography import fit_homographies, project
+from omni.field.initialization.homography import fit_homographies, project, to_matrices
 
 __all__ = ["UNASSIGNED", "cluster_tracks"]
 
 UNASSIGNED = -1
-"""Layer index of the tracks that no layer explains."""
+"""Cluster index of the tracks that no cluster explains."""
 
-HYPOTHESES_PER_LAYER = 5
-"""Number of motion hypotheses, relative to the maximum number of layers."""
+HYPOTHESES_PER_CLUSTER = 5
+"""Number of motion hypotheses, relative to the maximum number of clusters."""
 
 SEED_TRACKS = 20
 """Number of tracks from which a hypothesis is grown."""
 
-MIN_LAYER_TRACKS = 8
+MIN_CLUSTER_TRACKS = 8
 MAX_FITTED_TRACKS = 200
 """Number of tracks to which a hypothesis is fitted at most."""
 
@@ -36,10 +36,10 @@ INLIER_SCORE = 0.55
 """Score above which a track is used to grow a hypothesis."""
 
 MEMBER_SCORE = 0.3
-"""Score above which a track can be assigned to a layer."""
+"""Score above which a track can be assigned to a cluster."""
 
 MIN_GAIN_FRACTION = 0.0015
-"""Increase of the mean score for which another layer is added."""
+"""Increase of the mean score for which another cluster is added."""
 
 SCORE_MARGIN = 0.05
 """Increase of a track's score that is ignored, so that noise does not split a plane."""
@@ -48,34 +48,34 @@ OTHER_OBJECT_FACTOR = 0.7
 """Factor on the score of a track on another segmented object; not 0, as masks can be wrong."""
 
 REFINEMENTS = 3
-"""Rounds of refitting, both when growing a hypothesis and after selecting the layers."""
+"""Rounds of refitting, both when growing a hypothesis and after selecting the clusters."""
 
 
 def cluster_tracks(
-    xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, max_layers: int, seed: int
+    xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, max_clusters: int, seed: int
 ) -> np.ndarray:
-    """Assign tracks to layers.
+    """Assign tracks to clusters.
 
     Args:
         xy: (T, 2, N) float32 track positions.
         weight: (T, N) weights in [0, 1], which are largest in each track's query frame.
         objects: (N,) label of the segmented object that each track starts on, or 0.
-        max_layers: Maximum number of layers.
+        max_clusters: Maximum number of clusters.
         seed: Seed of the random search.
 
     Returns:
-        (N,) layer indices, consecutive from 0, or `UNASSIGNED`. If no motion is found, all tracks
-        form one layer.
+        (N,) cluster indices, consecutive from 0, or `UNASSIGNED`. If no motion is found, all tracks
+        form one cluster.
     """
     search = _MotionSearch(xy, weight, objects, np.random.default_rng(seed))
-    scores = search.select(search.propose(HYPOTHESES_PER_LAYER * max_layers), max_layers)
+    scores = search.select(search.propose(HYPOTHESES_PER_CLUSTER * max_clusters), max_clusters)
     for _ in range(REFINEMENTS):
         scores = [search.score(members, iterations=5) for members in search.assign(scores)]
     groups = search.assign(scores)
-    layer = np.full(len(objects), UNASSIGNED if groups else 0)
+    cluster = np.full(len(objects), UNASSIGNED if groups else 0)
     for index, members in enumerate(groups):
-        layer[members] = index
-    return layer
+        cluster[members] = index
+    return cluster
 
 
 class _MotionSearch:
@@ -97,7 +97,9 @@ class _MotionSearch:
     def score(self, members: np.ndarray, iterations: int) -> np.ndarray:
         """Fit a motion to the tracks `members`, and return every track's score (N,) in [0, 1]."""
         members = self.rng.permutation(members)[:MAX_FITTED_TRACKS]
-        motion = fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
+        motion = to_matrices(
+            fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
+        )
         canonical = project(np.linalg.inv(motion)[self.query_frames], self.queries[..., None])
         squared = np.square(project(motion, canonical[..., 0].T) - self.xy).sum(1)
         score = (self.frame_weight / (1 + squared / self.tolerance)).sum(0)
@@ -114,7 +116,7 @@ class _MotionSearch:
             score = self.score(group, iterations=1)
             for _ in range(REFINEMENTS):
                 inliers = np.flatnonzero((score > INLIER_SCORE) & (self.importance > 0.5))
-                if len(inliers) < MIN_LAYER_TRACKS:
+                if len(inliers) < MIN_CLUSTER_TRACKS:
                     break
                 score = self.score(inliers, iterations=2)
             scores.append(score)
@@ -137,7 +139,7 @@ class _MotionSearch:
         threshold = np.where(self.importance > 0.3, MEMBER_SCORE, np.inf)
         winner = np.argmax([*scores, threshold], 0)
         groups = (np.flatnonzero(winner == k) for k in range(len(scores)))
-        return [members for members in groups if len(members) >= MIN_LAYER_TRACKS]
+        return [members for members in groups if len(members) >= MIN_CLUSTER_TRACKS]
 
     def _find_similar(self, track: int) -> np.ndarray:
         """Return the tracks that are close to one, move like it, and are visible along with it."""

@@ -1,0 +1,1 @@
+"""Initialize a field from long tracks: pseudo-depth, a warm start of the motion, then the volume."""

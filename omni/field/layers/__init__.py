@@ -1,1 +1,0 @@
-"""Initialize a layered field from long tracks: motions, pixel labels, depth order and textures."""

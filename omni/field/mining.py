@@ -1,0 +1,60 @@
+"""Hard example mining: draw training examples more often the larger their recent error is.
+
+Shapes: T frames, M examples per frame, N draws per frame.
+
+Source: OmniMotion, section 5.3. Its error maps are recomputed periodically; here they are moving
+averages of the errors that training computes anyway.
+"""
+
+import torch
+from torch import Tensor
+
+__all__ = ["HardMiner"]
+
+ERROR_RANGE = (0.03, 1.0)
+"""Bounds on the mined error, so that examples that cannot be fitted do not dominate."""
+
+UPDATE_RATE = 0.4
+"""Weight of a new error in the moving average."""
+
+
+class HardMiner:
+    """Sampler of the examples of every frame.
+
+    Args:
+        prior: (T, M) non-negative weights of the examples.
+        fraction: Fraction of the draws that also weigh the examples by their error.
+
+    Attributes:
+        error: (T, M) moving average of each example's error, within `ERROR_RANGE`.
+    """
+
+    def __init__(self, prior: Tensor, fraction: float):
+        self._prior, self._fraction = prior + 1e-9, fraction
+        self.error = torch.full_like(self._prior, ERROR_RANGE[1] / 2)
+
+    def draw(self, count: int, generator: torch.Generator) -> Tensor:
+        """Draw `count` indices (T, N) per frame, in ascending order."""
+        prior, hard = self._prior, self._prior * self.error
+        mean_error = hard.sum(1, keepdim=True) / prior.sum(1, keepdim=True)
+        cumulative = torch.lerp(prior * mean_error, hard, self._fraction).cumsum(1)
+        # Stratified samples have a lower variance, and read memory in order.
+        offset = torch.rand(len(prior), count, generator=generator, device=prior.device)
+        quantile = (offset + torch.arange(count, device=prior.device)) / count
+        index = torch.searchsorted(cumulative, quantile * cumulative[:, -1:])
+        return index.clamp(max=prior.shape[1] - 1)
+
+    def record(self, index: Tensor, error: Tensor, valid: Tensor) -> None:
+        """Update the examples `index` (T, N) with their errors (T, N), where `valid` is set."""
+        # A skipped update can yield NaN, which would corrupt the sampling probabilities.
+        error, valid = error.nan_to_num(ERROR_RANGE[1]).clamp(*ERROR_RANGE), valid.float()
+        count = torch.zeros_like(self.error).scatter_add_(1, index, valid)
+        total = torch.zeros_like(self.error).scatter_add_(1, index, valid * error)
+        self.error.lerp_(total / count.clamp(min=1), UPDATE_RATE * count.clamp(max=1))
+
+    def restore(self, error: Tensor) -> None:
+        """Load untrusted errors; raise `ValueError` if their shape or range is wrong."""
+        in_range = (error > ERROR_RANGE[0] / 2) & (error < 2 * ERROR_RANGE[1])
+        if error.shape != self.error.shape or not in_range.all():
+            raise ValueError("hard mining errors have the wrong shape or range")
+        self.error.copy_(error)

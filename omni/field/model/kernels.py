@@ -1,0 +1,260 @@
+"""CPU kernels for the grid operations of the field, with their derivatives.
+
+Each has a counterpart in PyTorch, which defines the operation and runs on every device: see
+`omni.field.model.grid_coupling` and `omni.field.model.volume`.
+
+Shapes: N points, T frames, K depth knots, G nodes per side of a grid, V voxels.
+"""
+
+import numpy as np
+from torch import Tensor
+
+from omni.runtime.kernels import kernel
+
+__all__ = [
+    "couple",
+    "couple_backward",
+    "limit_slopes",
+    "sample_voxels",
+    "sample_voxels_backward",
+    "smoothness_gradient",
+    "to_array",
+]
+
+_ZERO, _ONE = np.float32(0), np.float32(1)
+
+
+def to_array(tensor: Tensor) -> np.ndarray:
+    """Return a tensor on the CPU as a contiguous array."""
+    return tensor.detach().contiguous().numpy()
+
+
+@kernel
+def _locate(position: np.float32, count: int) -> tuple[int, np.float32, np.float32]:
+    """Return the cell, the fraction within it, and 1 if the position is inside the grid, else 0."""
+    clamped = min(position, np.float32(count - 1)) if position > _ZERO else _ZERO  # also for NaN
+    cell = min(int(clamped), count - 2)
+    return cell, clamped - np.float32(cell), _ONE if clamped == position else _ZERO
+
+
+@kernel
+def _bilinear(
+    values: np.ndarray, index: int, step_b: int, step_c: int, b: np.float32, c: np.float32
+) -> np.float32:
+    low, low_end = values[np.uint64(index)], values[np.uint64(index + step_b)]
+    high, high_end = values[np.uint64(index + step_c)], values[np.uint64(index + step_b + step_c)]
+    low, high = low + b * (low_end - low), high + b * (high_end - high)
+    return low + c * (high - low)
+
+
+@kernel
+def _describe_axis(shifts: np.ndarray, axis: int) -> tuple[int, int, np.float32]:
+    """Return the nodes, the stride and the cells per unit length of a table along x, y or z."""
+    _, knots, nodes, _ = shifts.shape
+    if axis == 2:
+        return knots, nodes * nodes, _ONE
+    return nodes, nodes if axis else 1, np.float32(nodes - 1)
+
+
+@kernel
+def couple(
+    shifts: np.ndarray, axis: int, frames: np.ndarray, points: np.ndarray, inverse: bool
+) -> np.ndarray:
+    """Apply the coupling `shifts` (T, K, G, G), or its inverse, to points (N, 3) of frames (N,)."""
+    axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
+    count, step, scale = _describe_axis(shifts, axis)
+    count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
+    count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
+    values, result, frame_size = shifts.ravel(), points.copy(), count * count_b * count_c
+    for n in range(len(points)):
+        position = points[n, axis] * scale
+        i, a, _ = _locate(position, count)
+        j, b, _ = _locate(points[n, axis_b] * scale_b, count_b)
+        k, c, _ = _locate(points[n, axis_c] * scale_c, count_c)
+        line = min(max(frames[n], 0), len(shifts) - 1) * frame_size + j * step_b + k * step_c
+        before = _bilinear(values, line + i * step, step_b, step_c, b, c)
+        after = _bilinear(values, line + (i + 1) * step, step_b, step_c, b, c)
+        if inverse:  # walk to the segment whose image contains the position
+            while i > 0 and position < np.float32(i) + before:
+                i -= 1
+                before, after = _bilinear(values, line + i * step, step_b, step_c, b, c), before
+            while i < count - 2 and position > np.float32(i + 1) + after:
+                i += 1
+                before = after
+                after = _bilinear(values, line + (i + 1) * step, step_b, step_c, b, c)
+            a = min(max((position - np.float32(i) - before) / (_ONE + after - before), _ZERO), _ONE)
+            result[n, axis] -= (before + a * (after - before)) / scale
+        else:
+            result[n, axis] += (before + a * (after - before)) / scale
+    return result
+
+
+@kernel
+def couple_backward(
+    shifts: np.ndarray,
+    axis: int,
+    frames: np.ndarray,
+    points: np.ndarray,
+    inverse: bool,
+    grad: np.ndarray,
+    grad_shifts: np.ndarray,
+) -> np.ndarray:
+    """Accumulate the gradient of `couple` in `grad_shifts`, and return that of its points (N, 3).
+
+    `points` are the input of the forward map, which is the output of the inverse.
+    """
+    axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
+    count, step, scale = _describe_axis(shifts, axis)
+    count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
+    count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
+    values, grad_values, result = shifts.ravel(), grad_shifts.ravel(), grad.copy()
+    frame_size = count * count_b * count_c
+    for n in range(len(points)):
+        g = grad[n, axis] / scale
+        if g == 0:
+            continue
+        i, a, inside_a = _locate(points[n, axis] * scale, count)
+        j, b, inside_b = _locate(points[n, axis_b] * scale_b, count_b)
+        k, c, inside_c = _locate(points[n, axis_c] * scale_c, count_c)
+        first = min(max(frames[n], 0), len(shifts) - 1) * frame_size
+        first += i * step + j * step_b + k * step_c
+        slope = _bilinear(values, first + step, step_b, step_c, b, c)
+        slope = inside_a * (slope - _bilinear(values, first, step_b, step_c, b, c))
+        if inverse:  # by the implicit function theorem
+            g = -g / (_ONE + slope)
+        slope_b = slope_c = _ZERO
+        for far_c in range(2):
+            weight_c = c if far_c else _ONE - c
+            for far_b in range(2):
+                weight_b = b if far_b else _ONE - b
+                index = first + far_b * step_b + far_c * step_c
+                before, after = np.uint64(index), np.uint64(index + step)
+                value = values[before] + a * (values[after] - values[before])
+                slope_b += weight_c * (value if far_b else -value)
+                slope_c += weight_b * (value if far_c else -value)
+                grad_values[before] += g * weight_b * weight_c * (_ONE - a)
+                grad_values[after] += g * weight_b * weight_c * a
+        result[n, axis] += g * slope * scale
+        result[n, axis_b] += g * slope_b * scale_b * inside_b
+        result[n, axis_c] += g * slope_c * scale_c * inside_c
+    return result
+
+
+@kernel
+def limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
+    """Let values (A, G, B) fall by at most `drop` per node along their middle axis, in place."""
+    step = lines.shape[2]
+    for block in range(len(lines)):
+        values, folds = lines[block].ravel(), 0
+        following = values[step:]
+        for k in range(len(following)):
+            folds += values[k] - following[k] > drop
+        if folds:
+            upper, lower, last = values.copy(), values.copy(), len(values) - 1
+            for k in range(len(following)):
+                upper[k + step] = max(upper[k + step], upper[k] - drop)
+                lower[last - k - step] = min(lower[last - k - step], lower[last - k] + drop)
+            for k in range(len(values)):
+                values[k] = (upper[k] + lower[k]) * np.float32(0.5)
+
+
+@kernel
+def smoothness_gradient(shifts: np.ndarray, weights: np.ndarray, grad: np.ndarray) -> None:
+    """Add to `grad` the gradient of the weighted squared differences of `shifts` (T, K, G, G).
+
+    `weights` (4, K) holds the weight of each knot's differences along the four axes.
+    """
+    num_frames, knots, nodes, _ = shifts.shape
+    values, grad_values, area = shifts.ravel(), grad.ravel(), nodes * nodes
+    for t in range(num_frames):
+        for k in range(knots):
+            first = (t * knots + k) * area
+            if t + 1 < num_frames:
+                _add_differences(values, grad_values, first, area, knots * area, weights[0, k])
+            if k + 1 < knots:
+                _add_differences(values, grad_values, first, area, area, weights[1, k])
+            _add_differences(values, grad_values, first, area - nodes, nodes, weights[2, k])
+            for row in range(first, first + area, nodes):
+                _add_differences(values, grad_values, row, nodes - 1, 1, weights[3, k])
+
+
+@kernel
+def _add_differences(
+    values: np.ndarray, grad: np.ndarray, first: int, count: int, step: int, weight: np.float32
+) -> None:
+    here, there = np.uint64(first), np.uint64(first + step)
+    for k in range(np.uint64(count)):
+        grad[here + k] += (weight + weight) * (values[here + k] - values[there + k])
+    for k in range(np.uint64(count)):
+        grad[there + k] += (weight + weight) * (values[there + k] - values[here + k])
+
+
+@kernel
+def _locate_voxel(
+    boxes: np.ndarray, layout: np.ndarray, knot: int, x: np.float32, y: np.float32
+) -> tuple[int, np.float32, np.float32, np.float32, np.float32]:
+    """Return a position's first voxel in a slice, its fractions, and their slopes in x and y."""
+    column, a, inside_x = _locate((x - boxes[knot, 0]) * boxes[knot, 2], layout[knot, 2])
+    row, b, inside_y = _locate((y - boxes[knot, 1]) * boxes[knot, 3], layout[knot, 1])
+    first = layout[knot, 0] + row * layout[knot, 2] + column
+    return first, a, b, inside_x * boxes[knot, 2], inside_y * boxes[knot, 3]
+
+
+@kernel
+def sample_voxels(
+    voxels: np.ndarray, boxes: np.ndarray, layout: np.ndarray, points: np.ndarray
+) -> np.ndarray:
+    """Interpolate voxels (V, 4) at points (N, 3); see `VoxelGrid` for `boxes` and `layout`."""
+    values, result = voxels.ravel(), np.zeros((len(points), 4), np.float32)
+    for n in range(len(points)):
+        near, c, _ = _locate(points[n, 2], len(boxes))
+        for knot in range(near, near + 2):
+            weight = _ONE - c if knot == near else c
+            if weight == 0:
+                continue
+            first, a, b, _, _ = _locate_voxel(boxes, layout, knot, points[n, 0], points[n, 1])
+            for channel in range(4):
+                value = _bilinear(values, 4 * first + channel, 4, 4 * layout[knot, 2], a, b)
+                result[n, channel] += weight * value
+    return result
+
+
+@kernel
+def sample_voxels_backward(
+    voxels: np.ndarray,
+    boxes: np.ndarray,
+    layout: np.ndarray,
+    points: np.ndarray,
+    grad: np.ndarray,
+    grad_voxels: np.ndarray,
+) -> np.ndarray:
+    """Accumulate the gradient of `sample_voxels` in `grad_voxels`; return that of the points."""
+    values, grad_values, result = voxels.ravel(), grad_voxels.ravel(), np.zeros_like(points)
+    for n in range(len(points)):
+        if grad[n, 0] == 0 and grad[n, 1] == 0 and grad[n, 2] == 0 and grad[n, 3] == 0:
+            continue
+        near, c, _ = _locate(points[n, 2], len(boxes))
+        # On a knot, the derivative in depth is undefined, and the other slice need not be read.
+        between = _ONE if 0 < c < 1 else _ZERO
+        for knot in range(near, near + 2):
+            weight, sign = (_ONE - c, -between) if knot == near else (c, between)
+            if weight == 0:
+                continue
+            first, a, b, scale_x, scale_y = _locate_voxel(
+                boxes, layout, knot, points[n, 0], points[n, 1]
+            )
+            for channel in range(4):
+                g, index, step = grad[n, channel], 4 * first + channel, 4 * layout[knot, 2]
+                top, top_end = np.uint64(index), np.uint64(index + 4)
+                low, low_end = np.uint64(index + step), np.uint64(index + step + 4)
+                slope_top, slope_low = values[top_end] - values[top], values[low_end] - values[low]
+                upper, lower = values[top] + a * slope_top, values[low] + a * slope_low
+                result[n, 2] += g * sign * (upper + b * (lower - upper))
+                g *= weight
+                result[n, 0] += g * scale_x * (slope_top + b * (slope_low - slope_top))
+                result[n, 1] += g * scale_y * (lower - upper)
+                grad_values[top] += g * (_ONE - a) * (_ONE - b)
+                grad_values[top_end] += g * a * (_ONE - b)
+                grad_values[low] += g * (_ONE - a) * b
+                grad_values[low_end] += g * a * b
+    return result

@@ -1,0 +1,443 @@
+"""`MotionField`, the public interface to the fitted field of a whole video.
+
+It converts between video pixels and the processing pixels of each window's field, and hands points
+over from one window to the next in the frames that they share.
+
+Shapes: N points, M times, S samples per ray, H x W pixels.
+"""
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Self
+
+import numpy as np
+import torch
+from numpy.typing import ArrayLike
+from torch import Tensor, nn
+
+from omni.core.records import ArrayRecord
+from omni.core.tracks import check_queries, check_times
+from omni.errors import OmniError
+from omni.field.model.field import Field
+from omni.field.model.rendering import composite
+from omni.field.reader import SAME_POINT_PX, FieldReader, Seeds
+from omni.field.windows import Windows
+from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
+from omni.runtime.threads import chunk_slices
+from omni.storage.store import Store
+
+__all__ = ["WELL_RENDERED_ERROR", "Band", "FieldTracks", "MotionField", "Surfaces"]
+
+WELL_RENDERED_ERROR = 1.0
+"""Rendering error, in noise levels, below which the field is reliable without further evidence."""
+
+MAX_ERROR = 10.0
+"""Rendering error of the times that no volume reaches."""
+
+SIGMA_COEFFICIENTS = (0.28, 0.7, 0.46, 1.78)
+"""(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
+short side. They are fitted to generated clips by `scripts/calibrate_field.py`."""
+
+CACHED_WINDOWS = 3
+"""Number of windows that are kept in memory."""
+
+NUM_HANDOVER_FRAMES = 5
+"""Number of frames shared by two windows in which a point may be handed over."""
+
+BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**18}
+"""Number of positions that `track` and `render` evaluate at once, by device type."""
+
+_CACHE_LOCK = threading.Lock()
+
+
+class Surfaces(NamedTuple):
+    """The samples along rays, from front to back.
+
+    Attributes:
+        weight: (..., S) rendering weights, which sum to 1.
+        depth: (..., S) depths.
+        canonical: (..., S, 3) positions in the canonical volume.
+        color: (..., S, 3) colors, nominally in [0, 1].
+        label: (..., S) label of the segmented object in each sample's depth band, or 0.
+        error: (...) difference between the rendered and the observed color, in noise levels.
+    """
+
+    weight: Tensor
+    depth: Tensor
+    canonical: Tensor
+    color: Tensor
+    label: Tensor
+    error: Tensor
+
+
+class Band(NamedTuple):
+    """A range of depths that holds surfaces that move together. Space between bands is empty.
+
+    Attributes:
+        near: Smallest depth.
+        far: Largest depth. It equals `near` for a plane.
+        label: Label of the segmented object in the band, or 0.
+    """
+
+    near: int
+    far: int
+    label: int
+
+
+@dataclass
+class FieldTracks(ArrayRecord):
+    """Tracks from the field alone, with the evidence for them. All arrays are float32.
+
+    Attributes:
+        xy: (N, M, 2) positions in video pixels.
+        visibility: (N, M) probability that the point is visible.
+        sigma: (N, M) standard deviation per axis, in video pixels.
+        error: (N, M) mean rendering error along the track, in noise levels; see
+            `WELL_RENDERED_ERROR`.
+        depth: (N, M) depth of the point.
+        occluder: (N, M) depth of the surface that covers the point, or NaN if none does.
+    """
+
+    xy: np.ndarray
+    visibility: np.ndarray
+    sigma: np.ndarray
+    error: np.ndarray
+    depth: np.ndarray
+    occluder: np.ndarray
+
+
+class MotionField(nn.Module):
+    """The motion, density and color of a video at any position and time.
+
+    Use `Run.field` to get one. Positions are (x, y) in pixels of the original video. Times are
+    frame indices, which may be fractional. Arguments may be tensors, arrays or numbers, and are
+    broadcast against each other. Results are float32 tensors on the field's device.
+
+    Depth is an order, not a distance: 0 is nearest. A long video has several canonical volumes, so
+    depths and canonical positions are only comparable within `select_volume`. At most three volumes
+    are in memory, and only those are among the module's parameters, which are frozen.
+
+    Args:
+        store: Preprocessed video that the field was fitted to.
+        spans: Frames of each window, in temporal order.
+        load: Function that loads the field of a window by its index.
+        device: Device to compute on.
+
+    Attributes:
+        frames: Range from the first to the last frame that the field covers.
+
+    Examples:
+        >>> xy = torch.tensor([[95.0, 103.0]], requires_grad=True)
+        >>> moved = run.field(xy, source=0, target=12.5)  # doctest: +SKIP
+        >>> color, depth = run.field.render(12.5)  # doctest: +SKIP
+    """
+
+    _anchor: Tensor
+
+    def __init__(
+        self,
+        store: Store,
+        spans: Sequence[range],
+        load: Callable[[int], Field],
+        device: torch.device,
+    ):
+        super().__init__()
+        self.frames = range(spans[0].start, spans[-1].stop)
+        self._store, self._windows, self._load = store, Windows(spans), load
+        self._readers = nn.ModuleDict()
+        self.register_buffer("_anchor", torch.zeros(0, device=device), persistent=False)
+        self._get_reader(len(spans) - 1)
+
+    @classmethod
+    def single(cls, store: Store, field: Field) -> Self:
+        """Wrap a field that covers all frames of a store."""
+        return cls(store, [range(field.num_frames)], lambda index: field, field.gain.device)
+
+    @property
+    def device(self) -> torch.device:
+        """Device on which the field is evaluated."""
+        return self._anchor.device
+
+    def forward(
+        self,
+        xy: ArrayLike | Tensor,
+        source: ArrayLike | Tensor,
+        target: ArrayLike | Tensor,
+        depth: ArrayLike | Tensor | None = None,
+    ) -> Tensor:
+        """Map points from one time to another, differentiably in the positions and the times.
+
+        Args:
+            xy: (..., 2) positions at the source times.
+            source: (...) source times.
+            target: (...) target times.
+            depth: (...) depths at the source times. Defaults to those of the visible surfaces.
+
+        Returns:
+            (..., 2) positions at the target times, also of points that are occluded then. They are
+            NaN where the field does not connect the two times, as across a cut.
+
+        Raises:
+            OmniError: The shapes do not match, or a time is outside the video.
+        """
+        depth = self.find_depth(xy, source) if depth is None else depth
+        shape, points, source, target, depth = self._flatten(xy, source, target, depth)
+        moved, goals = torch.full_like(points, torch.nan), target.detach().cpu().numpy()
+        for window, rows in self._group_by_window(source):
+            seeds = Seeds(points[rows], self._to_window(source[rows], window), depth[rows])
+            for index, entry, reached in self._walk(window, seeds, goals[rows]):
+                times = self._to_window(target[rows[reached]], index)
+                entry = Seeds(*(values[np.flatnonzero(reached)] for values in entry))
+                moved[rows[reached]] = self._get_reader(index).move(entry, times)[..., :2]
+        return self._store.region.to_original(moved).view(*shape, 2)
+
+    def find_depth(self, xy: ArrayLike | Tensor, time: ArrayLike | Tensor) -> Tensor:
+        """Return the depth (...) of the surface that is visible at positions (..., 2).
+
+        It is NaN at times that the field does not cover. See `forward` for the errors.
+        """
+        shape, points, times = self._flatten(xy, time)
+        depth = points.new_full((len(points),), torch.nan)
+        for window, rows in self._group_by_window(times):
+            reader, local = self._get_reader(window), self._to_window(times[rows], window)
+            for part in chunk_slices(len(rows), self._batch_size // 4):
+                depth[rows[part]] = reader.locate(points[rows[part]], local[part])
+        return depth.view(shape)
+
+    def cast(self, xy: ArrayLike | Tensor, time: float) -> Surfaces:
+        """Return the surfaces along the rays through positions (..., 2) at one time.
+
+        Raises:
+            OmniError: The positions have the wrong shape, or the field does not cover the time.
+        """
+        window, (shape, points) = self._require_window(time), self._flatten(xy)
+        reader, local = self._get_reader(window), self._to_window(self._to_tensor(time), window)
+        rays, _, error = reader.compare(points, local)
+        labels = reader.field.bijection.bands.labels[rays.depth.long()]
+        samples = (part.movedim(0, 1) for part in (*rays, labels))
+        weight, depth, canonical, color, label = (v.view(*shape, *v.shape[1:]) for v in samples)
+        return Surfaces(weight, depth, canonical, color, label, error.view(shape))
+
+    def render(self, time: float, size: tuple[int, int] | None = None) -> tuple[Tensor, Tensor]:
+        """Render the processed region of the video at one time.
+
+        Args:
+            time: Time in frames.
+            size: Size (H, W) of the images. Defaults to that of the region in the video.
+
+        Returns:
+            (H, W, 3) color in [0, 1] and (H, W) depth.
+
+        Raises:
+            OmniError: The field does not cover the time, or the size is not positive.
+        """
+        window, size = self._require_window(time), size or self._store.region.extent
+        if len(size) != 2 or min(size) < 1:
+            raise OmniError(f"invalid size {size}: give a positive height and width")
+        field, local = (
+            self._get_reader(window).field,
+            self._to_window(self._to_tensor(time), window),
+        )
+        pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
+        parts = []
+        for batch in pixels.split(self._batch_size):
+            rays = field.cast(batch, local)
+            parts.append(composite(rays.weight, torch.cat([rays.color, rays.depth[..., None]], -1)))
+        image = torch.cat(parts).view(*size, 4)
+        return image[..., :3].clamp(0, 1), image[..., 3]
+
+    @torch.no_grad()
+    def track(self, query_points: ArrayLike, times: ArrayLike | None = None) -> FieldTracks:
+        """Track queries (N, 3) as (t, y, x) to times (M,), which default to every frame.
+
+        At times that the field does not reach, a point stays at its query and is invisible.
+
+        Raises:
+            OmniError: A query or time is outside the video.
+        """
+        store = self._store
+        queries = check_queries(np.asarray(query_points), store.num_frames, store.region)
+        times = np.arange(store.num_frames) if times is None else np.asarray(times)
+        times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
+        # The last axis holds x, y, depth, visibility, occluder and error.
+        values = np.empty((len(queries), len(times), 6), np.float32)
+        values[..., :2], values[..., 2:] = xy[:, None], (np.nan, 0, np.nan, MAX_ERROR)
+        for window, rows in self._group_by_window(torch.from_numpy(queries[:, 0])):
+            for part in chunk_slices(len(rows), max(1, self._batch_size // max(len(times), 8))):
+                batch = rows[part]
+                for columns, tracks in self._track_from(
+                    window, xy[batch], queries[batch, 0], times
+                ):
+                    values[np.ix_(batch, columns)] = tracks.cpu().numpy()
+        depth, visibility, occluder, error = np.moveaxis(values[..., 2:], -1, 0)
+        a, b, c, d = SIGMA_COEFFICIENTS
+        growth = np.abs(times - queries[:, :1]) ** c * np.exp(d * (1 - visibility))
+        sigma = a * error**b * growth * tolerance_scale(store.size) / store.region.scale
+        positions = store.region.to_original(values[..., :2])
+        return FieldTracks(positions, visibility, sigma.astype(np.float32), error, depth, occluder)
+
+    def covers(self, time: float) -> bool:
+        """Return whether the field exists at a time. It lacks single-frame shots, for example."""
+        return bool(self._windows.covers(int(self._windows.find(time)), time))
+
+    def select_volume(self, time: float) -> "MotionField":
+        """Restrict the field to the frames that share the canonical volume of a time.
+
+        Raises:
+            OmniError: The field does not cover the time.
+        """
+        window = self._require_window(time)
+        span, reader = self._windows.spans[window], self._get_reader(window)
+        view = MotionField.__new__(MotionField)
+        vars(view).update(vars(self), _modules={}, _buffers=dict(self._buffers))
+        view.frames, view._windows = span, Windows([span])
+        view._readers = nn.ModuleDict({str(span.start): reader})
+        return view
+
+    def list_volumes(self) -> list[float]:
+        """List one time for each canonical volume, by which `select_volume` selects it."""
+        return self._windows.list_centers()
+
+    def list_bands(self, time: float) -> list[Band]:
+        """List the depth bands at a time, from front to back.
+
+        Raises:
+            OmniError: The field does not cover the time.
+        """
+        bands = self._get_reader(self._require_window(time)).field.bijection.bands
+        rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
+        return sorted({Band(*row) for row in rows})
+
+    def _track_from(
+        self, window: int, xy: np.ndarray, query_times: np.ndarray, times: np.ndarray
+    ) -> Iterator[tuple[np.ndarray, Tensor]]:
+        """Yield the indices of the times in each window, and the values (N, m, 6) of `track`."""
+        reader, points = self._get_reader(window), self._to_tensor(xy)
+        start = self._to_window(torch.from_numpy(query_times), window)
+        seeds = Seeds(points, start, reader.locate(points, start))
+        patch, errors = reader.observe_patch(points, start), dict[int, Tensor]()
+        for index, entry, reached in self._walk(window, seeds, times):
+            reader = self._get_reader(index)
+            errors[index] = reader.measure_error(entry)
+            if index != window:  # a track is no better than in the windows that led to it
+                errors[index] = errors[index].maximum(errors[index + (index < window or -1)])
+            if reached.any():
+                local = self._to_window(torch.from_numpy(times[reached]), index)
+                tracks = reader.track(entry, patch, local)
+                error = errors[index][:, None].expand_as(tracks.depth)
+                parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
+                yield np.flatnonzero(reached), torch.dstack(parts)
+
+    def _walk(
+        self, home: int, seeds: Seeds, times: np.ndarray
+    ) -> Iterator[tuple[int, Seeds, np.ndarray]]:
+        """Follow points from their window through all those that lie on the way to `times`.
+
+        Yields:
+            Each window, the points in it, and a mask of the times that it is the first to cover.
+        """
+        remaining = ~self._windows.covers(home, times)
+        yield home, seeds, ~remaining
+        for direction in (-1, 1):
+            window, entry = home, seeds
+            while shared := self._windows.find_shared(window, direction):
+                if not (remaining & ((times - shared[0]) * direction > 0)).any():
+                    break
+                entry, window = (
+                    self._hand_over(entry, window, direction, shared),
+                    window + direction,
+                )
+                reached = remaining & self._windows.covers(window, times)
+                remaining = remaining & ~reached
+                yield window, entry, reached
+
+    def _hand_over(self, seeds: Seeds, window: int, direction: int, shared: range) -> Seeds:
+        """Continue points in the next window, from the shared frame in which they are seen best.
+
+        A point that is occluded in all of them continues with the surface that moves most like it.
+        """
+        before, after = self._get_reader(window), self._get_reader(window + direction)
+        frames = torch.from_numpy(np.linspace(shared[0], shared[-1], NUM_HANDOVER_FRAMES).round())
+        old, new = (self._to_window(frames, k) for k in (window, window + direction))
+        seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
+        score, best = (seen.visibility / (1 + seen.residual)).max(1)
+        xy, time = before.move(seeds, old[best])[..., :2], new[best]
+        with torch.no_grad():
+            visible = after.locate(xy, time)
+            depths = torch.cat([visible[None], after.field.cast(xy, time).depth])
+            rays = Seeds(
+                xy.expand(len(depths), -1, -1)[:, :, None], time[:, None], depths[..., None]
+            )
+            drift = (after.move(rays, new)[..., :2] - seen.xy).norm(dim=-1).mean(-1)
+            drift[0] -= score * SAME_POINT_PX * tolerance_scale(after.field.size)
+        return Seeds(xy, time, depths.gather(0, drift.argmin(0, keepdim=True))[0])
+
+    @property
+    def _batch_size(self) -> int:
+        return BATCH_POSITIONS[self.device.type]
+
+    def _get_reader(self, window: int) -> FieldReader:
+        """Return the reader of a window, loading it in place of the least recently used one."""
+        span = self._windows.spans[window]
+        with _CACHE_LOCK:
+            if str(span.start) in self._readers:
+                reader = self._readers.pop(str(span.start))
+            else:
+                frames = self._store.frames[span.start : span.stop]
+                reader = FieldReader(self._load(window), frames).to(self.device)
+            if len(self._readers) >= CACHED_WINDOWS:
+                del self._readers[next(iter(self._readers))]
+            self._readers[str(span.start)] = reader
+        assert isinstance(reader, FieldReader)
+        return reader
+
+    def _require_window(self, time: float) -> int:
+        check_times(np.array([float(time)]), self._store.num_frames)
+        if not self.covers(float(time)):
+            raise OmniError(
+                f"the field does not cover time {time:g}: check `field.covers(time)` first, and "
+                "run `omni fit` if the fit is unfinished"
+            )
+        return int(self._windows.find(float(time)))
+
+    def _group_by_window(self, times: Tensor) -> Iterator[tuple[int, np.ndarray]]:
+        """Yield windows with the indices of the times (N,) that belong to them."""
+        values = times.detach().cpu().numpy()
+        home = self._windows.find(values)
+        for window in np.unique(home).tolist():
+            if len(rows := np.flatnonzero((home == window) & self._windows.covers(window, values))):
+                yield window, rows
+
+    def _to_window(self, times: Tensor, window: int) -> Tensor:
+        """Count times from the start of a window, as integers if possible, which is faster."""
+        times = times - self._windows.spans[window].start
+        whole = not times.requires_grad and bool((times == times.round()).all())
+        return times.to(self.device, torch.long if whole else torch.float32)
+
+    def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
+        if not isinstance(values, Tensor):
+            values = torch.from_numpy(np.array(values, np.float32))
+        return values.to(self.device, torch.float32)
+
+    def _flatten(self, xy: ArrayLike | Tensor, *others: ArrayLike | Tensor) -> tuple:
+        """Broadcast and validate positions, up to two times and a depth.
+
+        Returns:
+            Their common shape, the positions (N, 2) in processing pixels, and the others (N,).
+        """
+        try:
+            points, *values = map(self._to_tensor, (xy, *others))
+            shape = torch.broadcast_shapes(points.shape[:-1], *(part.shape for part in values))
+            if points.shape[-1:] != (2,):
+                raise ValueError(f"the positions have shape {tuple(points.shape)}")
+        except (RuntimeError, TypeError, ValueError) as error:
+            raise OmniError(
+                f"invalid points ({error}): give positions (..., 2) as (x, y), and times and "
+                "depths that broadcast against (...)"
+            ) from None
+        for times in values[:2]:
+            if times.numel():
+                check_times(times.detach().cpu().numpy().ravel(), self._store.num_frames)
+        points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
+        return shape, points, *(part.expand(shape).flatten() for part in values)

@@ -1,0 +1,212 @@
+"""Read tracks from the field of one window: which surface a pixel shows, and when it is visible.
+
+A query lies on the surface along its ray that has the most rendering weight and the observed color.
+It moves with that single 3D point, so its track is cycle consistent. It is occluded where the ray
+through its position is stopped by other points, or where the frame has another appearance.
+
+Shapes: T frames, K depth knots, N points, M times, S samples per ray, P points of a patch.
+Positions are in processing pixels, and times count from the start of the window.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from omni.field.model.field import Field, Rays
+from omni.field.model.rendering import composite
+from omni.geometry.coords import inside, tolerance_scale
+from omni.geometry.splines import locate_cells
+
+__all__ = ["FieldReader", "Seeds", "WindowTracks"]
+
+MISALIGNMENT_PX = 0.5
+"""Misalignment whose color error is part of a frame's noise level."""
+
+CONTRAST_FRACTION = 0.1
+"""Fraction of a frame's standard deviation that is added to it, for changes of illumination."""
+
+MIN_COLOR_LIKELIHOOD = 1e-3
+"""Likelihood of a sample with the wrong color. If all are wrong, the density alone decides."""
+
+SAME_POINT_PX = 3.0
+"""Distance within which a sample maps back to the query, at a 256 px short side. Such a sample
+lies on the same surface, so it does not occlude the query."""
+
+PATCH_SPACING_PX = 2.0
+"""Spacing of the 3 x 3 patch whose appearance is compared, at a 256 px short side."""
+
+PATCH_TOLERANCE = 3.0
+"""Color change that makes a uniform patch count as occluded, in noise levels."""
+
+VISIBILITY_SOFTNESS = 0.15
+"""Scale of the logistic function that turns the evidence of occlusion into a probability."""
+
+NUM_PROBE_FRAMES = 12
+"""Number of frames in which the rendering error of a track is measured."""
+
+QUERY_ERROR_WEIGHT = 0.6
+"""Fraction of the rendering error at the query that bounds the error of a track from below. A query
+on a surface that is missing from the volume would otherwise follow the well-rendered background."""
+
+
+class Seeds(NamedTuple):
+    """Points at which tracks enter a window.
+
+    Attributes:
+        xy: (N, 2) positions.
+        time: (N,) times.
+        depth: (N,) depths.
+    """
+
+    xy: Tensor
+    time: Tensor
+    depth: Tensor
+
+
+class WindowTracks(NamedTuple):
+    """Tracks at M times of one window.
+
+    Attributes:
+        xy: (N, M, 2) positions.
+        depth: (N, M) depths.
+        visibility: (N, M) probability that the point is visible.
+        occluder: (N, M) depth of the surface that covers most of the point, or NaN if none does.
+        residual: (N, M) rendering error at the position, in noise levels.
+    """
+
+    xy: Tensor
+    depth: Tensor
+    visibility: Tensor
+    occluder: Tensor
+    residual: Tensor
+    hidden: Tensor
+    change: Tensor
+
+
+class FieldReader(nn.Module):
+    """A field together with the frames (T, h, w, 3) uint8 that it was fitted to.
+
+    Attributes:
+        noise: (T,) unit of color errors in each frame. It grows with noise, texture and contrast,
+            so errors in this unit are comparable between dark, noisy and clean videos.
+    """
+
+    frames: Tensor
+    noise: Tensor
+    offsets: Tensor
+
+    def __init__(self, field: Field, frames: np.ndarray):
+        super().__init__()
+        self.field, self._scale = field, tolerance_scale(field.size)
+        buffers = {
+            "frames": torch.from_numpy(frames),
+            "noise": torch.tensor([_estimate_noise(frame) for frame in frames]),
+            "offsets": torch.tensor([(x, y) for x in (0.0, -1, 1) for y in (0.0, -1, 1)]),
+        }
+        for name, values in buffers.items():
+            self.register_buffer(name, values.to(field.gain.device), persistent=False)
+
+    def move(self, seeds: Seeds, times: Tensor) -> Tensor:
+        """Map points to times that broadcast against them, giving (..., 3) x, y and depth."""
+        depth = seeds.depth.expand(seeds.xy.shape[:-1])[..., None]
+        canonical = self.field.bijection(torch.cat([seeds.xy, depth], -1), seeds.time)
+        return self.field.bijection.inverse(canonical, times)
+
+    def compare(self, xy: Tensor, times: Tensor) -> tuple[Rays, Tensor, Tensor]:
+        """Cast rays at positions (..., 2), and compare them with the nearest frames.
+
+        Returns:
+            The rays, the probability (S, ...) that each sample is the visible one given the
+            observed color, and the rendering error (...) in noise levels.
+        """
+        rays, observed = self.field.cast(xy, times), self.observe(xy, times)
+        noise = self.noise[self.field.find_frames(times)]
+        likelihood = ((rays.color - observed).abs().mean(-1) / -noise).exp()
+        posterior = rays.weight * (likelihood + MIN_COLOR_LIKELIHOOD)
+        residual = (composite(rays.weight, rays.color) - observed).abs().mean(-1) / noise
+        return rays, posterior / posterior.sum(0), residual
+
+    def observe(self, xy: Tensor, times: Tensor) -> Tensor:
+        """Interpolate the colors (..., 3) in [0, 1] of the nearest frames at positions (..., 2)."""
+        (height, width), pixels = self.field.size, self.frames.flatten(0, 2)
+        column, a = locate_cells(xy[..., 0] - 0.5, max(width, 2))
+        row, b = locate_cells(xy[..., 1] - 0.5, max(height, 2))
+        first = (self.field.find_frames(times) * height + row) * width + column
+        index = torch.stack([first, first + 1, first + width, first + width + 1])
+        corners = pixels.index_select(0, index.flatten().clamp(max=len(pixels) - 1))
+        left, right = corners.view(2, 2, *first.shape, 3).float().unbind(1)
+        return torch.lerp(*torch.lerp(left, right, a[..., None]), b[..., None]) / 255
+
+    def observe_patch(self, xy: Tensor, times: Tensor) -> Tensor:
+        """Return the colors (P, N, 3) around points (N, 2), by which `track` recognizes them."""
+        return self.observe(self._surround(xy, PATCH_SPACING_PX), times)
+
+    @torch.no_grad()
+    def locate(self, xy: Tensor, times: Tensor) -> Tensor:
+        """Find the depth (N,) of the surface that is visible at points (N, 2) at times (N,).
+
+        The neighboring pixels vote too, because the color of one pixel is ambiguous. Depths are
+        averaged only around the strongest knot, because there is nothing between two bands.
+        """
+        bands = self.field.bijection.bands
+        rays, posterior, _ = self.compare(self._surround(xy, 1.0), times)
+        votes = posterior.new_zeros(len(bands), *posterior.shape[1:])
+        votes = votes.scatter_add_(0, rays.depth.long(), posterior).sum(1)
+        knots, band = torch.arange(len(bands), device=xy.device)[:, None], bands.limits[:, :1]
+        best = ((band == band.T).float() @ votes + votes / 2).argmax(0)
+        votes *= (band == band[best].T) & ((knots - best).abs() <= 1)
+        return best + (votes * (knots - best)).sum(0) / votes.sum(0).clamp(min=1e-9)
+
+    @torch.no_grad()
+    def track(self, seeds: Seeds, patch: Tensor, times: Tensor) -> WindowTracks:
+        """Track points to times (M,), given their appearance `patch` from `observe_patch`."""
+        xy, time, depth = (values[:, None] for values in seeds)
+        paths = self.move(Seeds(self._surround(xy, PATCH_SPACING_PX), time, depth), times)
+        path = paths[0, ..., :2]
+        rays, posterior, residual = self.compare(path, times)
+        returned = self.field.bijection.inverse(rays.canonical, time)[..., :2]
+        foreign = posterior * ((returned - xy).norm(dim=-1) > SAME_POINT_PX * self._scale)
+        covered = foreign.sum(0)
+        difference = (self.observe(paths[..., :2], times) - patch[:, :, None]).abs().mean(-1)
+        tolerance = PATCH_TOLERANCE * self.noise[self.field.find_frames(times)]
+        change = difference.median(0).values / (tolerance + patch.std(0).mean(-1, keepdim=True))
+        visibility = ((1 - covered - change) / VISIBILITY_SOFTNESS).sigmoid()
+        occluder = rays.depth.gather(0, foreign.max(0, keepdim=True).indices)[0]
+        return WindowTracks(
+            xy=path,
+            depth=paths[0, ..., 2],
+            visibility=visibility * inside(path, self.field.size),
+            occluder=occluder.masked_fill(covered < 0.5, torch.nan),
+            residual=residual,
+            hidden=covered,
+            change=change,
+        )
+
+    @torch.no_grad()
+    def measure_error(self, seeds: Seeds) -> Tensor:
+        """Return the mean rendering error (N,) along the tracks of points, in noise levels.
+
+        It is measured in fixed frames, so it does not depend on the times that are requested.
+        """
+        count, last = min(NUM_PROBE_FRAMES, self.field.num_frames), self.field.num_frames - 1
+        probes = torch.arange(count, device=seeds.xy.device) * last // (count - 1)
+        xy, time, depth = (values[:, None] for values in seeds)
+        path = self.move(Seeds(xy, time, depth), probes)[..., :2]
+        residual, in_frame = self.compare(path, probes)[2], inside(path, self.field.size)
+        at_query = self.compare(self._surround(seeds.xy, 1.0), seeds.time)[2].mean(0)
+        along = ((in_frame * residual).sum(1) + at_query) / (in_frame.sum(1) + 1)
+        return torch.maximum(along, QUERY_ERROR_WEIGHT * at_query)
+
+    def _surround(self, xy: Tensor, spacing: float) -> Tensor:
+        """Return 3 x 3 patches (P, ..., 2) around positions (..., 2), which come first."""
+        return xy + spacing * self._scale * self.offsets.view(-1, *[1] * (xy.dim() - 1), 2)
+
+
+def _estimate_noise(frame: np.ndarray) -> float:
+    """Return the unit of the color errors of a uint8 frame, as a fraction of white."""
+    lines = [part.astype(np.float32) for part in (frame[::4], frame.swapaxes(0, 1)[::4])]
+    steps = [np.abs(np.diff(part, axis=1)).sum() / part.size for part in lines]
+    gray_levels = MISALIGNMENT_PX * np.mean(steps) + CONTRAST_FRACTION * lines[0].std()
+    return max(float(gray_levels), 1.0) / 255  # at least the quantization
