@@ -19,7 +19,7 @@ from runner import Row
 
 from omni.config import Config, load_config
 from omni.evaluation.synthetic.clip import make_clip
-from omni.field.model.neural import NeuralField
+from omni.field.model.volume import HashVolume
 from omni.field.update import CapturedUpdate
 from omni.pipeline.fitting import make_trainers
 from omni.pipeline.stages import preprocess_video
@@ -35,8 +35,8 @@ def measure_fit(store: Store, config: Config, device: torch.device, checkpoint: 
     start = time.perf_counter()
     trainer.run()
     seconds, update = time.perf_counter() - start, trainer.update
-    field = trainer.field
-    grid = field.volume.encoding if isinstance(field, NeuralField) else field.volume
+    volume = trainer.field.volume
+    grid = volume.encoding if isinstance(volume, HashVolume) else volume
     return {
         "device": str(device),
         "held-out error px": round(trainer.evaluate()["mean"], 4),

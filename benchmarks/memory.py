@@ -9,6 +9,7 @@ the peak resident size, including memory-mapped files that the system can evict 
 
 import argparse
 import json
+import math
 import os
 import resource
 import subprocess
@@ -26,10 +27,10 @@ from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.core.timeline import Timeline
 from omni.field.checkpoint import save_checkpoint
-from omni.field.model.atlas import pack_boxes
+from omni.field.initialization.fusion import MAX_VOXELS_PER_PIXEL
+from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
-from omni.field.model.layered import LayeredField
-from omni.field.model.neural import NeuralField
+from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.progress import archive_path
 from omni.field.windows import plan_windows
 from omni.geometry.coords import processing_size
@@ -41,13 +42,20 @@ from omni.storage.store import Store, serialize_timeline
 
 
 def make_field(frames: int, size: tuple[int, int], settings: Config) -> Field:
-    """Create an untrained field. A layered one gets the most layers, each as large as a frame."""
-    if settings.model.type == "neural":
-        return NeuralField(frames, settings.model, settings.render)
-    boxes, atlas_size = pack_boxes(np.tile(size[::-1], (settings.model.max_layers, 1)))
-    field = LayeredField(frames, size, len(boxes), atlas_size, settings.render)
-    field.volume.boxes.copy_(torch.from_numpy(boxes))
-    return field
+    """Create an untrained, static field with the most depth knots and voxels."""
+    model = settings.model
+    knots = torch.arange(model.bands * model.band_knots)
+    bijection, near = Bijection(frames, len(knots), model), knots - knots % model.band_knots
+    bijection.bands.limits.copy_(torch.column_stack([near, near + model.band_knots - 1]))
+    bijection.planes.motion[..., [0, 4]] = 1
+    bijection.planes.boxes[:, 2:] = torch.tensor(size[::-1])
+    if model.volume == "hash":
+        return Field(size, model.samples, bijection, HashVolume(len(knots), model))
+    side = math.isqrt(MAX_VOXELS_PER_PIXEL * math.prod(size) // len(knots))
+    volume = VoxelGrid(len(knots), len(knots) * side**2)
+    volume.boxes[:, 2:] = side - 1
+    volume.layout[:, 0], volume.layout[:, 1:] = knots * side**2, side
+    return Field(size, model.samples, bijection, volume)
 
 
 def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config) -> None:

@@ -27,7 +27,13 @@ from omni.evaluation.synthetic.clip import make_clip
 from omni.io.video.writing import write_video
 from omni.pretrained.weights import find_weights
 
-FAST_SETTINGS = ("data.resolution=96", "optim.steps=20", "output.grid=32", "output.render_side=32")
+FAST_SETTINGS = (
+    "data.resolution=96",
+    "optim.warm_start_steps=20",
+    "optim.steps=20",
+    "output.grid=32",
+    "output.render_side=32",
+)
 CONFIGURABLE_COMMANDS = ("optimize", "track", "batch")
 TUTORIAL_PATHS = {"runs/demo/demo.mp4": "clip.mp4", "runs/demo/run": "runs/clip"}
 """Substitutions that let the tutorial share the run of the other documents."""

@@ -4,9 +4,8 @@
 
 Builds the clips (`training_clips.py`), trains the network, reports scores on held-out clips, trains
 the error model (`train_uncertainty.py`) and writes `omni/tracking/selection/network.safetensors`.
-Each clip provides examples of all three inference modes: with a neural field, with flow alone, and
-dense tracking from anchors. No evaluation clip is used. After an interruption, the same command
-resumes.
+Each clip provides examples of both inference modes: sparse tracking, and dense tracking from
+anchors. No evaluation clip is used. After an interruption, the same command resumes.
 
 `--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
 clips then have `mixed-gmflow` flow, and a fifth have `gmflow`.
@@ -43,7 +42,7 @@ from training_clips import (
 from omni.core.records import ArrayRecord
 from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import rescale
-from omni.pipeline.loading import load
+from omni.pipeline.loading import open_preprocessed
 from omni.runtime.files import write_atomic
 from omni.tracking.anchors import Anchors
 from omni.tracking.predictor import TrackPredictor
@@ -182,19 +181,13 @@ def save_examples(path: Path, examples: dict[str, Example]) -> Path:
 
 
 def write_sparse_examples(folder: Path) -> Path:
-    """Cache a clip's sparse examples, with and without its field, and return the file's path."""
+    """Cache a clip's sparse examples, and return the file's path."""
     path = folder / "points.pt"
     if path.is_file():
         return path
     torch.set_num_threads(1)
-    run, truth = load(folder / "run", "cpu"), read_truth(folder)
-    predictor, store, sparse = run.predictor, run.store, slice(0, NUM_SPARSE_QUERIES)
-    examples = dict[str, Example]()
-    if predictor.field_predictor is not None:
-        examples["fitted"] = make_example(predictor, *(values[sparse] for values in truth))
-    flow_only = TrackPredictor(store, None, predictor.chunk, settings=predictor.settings)
-    examples["flow"] = make_example(flow_only, *(values[sparse] for values in truth))
-    return save_examples(path, examples)
+    truth = (values[:NUM_SPARSE_QUERIES] for values in read_truth(folder))
+    return save_examples(path, {"flow": make_example(make_predictor(folder), *truth)})
 
 
 def write_dense_examples(folder: Path, weights: Path) -> Path:
@@ -203,21 +196,22 @@ def write_dense_examples(folder: Path, weights: Path) -> Path:
     if path.is_file():
         return path
     torch.set_num_threads(1)
-    run = load(folder / "run", "cpu")
     truth = read_truth(folder)
     frame = int(truth[0][-1, 0])
     queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)
-    predictor = TrackPredictor(
-        run.store,
-        run.fitted[0] if run.fitted else None,
-        run.config.output.chunk,
-        settings=run.config.tracking,
-        network=SelectionNetwork.load(weights),
-    )
+    predictor = make_predictor(folder, SelectionNetwork.load(weights))
     grid = make_node_grid(predictor.size)[0].reshape(-1, 2)
     anchors = Anchors(frame, predictor.select(predictor.region.make_queries(frame, grid)))
-    dense = run.without_fit().predictor.with_anchors(anchors)
+    dense = predictor.with_anchors(anchors)
     return save_examples(path, {"pixels": make_example(dense, queries, tracks, visible)})
+
+
+def make_predictor(folder: Path, network: SelectionNetwork | None = None) -> TrackPredictor:
+    """Create a predictor of a clip that uses flow alone, by default with the shipped network."""
+    run = open_preprocessed(folder / "run")
+    return TrackPredictor(
+        run.store, None, run.config.output.chunk, settings=run.config.tracking, network=network
+    )
 
 
 def make_example(

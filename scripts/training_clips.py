@@ -1,4 +1,4 @@
-"""Render, degrade, preprocess and fit the synthetic training clips.
+"""Render, degrade and preprocess the synthetic training clips.
 
     python scripts/training_clips.py --work runs/training
 
@@ -28,7 +28,6 @@ from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.synthetic.degradation import degrade_clip
-from omni.field.progress import FIT_SETTINGS
 from omni.io.video.writing import write_video
 from omni.pipeline.stages import fit, preprocess_video
 from omni.runtime.files import read_json, write_atomic
@@ -39,7 +38,7 @@ __all__ = [
     "NUM_SPARSE_QUERIES",
     "HELD_OUT_CLIPS",
     "DIS_CLIPS",
-    "LAYER_CLIPS",
+    "FIELD_CLIPS",
     "LEARNED_FLOW_CLIPS",
     "Recipe",
     "add_arguments",
@@ -186,13 +185,11 @@ CALIBRATION_CLIPS = [
 """Clips for training the error model. Errors on the selection network's own training clips would be
 too small. Many short clips are more informative than a few long ones."""
 
-LAYER_CLIPS = [
-    *_make_alternating(
-        "bars outdoors blocks mixed cloth desk blank tripod shake bars", 500, frames=24
-    ),
-    *_make_alternating("walk outdoors mixed desk wheels blocks", 510, frames=24, stride=2),
+FIELD_CLIPS = [
+    *_make_alternating("bars outdoors blocks mixed cloth desk blank shake", 500, frames=24),
+    *_make_alternating("walk outdoors mixed wheels", 510, frames=24, stride=2),
 ]
-"""Clips for training the gate between the tracks of the layered volume and those from flow."""
+"""Clips for calibrating the sigma of the field."""
 
 
 def main() -> None:
@@ -213,53 +210,50 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def make_neural_config() -> Config:
-    """Combine the default preprocessing with a short fit of a neural field.
-
-    Only a neural field is a candidate of the selection network; layers are fused afterward.
-    """
-    neural = load_config("omnimotion-cpu", ["optim.steps=600", "sampling.tracks=0.25"])
-    return replace(load_config("cpu"), **{name: getattr(neural, name) for name in FIT_SETTINGS})
-
-
 def make_clips(
-    recipes: Sequence[Recipe], options: argparse.Namespace, preset: str = ""
+    recipes: Sequence[Recipe], options: argparse.Namespace, fitted: bool = False
 ) -> list[Path]:
-    """Build the missing clips in parallel and return the folders of all recipes.
+    """Build the missing clips in parallel with the cpu preset; return the folders of all recipes.
 
-    They are fitted with `preset`, or by default with `make_neural_config`.
+    Args:
+        recipes: Clips to build.
+        options: Options defined by `add_arguments`.
+        fitted: Whether to also fit a field to each clip.
 
     Raises:
         OmniError: The folder has clips with other settings, or a clip cannot be built.
     """
-    settings = [*options.set, "threads=1", "flow.workers=1"]
-    config, path = (
-        load_config(preset or make_neural_config(), settings),
-        options.work / "manifest.json",
-    )
+    config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
+    path = options.work / "manifest.json"
     options.work.mkdir(parents=True, exist_ok=True)
     manifest = read_json(path) or {"settings": to_dict(config), "clips": {}}
     if manifest["settings"] != to_dict(config):
         raise OmniError(f"--work {options.work} has clips with other settings: use another folder")
-    missing = [recipe for recipe in recipes if recipe.name not in manifest["clips"]]
+    finished = {name for name, clip in manifest["clips"].items() if clip["fitted"] or not fitted}
+    missing = [recipe for recipe in recipes if recipe.name not in finished]
     # Use spawn, because the thread pools of torch do not survive a fork.
     pool = ProcessPoolExecutor(options.workers, multiprocessing.get_context("spawn"))
     try:
-        jobs = {pool.submit(build_clip, recipe, options.work, config): recipe for recipe in missing}
+        jobs = {
+            pool.submit(build_clip, recipe, options.work, config, fitted): recipe
+            for recipe in missing
+        }
         for job in tqdm(as_completed(jobs), desc="clips", total=len(jobs)):
             job.result()
-            manifest["clips"][jobs[job].name] = {**vars(jobs[job]), "commit": code_revision()}
+            record = {**vars(jobs[job]), "fitted": fitted, "commit": code_revision()}
+            manifest["clips"][jobs[job].name] = record
             write_atomic(path, json.dumps(manifest, indent=1).encode())
     finally:
         pool.shutdown(cancel_futures=True)
     return [options.work / recipe.name for recipe in recipes]
 
 
-def build_clip(recipe: Recipe, work: Path, config: Config) -> None:
-    """Render, preprocess and fit one clip, resuming any earlier work."""
+def build_clip(recipe: Recipe, work: Path, config: Config, fitted: bool) -> None:
+    """Render, preprocess and optionally fit one clip, resuming any earlier work."""
     torch.set_num_threads(1)
     folder = prepare_clip(recipe, work, config)
-    fit(folder / "run", config)
+    if fitted:
+        fit(folder / "run", config)
 
 
 def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:

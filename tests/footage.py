@@ -6,6 +6,7 @@ import cv2
 import imageio_ffmpeg
 import numpy as np
 import OpenImageIO as oiio
+from scipy.ndimage import map_coordinates
 
 SIZE = (96, 128)
 
@@ -17,6 +18,12 @@ def pan(count, x=2, y=1):
     texture = 32 + 223 * (noise - noise.min()) / np.ptp(noise)
     height, width = SIZE
     return np.stack([texture[40 + y * t :, 40 + x * t :][:height, :width] for t in range(count)])
+
+
+def sample_image(image, xy):
+    """Sample an image (H, W, C) bilinearly at pixel positions (N, 2), replicating its border."""
+    index, channels = xy.T[::-1] - 0.5, np.moveaxis(image, -1, 0)
+    return np.stack([map_coordinates(c, index, order=1, mode="nearest") for c in channels], -1)
 
 
 def write_plate(path, image, kind="half", **attributes):

@@ -72,14 +72,13 @@ def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
 
 
 def test_fitted_float32_field_is_invertible(finished):
-    field = omni.load(finished, "cpu").fitted[0][0]
-    points = torch.rand(8, 500, 2, generator=torch.Generator().manual_seed(0)) * 2 - 1
-    times = torch.arange(8.0)
+    field = omni.load(finished, "cpu").field
     assert next(field.parameters()).dtype == torch.float32
-    with torch.no_grad():
-        _, back = field.map_rays(field.cast(times, points.double()), times)
-    pixels = (back[..., :2] - points[:, :, None]).abs() * torch.tensor([48.0, 32.0])
-    assert pixels.max() < 1e-7
+    xy = torch.rand(500, 2, generator=torch.Generator().manual_seed(0)) * torch.tensor([96, 64])
+    queries = np.column_stack([np.full(len(xy), 3), xy.flip(1)])
+    tracks = field.track(queries)
+    back = field(tracks.xy, np.arange(8), 3, tracks.depth)
+    assert (back - xy[:, None]).abs().max() < 0.01
 
 
 def test_export_writes_queries_grids_dense_and_fractional_times(finished, tmp_path):
@@ -106,7 +105,7 @@ def test_board_serves_scalars_images_and_an_animation(finished):
     try:
         scalars = fetch(port, "scalars/tags")
         names = {name for run in json.loads(scalars).values() for name in run}
-        expected = {"loss/flow", "loss/photometric", "held_out/median", "lr/mapping"}
+        expected = {"loss/flow", "loss/photometric", "held_out/median", "lr/bijection"}
         assert expected <= names
         images = json.loads(fetch(port, "images/tags"))["."]
         assert {"field/reconstruction", "field/depth", "field/flow"} <= set(images)

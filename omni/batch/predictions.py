@@ -11,9 +11,9 @@ whatever a run in an empty folder would not reproduce.
 
 import json
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, cast, get_args
@@ -28,7 +28,7 @@ from omni.errors import OmniError
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
 from omni.evaluation.metrics import Mode, sample_queries
-from omni.evaluation.truth import load_truth
+from omni.evaluation.truth import Truth, load_truth
 from omni.field.progress import FIT_SETTINGS, read_fit_progress
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
@@ -53,6 +53,7 @@ __all__ = [
     "PredictionCache",
     "define_experiment",
     "predict_clip",
+    "predict_queries",
     "predict_tracks",
 ]
 
@@ -257,6 +258,18 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     return predict_baseline(run.store, query_points, cast(Method, method))
 
 
+def predict_queries(
+    track: Callable[[np.ndarray], Tracks], store: Store, truth: Truth, mode: Mode
+) -> Tracks:
+    """Sample the queries of a mode, and track them with a function of queries in video pixels."""
+    points, size = sample_queries(truth, mode).query_points.copy(), store.video_size
+    if size != truth.size:
+        points[:, :0:-1] = rescale(points[:, :0:-1], truth.size, size)
+    # Manual annotations can lie slightly outside the frame.
+    clamped = np.clip(points, 0, np.array([store.num_frames - 1, *size], np.float32))
+    return replace(track(clamped), query_points=points)
+
+
 def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, folder: Path) -> None:
     """Compute the missing predictions of a clip, running only the stages that they need.
 
@@ -326,13 +339,8 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
 
 def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     """Compute, time and save one prediction."""
-    points, size = sample_queries(cache.truth, mode).query_points.copy(), run.store.video_size
-    if size != cache.truth.size:
-        points[:, :0:-1] = rescale(points[:, :0:-1], cache.truth.size, size)
-    # Manual annotations can lie slightly outside the frame.
-    clamped = np.clip(points, 0, np.array([run.store.num_frames - 1, *size], np.float32))
     start, cpu_start = time.monotonic(), time.process_time()
-    tracks = replace(predict_tracks(run, method, clamped), query_points=points)
+    tracks = predict_queries(partial(predict_tracks, run, method), run.store, cache.truth, mode)
     elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
     report = run.report.get("stages", {})
     stages = ("preprocess", "fit") if method in FITTED_METHODS else ("preprocess",)

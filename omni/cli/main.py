@@ -86,7 +86,7 @@ def main(args: list[str] | None = None) -> None:
         if not is_out_of_memory(error):
             raise
         _exit_with_error(
-            "out of memory; lower data.resolution, model.hidden or output.chunk with --set, "
+            "out of memory; lower data.resolution, model.window or output.chunk with --set, "
             "or free some memory, then run the same command again",
             2,
         )

@@ -206,8 +206,8 @@ class LossConfig:
     """Second temporal difference of the 3D trajectories."""
     smoothness: Term = Term(0.5)
     """Differences between adjacent nodes of the conditioner grids."""
-    depth: Term = Term(0.5)
-    """Rendering weight away from the pseudo-depth of the long tracks."""
+    depth: Term = Term(1.0)
+    """Rendering weight away from each pixel's pseudo-depth."""
     distortion: Term = Term(0.2, 0.3, 0.8)
     """Spread of the rendering weights along a ray."""
 
@@ -222,7 +222,7 @@ class OptimConfig:
     """Maximum number of rendering steps per window."""
     lr_warm_start: Annotated[Float, Field(ge=0, le=10)] = 0.1
     """Learning rate of the couplings in the warm start; in cells for a grid."""
-    lr_bijection: Annotated[Float, Field(ge=0, le=10)] = 0.005
+    lr_bijection: Annotated[Float, Field(ge=0, le=10)] = 0.01
     """Learning rate of the couplings during rendering."""
     lr_volume: Annotated[Float, Field(ge=0, le=10)] = 0.02
     """Learning rate of the canonical volume."""

@@ -35,9 +35,6 @@ _REQUIREMENT_BY_ERROR_TYPE = {
     "int_parsing_size": "must be a smaller integer",
     "bool_type": "must be true or false",
     "unexpected_keyword_argument": "is not a setting",
-    "tuple_type": "must be a list",
-    "missing": "has too few items",
-    "too_long": "has too many items",
 }
 
 

@@ -120,7 +120,7 @@ class Painter:
     ):
         self._layers = {paint.frame: paint for paint in layers}
         self._store, self._warper = store, SurfaceWarper(predictor, store)
-        self._has_volume = predictor.layers is not None
+        self._has_field = predictor.field is not None
         self._surfaces = {
             t: list(track_surfaces(predictor, store, t, paint.layer[..., 3] > 0, rigid, max_tracks))
             for t, paint in self._layers.items()
@@ -129,16 +129,16 @@ class Painter:
     def find_flow_frames(self) -> dict[int, float]:
         """Return the fraction of the visible paint that falls back to flow, by frame index.
 
-        Only frames with a large fraction are included, and none if there is no volume.
+        Only frames with a large fraction are included, and none if there is no field.
         """
-        if not self._has_volume:
+        if not self._has_field:
             return {}
         shots = self._store.shots
         by_flow, total = np.zeros((2, len(shots)))
         for surface in chain.from_iterable(self._surfaces.values()):
             visible = (surface.visibility > 0.5) & inside(surface.xy, self._store.size)
             visible &= surface.active & (shots == shots[surface.frame])[:, None, None]
-            by_flow += (visible & ~surface.on_layer).sum((1, 2))
+            by_flow += (visible & ~surface.by_field).sum((1, 2))
             total += visible.sum((1, 2))
         frames = np.flatnonzero(by_flow > REPORTED_FLOW_FRACTION * total).tolist()
         return {t: by_flow[t] / total[t] for t in frames if t not in self._layers}

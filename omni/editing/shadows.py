@@ -16,9 +16,9 @@ import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 
 from omni.editing.matting import find_bounding_box
+from omni.field.motion import WELL_RENDERED_ERROR
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.storage.store import Store
-from omni.tracking.layer_predictor import WELL_RENDERED_ERROR
 from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["ShadowDetector"]
@@ -91,7 +91,7 @@ class ShadowDetector:
 
     Attributes:
         store: Frames and shots of the video.
-        predictor: Source of the tracks, with or without a fitted volume.
+        predictor: Source of the tracks, with or without a fitted field.
         masks: (h, w) bool masks of the object, for the frames that show it.
         occupied: (T, h, w) bool masks of all known objects, including this one.
     """
@@ -208,14 +208,14 @@ class ShadowDetector:
         self, t: int, points: np.ndarray, sources: np.ndarray
     ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
         """Yield each source frame with the starts and ends (N, 2) of the tracks that reach it."""
-        layers, queries = self.predictor.layers, self.store.region.make_queries(t, points)
-        estimate = layers.predict(queries, sources) if layers else None
+        field, region = self.predictor.field, self.store.region
+        tracks = None if field is None else field.track(region.make_queries(t, points), sources)
         for column, s in enumerate(sources.tolist()):
             xy, visibility = self.predictor.flow_graph.compose(t, s, points)
-            if estimate is not None:
-                trusted = estimate.error[:, column] < WELL_RENDERED_ERROR
-                xy[trusted] = estimate.xy[trusted, column]
-                visibility[trusted] = estimate.visibility[trusted, column]
+            if tracks is not None:
+                trusted = tracks.error[:, column] < WELL_RENDERED_ERROR
+                xy[trusted] = region.to_processing(tracks.xy[trusted, column])
+                visibility[trusted] = tracks.visibility[trusted, column]
             yield s, points[visibility > 0.5], xy[visibility > 0.5]
 
 

@@ -1,6 +1,6 @@
 """Map the pixels of a frame to a painted surface, and decide where the surface is visible.
 
-The visibility of the tracks is coarse. The volume's layers, the object masks and the colors of the
+The visibility of the tracks is coarse. The field's density, the object masks and the colors of the
 frame locate the edges of occluders.
 
 Shapes: h x w processing pixels of the box around the surface, N pixels, P probe frames.
@@ -16,15 +16,15 @@ from scipy.ndimage import grey_closing
 from omni.editing.mesh import blur, rasterize_mesh
 from omni.editing.surfaces import Surface
 from omni.editing.warper import Warp
-from omni.geometry.coords import inside, normalize, pixel_centers, remap_image, tolerance_scale
+from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["SurfaceWarp", "SurfaceWarper"]
 
-LAYER_WEIGHT = 0.5
-"""Share of the volume's transmittance in the visibility, where it renders the frame exactly."""
+FIELD_WEIGHT = 0.5
+"""Share of the field's transmittance in the visibility, where it renders the frame exactly."""
 
 COLOR_WEIGHT = 0.3
 """Visibility that a pixel gains if it has the color of the key frame, and loses otherwise."""
@@ -43,10 +43,10 @@ MAX_HOLE_PX = 15
 """Width up to which lost tracks on that mask count as visible, at a 256 px short side."""
 
 SAME_MOTION_PX = 4.0
-"""Distance within which a layer moves like the mesh, at a 256 px short side."""
+"""Distance within which a sample of a ray moves like the mesh, at a 256 px short side."""
 
 PROBE_GAP_FRAMES = 6
-"""Number of frames over which the motions of the layers and the mesh are compared."""
+"""Number of frames over which the motions of the samples and the mesh are compared."""
 
 EDGE_SIGMA_PX = 1.5
 """Gaussian sigma of the guided filter that smooths the visibility, at a 256 px short side."""
@@ -56,6 +56,9 @@ EDGE_CONTRAST_GRAY_LEVELS = 10.0
 
 EDGE_SOFTNESS = 0.3
 """Range of visibility over which the paint fades out."""
+
+NUM_COMPARED_SAMPLES = 2
+"""Number of samples of a ray, by rendering weight, whose motion is compared with the mesh."""
 
 RAYS_PER_BATCH = 2**14
 """Number of rays that are cast at once, which bounds the memory."""
@@ -83,7 +86,7 @@ class SurfaceWarper:
     """
 
     def __init__(self, predictor: TrackPredictor, store: Store):
-        self._store, self._layers, self._pins = store, predictor.layers, predictor.control_points()
+        self._store, self._field, self._pins = store, predictor.field, predictor.control_points()
         self._blank, self._overlay = predictor.scene.blank_frames, predictor.scene.overlay
         self._scale = tolerance_scale(store.size)
 
@@ -102,7 +105,7 @@ class SurfaceWarper:
         if left == right or top == bottom:
             return None
         box, probes = np.s_[top:bottom, left:right], self._choose_probes(t)
-        cues = surface.visibility[t], surface.support[t], surface.on_layer[t], pinned
+        cues = surface.visibility[t], surface.support[t], surface.by_field[t], pinned
         values, covered = rasterize_mesh(
             xy - start.astype(np.float32),
             np.dstack([nodes - xy, *cues, *surface.xy[probes]]),
@@ -112,7 +115,7 @@ class SurfaceWarper:
         if not covered.any():
             return None
         pixels, motion = pixel_centers(store.size)[box], values[..., :2]
-        visibility, support, on_layer, pinned = np.moveaxis(values[..., 2:6].clip(0, 1), -1, 0)
+        visibility, support, by_field, pinned = np.moveaxis(values[..., 2:6].clip(0, 1), -1, 0)
         visibility = self._compare_colors(surface, t, box, pixels + motion, visibility)
         on_mask = self._find_own_object(surface, t, box, support, covered)
         if on_mask is not None and surface.label:
@@ -121,7 +124,7 @@ class SurfaceWarper:
         if probes:
             paths = values[covered][:, 6:].reshape(-1, len(probes), 2).swapaxes(0, 1)
             transmittance, trust = self._cast_rays(surface, t, pixels[covered], probes, paths)
-            share = LAYER_WEIGHT * trust * on_layer[covered]
+            share = FIELD_WEIGHT * trust * by_field[covered]
             visibility[covered] += share * (transmittance - visibility[covered])
         if on_mask is not None:
             visibility *= on_mask
@@ -172,12 +175,12 @@ class SurfaceWarper:
         return None if contradicted else mask
 
     def _choose_probes(self, t: int) -> list[int]:
-        """Choose a frame before and after `t` in its window; none if the volume lacks `t`."""
-        if self._layers is None:
+        """Choose a frame before and after `t` in its volume; none if the field lacks `t`."""
+        if self._field is None or not self._field.covers(t):
             return []
-        span = self._layers.windows.spans[int(self._layers.windows.find(t))]
+        span = self._field.select_volume(t).frames
         probes = [max(t - PROBE_GAP_FRAMES, span[0]), min(t + PROBE_GAP_FRAMES, span[-1])]
-        return [probe for probe in probes if probe != t and t in span]
+        return [probe for probe in probes if probe != t]
 
     @torch.no_grad()
     def _cast_rays(
@@ -185,34 +188,25 @@ class SurfaceWarper:
     ) -> np.ndarray:
         """Return the transmittance up to a surface and the reliability of the rendering, (2, N).
 
-        A layer is part of the surface if it belongs to the same object, or if it moves `pixels`
-        (N, 2) to the positions `paths` (P, N, 2) that the mesh has in the frames `probes`.
+        A sample is part of the surface if it belongs to the same object, or if it moves from
+        `pixels` (N, 2) to the positions `paths` (P, N, 2) that the mesh has in the frames `probes`.
         """
-        layers = self._layers
-        assert layers is not None
-        window = int(layers.windows.find(t))
-        field, start = layers.get_field(window), layers.windows.spans[window].start
-        times = torch.tensor([t, *probes], device=layers.device) - start
-        bijections, parts = field.bijection(), []
+        assert self._field is not None
+        field, region, parts = self._field, self._store.region, []
         for rows in chunk_slices(len(pixels), RAYS_PER_BATCH):
-            xy, path = (
-                torch.from_numpy(v).to(layers.device) for v in (pixels[rows], paths[:, rows])
-            )
-            rays = field.cast(times[:1], normalize(xy[None], field.size), None, bijections)
-            weight, strongest = rays.weight.topk(min(2, rays.weight.shape[2]))
-            points = rays.canonical.take_along_dim(strongest[..., None], 2).flatten(1, 2)
-            layer = points[..., 2].long()
-            moved = bijections.at(times[1:]).from_canonical(layer, points[..., :2])
-            distance = (moved.unflatten(1, weight.shape[1:]) - path[:, :, None]).norm(dim=-1)
+            xy = region.to_original(pixels[rows])
+            rays = field.cast(xy, t)
+            weight, strongest = rays.weight.topk(NUM_COMPARED_SAMPLES)
+            depth = rays.depth.gather(1, strongest)
+            moved = field(xy[:, None], t, np.reshape(probes, (-1, 1, 1)), depth)
+            path = torch.from_numpy(paths[:, rows, None]).to(field.device)
+            distance = (region.to_processing(moved) - path).norm(dim=-1)
             own = distance.amin(0) < SAME_MOTION_PX * self._scale
             if surface.label:
-                own |= field.object_labels[layer].view_as(own) == surface.label
-            transmittance = (weight * own).sum(2, keepdim=True) / weight.sum(2, keepdim=True)
-            parts.append(torch.cat([transmittance, rays.composite_color()], 2)[0].cpu().numpy())
-        rendered = np.concatenate(parts)
-        x, y = pixels.astype(int).T
-        error = np.abs(255 * rendered[:, 1:].clip(0, 1) - layers.frames[t][y, x]).mean(1)
-        return np.stack([rendered[:, 0], 1 / (1 + (error / (2 * layers.error_scale[t])) ** 2)])
+                own |= rays.label.gather(1, strongest) == surface.label
+            transmittance = (weight * own).sum(1) / weight.sum(1)
+            parts.append(torch.stack([transmittance, 1 / (1 + (rays.error / 2) ** 2)]))
+        return torch.cat(parts, 1).cpu().numpy()
 
 
 def _filter_guided(

@@ -1,7 +1,7 @@
 """Find the surfaces under the paint of a key frame, and track a mesh on each.
 
 Paint is assigned to surfaces once, so it cannot tear later. Only the nodes near it are tracked.
-Their tracks come from the layered volume wherever it is reliable, and from flow elsewhere.
+Their tracks come from the field wherever it is reliable, and from flow elsewhere.
 
 Shapes: T frames, R x C nodes, N tracked nodes, h x w processing pixels.
 """
@@ -20,7 +20,7 @@ from omni.geometry.coords import inside, length, pixel_centers, remap_image, tol
 from omni.runtime.progress import progress_bar
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.candidates import LAYER
+from omni.tracking.selection.candidates import FIELD
 from omni.tracking.selection.network import Selection
 from omni.tracking.selection.nodes import make_node_grid
 
@@ -70,7 +70,7 @@ class Surface:
         xy: (T, R, C, 2) positions of the mesh in every frame.
         visibility: (T, R, C) visibility of the nearest track.
         support: (T, R, C) confidence of that track, if it agrees with the mesh.
-        on_layer: (T, R, C) whether that track comes from the volume.
+        by_field: (T, R, C) whether that track comes from the field.
     """
 
     frame: int
@@ -81,7 +81,7 @@ class Surface:
     xy: np.ndarray
     visibility: np.ndarray
     support: np.ndarray
-    on_layer: np.ndarray
+    by_field: np.ndarray
 
 
 def track_surfaces(
@@ -158,7 +158,7 @@ def _fit_surface(
         mesh = refine_mesh(fit_global_motion(nodes, xy, weight), xy, weight, TOLERANCE_PX * scale)
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
     y, x = _find_nearest(prior == 1)
-    return mesh, visibility[:, y, x], support[:, y, x], source[:, y, x] == LAYER
+    return mesh, visibility[:, y, x], support[:, y, x], source[:, y, x] == FIELD
 
 
 def _group_nodes(

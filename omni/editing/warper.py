@@ -1,7 +1,7 @@
 """Dense backward warping between any two frames.
 
 The initial estimate comes from the fitted field. Chained flows replace it if the run has no field,
-and wherever a layered volume renders the video badly. Where the estimate loses an object, the flow
+and wherever the field renders the video badly. Where the estimate loses an object, the flow
 of the object's cutout replaces it. It is then refined by `MotionConsensus` and by manual
 corrections.
 
@@ -17,9 +17,9 @@ import cv2
 import numpy as np
 
 from omni.editing.consensus import MotionConsensus, log_odds
+from omni.field.motion import WELL_RENDERED_ERROR
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, rescale
 from omni.tracking.anchors import Anchors
-from omni.tracking.layer_predictor import WELL_RENDERED_ERROR, LayerEstimate
 from omni.tracking.objects import assign_objects
 from omni.tracking.predictor import TrackPredictor
 
@@ -161,17 +161,14 @@ class Warper:
         self, points: np.ndarray, target: int, source: int
     ) -> tuple[np.ndarray, np.ndarray]:
         """Predict source positions (N, 2) and visibility (N,) with the field or chained flows."""
-        predictor = self.predictor
-        if predictor.field_predictor is None:
-            return predictor.flow_graph.compose(target, source, points)
-        prediction = predictor.field_predictor.predict(
-            predictor.region.make_queries(target, points), np.array([source])
-        )
-        xy, visibility = prediction.xy[:, 0], prediction.visibility[:, 0]
-        if isinstance(prediction, LayerEstimate):
-            rejected = prediction.error[:, 0] >= WELL_RENDERED_ERROR
-            flow = predictor.flow_graph.compose(target, source, points[rejected])
-            xy[rejected], visibility[rejected] = flow
+        field, graph = self.predictor.field, self.predictor.flow_graph
+        if field is None:
+            return graph.compose(target, source, points)
+        region = self.predictor.region
+        tracks = field.track(region.make_queries(target, points), [source])
+        xy, visibility = region.to_processing(tracks.xy[:, 0]), tracks.visibility[:, 0]
+        rejected = tracks.error[:, 0] >= WELL_RENDERED_ERROR
+        xy[rejected], visibility[rejected] = graph.compose(target, source, points[rejected])
         return xy, visibility
 
 

@@ -116,7 +116,7 @@ class MotionField(nn.Module):
 
     Depth is an order, not a distance: 0 is nearest. A long video has several canonical volumes, so
     depths and canonical positions are only comparable within `select_volume`. At most three volumes
-    are in memory, and only those are among the module's parameters, which are frozen.
+    are loaded besides the last one, and only those are among the parameters, which are frozen.
 
     Args:
         store: Preprocessed video that the field was fitted to.
@@ -233,8 +233,9 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time, or the size is not positive.
         """
         window, size = self._require_window(time), size or self._store.region.extent
-        if len(size) != 2 or min(size) < 1:
+        if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
             raise OmniError(f"invalid size {size}: give a positive height and width")
+        size = int(sides[0]), int(sides[1])
         field, local = (
             self._get_reader(window).field,
             self._to_window(self._to_tensor(time), window),
@@ -257,8 +258,8 @@ class MotionField(nn.Module):
             OmniError: A query or time is outside the video.
         """
         store = self._store
-        queries = check_queries(np.asarray(query_points), store.num_frames, store.region)
-        times = np.arange(store.num_frames) if times is None else np.asarray(times)
+        queries = check_queries(_to_array(query_points), store.num_frames, store.region)
+        times = np.arange(store.num_frames) if times is None else _to_array(times)
         times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
         # The last axis holds x, y, depth, visibility, occluder and error.
         values = np.empty((len(queries), len(times), 6), np.float32)
@@ -384,22 +385,24 @@ class MotionField(nn.Module):
             if str(span.start) in self._readers:
                 reader = self._readers.pop(str(span.start))
             else:
+                if len(self._readers) >= CACHED_WINDOWS:
+                    del self._readers[next(iter(self._readers))]
                 frames = self._store.frames[span.start : span.stop]
                 reader = FieldReader(self._load(window), frames).to(self.device)
-            if len(self._readers) >= CACHED_WINDOWS:
-                del self._readers[next(iter(self._readers))]
             self._readers[str(span.start)] = reader
         assert isinstance(reader, FieldReader)
         return reader
 
     def _require_window(self, time: float) -> int:
-        check_times(np.array([float(time)]), self._store.num_frames)
-        if not self.covers(float(time)):
+        if (times := _to_array(time)).ndim:
+            raise OmniError(f"invalid time of shape {times.shape}: give a single number")
+        time = float(check_times(times[None], self._store.num_frames)[0])
+        if not self.covers(time):
             raise OmniError(
                 f"the field does not cover time {time:g}: check `field.covers(time)` first, and "
                 "run `omni fit` if the fit is unfinished"
             )
-        return int(self._windows.find(float(time)))
+        return int(self._windows.find(time))
 
     def _group_by_window(self, times: Tensor) -> Iterator[tuple[int, np.ndarray]]:
         """Yield windows with the indices of the times (N,) that belong to them."""
@@ -428,7 +431,7 @@ class MotionField(nn.Module):
         """
         try:
             points, *values = map(self._to_tensor, (xy, *others))
-            shape = torch.broadcast_shapes(points.shape[:-1], *(part.shape for part in values))
+            shape = np.broadcast_shapes(points.shape[:-1], *(part.shape for part in values))
             if points.shape[-1:] != (2,):
                 raise ValueError(f"the positions have shape {tuple(points.shape)}")
         except (RuntimeError, TypeError, ValueError) as error:
@@ -441,3 +444,11 @@ class MotionField(nn.Module):
                 check_times(times.detach().cpu().numpy().ravel(), self._store.num_frames)
         points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
         return shape, points, *(part.expand(shape).flatten() for part in values)
+
+
+def _to_array(values: ArrayLike | Tensor) -> np.ndarray:
+    """Convert an argument to a float64 array, or raise `OmniError` unless it holds numbers."""
+    try:
+        return np.asarray(values.detach().cpu() if isinstance(values, Tensor) else values, float)
+    except (TypeError, ValueError) as error:
+        raise OmniError(f"invalid argument ({error}): give numbers or an array") from None

@@ -28,18 +28,18 @@ def compute_losses(field: Field, batch: Batch) -> tuple[dict[str, Tensor], Resid
     Returns:
         The unweighted scalar terms by their names in `LossConfig`, and the residuals.
     """
-    scale, counts = tolerance_scale(field.size), [batch.target.shape[1], batch.color.shape[1]]
+    scale, count = tolerance_scale(field.size), batch.target.shape[1]
+    matched, pixels = slice(count), slice(count, None)
     frames = torch.arange(field.num_frames, device=batch.xy.device)[:, None]
     rays = field.cast(batch.xy, frames, batch.jitter)
-    weight, canonical = rays.weight[..., : counts[0]], rays.canonical[:, :, : counts[0]]
+    weight, canonical = rays.weight[..., matched], rays.canonical[:, :, matched]
     mapped = field.bijection.inverse(canonical, batch.target)[..., :2]
     # Composite the penalties, not the positions: a mix of two wrong surfaces must not match.
     trained = weight * (weight > MIN_TRAINED_WEIGHT)
     flow = (trained * losses.flow((mapped - batch.target_xy) / scale)).sum(0)
-    color = rendering.composite(rays.weight, rays.color)[:, counts[0] :]
+    color = rendering.composite(rays.weight, rays.color)[:, pixels]
     photometric = losses.photometric(color, batch.color)
-    on_tracks = slice(batch.depth.shape[1])
-    depth = losses.depth_prior(weight[..., on_tracks], rays.depth[..., on_tracks], batch.depth)
+    depth = losses.depth_prior(rays.weight[..., pixels], rays.depth[..., pixels], batch.depth)
     surface = canonical.take_along_dim(weight.max(0, keepdim=True).indices[..., None], 0)[0]
     terms = {
         "flow": (batch.weight * flow).mean(),

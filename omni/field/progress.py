@@ -123,14 +123,14 @@ def load_windows(
     ordered = all(a.start < b.start for a, b in pairwise(spans))
     if not (spans and ordered and all(0 <= s.start < s.stop <= store.num_frames for s in spans)):
         raise DamagedError(f"{checkpoint} is inconsistent: delete it and run `omni fit` again")
-    size, last = store.size, len(spans) - 1
+    size, last, key = store.size, len(spans) - 1, str(state.get("key"))
     field, config, step = load_field(checkpoint, len(spans[last]), size, device, state)
 
     def load(index: int) -> Field:
         if index == last:
             return field
         path = archive_path(checkpoint, index)
-        if saved := read_window(path, str(state.get("key")), index):
+        if saved := read_window(path, key, index):
             return load_field(path, len(spans[index]), size, device, saved)[0]
         raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 

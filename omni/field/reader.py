@@ -38,7 +38,13 @@ PATCH_SPACING_PX = 2.0
 """Spacing of the 3 x 3 patch whose appearance is compared, at a 256 px short side."""
 
 PATCH_TOLERANCE = 3.0
-"""Color change that makes a uniform patch count as occluded, in noise levels."""
+"""Unit of the color change of a uniform patch, in noise levels. Its contrast is added."""
+
+APPEARANCE_WEIGHT = 0.5
+"""Weight of that change as evidence of occlusion, relative to the weight of other surfaces."""
+
+OCCLUSION_THRESHOLD = 0.9
+"""Sum of both at which a point is as likely occluded as visible."""
 
 VISIBILITY_SOFTNESS = 0.15
 """Scale of the logistic function that turns the evidence of occlusion into a probability."""
@@ -172,7 +178,8 @@ class FieldReader(nn.Module):
         difference = (self.observe(paths[..., :2], times) - patch[:, :, None]).abs().mean(-1)
         tolerance = PATCH_TOLERANCE * self.noise[self.field.find_frames(times)]
         change = difference.median(0).values / (tolerance + patch.std(0).mean(-1, keepdim=True))
-        visibility = ((1 - covered - change) / VISIBILITY_SOFTNESS).sigmoid()
+        evidence = covered + APPEARANCE_WEIGHT * change
+        visibility = ((OCCLUSION_THRESHOLD - evidence) / VISIBILITY_SOFTNESS).sigmoid()
         occluder = rays.depth.gather(0, foreign.max(0, keepdim=True).indices)[0]
         return WindowTracks(
             xy=path,

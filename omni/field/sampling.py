@@ -3,7 +3,7 @@
 Each kind of ray has its own `HardMiner`. Flows are memory-mapped on a CPU, and copied to the GPU if
 they fit. Sampling runs on the model's device without synchronizing with the host.
 
-Shapes: T frames, M tracks, N correspondences and P pixels per frame. Row t of a batch holds rays of
+Shapes: T frames, N correspondences and P pixels per frame. Row t of a batch holds rays of
 frame t. Positions are in processing pixels.
 """
 
@@ -81,8 +81,8 @@ class Batch:
         target: (T, N) target frames of the correspondences.
         target_xy: (T, N, 2) their measured target positions.
         weight: (T, N) their weights in the flow loss.
-        depth: (T, rays on tracks) pseudo-depth of the tracks.
-        color: (T, P, 3) colors of the pixels in [0, 1].
+        depth: (T, P) pseudo-depth of the pixels.
+        color: (T, P, 3) their colors in [0, 1].
         probe: (T, N) random frames in which the acceleration is measured.
     """
 
@@ -172,7 +172,7 @@ class RaySampler:
         generator: Random generator, on the device of the batches.
 
     Attributes:
-        track_depth: (M,) pseudo-depth of the tracks, to be set after the initialization.
+        depth_maps: (T, h, w) uint8 pseudo-depth of the pixels, to be set after the initialization.
         halvings: Number of times that the batch was halved after running out of memory.
     """
 
@@ -182,7 +182,7 @@ class RaySampler:
         self.config, self.generator, self.halvings = config, generator, 0
         self._size, device, mining = store.size, generator.device, config.sampling.mining
         self._tracks = TrackSampler(tracks, store.size, mining, generator)
-        self.track_depth = torch.zeros(len(tracks.xy), device=device)
+        self.depth_maps = torch.zeros(store.frames.shape[:3], dtype=torch.uint8, device=device)
         self._miners = {"tracks": self._tracks.miner}
         for name, tile in (("flow", FLOW_TILE_PX), ("color", COLOR_TILE_PX)):
             tiles = np.prod([-(-side // tile) for side in store.size])
@@ -224,7 +224,7 @@ class RaySampler:
             target=matches.target,
             target_xy=matches.target_xy,
             weight=matches.weight,
-            depth=self.track_depth.take(matches.index[:, :num_tracks]),
+            depth=self.depth_maps.take(pixel).float(),
             color=_gather(self._frames, pixel) / 255,
             probe=(self._draw_uniform(*matches.target.shape) * len(index)).long(),
         )
@@ -240,7 +240,7 @@ class RaySampler:
     def state_dict(self) -> dict[str, Tensor]:
         """Return the hard mining statistics, the pseudo-depths and the random generator state."""
         errors = {name: miner.error for name, miner in self._miners.items()}
-        return errors | {"track_depth": self.track_depth, "generator": self.generator.get_state()}
+        return errors | {"depth_maps": self.depth_maps, "generator": self.generator.get_state()}
 
     def load_state_dict(self, state: dict[str, Tensor]) -> None:
         """Restore the output of `state_dict`.
@@ -254,10 +254,10 @@ class RaySampler:
         """
         for name, miner in self._miners.items():
             miner.restore(state[name])
-        depth, generator = state["track_depth"], state["generator"]
-        if depth.shape != self.track_depth.shape or not depth.isfinite().all():
-            raise ValueError("the pseudo-depths do not match the tracks")
-        self.track_depth.copy_(depth)
+        depth, generator = state["depth_maps"], state["generator"]
+        if depth.shape != self.depth_maps.shape or depth.dtype != torch.uint8:
+            raise ValueError("the pseudo-depths do not match the frames")
+        self.depth_maps.copy_(depth)
         if generator.shape != self.generator.get_state().shape:
             if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_STATE_BYTES:
                 raise ValueError("invalid random generator state")

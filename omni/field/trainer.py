@@ -82,7 +82,7 @@ class Trainer:
         windows: Sequence[range] = (),
     ):
         self.store, self.config, self.device = store, config, device
-        self.path, self.supervision = checkpoint, supervision
+        self.path, self.supervision, self._created_at = checkpoint, supervision, time.monotonic()
         self.on_scalars: Callable[[int, dict[str, float]], None] = lambda step, values: None
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
         self.key, self.windows = fit_key(store, config, imported), windows or [store.span]
@@ -108,7 +108,8 @@ class Trainer:
             return
         if self.step == 0:
             self.on_images(self)
-        saved_at, steps = time.monotonic(), self.config.optim.steps
+        # Counting from before the initialization saves a long one after the first step.
+        saved_at, steps = self._created_at, self.config.optim.steps
         with (
             handle_stop_signals(self._handle_signal),
             progress_bar("fit", steps, self.step, "steps") as bar,
@@ -354,7 +355,7 @@ class Trainer:
             store.objects if config.objects.cutouts else None,
             self.supervision.training,
         )
-        field, self.sampler.track_depth = initialize_field(
+        field, self.sampler.depth_maps = initialize_field(
             store.frames, objects, tracks, config, device
         )
         return field

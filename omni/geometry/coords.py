@@ -17,7 +17,6 @@ from typing import TypeVar
 import cv2
 import numpy as np
 import torch
-import torch.nn.functional as F
 from torch import Tensor
 
 __all__ = [
@@ -37,7 +36,6 @@ __all__ = [
     "rescale",
     "resize_frame",
     "rotate_and_scale",
-    "sample_image",
     "tolerance_scale",
     "transform_points",
 ]
@@ -223,23 +221,6 @@ def remap_image(
     border = cv2.BORDER_REPLICATE if fill is None else cv2.BORDER_CONSTANT
     indices = np.subtract(xy, 0.5, dtype=np.float32, order="C")
     return cv2.remap(image, indices, None, interpolation, None, border, (fill or 0,) * 4)  # type: ignore[call-overload]
-
-
-def sample_image(image: Tensor, xy: Tensor) -> Tensor:
-    """Sample an image bilinearly, replicating its border.
-
-    Args:
-        image: (H, W, C) floating-point image.
-        xy: (N, 2) pixel positions.
-
-    Returns:
-        (N, C) sampled values.
-    """
-    grid = normalize(xy, (image.shape[0], image.shape[1]))[None, None]
-    sampled = F.grid_sample(
-        image.movedim(-1, 0)[None], grid, padding_mode="border", align_corners=False
-    )
-    return sampled[0, :, 0].T
 
 
 def constant_like(array: Array, values: tuple[float, float]) -> Array:

@@ -10,6 +10,7 @@ from torch import Tensor
 __all__ = [
     "bspline_weights",
     "catmull_rom_weights",
+    "clamp_inclusive",
     "evaluate_spline",
     "locate_cells",
     "num_control_points",
@@ -41,7 +42,7 @@ def bspline_weights(times: Tensor, spacing: float, count: int) -> tuple[Tensor, 
     Returns:
         (B, 4) int64 indices and (B, 4) weights for `evaluate_spline`.
     """
-    u = (times / spacing).clamp(0, count - 3)
+    u = clamp_inclusive(times / spacing, count - 3)
     first = u.floor().clamp(max=count - 4)
     f = u - first
     weights = torch.stack(
@@ -90,6 +91,12 @@ def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     return torch.einsum("bk,bk...->b...", weights, table[index])
 
 
+def clamp_inclusive(values: Tensor, last: int | Tensor) -> Tensor:
+    """Clamp values to [0, last]. Unlike `Tensor.clamp`, this passes gradients at both ends too."""
+    clamped = values.detach().clamp(min=0).clamp(max=last)
+    return torch.where(clamped == values, values, clamped) if values.requires_grad else clamped
+
+
 def locate_cells(position: Tensor, count: int | Tensor) -> tuple[Tensor, Tensor]:
     """Find positions (...) among `count` nodes at 0, 1, ..., for linear interpolation.
 
@@ -100,7 +107,7 @@ def locate_cells(position: Tensor, count: int | Tensor) -> tuple[Tensor, Tensor]
     >>> [part.tolist() for part in locate_cells(torch.tensor([0.25, 7.0]), 3)]
     [[0, 1], [0.25, 1.0]]
     """
-    position = position.nan_to_num().clamp(min=0).clamp(max=count - 1)
+    position = clamp_inclusive(position.nan_to_num(), count - 1)
     cell = position.detach().long().clamp(max=count - 2)
     return cell, position - cell
 

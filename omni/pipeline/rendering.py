@@ -43,7 +43,7 @@ def render_painted(
 
     if by_flow := painter.find_flow_frames():
         log.warning(
-            "optical flow moves the parts of the paint that the layers explain badly; "
+            "optical flow moves the parts of the paint that the field explains badly; "
             "check these frames: %s",
             _describe_frames(video, by_flow),
         )
@@ -77,9 +77,9 @@ def render_inpainted(
             "check these frames: %s",
             _describe_frames(video, unseen),
         )
-    if by_flow and predictor.layers is not None:
+    if by_flow and predictor.field is not None:
         log.warning(
-            "optical flow filled the parts of the mask that the layers explain badly; "
+            "optical flow filled the parts of the mask that the field explains badly; "
             "check these frames: %s",
             _describe_frames(video, by_flow),
         )

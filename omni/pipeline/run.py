@@ -413,7 +413,7 @@ class Run:
         """Propagate paint from one or more frames to the whole video.
 
         Paint from several frames is blended by temporal distance and visibility. Logs a warning
-        with the frames in which optical flow had to replace the layers.
+        with the frames in which optical flow had to replace the field.
 
         Args:
             images: Paint by frame index: (H, W, 4) layers with straight alpha, or edited (H, W, 3)
@@ -452,9 +452,9 @@ class Run:
     def inpaint(
         self, masks: Mapping[int, np.ndarray], frames: Iterable[int] | None = None
     ) -> Iterator[InpaintedFrame]:
-        """Remove masked objects by filling them in from other frames, layer by layer.
+        """Remove masked objects by filling them in from other frames, surface by surface.
 
-        Logs a warning with the frames in which optical flow had to replace the layers.
+        Logs a warning with the frames in which optical flow had to replace the field.
 
         Args:
             masks: (H, W) masks by frame index, positive on the object. Frames without a mask are

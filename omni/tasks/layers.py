@@ -15,9 +15,9 @@ import numpy as np
 
 from omni.editing.inpainting import InpaintedFrame, UnseenArea
 from omni.editing.matting import extract_objects, find_bounding_box
-from omni.editing.object_planes import (
-    ObjectPlane,
-    find_object_planes,
+from omni.editing.object_surfaces import (
+    ObjectSurface,
+    find_object_surfaces,
     render_canonical_image,
     sort_by_depth,
 )
@@ -101,16 +101,16 @@ def export_layers(
     )
     if num_unmasked := len(source) - len(labels):
         log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
-    volume = opened.predictor.layers
-    planes = find_object_planes(volume, labels) if volume else []
-    if not planes:
+    motion = opened.predictor.field
+    surfaces = [] if motion is None else find_object_surfaces(motion, opened.store.region, labels)
+    if not surfaces:
         log.warning(
-            "%s has no layered volume, so there are no canonical images and the objects are "
-            "ordered by their height in the frame: `omni fit` computes the volume",
+            "%s has no fitted field, so there are no canonical images and the objects are "
+            "ordered by their height in the frame: `omni fit` fits the field",
             folder,
         )
-    order = sort_by_depth(labels, planes)
-    stills = [_describe_canonical(opened, plane, format) for plane in planes]
+    order = sort_by_depth(labels, surfaces)
+    stills = [_describe_canonical(opened, surface, format) for surface in surfaces]
     _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
     owners = opened.add_shadows(labels) if with_shadow else labels
     unseen = UnseenArea(owners)
@@ -125,20 +125,20 @@ def export_layers(
             spool = _Spool(file, source.size)
             inpainted = unseen.count(range(len(source)), opened.inpaint(owners))
             frames = _split_frames(
-                source, inpainted, labels, owners, order, planes, background, spool
+                source, inpainted, labels, owners, order, surfaces, background, spool
             )
             with progress_bar("separating", len(source), unit="frames") as bar:
                 background.write(with_progress(frames, bar.update))
             with progress_bar(
-                "layers", len(order) * len(source) + len(planes), unit="images"
+                "layers", len(order) * len(source) + len(surfaces), unit="images"
             ) as bar:
                 for k in order:
                     output = EditOutput(out / entries[k]["path"], source, "matted", _CODECS[format])
                     images = map(partial(spool.read, k), range(len(source)))
                     output.write(with_progress(images, bar.update))
-                for plane, still in with_progress(zip(planes, stills, strict=True), bar.update):
-                    _write_canonical(out / still["path"], opened, plane, labels, spool, dtype)
-                    entries[plane.label]["canonical"].append(still)
+                for surface, still in with_progress(zip(surfaces, stills, strict=True), bar.update):
+                    _write_canonical(out / still["path"], opened, surface, labels, spool, dtype)
+                    entries[surface.label]["canonical"].append(still)
     except OSError as error:
         raise make_write_error(out, error) from None
     manifest = _describe_export(source, format) | {
@@ -183,12 +183,12 @@ def _split_frames(
     labels: dict[int, np.ndarray],
     owners: dict[int, np.ndarray],
     order: list[int],
-    planes: list[ObjectPlane],
+    surfaces: list[ObjectSurface],
     output: EditOutput,
     spool: _Spool,
 ) -> Iterator[np.ndarray]:
     """Yield the background frames for `output`, and spool the objects and the canonical views."""
-    views = {t for plane in planes if plane.label == BACKGROUND for t in plane.frames}
+    views = {t for surface in surfaces if surface.label == BACKGROUND for t in surface.frames}
     frames = source.native_rgba_frames() if source.has_alpha else source.native_frames()
     opaque = np.ones(source.size, bool)
     for t, (frame, clean) in enumerate(zip(frames, inpainted, strict=True)):
@@ -208,15 +208,15 @@ def _split_frames(
 def _write_canonical(
     path: Path,
     run: Run,
-    plane: ObjectPlane,
+    surface: ObjectSurface,
     labels: dict[int, np.ndarray],
     spool: _Spool,
     source_dtype: np.dtype,
 ) -> None:
-    """Write the canonical image of a plane."""
-    volume = run.predictor.layers
-    assert volume is not None
-    image = render_canonical_image(volume, plane, labels, partial(spool.read, plane.label))
+    """Write the canonical image of a surface."""
+    motion = run.predictor.field
+    assert motion is not None
+    image = render_canonical_image(motion, surface, labels, partial(spool.read, surface.label))
     if path.suffix == ".exr":
         image[..., :3] *= image[..., 3:]
     else:
@@ -226,13 +226,11 @@ def _write_canonical(
     write_image(path, image)
 
 
-def _describe_canonical(run: Run, plane: ObjectPlane, format: str) -> dict[str, Any]:
-    """Return the manifest entry of a plane's canonical image."""
-    volume = run.predictor.layers
-    assert volume is not None
-    span, suffix = volume.windows.spans[plane.window], "exr" if format == "exr" else "png"
+def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[str, Any]:
+    """Return the manifest entry of a surface's canonical image."""
+    span, suffix = surface.span, "exr" if format == "exr" else "png"
     first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
-    path = f"{CANONICAL_FOLDER}/{_name_layer(plane.label)}.{first:04d}-{last:04d}.{suffix}"
+    path = f"{CANONICAL_FOLDER}/{_name_layer(surface.label)}.{first:04d}-{last:04d}.{suffix}"
     return {"path": path, "first_frame": first, "last_frame": last}
 
 

@@ -35,6 +35,9 @@ MIN_PIXELS_PER_QUERY = 16
 MAX_CACHED_VALUE_PX = 1e6
 """Position or standard deviation above which cached tracks count as damaged."""
 
+OBJECT_SAMPLING_WEIGHT = 0.5
+"""Number of additional tracks on segmented objects, relative to the uniform ones."""
+
 MAX_PARALLAX_PX = 2.0
 """Deviation from the dominant motion beyond which a pixel is not sampled more often."""
 
@@ -98,7 +101,8 @@ def _track_samples(store: Store, config: Config, device: torch.device) -> np.nda
     count = -(-config.sampling.num_tracks // len(frames))
     count = min(count, MAX_QUERIES_PER_FRAME, -(-height * width // MIN_PIXELS_PER_QUERY))
     rng = np.random.default_rng(config.seed % 2**32)
-    points = {t: _sample_points(predictor.flow_graph, t, count, rng) for t in frames}
+    objects = store.objects if config.objects.cutouts else None
+    points = {t: _sample_points(predictor.flow_graph, objects, t, count, rng) for t in frames}
     queries = np.concatenate([store.region.make_queries(t, xy) for t, xy in points.items()])
     with progress_bar("long tracks", len(queries), unit="tracks") as bar:
         selected = predictor.select(queries, bar.update)
@@ -111,15 +115,21 @@ def _track_samples(store: Store, config: Config, device: torch.device) -> np.nda
     return np.dstack([selected.xy, sigma, confidence]).astype(np.float32)
 
 
-def _sample_points(graph: FlowGraph, t: int, count: int, rng: np.random.Generator) -> np.ndarray:
-    """Sample pixels (count, 2): half uniformly, and half where flow departs from a homography."""
+def _sample_points(
+    graph: FlowGraph, objects: np.ndarray | None, t: int, count: int, rng: np.random.Generator
+) -> np.ndarray:
+    """Sample pixels (count, 2): uniformly, where flow departs from a homography, and on objects."""
     xy = pixel_centers(graph.size).reshape(-1, 2)
     xy = xy[rng.permutation(len(xy))[: 2 * MIN_PIXELS_PER_QUERY * count]]
     previous, weight = graph.compose(t, t - 1, xy)[0], np.full(len(xy), 1e-9)
     homography, _ = cv2.findHomography(xy[:1000], previous[:1000], cv2.RANSAC, 1.0)
     if homography is not None:
         weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
-    return xy[rng.choice(len(xy), count, False, 0.5 / len(xy) + 0.5 * weight / weight.sum())]
+    probability = 1 / len(xy) + weight / weight.sum()
+    if objects is not None:
+        on_object = objects[t][xy[:, 1].astype(int), xy[:, 0].astype(int)] > 0
+        probability += OBJECT_SAMPLING_WEIGHT * on_object / max(1, on_object.sum())
+    return xy[rng.choice(len(xy), count, False, probability / probability.sum())]
 
 
 def convert_to_long_tracks(tracks: Tracks, store: Store) -> LongTracks:

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from omni.evaluation.datasets import load_clips
 from omni.evaluation.synthetic.clip import make_clip
+from omni.pipeline.stages import preprocess_video
 
 pytestmark = pytest.mark.slow
 
@@ -15,7 +17,7 @@ BENCHMARKS = Path(__file__).resolve().parents[2] / "benchmarks"
 TINY_SETTINGS = [
     f"--set={setting}"
     for setting in (
-        "optim.steps=3 optim.evaluate_every=3 sampling.pairs=4 threads=1 "
+        "optim.warm_start_steps=3 optim.steps=3 optim.evaluate_every=3 threads=1 "
         "data.resolution=0 flow.workers=1 device=cpu"
     ).split()
 ]
@@ -46,13 +48,31 @@ def run_script(folder, tmp_path, monkeypatch):
     return run
 
 
-def test_ablation_scores_every_variant(run_script, capsys):
+def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
+    monkeypatch.setattr("omni.field.initialization.initial_field.TRANSFER_STEPS", 5)
     rows = {row["method"]: row for row in run_script("ablation.py --data tiny.npz")}
-    assert len(rows) == 10 and all(0 < row["AJ"] <= 1 for row in rows.values())
-    assert "| mean | frozen opacity |" in capsys.readouterr().out
+    assert len(rows) == 13 and all(0 < row["AJ"] <= 1 for row in rows.values())
+    assert "| mean | strided | no pseudo-depth |" in capsys.readouterr().out
     assert 0 < rows["full"]["field AJ"] <= 1 and rows["full"]["psnr"] > 15
-    for variant in "frozen opacity", "no photometric", "no flow", "no mining":
-        assert rows[variant]["psnr"] != rows["full"]["psnr"], "each variant is fitted anew"
+    for variant in rows.keys() - {"no fit", "full"}:
+        assert rows[variant]["psnr"] != rows["full"]["psnr"], f"{variant} changes the fit"
+
+
+def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, monkeypatch):
+    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
+    preprocess_video(clip.frames, tmp_path / "runs" / "tiny", "cpu", ["data.resolution=0"])
+    command = "ablation.py --data tiny.npz --variants full --modes first given"
+    settings = [*TINY_SETTINGS, f"--preprocessed={tmp_path / 'runs'}", f"--runs={tmp_path / 'new'}"]
+    rows = run_script(command, settings)
+    assert [row["mode"] for row in rows] == ["first", "given"]
+    assert not list(tmp_path.glob("new/*/store")) and not list(tmp_path.glob("runs/*/*.pt"))
+    monkeypatch.setattr("omni.pipeline.fitting.Trainer", None)
+    assert run_script(command, settings) == rows
+
+
+def test_kernel_benchmark_compares_both_versions(run_script):
+    rows = run_script("kernels.py --frames 2 --points 64 --repeats 1", settings=[])
+    assert len(rows) == 6 and all(row["speedup"] > 0 for row in rows)
 
 
 def test_removal_scores_both_occluders(run_script):

@@ -12,7 +12,9 @@ from omni.evaluation.synthetic.clip import make_clip
 pytestmark = pytest.mark.slow
 
 SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "compare_checkouts.py"
-TINY_SETTINGS = "data.resolution=0 output.render_frames=2 optim.steps=3".split()
+TINY_SETTINGS = (
+    "data.resolution=0 output.render_frames=2 optim.warm_start_steps=3 optim.steps=3".split()
+)
 ONE_SECOND_LOOP = "import time\nwhile time.process_time() < 1: pass\nraise SystemExit"
 
 

@@ -24,18 +24,25 @@ from input_readers import (
 
 
 def make_small_fields():
-    """Return the settings and an untrained field of each type."""
-    from omni.config import Config, ModelConfig
-    from omni.field.model.layered import LayeredField
-    from omni.field.model.neural import NeuralField
+    """Return the settings and an untrained field with grids, and the same with networks."""
+    import torch
 
-    model = ModelConfig(
-        "neural", couplings=1, hidden=4, code_dim=4, grid_levels=1, grid_log2_size=5
-    )
-    render = Config().render
-    layered = LayeredField(4, (8, 12), 1, (8, 12), render)
-    layered.volume.boxes[:, 2:] = 8
-    return [(Config(), layered), (Config(model=model), NeuralField(4, model, render))]
+    from omni.config import Config, ModelConfig
+    from omni.field.model.field import Field
+
+    sizes = dict(couplings=3, hidden=4, code_dim=4, hash_levels=1, hash_log2_size=5, hash_hidden=4)
+    shapes = {"bijection.bands.limits": range(2), "volume.voxels": range(8)}
+    for model in (
+        ModelConfig(grid_nodes=2),
+        ModelConfig(conditioner="mlp", volume="hash", **sizes),
+    ):
+        field = Field.like(shapes, 4, (8, 12), model)
+        field.bijection.bands.limits[:, 1] = 1
+        field.bijection.planes.motion[..., [0, 4]] = field.bijection.planes.boxes[:, 2:] = 1
+        if model.volume == "voxels":
+            field.volume.layout[:] = torch.tensor([[0, 2, 2], [4, 2, 2]])
+        field.validate()
+        yield Config(model=model), field
 
 
 class CheckpointReader(Reader):
@@ -60,7 +67,7 @@ class CheckpointReader(Reader):
             "step": 3,
             "history": [{"step": 1, "mean": 0.5}],
             "field": field.state_dict(),
-            "sampler": {"residual": torch.ones(2), "generator": torch.ones(8, dtype=torch.uint8)},
+            "sampler": {"flow": torch.ones(2), "generator": torch.ones(8, dtype=torch.uint8)},
         }
         save_checkpoint(self.path, state)
         return self.path.read_bytes()
@@ -70,7 +77,8 @@ class CheckpointReader(Reader):
 
         from omni.field.checkpoint import load_field
 
-        load_field(self.path, 4, (8, 12), torch.device("cpu"))
+        field = load_field(self.path, 4, (8, 12), torch.device("cpu"))[0]
+        field.cast(torch.tensor([[-5.0, 3.0], [99.0, 99.0]]), torch.tensor(3))
 
 
 class ResumeReader(Reader):
@@ -81,15 +89,16 @@ class ResumeReader(Reader):
     def make(self):
         import torch
 
-        from omni.config import Config, OptimConfig, SamplingConfig
+        from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
         from omni.pipeline.fitting import make_trainers
         from omni.storage.store import Store
 
         torch.set_num_threads(1)
         config = Config(
-            sampling=SamplingConfig(pairs=2, points=4, tracks=0),
-            optim=OptimConfig(steps=2, evaluate_every=1),
+            model=ModelConfig(grid_nodes=4),
+            sampling=SamplingConfig(held_out=0.5, track_rays=4, flow_rays=4, color_rays=4),
+            optim=OptimConfig(warm_start_steps=0, steps=2, evaluate_every=1),
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")

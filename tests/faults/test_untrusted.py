@@ -262,28 +262,26 @@ def test_fuzzed_files_load_or_raise_clear_error(name, tmp_path, monkeypatch):
 
 MEMORY_LIMITED_SCRIPT = """
 import resource, sys, logging, torch, numpy as np
-from dataclasses import replace
 from pathlib import Path
-from omni.config import Config, load_config
+from omni.config import load_config
 from omni.geometry.coords import grid_queries
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.pipeline.fitting import make_trainers
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
-config = load_config("cpu", ["optim.steps=2", "sampling.pairs=%s" % sys.argv[3],
-                             "sampling.points=256", "sampling.tracks=0"])
+config = load_config("cpu", ["optim.steps=2", "optim.warm_start_steps=0",
+                             "sampling.color_rays=%s" % sys.argv[3]])
 trainer = next(make_trainers(store, config, Path(sys.argv[2]), torch.device("cpu")))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
-limit_memory(700)
+limit_memory(200)
 trainer.run()
-print("pairs", trainer.sampler.batch_pairs, "steps", trainer.step)
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-predictor = TrackPredictor(store, FieldWindows.single(trainer.field.eval()), 1 << 14)
+predictor = TrackPredictor(store, MotionField.single(store, trainer.field), 1 << 14)
 points = grid_queries(predictor.video_size, 0, 1)
 predictor.tracks(points[::50])
 limit_memory(400)  # enough for the result, but not for all points in one chunk
@@ -302,13 +300,13 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
         MEMORY_LIMITED_SCRIPT,
         str(small_store.run),
         str(tmp_path / "c.pt"),
-        "4096",
+        str(1 << 20),
     ]
     # Unmap freed arrays immediately, so that the remaining memory is independent of training.
     environment = os.environ | {"MALLOC_MMAP_THRESHOLD_": str(1 << 20)}
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
-    assert "out of memory at step 0: continuing with batches of 2048 pairs" in result.stderr
+    assert "out of memory at step 0: continuing with" in result.stderr
     assert "out of memory: continuing in chunks of" in result.stderr
     output = dict(line.rsplit(" ", 1) for line in result.stdout.splitlines())
     assert int(output["chunk"]) < 1 << 14

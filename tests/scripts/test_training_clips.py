@@ -19,8 +19,8 @@ from pathlib import Path
 sys.path.insert(0, sys.argv[1])
 from training_clips import Recipe, make_clips
 if __name__ == "__main__":
-    settings = ["optim.steps=4", "optim.evaluate_every=4", "sampling.tracks=0"]
-    options = argparse.Namespace(work=Path(sys.argv[2]), workers=2, set=settings + sys.argv[4:])
+    settings = ["optim.warm_start_steps=4", "optim.steps=4", *sys.argv[4:]]
+    options = argparse.Namespace(work=Path(sys.argv[2]), workers=2, set=settings)
     recipes = [Recipe("blocks", 5, 4), Recipe("blocks", 6, 4, degraded=False)]
     make_clips(recipes[: int(sys.argv[3])], options)
 """
@@ -39,10 +39,10 @@ def test_clips_are_cached_and_match_their_ground_truth(tmp_path):
     manifest = json.loads((work / "manifest.json").read_text())
     (name,) = manifest["clips"]
     assert name == "blocks-4-1-5-film-dis" and manifest["settings"]["optim"]["steps"] == 4
-    assert manifest["settings"]["model"]["type"] == "neural"
-    modified = (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns
+    assert not (work / name / "run" / "checkpoint.pt").exists()
+    modified = (work / name / "run" / "report.json").stat().st_mtime_ns
     assert make(2).returncode == 0
-    assert (work / name / "run" / "checkpoint.pt").stat().st_mtime_ns == modified
+    assert (work / name / "run" / "report.json").stat().st_mtime_ns == modified
     assert len(json.loads((work / "manifest.json").read_text())["clips"]) == 2
     refused = make(2, "optim.steps=5")
     assert "has clips with other settings" in refused.stderr

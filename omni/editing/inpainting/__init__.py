@@ -1,6 +1,6 @@
 """Remove masked objects by rendering what is behind them with pixels of other frames.
 
-`layer_alignment` and `flow_alignment` propose where the hidden pixels are in other frames, `fusion`
+`band_alignment` and `flow_alignment` propose where the hidden pixels are in other frames, `fusion`
 weighs the proposals by how well they continue the surroundings, and `spatial` synthesizes what no
 frame shows. `inpainter` combines these steps.
 """

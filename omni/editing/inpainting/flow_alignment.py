@@ -1,4 +1,4 @@
-"""Align frames by optical flow, for what the volume renders badly or does not cover.
+"""Align frames by optical flow, for what the field renders badly or does not cover.
 
 Source: Xu et al., Deep Flow-Guided Video Inpainting, 2019, with interpolation instead of a network.
 """

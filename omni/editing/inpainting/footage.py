@@ -36,7 +36,7 @@ class Alignment:
         source: Index of the other frame.
         xy: (R, C, 2) float32 positions in it, in cells.
         visible: (R, C) mask of the cells that no unmasked object is known to hide there.
-        by_flow: Whether the motion comes from optical flow instead of the volume.
+        by_flow: Whether the motion comes from optical flow instead of the field.
     """
 
     source: int

@@ -144,7 +144,7 @@ class Fusion:
     def _add_source(self, alignment: Alignment, valid: np.ndarray) -> None:
         s, xy = alignment.source, alignment.xy
         colors = self.footage.get_colors(s)
-        if alignment.by_flow:  # flow drifts, whereas the layers were fitted to the colors
+        if alignment.by_flow:  # flow drifts, whereas the field was fitted to the colors
             xy = self._refine(colors, xy, valid)
             valid = valid & self.footage.is_unmasked(s, xy)
         self._add(alignment, self.footage.frames[s], colors, xy, valid, valid)
@@ -194,7 +194,7 @@ class Fusion:
         """Sample a candidate at full resolution."""
         hole, cell = self.hole, self.footage.cell_px
         motion = candidate.xy - hole.grid
-        # Motion that is interpolated between two layers would point at neither.
+        # Motion that is interpolated between two surfaces would point at neither.
         jumps = length(cv2.morphologyEx(motion, cv2.MORPH_GRADIENT, np.ones((3, 3)))) > 1
         motion = cv2.copyTo(
             hole.to_pixels(motion, cv2.INTER_NEAREST),

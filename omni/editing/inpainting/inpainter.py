@@ -7,11 +7,11 @@ from functools import lru_cache, partial
 import cv2
 import numpy as np
 
+from omni.editing.inpainting.band_alignment import BandViews, HoleBands
 from omni.editing.inpainting.blur import match_blur
 from omni.editing.inpainting.flow_alignment import FlowAligner
 from omni.editing.inpainting.footage import Footage, Hole, Images
 from omni.editing.inpainting.fusion import Fusion
-from omni.editing.inpainting.layer_alignment import HoleLayers, LayerViews
 from omni.editing.inpainting.seam import blend_seam
 from omni.editing.inpainting.spatial import dilate, find_box, synthesize_texture
 from omni.io.images.levels import saturate_cast
@@ -39,7 +39,7 @@ class InpaintedFrame:
     Attributes:
         image: (H, W, 3) result in the dtype of the input, unchanged outside the dilated mask.
         unseen: (H, W) bool mask of the pixels that no frame reveals. Their texture is synthesized.
-        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because the volume
+        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because the field
             explains their surroundings worse or does not cover them.
     """
 
@@ -77,14 +77,14 @@ class Inpainter:
     Args:
         frames: T video frames (H, W, 3).
         masks: T bool masks (H, W) of the objects to remove.
-        predictor: Source of the flows and, if it has one, of the layered volume.
+        predictor: Source of the flows and, if it has one, of the field.
         shots: (T,) shot of each frame.
     """
 
     def __init__(self, frames: Images, masks: Images, predictor: TrackPredictor, shots: np.ndarray):
         self._footage, self._shots = Footage(frames, masks, predictor.region), shots
         self._flow = FlowAligner(self._footage, predictor.flow_graph)
-        self._views = LayerViews(self._footage, predictor.layers) if predictor.layers else None
+        self._views = None if predictor.field is None else BandViews(self._footage, predictor.field)
         self._get_frame = lru_cache(4 * len(frames).bit_length())(self._render_frame)
 
     def inpaint(self, t: int) -> InpaintedFrame:
@@ -93,7 +93,7 @@ class Inpainter:
         return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
 
     def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
-        """Return the result, and the layers (h, w) with which the masked cells were filled."""
+        """Return the result, and the depth bands (h, w) with which the masked cells were filled."""
         footage, frame = self._footage, self._footage.frames[t]
         result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
         dilated = dilate(footage.masks[t], footage.margin_px)
@@ -127,7 +127,7 @@ class Inpainter:
     def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Fusion, np.ndarray]:
         """Return the candidates for a hole, and the mask of its cells that no frame reveals.
 
-        The frontmost layer of each cell is written to `labels` (R, C).
+        The frontmost depth band of each cell is written to `labels` (R, C).
         """
         t, fusion = hole.t, Fusion(hole)
         shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
@@ -138,12 +138,12 @@ class Inpainter:
             if side
         ]
         regular = [s for side in sides for s in side]
-        layers, by_layers = None, []
-        if sides and self._views and (window := self._views.find_window(t)) is not None:
-            layers = HoleLayers(self._views, window, hole, regular)
-            by_layers = [partial(layers.align, labels=proposal) for proposal in layers.proposals]
-            labels[hole.cells] = layers.proposals[0][hole.cells]
-        for align in (*by_layers, partial(self._flow.align_by_chain, hole)):
+        bands, by_bands = None, []
+        if sides and self._views and (volume := self._views.find_volume(t)) is not None:
+            bands = HoleBands(self._views, volume, hole, regular)
+            by_bands = [partial(bands.align, labels=proposal) for proposal in bands.proposals]
+            labels[hole.cells] = bands.proposals[0][hole.cells]
+        for align in (*by_bands, partial(self._flow.align_by_chain, hole)):
             for side in sides:
                 fusion.add_sources(align(side), hole.cells)
         fusion.add_skipped()
@@ -156,19 +156,17 @@ class Inpainter:
         unseen = fusion.missing
         if unseen.any():
             parents = [shot[k] for k in find_parents(position, len(shot))]
-            self._inherit_texture(fusion, parents, layers)
+            self._inherit_texture(fusion, parents, bands)
         return fusion, unseen
 
-    def _inherit_texture(
-        self, fusion: Fusion, parents: list[int], layers: HoleLayers | None
-    ) -> None:
+    def _inherit_texture(self, fusion: Fusion, parents: list[int], bands: HoleBands | None) -> None:
         """Offer the inpainted frames `parents` for the cells that are still missing."""
         missing = fusion.missing
         for s in parents:
             parent, filled = self._get_frame(s)
-            # The layers keep an object that passes in the parent out of the background.
-            if layers and layers.views.find_window(s) == layers.window:
-                alignments = layers.align([s], layers.proposals[0], filled)
+            # The bands keep an object that passes in the parent out of the background.
+            if bands and bands.views.find_volume(s) == bands.volume:
+                alignments = bands.align([s], bands.proposals[0], filled)
             else:
                 alignments = self._flow.align_by_plane(fusion.hole, [s])
             for alignment in alignments:

@@ -1,6 +1,7 @@
 """Estimate the depth knot of the surface that each pixel shows, from the warm-started motion.
 
-These depth maps only initialize the volume, which rendering then optimizes.
+These depth maps initialize the volume. During rendering they remain a prior, which keeps surfaces
+opaque whose colors the motion does not explain, such as fast limbs.
 
 Shapes: T frames, K depth knots, N tracks, h x w processing pixels.
 """

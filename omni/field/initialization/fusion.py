@@ -21,8 +21,11 @@ __all__ = ["find_occupied_knots", "fuse_depth_maps"]
 MARGIN_PX = 20
 """Margin of a slice around the tracks of its band, at a 256 px short side."""
 
+DEFORMING_VOXEL_PX = 2.0
+"""Voxel size in bands that are not planar, whose motion is too inexact for finer detail."""
+
 MAX_VOXELS_PER_PIXEL = 16
-"""Size of the volume, relative to one frame, above which its voxels are larger than a pixel."""
+"""Size of the volume, relative to one frame, above which its voxels grow."""
 
 GRID_SPACING_VOXELS = 8
 """Spacing of the voxels at which the motion is evaluated exactly."""
@@ -105,7 +108,9 @@ def _allocate_volume(bijection: Bijection, tracks: DepthTracks, size: tuple[int,
         bounds.append([(0, 0), (1, 1)] if far == knots - 1 else box.clip(-0.25, 1.25))
     low, high = np.moveaxis(np.array(bounds), 1, 0)
     sides = (high - low) * extents
-    voxel_px = max(1, np.sqrt(sides.prod(1).sum() / (MAX_VOXELS_PER_PIXEL * np.prod(size))))
+    voxel_px = np.where(np.diff(bijection.bands.limits.numpy()) > 0, DEFORMING_VOXEL_PX, 1.0)
+    count = (sides / voxel_px).prod(1).sum()
+    voxel_px *= max(1, np.sqrt(count / (MAX_VOXELS_PER_PIXEL * np.prod(size))))
     shapes = np.ceil(sides[:, ::-1] / voxel_px).astype(int) + 2
     starts = np.cumsum([0, *shapes.prod(1)])
     volume = VoxelGrid(knots, int(starts[-1]))

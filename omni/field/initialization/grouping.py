@@ -22,6 +22,9 @@ MAX_FITTED_TRACKS = 500
 MIN_OBJECT_TRACKS = 12
 """Number of tracks that a segmented object needs to get a group even if no cluster explains it."""
 
+MAX_GROUPS = 36
+"""Number of groups up to which objects are added, so that the index of a knot fits in a byte."""
+
 NUM_NEIGHBORS = 3
 """Number of tracks by which the distance of a track from a group is measured."""
 
@@ -75,7 +78,8 @@ def group_tracks(
     owners = [np.bincount(labels[members]).argmax() for members in seeds]
     for label in np.flatnonzero(np.bincount(labels) >= MIN_OBJECT_TRACKS).tolist():
         members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
-        if label and label not in owners and len(members) >= MIN_OBJECT_TRACKS:
+        is_missing = label and label not in owners and len(members) >= MIN_OBJECT_TRACKS
+        if is_missing and len(seeds) < MAX_GROUPS:
             seeds, owners = [*seeds, members], [*owners, label]
     motions = [_fit_motion(xy[..., members], weight[:, members]) for members in seeds]
     costs = np.array(
@@ -125,7 +129,7 @@ def _estimate_parallax(points: np.ndarray, weight: np.ndarray) -> np.ndarray:
     """Factor the velocities of points (T, 2, n) on a plane into a motion and a depth (n,).
 
     The residual motion of a rigid body is proportional to the distance from the plane (Irani and
-    Anandan, plane + parallax). On other bodies, this separates the parts that move most differently.
+    Anandan, plane + parallax). On other bodies, it separates the parts that differ most in motion.
     """
     velocity, observed = np.diff(points, axis=0), weight[1:] * weight[:-1]
     velocity = velocity / np.sqrt(1 + np.linalg.norm(velocity, axis=1, keepdims=True))

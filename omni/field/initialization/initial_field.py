@@ -1,6 +1,6 @@
 """Build the initial field of a window from its long tracks.
 
-Shapes: T frames, M tracks, h x w processing pixels.
+Shapes: T frames, h x w processing pixels.
 """
 
 import numpy as np
@@ -63,7 +63,7 @@ def initialize_field(
         device: Device to train on.
 
     Returns:
-        The field and the pseudo-depth (M,) of the tracks, on that device.
+        The field and the uint8 pseudo-depth (T, h, w) of every pixel, on that device.
     """
     size = frames.shape[1], frames.shape[2]
     torch.manual_seed(config.seed)
@@ -88,7 +88,7 @@ def initialize_field(
     field.to(device)
     if config.model.volume == "hash":
         field.volume = _transfer_volume(field, voxels, config)
-    return field, depth
+    return field, torch.from_numpy(depth_maps).to(device)
 
 
 def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Config) -> Bijection:

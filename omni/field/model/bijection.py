@@ -1,13 +1,13 @@
 """The bijection between each frame's local volume and the canonical volume.
 
-It is a stack of coupling layers (Dinh et al., Real NVP). Each transforms some coordinates of a point
-depending on the others and on time, so it can be inverted exactly.
+It is a stack of coupling layers (Dinh et al., Real NVP). Each transforms some coordinates of a
+point depending on the others and on time, so it can be inverted exactly.
 
 Local points are (x, y, depth) with x and y in processing pixels. Canonical points have x and y in
 the unit square. Depth is in knots in both; see `omni.field.model.bands`.
 """
 
-import torch
+import numpy as np
 from torch import Tensor, nn
 
 from omni.config import ModelConfig
@@ -54,6 +54,7 @@ class Bijection(nn.Module):
 
     def forward(self, points: Tensor, times: Tensor) -> Tensor:
         """Map local points (..., 3) at times (...) to canonical points (..., 3)."""
+        points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
         for layer in (self.planes, *self.couplings):
             points = layer(points, times, self.bands, False)
         return points
@@ -64,7 +65,7 @@ class Bijection(nn.Module):
 
     def deform(self, points: Tensor, times: Tensor) -> Tensor:
         """Apply the inverse of the trained layers only, leaving points (..., 3) in the square."""
-        points = points.expand(*torch.broadcast_shapes(points.shape[:-1], times.shape), 3)
+        points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
         for layer in reversed(self.couplings):
             points = layer(points, times, self.bands, True)
         return points

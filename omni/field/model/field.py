@@ -99,12 +99,14 @@ class Field(nn.Module):
         bands, planes = self.bijection.bands, self.bijection.planes
         near, far = bands.limits.cpu().T
         knots = torch.arange(len(bands))
+        limits, counts = bands.limits.cpu().unique(dim=0, return_counts=True)
         a, b, _, c, d = planes.motion.cpu()[..., :5].unbind(-1)
         checks = [
             len(bands) > 1 and self.num_frames > 1,
             all(torch.isfinite(buffer.float()).all() for buffer in self.buffers()),
             int(self.occupancy.max()) < len(bands),
             ((near >= 0) & (near <= knots) & (knots <= far) & (far < len(bands))).all(),
+            (limits[:, 1] - limits[:, 0] + 1 == counts).all(),  # bands do not overlap
             (a * d != b * c).all() and (planes.boxes[:, 2:] > 0).all(),
         ]
         if isinstance(self.volume, VoxelGrid):  # the kernels do not check bounds

@@ -19,7 +19,7 @@ from torch.autograd.function import once_differentiable
 from omni.field.model import kernels
 from omni.field.model.bands import DepthBands
 from omni.field.model.kernels import to_array
-from omni.geometry.splines import locate_cells
+from omni.geometry.splines import clamp_inclusive, locate_cells
 
 __all__ = ["GridCoupling", "couple", "limit_slopes", "smoothness_gradient"]
 
@@ -86,7 +86,7 @@ class GridCoupling(nn.Module):
 
 
 def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bool) -> Tensor:
-    """Apply the coupling `shifts` (T, K, G, G), or its inverse, to points (..., 3) at times (...)."""
+    """Apply the coupling `shifts` (T, K, G, G) or its inverse to points (..., 3) at `times`."""
     num_frames, num_knots, nodes, _ = shifts.shape
     counts, scales = (nodes, nodes, num_knots, num_frames), (nodes - 1, nodes - 1, 1, 1)
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
@@ -116,7 +116,7 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
                 cell = torch.where(node + read(node) <= position, node, cell)
     before, after = read(cell), read(cell + 1)
     if inverse:
-        fraction = ((position - cell - before) / (1 + after - before)).clamp(0, 1)
+        fraction = clamp_inclusive((position - cell - before) / (1 + after - before), 1)
     shift = torch.lerp(before, after, fraction) / scales[axis]
     values[axis] = values[axis] - shift if inverse else values[axis] + shift
     return torch.stack(values[:3], -1)

@@ -22,6 +22,9 @@ CONTROL_POINT_SPACING_FRAMES = 1.0
 MAX_LOG_SCALE = 0.5
 """Bound on the absolute log scale of a layer, which keeps its inverse accurate in float32."""
 
+MAX_DEPTH_LOGIT = 1.0
+"""The same for the shift of depth in its logit, which is the log scale at the limits of a band."""
+
 SHIFT_UNIT = 0.1
 """Shift per unit of the network's output, as a fraction of the square."""
 
@@ -58,7 +61,8 @@ class MlpCoupling(nn.Module):
         x, y, z = values
         if self.axis == 2:
             near, far = bands.find_limits(z)
-            logit = self._condition([x, y, near / len(bands)], times)[..., 0]
+            output = self._condition([x, y, near / len(bands)], times)
+            logit = MAX_DEPTH_LOGIT * torch.tanh(output[..., 0] / MAX_DEPTH_LOGIT)
             odds = (-logit if inverse else logit).exp()
             inside = (z > near) & (z < far)
             front, back = (torch.where(inside, part, 1) for part in (z - near, far - z))
@@ -76,7 +80,7 @@ class MlpCoupling(nn.Module):
     def _condition(self, coordinates: list[Tensor], times: Tensor) -> Tensor:
         """Evaluate the network on coordinates (...) in [0, 1]."""
         spline = bspline_weights(times.flatten(), CONTROL_POINT_SPACING_FRAMES, len(self.code))
-        code = evaluate_spline(self.code, *spline).view(*times.shape, -1)
+        code = evaluate_spline(self.code, *spline).view(*times.shape, self.code.shape[1])
         encoded = positional_encoding(2 * torch.stack(coordinates, -1) - 1, self.octaves)
         hidden = leaky_relu(self.entry(encoded.flatten(-2)) + self.embedding(code))
         for layer in self.layers:

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from omni.field.model.bands import DepthBands
+from omni.geometry.splines import clamp_inclusive
 
 __all__ = ["MAX_FORESHORTENING", "PlaneCoupling"]
 
@@ -63,7 +64,7 @@ class PlaneCoupling(nn.Module):
             index = (frames * num_knots + knot).flatten()
             return table.gather(1, index.expand(len(table), -1)).view(len(table), *knot.shape)
 
-        times = times.clamp(0, num_frames - 1)
+        times = clamp_inclusive(times, num_frames - 1)
         if not times.is_floating_point():
             return read(times)
         before = times.long().clamp(max=num_frames - 2)

@@ -43,8 +43,8 @@ __all__ = [
 ]
 
 SOURCES = ("flow chain", "camera motion", "static", "neighbor", "anchor")
-"""Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed image
-position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
+"""Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed
+image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
 
 OWN, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
 
@@ -194,7 +194,7 @@ def gather_candidates(
         own: The points' own flow chains.
         nodes: Tracks of the grid nodes that `neighbors.index` refers to.
         source: `NODE` if these are flow chains, or `ANCHOR` if they are final tracks. Anchors
-            already incorporate the field and the static scene, so those candidates are omitted.
+            already incorporate the static scene, so its candidates are omitted.
         neighbors: Nodes around each point.
         frames: (N,) query frames.
         reconstructions: Static scene and global motion of the video.

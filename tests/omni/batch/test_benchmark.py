@@ -18,7 +18,7 @@ from omni.geometry.coords import grid_queries
 from omni.storage.store import Store
 
 SIZE = (48, 64)
-SETTINGS = """optim.steps=3 sampling.pairs=4 device=cpu threads=1 flow.workers=1
+SETTINGS = """optim.warm_start_steps=3 optim.steps=3 device=cpu threads=1 flow.workers=1
 data.resolution=0 descriptors.provider=none""".split()
 
 

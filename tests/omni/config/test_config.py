@@ -10,7 +10,7 @@ from omni.runtime.hashing import digest
 
 
 def test_yaml_round_trip(tmp_path):
-    changes = ["optim.betas=[0.8, 0.95]", "loss.flow.end=0.5", "flow.pairs=exhaustive", "seed=7"]
+    changes = ["optim.lr_volume=1e-5", "loss.flow.end=0.5", "flow.pairs=exhaustive", "seed=7"]
     config = load_config("cpu", changes)
     path = tmp_path / "config.yaml"
     path.write_text(to_yaml(config))
@@ -47,8 +47,8 @@ def test_unknown_key_suggests_nearest_key(wrong, nearest):
 @pytest.mark.parametrize(
     "override, read, value",
     [
-        ("optim.lr_code=3e-5", lambda c: c.optim.lr_code, 3e-5),  # PyYAML reads text
-        ("optim.clip=2", lambda c: c.optim.clip, 2.0),
+        ("optim.lr_volume=3e-5", lambda c: c.optim.lr_volume, 3e-5),  # PyYAML reads text
+        ("optim.lr_volume=2", lambda c: c.optim.lr_volume, 2.0),
         ("optim.steps=1e4", lambda c: c.optim.steps, 10000),
         ("optim.steps=500.0", lambda c: c.optim.steps, 500),
         ("descriptors.provider=null", lambda c: c.descriptors.provider, "none"),
@@ -57,7 +57,7 @@ def test_unknown_key_suggests_nearest_key(wrong, nearest):
         ("data.region=", lambda c: c.data.region, ""),
         ("flow.weights=[old] run #2/a.pth", lambda c: c.flow.weights, "[old] run #2/a.pth"),
         ("loss.photometric=2", lambda c: c.loss.photometric, Term(2.0)),
-        ("loss.photometric.begin=0.5", lambda c: c.loss.photometric, Term(1.0, 0.5)),
+        ("loss.photometric.begin=0.5", lambda c: c.loss.photometric, Term(100.0, 0.5)),
     ],
 )
 def test_values_are_coerced_by_field_type(override, read, value):
@@ -72,12 +72,11 @@ def test_values_are_coerced_by_field_type(override, read, value):
         "optim.steps=true",
         "optim.steps=.inf",
         "optim.steps=.nan",
-        "optim.lr_code=.nan",
-        "optim.lr_code=fast",
-        "optim.lr_code=true",
-        "optim.betas=[0.9]",
-        "optim.betas=0.9",
-        "loss.robust=no",
+        "optim.lr_volume=.nan",
+        "optim.lr_volume=fast",
+        "optim.lr_volume=true",
+        "optim.lr_volume=[0.9]",
+        "flow.chain=1",
         "flow.pairs=farneback",
         "flow={weights: 3}",
         "model=3",
@@ -108,10 +107,10 @@ def test_missing_file_error_lists_presets():
 
 def test_later_overrides_take_precedence(tmp_path):
     path = tmp_path / "mine.yaml"
-    path.write_text("optim: {steps: 5, clip: 3}")
+    path.write_text("optim: {steps: 5, lr_volume: 3}")
     config = load_config(str(path), ["optim.steps=6", "optim.steps=7"])
-    assert (config.optim.steps, config.optim.clip) == (7, 3.0)
-    assert load_config(config, ["optim.clip=4"]).optim.steps == 7
+    assert (config.optim.steps, config.optim.lr_volume) == (7, 3.0)
+    assert load_config(config, ["optim.lr_volume=4"]).optim.steps == 7
 
 
 def test_to_dict_matches_yaml_and_determines_digest():
@@ -148,6 +147,6 @@ def test_omitted_settings_keep_defaults(tmp_path):
     del model["hidden"]
     (tmp_path / "config.yaml").write_text(yaml.safe_dump({"model": model}))
     config = load_config(
-        str(tmp_path / "config.yaml"), ["optim.patience=0", "sampling.gap_start=9"]
+        str(tmp_path / "config.yaml"), ["optim.patience=0", "sampling.flow_rays=9"]
     )
-    assert (config.model.hidden, config.optim.patience, config.sampling.gap_start) == (64, 0, 9)
+    assert (config.model.hidden, config.optim.patience, config.sampling.flow_rays) == (64, 0, 9)

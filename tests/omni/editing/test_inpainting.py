@@ -14,6 +14,8 @@ from omni.editing.inpainting.blur import match_blur
 from omni.editing.inpainting.inpainter import find_extra_sources
 from omni.editing.inpainting.seam import blend_seam
 from omni.editing.inpainting.spatial import dilate
+from omni.field.model.plane_coupling import PlaneCoupling
+from omni.storage.store import Store
 from omni.tasks.inpaint import inpaint_video
 from tests.footage import pan
 
@@ -56,16 +58,17 @@ def test_a_moving_object_behind_the_mask_is_completed(plate_run, truth, dtype, s
 
 def test_flow_replaces_a_missing_fit(plate_run, truth):
     masks = make_masks([3], np.s_[32:44, 58:70])
-    result = make_inpainter(plate_run, truth, masks, layers=None).inpaint(3)
+    result = make_inpainter(plate_run, truth, masks, field=None).inpaint(3)
     assert measure_error(result.image, truth[3], masks[3]) < 4
     assert result.by_flow[masks[3]].all()
 
 
-def test_frames_that_the_layers_explain_badly_are_reported(plate_run, caplog):
+def test_frames_that_the_field_explains_badly_are_reported(plate_run, caplog):
     run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
-    run.predictor.layers.get_field(0).bijection.homographies[3, :, 0, 2] += 8
+    (planes,) = (module for module in run.field.modules() if isinstance(module, PlaneCoupling))
+    planes.motion[3, :, 2] += 8  # the horizontal shift of every band
     list(run.inpaint({3: mask, 6: mask}))
-    assert "explain badly; check these frames: 1004 (" in caplog.messages[-1]
+    assert "explains badly; check these frames: 1004 (" in caplog.messages[-1]
 
 
 def test_frames_that_are_mostly_synthesized_are_reported(plate_run, caplog):
@@ -91,13 +94,16 @@ def test_a_static_mask_that_covers_everything_is_rejected_before_fitting(truth, 
         )
 
 
-def test_a_region_of_a_larger_video_is_filled_at_full_resolution(plate_run, truth):
+def test_a_region_of_a_larger_video_is_filled_at_full_resolution(plate_run, truth, monkeypatch):
     large = np.stack([cv2.resize(frame, None, fx=4, fy=4) for frame in truth])
     large = np.pad(large, [(0, 0), (31, 0), (51, 0), (0, 0)])
     region = replace(plate_run.store.region, video=(415, 563), corner=(51, 31), extent=(384, 512))
     masks = make_masks([3], np.s_[160:210, 280:330], large.shape[:3])
     masks[3, -20:, -20:] = masks[3, :9, :9] = True
-    result = make_inpainter(plate_run, large, masks, region=region).inpaint(3)
+    inpainter = make_inpainter(plate_run, large, masks, region=region)
+    monkeypatch.setattr(Store, "region", region)  # for the field
+    result = inpainter.inpaint(3)
+    assert result.by_flow[160:210, 280:330].mean() < 0.5
     assert measure_error(result.image, large[3], masks[3]) < 4
 
 
@@ -107,7 +113,7 @@ def test_other_shots_are_not_copied(plate_run, truth):
     assert result.unseen[masks[0]].all() and result.image[masks[0]].any(-1).all()
 
 
-@pytest.mark.parametrize("changes", [{}, {"layers": None}])
+@pytest.mark.parametrize("changes", [{}, {"field": None}])
 def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth, changes):
     masks = make_masks(slice(None), np.s_[12:64, 32:98])
     inpainter = make_inpainter(plate_run, truth, masks, **changes)
@@ -139,9 +145,10 @@ def test_a_fully_masked_frame_is_filled(plate_run, truth):
 
 @pytest.mark.slow
 def test_sources_beyond_the_window_are_found(plate_run, truth, tmp_path):
-    settings = ["data.resolution=0", "optim.steps=10", "model.window=4", "output.grid=24"]
+    settings = ["data.resolution=0", "model.window=4", "output.grid=24"]
+    settings += ["optim.warm_start_steps=20", "optim.steps=10"]
     run = omni.optimize(plate_run.folder.parent / "plate", tmp_path / "run", "cpu", settings)
-    assert len(run.predictor.layers.windows) > 1
+    assert len(run.field.list_volumes()) > 1
     masks = make_masks(slice(1, None), np.s_[66:84, 20:50])
     result = make_inpainter(run, truth, masks).inpaint(7)
     assert measure_error(result.image, truth[7], masks[7]) < 4

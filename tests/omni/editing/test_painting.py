@@ -10,7 +10,7 @@ import torch
 
 from omni.config import load_config
 from omni.editing.painting import Painter, PaintLayer, composite_over
-from omni.field.windows import FieldWindows
+from omni.field.motion import MotionField
 from omni.geometry.coords import length, pixel_centers, remap_image, transform_points
 from omni.pipeline.fitting import make_trainers
 from omni.storage.store import Store
@@ -30,8 +30,8 @@ def store(write_store, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def fields(store):
-    config = load_config("default", ["sampling.num_tracks=600", "optim.steps=10", "model.window=6"])
-    fitted = []
+    settings = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6"
+    config, fitted = load_config("default", settings.split()), []
     for trainer in make_trainers(store, config, store.run / "checkpoint.pt", torch.device("cpu")):
         trainer.run()
         fitted.append(trainer.field.eval())
@@ -46,8 +46,8 @@ def make_paint(box, frame=0, color=255, plate=GRAY):
 
 def make_painter(store, *layers, fields=(), **options):
     spans = [range(6), range(5, 10)][: len(fields)]
-    windows = FieldWindows(spans, fields.__getitem__) if fields else None
-    return Painter(TrackPredictor(store, windows, 4096), store, layers, **options)
+    field = MotionField(store, spans, fields.__getitem__, fields[0].gain.device) if fields else None
+    return Painter(TrackPredictor(store, field, 4096), store, layers, **options)
 
 
 def compute_iou(painter, paint, t):
@@ -59,15 +59,15 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 6, "cpu"), (2, 8, "cuda")]
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 6, "cpu"), (2, None, "cuda")]
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
-    """Points that are hidden in the frame that two windows share reappear by flow."""
+    """Points that are hidden in the frame that two windows share stay with the field."""
     paint = make_paint(IN_ITS_PATH)
     with simulated() if device == "cuda" else nullcontext():
         fitted = [deepcopy(field).to(device) for field in fields[:windows]]
         painter = make_painter(store, paint, fields=fitted)
-        assert min(compute_iou(painter, paint, t) for t in (4, 7)) > 0.9
+        assert min(compute_iou(painter, paint, t) for t in (4, 7, 9)) > 0.9
         edge = painter.render(4, GRAY)[50:78, 90:104, 3]
     assert ((edge > 0.02) & (edge < 0.98)).any()
     assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))

@@ -72,7 +72,7 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
 
 
 def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
-    monkeypatch.setattr("omni.tracking.layer_gate.MAX_TRACK_ERROR", 0)
+    monkeypatch.setattr("omni.tracking.predictor.combine_with_field", lambda *_: None)
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255
     plate_run.paint({0: image})

@@ -2,12 +2,12 @@
 
 import numpy as np
 import pytest
-import torch
+from footage import sample_image
 
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.evaluation.baselines import predict_baseline
-from omni.geometry.coords import pixel_centers, sample_image
+from omni.geometry.coords import pixel_centers
 from omni.storage.codec import PairMaps, encode_flow
 from omni.storage.store import Store, serialize_timeline
 from omni.tracking.flow_graph import sample_flow
@@ -68,7 +68,7 @@ def test_sampled_flow_equals_bilinear_interpolation_also_beyond_the_border(dtype
     code = rng.integers(-3000, 3000, (7, 9, 2)).astype(np.int16)
     pixels = code.astype(np.float32) / 32
     xy = rng.uniform(-3, 12, (500, 2)).astype(np.float32)
-    expected = sample_image(torch.from_numpy(pixels), torch.from_numpy(xy)).numpy()
+    expected = sample_image(pixels, xy)
     result = sample_flow(code if dtype == np.int16 else pixels, xy)
     assert result.dtype == np.float32
     np.testing.assert_allclose(result, expected, atol=1e-3)

@@ -1,34 +1,38 @@
-"""Fixtures for the training tests."""
-
-from dataclasses import replace
+"""Fixtures for the tests of the field."""
 
 import pytest
+import torch
+from training_helpers import override
+
+
+@pytest.fixture
+def seeded():
+    torch.manual_seed(0)
 
 
 @pytest.fixture(scope="module", autouse=True)
 def trainer_constants():
-    """Report scalars after every step, and evaluate on fewer points for speed."""
+    """Report scalars after every step."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 1)
-        patch.setattr("omni.field.trainer.NUM_HELD_OUT", 2048)
         yield
 
 
 @pytest.fixture(scope="module")
-def short_initialization():
-    """Shorten the initial fit of the couplings, which takes longer than most fits here."""
+def short_transfer():
+    """Shorten the initialization of a hash grid, which takes longer than most fits here."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.layers.initialization.DEFORMATION_STEPS", 3)
+        patch.setattr("omni.field.initialization.initial_field.TRANSFER_STEPS", 3)
         yield
 
 
 @pytest.fixture(scope="session")
 def tiny_config(request, small_config, neural_config):
-    """Smallest settings that exercise the training loop; layered unless `both_fields` is used."""
-    config = small_config
-    if getattr(request, "param", "layered") == "neural":
-        model = replace(
-            neural_config.model, couplings=2, hidden=8, grid_levels=2, grid_log2_size=10
-        )
-        config = replace(neural_config, model=model)
-    return replace(config, sampling=replace(config.sampling, pairs=4, points=8))
+    """Smallest settings that exercise training; with grids unless `both_models` is used."""
+    config = neural_config if getattr(request, "param", "grids") == "networks" else small_config
+    return override(
+        config,
+        model=dict(bands=2, grid_nodes=8, hidden=8, hash_levels=2, hash_log2_size=10),
+        sampling=dict(track_rays=32, color_rays=64),
+        optim=dict(warm_start_steps=3),
+    )

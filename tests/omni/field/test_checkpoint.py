@@ -5,12 +5,10 @@ import zipfile
 import numpy as np
 import pytest
 import torch
+from training_helpers import both_models, make_cpu_trainer
 
-from omni.config import Config, ModelConfig
-from omni.config.merging import to_dict
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, load_field, save_checkpoint
-from omni.field.model.neural import NeuralField
 
 STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "history": [{"mean": 0.5}]}
 
@@ -106,26 +104,29 @@ def test_a_missing_file_error_suggests_a_command(tmp_path):
         load_checkpoint(tmp_path / "checkpoint.pt")
 
 
-def test_a_field_larger_than_its_stored_weights_is_rejected(tmp_path):
+@both_models
+def test_a_field_loads_unless_it_is_larger_than_its_stored_weights(
+    small_store, tiny_config, tmp_path, short_transfer
+):
     """A zero expanded to the shape of a network takes no space in the file."""
-    config = Config(
-        model=ModelConfig("neural", couplings=1, hidden=64, grid_levels=1, grid_log2_size=16)
-    )
-    weights = NeuralField(4, config.model, config.render).state_dict()
-    state = {"config": to_dict(config), "num_frames": 4, "step": 1, "field": weights}
     path, cpu = tmp_path / "checkpoint.pt", torch.device("cpu")
+    trainer = make_cpu_trainer(small_store, tiny_config, path)
+    state, parameters = trainer.state(), dict(trainer.field.named_parameters())
+    weights, shape = state["field"], (small_store.num_frames, small_store.size)
     save_checkpoint(path, state)
-    assert load_field(path, 4, (8, 8), cpu)[2] == 1
+    torch.testing.assert_close(load_field(path, *shape, cpu)[0].state_dict(), weights)
+    with pytest.raises(OmniError, match="belongs to a video of 6 frames"):
+        load_field(path, 7, small_store.size, cpu)
     shared_zero = torch.zeros(1)
-    for make_storage in (lambda value: torch.zeros(1), lambda value: shared_zero):
-        empty = {name: make_storage(value).expand(value.shape) for name, value in weights.items()}
-        save_checkpoint(path, state | {"field": empty})
+    for make_storage in (lambda: torch.zeros(1), lambda: shared_zero):
+        empty = {name: make_storage().expand(weights[name].shape) for name in parameters}
+        save_checkpoint(path, state | {"field": weights | empty})
         with pytest.raises(DamagedError, match="is inconsistent"):
-            load_field(path, 4, (8, 8), cpu)
+            load_field(path, *shape, cpu)
     for changes in ({"field": shared_zero}, {"step": 1.5}, {"step": -1}, {"config": 3}):
         save_checkpoint(path, state | changes)
         with pytest.raises(OmniError, match="checkpoint.pt"):
-            load_field(path, 4, (8, 8), cpu)
+            load_field(path, *shape, cpu)
 
 
 def test_a_file_that_cannot_be_written_is_an_error(tmp_path):

@@ -3,78 +3,59 @@ import math
 import pytest
 import torch
 
-from omni.config import LossConfig, ModelConfig, RenderConfig, Term
+from omni.config import LossConfig, ModelConfig, Term
 from omni.field import losses
-from omni.field.model.neural import NeuralField
+from omni.field.model.bijection import Bijection
+from omni.field.objective import measure_acceleration
+from omni.field.schedules import learning_rate
 from omni.field.update import term_weights
-from omni.geometry.coords import denormalize
 
 
-def test_robust_flow_is_normalized_by_sigma_and_ignores_unweighted_points():
-    residual = torch.tensor([[[3.0, 4.0], [0.0, 0.0], [900.0, 0.0]]])
-    sigma = torch.tensor([[2.5, 1.0, 1.0]])
-    weight = torch.tensor([[1.0, 1.0, 0.0]])
-    expected = math.log(5) / 2
-    assert losses.flow_robust(residual, sigma, weight).item() == pytest.approx(expected, rel=1e-5)
-    assert losses.flow_robust(10 * residual, 10 * sigma, weight).item() == pytest.approx(expected)
+def test_the_flow_loss_is_smooth_at_zero_isotropic_and_robust():
+    residual = torch.tensor([[0.0, 0], [3, 4], [5, 0], [5000, 0]], requires_grad=True)
+    loss = losses.flow(residual, 5.0)
+    slope = torch.autograd.grad(loss.sum(), residual)[0].norm(dim=-1)
+    assert loss[1:3].tolist() == pytest.approx([5 * math.log(2)] * 2, rel=0.01)
+    assert slope.tolist() == pytest.approx([0, 0.5, 0.5, 0.001], rel=0.02)
 
 
-def test_losses_without_any_weighted_point_are_zero_with_a_finite_gradient():
-    residual = torch.zeros(2, 3, 2, requires_grad=True)
-    zero_weight, sigma = torch.zeros(2, 3), torch.ones(2, 3)
-    loss = losses.flow_robust(residual, sigma, zero_weight)
-    loss.backward()
-    assert loss.item() == 0 and torch.isfinite(residual.grad).all()
+def test_the_photometric_loss_is_smooth_at_zero_and_then_the_rms_difference():
+    color = torch.tensor([[0.0, 0, 0], [0.9, 0, 0]], requires_grad=True)
+    loss = losses.photometric(color, torch.zeros(3))
+    assert not torch.autograd.grad(loss[0], color)[0].any()
+    assert loss[1].item() == pytest.approx(0.9 / math.sqrt(3), rel=0.01)
 
 
-def test_a_prediction_far_outside_the_frame_still_has_a_gradient():
-    model = ModelConfig(hidden=8, code_dim=4, grid_levels=2)
-    field = NeuralField(4, model, RenderConfig())
-    with torch.no_grad():
-        field.motion.matrices[0, 0, 2] = 6.0
-    xy = torch.rand(1, 20, 2) - 0.5
-    composited, _ = field.map_rays(field.cast(torch.zeros(1), xy), torch.ones(1))
-    assert composited[..., 0].min() > 1
-    residual, ones = denormalize(composited[..., :2] - xy, (24, 32)), torch.ones(1, 20)
-    losses.flow_robust(residual, ones, ones).backward()
-    assert field.motion.matrices.grad[0, 0, 2] > 0.1
+def test_the_depth_prior_prefers_weight_near_the_expected_depth():
+    weight = torch.tensor([[0.0, 0.5, 1, 0], [1, 0.5, 0, 0], [0, 0, 0, 1]])
+    loss = losses.depth_prior(weight, torch.tensor([[0.0], [1], [5]]), torch.ones(4))
+    assert loss[:2].tolist() == pytest.approx([0, math.log(2)], abs=0.05)
+    assert 2 < loss[2] == loss[3] < math.inf
 
 
-def test_acceleration_vanishes_for_constant_velocity():
-    now, velocity = torch.randn(3, 4, 3), torch.randn(3, 4, 3)
-    constant = losses.acceleration(now - velocity, now, now + velocity)
-    assert constant.item() == pytest.approx(0, abs=1e-6)
-    assert losses.acceleration(now, now, now + torch.tensor([1.0, 2, 3])).item() == pytest.approx(2)
+def test_acceleration_is_measured_in_pixels_without_the_motion_of_the_planes(seeded):
+    bijection = Bijection(3, 2, ModelConfig(grid_nodes=2))
+    bijection.planes.boxes[:, 2:] = 100
+    bijection.planes.motion.normal_()
+    points, frames = torch.rand(3, 8, 3), torch.randint(3, (3, 8))
+    for path_px, expected in (([0, 5, 10], 0.0), ([0, 5, 0], 10.0)):
+        bijection.couplings[0].shifts.detach()[:] = torch.tensor(path_px).view(3, 1, 1, 1) / 100
+        actual = measure_acceleration(bijection, points, frames, 1.0)
+        assert actual.item() == pytest.approx(
+            losses.flow(torch.tensor([expected])).item(), abs=1e-4
+        )
 
 
-def test_depth_range_counts_only_the_overshoot():
-    depth = torch.tensor([0.0, 1.0, 2.0, -0.5, 2.25])
-    expected = (0.25 + 0.0625) / 5
-    assert losses.depth_range(depth, 0, 2).item() == pytest.approx(expected)
+def test_weights_follow_their_ramps():
+    config = LossConfig(flow=Term(2.0), photometric=Term(10.0, 0.4, 0.6))
+    weights = [term_weights(config, fraction) for fraction in (0, 0.4, 0.45, 0.6, 1)]
+    assert [entry["photometric"] for entry in weights] == pytest.approx([0, 0, 2.5, 10, 10])
+    assert {entry["flow"] for entry in weights} == {2}
 
 
-def test_total_loss_applies_the_scheduled_weights():
-    config = LossConfig(flow=Term(2.0), photometric=Term(10.0, 0.0, 0.5), acceleration=Term(0.0))
-    terms = {name: torch.tensor(1.0) for name in ("flow", "photometric", "acceleration")}
-    for fraction, total in ((0.25, 7.0), (1.0, 12.0)):
-        assert losses.weighted_sum(terms, term_weights(config, fraction)).item() == total
-
-
-def test_robust_photometric_loss_is_quadratic_near_zero_and_linear_far_out():
-    errors = losses.COLOR_SCALE * torch.tensor([1e-3, 1e4], dtype=torch.float64)
-    values = [losses.photometric_robust(e.expand(1, 1, 3), torch.zeros(3)).item() for e in errors]
-    assert values == pytest.approx([5e-7, 9999.00005], rel=1e-6)
-
-
-def test_bending_equals_the_squared_second_differences():
-    f = torch.randn(3, 6, 6, dtype=torch.float32, generator=torch.Generator().manual_seed(0))
-    xx, xy, yy = (f.diff(dim=a).diff(dim=b).square().sum() for a, b in ((2, 2), (1, 2), (1, 1)))
-    torch.testing.assert_close(losses.bending(f), (xx + 2 * xy + yy) / f.numel())
-
-
-def test_total_variation_matches_its_definition():
-    image = torch.rand(1, 5, 7, generator=torch.Generator().manual_seed(0), requires_grad=True)
-    expected = image.diff(dim=1).abs().sum() + image.diff(dim=2).abs().sum()
-    actual = losses.total_variation(image)
-    torch.testing.assert_close(actual, expected)
-    torch.testing.assert_close(*(torch.autograd.grad(value, image) for value in (actual, expected)))
+@pytest.mark.parametrize("steps", [1, 4, 1000])
+def test_the_learning_rate_rises_and_then_falls_but_no_step_is_wasted(steps):
+    rates = [learning_rate(step, steps) for step in range(steps)]
+    peak = rates.index(max(rates))
+    assert rates[:peak] == sorted(rates[:peak]) and rates[peak:] == sorted(rates[peak:])[::-1]
+    assert 0.5 <= max(rates) <= 1 and min(rates) > 0 and rates[-1] == pytest.approx(1 / steps)

@@ -23,6 +23,7 @@ def mutate_state(state, *path, to):
 
 
 MOMENT = "optimizer", "state", 0, "exp_avg"
+LAYOUT, LIMITS = ("field", "volume.layout"), ("field", "bijection.bands.limits")
 MUTATIONS = {
     "moments with the wrong shape": (*MOMENT, lambda x: x.flatten()[:1].clone()),
     "expanded moments": (*MOMENT, lambda x: x.new_zeros(1).expand(x.shape)),
@@ -31,25 +32,36 @@ MUTATIONS = {
     "steps with the wrong shape": ("optimizer", "state", 0, "step", torch.ones(3)),
     "state of an unknown parameter": ("optimizer", "state", lambda x: x | {999: x[0]}),
     "state by name": ("optimizer", "state", lambda x: x | {"0": x[0]}),
-    "a parameter with the wrong shape": ("field", "bijection.fine", torch.ones(2)),
-    "an unknown layer": ("field", "occupancy", lambda x: x + 100),
-    "a texture outside the atlas": ("field", "volume.boxes", lambda x: x + 1000),
-    "no layers": ("field", "volume.boxes", torch.zeros(0, 4)),
-    "a huge atlas": ("field", "volume.color", torch.zeros(1).expand(3, 1 << 18, 1 << 18)),
-    "singular homographies": ("field", "bijection.homographies", lambda x: 0 * x),
-    "empty grid cells": ("field", "bijection.cell_size", lambda x: 0 * x),
-    "depths that are not finite": ("field", "depths", lambda x: x / 0),
-    "a good state with an unknown layer": ("good", "field", "occupancy", lambda x: x + 100),
-    "settings of another field": ("config", "model", "type", "neural"),
-    "color errors with the wrong shape": ("sampler", "color_error", torch.ones(1) / 2),
-    "color errors of zero": ("sampler", "color_error", lambda x: 0 * x),
+    "a parameter with the wrong shape": ("field", "bijection.couplings.0.shifts", torch.ones(2)),
+    "a missing buffer": ("field", lambda x: {k: v for k, v in x.items() if k != "occupancy"}),
+    "an unknown knot": ("field", "occupancy", lambda x: x + 100),
+    "a slice that ends after the voxels": (*LAYOUT, lambda x: x + torch.tensor([1, 0, 0])),
+    "a slice that starts before the voxels": (*LAYOUT, lambda x: x - torch.tensor([1, 0, 0])),
+    "a slice of one row": (*LAYOUT, lambda x: x.clamp(max=torch.tensor([1 << 30, 1, 1 << 30]))),
+    "a slice with negative sides": (*LAYOUT, lambda x: x * torch.tensor([1, -1, -1])),
+    "a slice whose size overflows": (*LAYOUT, lambda x: x.index_fill(1, torch.arange(1, 3), 2**32)),
+    "too few voxels": ("field", "volume.voxels", lambda x: x[:-1].clone()),
+    "a huge volume": ("field", "volume.voxels", torch.zeros(1).expand(1 << 36, 4)),
+    "slices that are not finite": ("field", "volume.boxes", lambda x: x / 0),
+    "no bands": (*LIMITS, torch.zeros(0, 2)),
+    "a band behind the last knot": (*LIMITS, lambda x: x + torch.tensor([0, 1])),
+    "a band before the first knot": (*LIMITS, lambda x: x - torch.tensor([1, 0])),
+    "a band without its knot": (*LIMITS, lambda x: 0 * x),
+    "bands that overlap": (*LIMITS, lambda x: torch.tensor([[0.0, k] for k in range(len(x))])),
+    "limits between knots": (*LIMITS, lambda x: (x - torch.tensor([0.5, 0])).clamp(min=0)),
+    "singular homographies": ("field", "bijection.planes.motion", lambda x: 0 * x),
+    "empty planes": ("field", "bijection.planes.boxes", lambda x: 0 * x),
+    "a good state with an unknown knot": ("good", "field", "occupancy", lambda x: x + 100),
+    "a good state with slices after the voxels": ("good", *LAYOUT, lambda x: x + 1000),
+    "settings of another conditioner": ("config", "model", "conditioner", "mlp"),
+    "settings of another volume": ("config", "model", "volume", "hash"),
     "a tensor as the sampler state": ("sampler", torch.ones(1)),
-    "residuals with the wrong shape": ("sampler", "residual", torch.ones(1)),
-    "residuals with the wrong dtype": ("sampler", "residual", lambda x: x.double()),
-    "residuals that are not finite": ("sampler", "residual", lambda x: x * float("nan")),
-    "negative residuals": ("sampler", "residual", lambda x: -x),
-    "residuals of zero": ("sampler", "residual", lambda x: 0 * x),
-    "huge residuals": ("sampler", "residual", lambda x: 1e38 * x),
+    "errors with the wrong shape": ("sampler", "color", torch.ones(1) / 2),
+    "errors of zero": ("sampler", "flow", lambda x: 0 * x),
+    "errors that are not finite": ("sampler", "tracks", lambda x: x * torch.nan),
+    "huge errors": ("sampler", "tracks", lambda x: 1e38 * x),
+    "depths of other frames": ("sampler", "depth_maps", torch.ones(1)),
+    "depths that are not finite": ("sampler", "depth_maps", lambda x: x / 0),
     "a short generator": ("sampler", "generator", torch.zeros(8, dtype=torch.uint8)),
     "a generator of ones": ("sampler", "generator", lambda x: torch.full_like(x, 255)),
     "a negative step": ("step", -1),
@@ -71,7 +83,7 @@ MUTATIONS = {
 
 @pytest.fixture(scope="module")
 def partial_checkpoint(small_store, tiny_config, tmp_path_factory):
-    """A checkpoint after 4 of 6 steps, with a good state after 2."""
+    """A checkpoint after 3 of 6 steps, with a good state after 2."""
     path = tmp_path_factory.mktemp("halfway") / "checkpoint.pt"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=6, evaluate_every=2)
     trainer.on_scalars = at_step(3, lambda: signal.raise_signal(signal.SIGTERM))

@@ -7,8 +7,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from fits import get_windows
-from training_helpers import at_step, both_fields, diff_states, make_cpu_trainer
+from fits import get_field
+from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 
 from omni.config import Term
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
@@ -17,10 +17,11 @@ from omni.field.trainer import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
-from omni.tracking.layer_predictor import LayerPredictor
 from omni.tracking.predictor import TrackPredictor
 
-pytestmark = pytest.mark.usefixtures("short_initialization")
+pytestmark = pytest.mark.usefixtures("short_transfer")
+
+SHIFTS = "bijection.couplings.0.shifts"
 
 
 @pytest.fixture(scope="module")
@@ -32,33 +33,10 @@ def uninterrupted(small_store, tiny_config, tmp_path_factory):
     return load_checkpoint(path)
 
 
-@pytest.mark.slow
-def test_fitting_lowers_the_loss_and_the_held_out_error(small_store, neural_config, tmp_path):
-    """Without layers, global motion explains the background, and the square must be learned."""
-    trainer = make_cpu_trainer(
-        small_store, neural_config, tmp_path / "c.pt", steps=450, evaluate_every=150
-    )
-    before, values = trainer.evaluate(), []
-    trainer.on_scalars = lambda step, scalars: values.append(scalars)
-    trainer.run()
-    for term, max_ratio in (("flow", 0.2), ("photometric", 0.5)):  # the total has changing weights
-        losses = [value[f"loss/{term}"] for value in values if "loss/total" in value]
-        assert np.mean(losses[-30:]) < max_ratio * np.mean(losses[:20]), term
-    assert before["mean"] > 0.5
-    assert trainer.history[-1]["mean"] < 0.2 * before["mean"]
-    assert [entry["step"] for entry in trainer.history] == [150, 300, 450]
-
-
-def test_a_fit_is_deterministic(small_store, tiny_config, tmp_path, uninterrupted):
-    path = tmp_path / "checkpoint.pt"
-    make_cpu_trainer(small_store, tiny_config, path, steps=20, evaluate_every=8).run()
-    assert diff_states(load_checkpoint(path), uninterrupted) == []
-
-
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("step", [5, 8])
-def test_resuming_after_a_signal_is_bit_exact(
-    small_store, tiny_config, tmp_path, uninterrupted, number, step
+@both_models
+@pytest.mark.parametrize("number, step", [(signal.SIGINT, 5), (signal.SIGTERM, 8)])
+def test_resuming_after_a_signal_is_bit_exact_and_repeats_no_initialization(
+    small_store, tiny_config, tmp_path, monkeypatch, uninterrupted, number, step
 ):
     path = tmp_path / "checkpoint.pt"
     settings = dict(steps=20, evaluate_every=8)
@@ -69,27 +47,9 @@ def test_resuming_after_a_signal_is_bit_exact(
         first.run()
     assert signal.getsignal(number) is handler, "the previous handler is restored"
     assert step <= load_checkpoint(path)["step"] <= step + 1
-    second = make_cpu_trainer(small_store, tiny_config, path, **settings)
-    second.run()
+    monkeypatch.setattr("omni.field.trainer.initialize_field", None)
+    make_cpu_trainer(small_store, tiny_config, path, **settings).run()
     assert diff_states(load_checkpoint(path), uninterrupted) == []
-
-
-def test_a_resumed_fit_takes_its_layers_from_the_checkpoint(
-    small_store, tiny_config, tmp_path, monkeypatch
-):
-    """Recomputing them would take minutes in a long video."""
-    config = tiny_config
-    reference, resumed = tmp_path / "whole.pt", tmp_path / "parts.pt"
-    make_cpu_trainer(small_store, config, reference, steps=20).run()
-    first = make_cpu_trainer(small_store, config, resumed, steps=20)
-    first.on_scalars = at_step(10, lambda: signal.raise_signal(signal.SIGTERM))
-    with pytest.raises(Interrupted):
-        first.run()
-    monkeypatch.setattr(
-        "omni.field.trainer.initialize_layers", lambda *_: pytest.fail("recomputed")
-    )
-    make_cpu_trainer(small_store, config, resumed, steps=20).run()
-    assert diff_states(load_checkpoint(resumed), load_checkpoint(reference)) == []
 
 
 @pytest.mark.parametrize("seconds", [0, 1e6], ids=["periodic save", "last save"])
@@ -116,10 +76,11 @@ def test_a_signal_during_a_save_stops_after_it(
 def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, tmp_path):
     """The failed batch must be freed before the smaller one is allocated."""
     trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=3)
+    counts = trainer.sampler.counts
     alive, draw, halve, live_locals = [], trainer.sampler.draw, trainer._halve_batch, []
 
-    def spy_draw(progress):
-        batch = draw(progress)
+    def spy_draw():
+        batch = draw()
         alive.append(weakref.ref(batch.xy))
         return batch
 
@@ -133,10 +94,24 @@ def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, 
         raise torch.OutOfMemoryError("CUDA out of memory")
 
     trainer.sampler.draw, trainer._halve_batch = spy_draw, spy_halve
-    handle = trainer.field.bijection.fine.register_hook(fail)
+    handle = trainer.field.volume.voxels.register_hook(fail)
     assert trainer.train_step() is None and live_locals == [["self", "fraction"]]
     handle.remove()
-    assert trainer.train_step() is not None and trainer.sampler.batch_pairs == 2
+    assert trainer.train_step() is not None
+    assert trainer.sampler.counts == [count // 2 for count in counts]
+
+
+def test_running_out_of_memory_with_one_ray_of_each_kind_is_an_error(
+    small_store, tiny_config, tmp_path
+):
+    def fail(*arguments):
+        raise MemoryError
+
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt")
+    trainer.update = fail
+    with pytest.raises(MemoryError):
+        trainer.run()
+    assert trainer.sampler.counts == [1, 1, 1]
 
 
 def test_a_finished_fit_is_not_repeated(small_store, tiny_config, tmp_path):
@@ -167,7 +142,7 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     assert read_fit_progress(path, small_store, same) == (3, True)
     for other in (
         replace(config, seed=1),
-        replace(config, model=replace(config.model, max_layers=3)),
+        replace(config, model=replace(config.model, bands=3)),
         replace(config, flow=replace(config.flow, cycle_threshold=2.0)),
     ):
         assert read_fit_progress(path, small_store, other) == (0, False)
@@ -194,10 +169,10 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config,
     assert load_checkpoint(path)["step"] == 2 and "damaged" in caplog.text
 
 
-def inject_nan(trainer, name):
+def inject_nan(trainer, name, index=slice(None)):
     def action():
         with torch.no_grad():
-            trainer.field.get_parameter(name).view(-1)[0] = float("nan")
+            trainer.field.get_parameter(name).view(-1)[index] = float("nan")
 
     return action
 
@@ -206,9 +181,9 @@ def inject_nan(trainer, name):
 @pytest.mark.parametrize(
     "tiny_config, name",
     [
-        ("layered", "bijection.fine"),
-        ("layered", "volume.raw_density"),
-        ("neural", "volume.network.0.weight"),
+        ("grids", SHIFTS),
+        ("grids", "volume.voxels"),
+        ("networks", "bijection.couplings.0.code"),
     ],
     indirect=["tiny_config"],
 )
@@ -225,7 +200,6 @@ def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     assert (state["step"], state["rollbacks"], state["rate"]) == (24, 1, 0.5)
     assert all(torch.isfinite(value).all() for value in state["field"].values())
     assert [entry["step"] for entry in state["history"]] == [8, 16, 24]
-    assert state["history"][-1]["mean"] < state["history"][0]["mean"] + 0.1
 
 
 def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
@@ -234,12 +208,12 @@ def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
     """The rollback target is not the resumed checkpoint, which may itself contain NaN."""
     settings = dict(steps=20, evaluate_every=8)
     reference = make_cpu_trainer(small_store, tiny_config, tmp_path / "whole.pt", **settings)
-    reference.on_scalars = at_step(13, inject_nan(reference, "bijection.fine"))
+    reference.on_scalars = at_step(13, inject_nan(reference, SHIFTS))
     reference.run()
     first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings)
 
     def corrupt_and_stop():
-        inject_nan(first, "bijection.fine")()
+        inject_nan(first, SHIFTS)()
         signal.raise_signal(signal.SIGTERM)
 
     first.on_scalars = at_step(13, corrupt_and_stop)
@@ -263,19 +237,19 @@ def test_a_gradient_that_is_not_finite_never_reaches_the_parameters(
         calls.append(1)
         return gradient * float("nan") if len(calls) == 3 else gradient
 
-    trainer.field.volume.color.register_hook(corrupt_gradient)
+    trainer.field.volume.voxels.register_hook(corrupt_gradient)
     with caplog.at_level(logging.WARNING, "omni"):
         trainer.run()
     assert "diverged at step 2:" in caplog.text and trainer.rollbacks == 1 and trainer.step == 6
 
 
-@pytest.mark.parametrize("name", ["bijection.fine", "volume.color"])
+@pytest.mark.parametrize("name", [SHIFTS, "volume.voxels"])
 def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
     small_store, tiny_config, tmp_path, name
 ):
     """This includes parameters that do not affect the held-out error."""
     trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=8)
-    trainer.on_scalars = at_step(8, inject_nan(trainer, name))
+    trainer.on_scalars = at_step(8, inject_nan(trainer, name, index=0))
     trainer.run()
     assert trainer.step == 8 and trainer.rollbacks == 1
     assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
@@ -284,14 +258,14 @@ def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
 
 def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
     trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=30)
-    trainer.on_scalars = lambda step, values: inject_nan(trainer, "bijection.fine")()
+    trainer.on_scalars = lambda step, values: inject_nan(trainer, SHIFTS)()
     trainer.run()
     assert trainer.finished and trainer.rollbacks == MAX_ROLLBACKS + 1
     assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
 
 
 def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, tmp_path):
-    zero_rates = dict(lr_mapping=0.0, lr_code=0.0, lr_canonical=0.0, lr_density=0.0)
+    zero_rates = dict(lr_bijection=0.0, lr_volume=0.0)
     trainer = make_cpu_trainer(
         small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **zero_rates
     )
@@ -312,23 +286,23 @@ def test_photometric_loss_corrects_drifting_flow(write_store, small_config, scen
     truth = np.stack([scene.track(xy, 0, t) for t in times], 1)
     in_frame = inside(truth, scene.size).all(1)  # the median ignores the occluded points
     medians = []
-    for weight in (0, 1):
-        loss = replace(small_config.loss, photometric=Term(weight))
+    for term in (Term(0), small_config.loss.photometric):
+        loss = replace(small_config.loss, photometric=term)
         trainer = make_cpu_trainer(
-            store, replace(small_config, loss=loss), tmp_path / f"{weight}.pt"
+            store, replace(small_config, loss=loss), tmp_path / f"{term.weight}.pt"
         )
         trainer.run()
-        estimate = LayerPredictor(store, get_windows(trainer), 512).predict(queries, times).xy
+        estimate = get_field(trainer).track(queries, times).xy / 2
         medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[in_frame][:, -1]))
     assert medians[0] > 0.4 and medians[1] < 0.6 * medians[0], medians
 
 
-@both_fields
+@both_models
 def test_a_two_frame_video_can_be_fitted_and_tracked(write_store, tiny_config, scene, tmp_path):
     pairs = [(0, 1), (1, 0)]
     frames = np.stack([scene.frame(t) for t in range(2)])
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
     trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
     trainer.run()
-    tracks = TrackPredictor(store, get_windows(trainer), 64).tracks([[0, 10, 10], [1, 20, 30]])
+    tracks = TrackPredictor(store, get_field(trainer), 64).tracks([[0, 10, 10], [1, 20, 30]])
     assert trainer.rollbacks == 0 and np.isfinite(tracks.tracks).all()

@@ -5,23 +5,20 @@ import torch
 from fits import make_trainer
 from simulated.devices import Graph, simulated
 from torch.profiler import ProfilerActivity, profile
-from training_helpers import CPU, both_fields, diff_states, make_cpu_trainer
+from training_helpers import CPU, both_models, diff_states, make_cpu_trainer
 
-from omni.config import load_config
 from omni.field.update import CapturedUpdate, term_weights
 
-pytestmark = pytest.mark.usefixtures("short_initialization")
+pytestmark = pytest.mark.usefixtures("short_transfer")
 
 
-@pytest.mark.parametrize("settings", [[], ["model.type=neural"]])
-def test_gradients_do_not_synchronize_with_the_host(small_store, settings, tmp_path):
+@both_models
+def test_gradients_do_not_synchronize_with_the_host(small_store, tiny_config, tmp_path):
     """Host synchronization prevents graph capture, even inside operations such as `cumprod`."""
-    config = load_config("default", ["sampling.pairs=4", *settings])
-    trainer = make_cpu_trainer(small_store, config, tmp_path / "c.pt")
-    batch = trainer.sampler.draw()
-    jitter = torch.rand(*batch.visible.shape, config.render.samples) - 0.5
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt")
+    batch, weights, _ = make_update_arguments(trainer, 5)
     with profile(activities=[ProfilerActivity.CPU]) as profiled:
-        trainer.update.compute_gradients(batch, jitter, term_weights(config.loss, 0.5))
+        trainer.update.compute_gradients(batch, weights)
     names = {event.name for event in profiled.events()}
     assert "aten::mul" in names
     assert not names & {"aten::_local_scalar_dense", "aten::nonzero", "aten::masked_select"}
@@ -29,10 +26,7 @@ def test_gradients_do_not_synchronize_with_the_host(small_store, settings, tmp_p
 
 def make_update_arguments(trainer, step):
     """Create the arguments of an update, with a rate and weights that depend on the step."""
-    batch, samples = trainer.sampler.draw(), trainer.config.render.samples
-    shape = *batch.visible.shape, samples
-    jitter = torch.rand(shape, generator=trainer.generator, device=trainer.device) - 0.5
-    return batch, jitter, term_weights(trainer.config.loss, step / 10), 1 / (1 + step)
+    return trainer.sampler.draw(), term_weights(trainer.config.loss, step / 10), 1 / (1 + step)
 
 
 @pytest.fixture
@@ -49,7 +43,7 @@ def assert_same_fields(first, second):
 
 
 @pytest.mark.simulated
-@both_fields
+@both_models
 def test_captured_updates_match_eager_updates(trainers):
     first, second = trainers
     for step in range(4):
@@ -73,7 +67,7 @@ def test_a_non_finite_batch_changes_nothing(trainers):
     before = trainer.state()
     batch, *rest = make_update_arguments(trainer, 1)
     for update in (trainer.update, trainer.update.update):
-        assert not update(replace(batch, sigma=batch.sigma * float("nan")), *rest)[2]
+        assert not update(replace(batch, weight=batch.weight * float("nan")), *rest)[2]
         after = trainer.state()
         assert diff_states(before["field"], after["field"]) == []
         assert diff_states(before["optimizer"]["state"], after["optimizer"]["state"]) == []
@@ -116,7 +110,7 @@ def test_a_capture_without_enough_memory_is_tried_again_with_smaller_batches(tra
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-@both_fields
+@both_models
 def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path):
     device, errors = torch.device("cuda"), []
     for captured in (True, False):
@@ -132,7 +126,7 @@ def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path)
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-@both_fields
+@both_models
 def test_a_gpu_fit_resumes_on_the_cpu(small_store, tiny_config, tmp_path):
     path = tmp_path / "c.pt"
     for steps, device in ((4, torch.device("cuda")), (8, CPU)):

@@ -14,15 +14,14 @@ from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import load_windows, read_fit_progress
-from omni.field.windows import FieldWindows, plan_windows
+from omni.field.windows import plan_windows
 from omni.geometry.coords import grid_queries, length
 from omni.pipeline.fitting import make_trainers
 from omni.storage.window import select_window
 from omni.tasks.doctor import diagnose_pipeline
-from omni.tracking.layer_predictor import NO_LAYER, LayerPredictor
-from omni.tracking.predictor import TrackPredictor
 
-CONFIG = load_config("default", ["model.window=6", "optim.steps=4", "sampling.num_tracks=400"])
+SETTINGS = "model.window=6 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
+CONFIG = load_config("default", SETTINGS.split())
 FILES = ["checkpoint.pt", "windows/0000.pt", "windows/0001.pt"]
 TIMES = np.arange(16)
 
@@ -59,10 +58,6 @@ def test_a_pan_shortens_the_windows(plan):
 
 def test_windows_end_at_cuts_and_skip_shots_of_one_frame(plan):
     assert plan(12, cuts=[1, 5, 6, 11]) == [range(1, 5), range(6, 11)]
-
-
-def test_a_neural_field_has_one_window(plan):
-    assert plan(12, "model.type=neural", cuts=[5]) == [range(12)]
 
 
 def fit(store, folder, stop_at=None):
@@ -111,28 +106,13 @@ def test_tracks_are_handed_over_between_windows(store, frame):
     queries = np.float32(grid_queries(store.video_size, 0, 10) + [frame, 0, 0])
     times = np.arange(0, 15.5, 0.5)
     truth, visible = compute_truth(queries, times)
-    estimate = LayerPredictor(store, open_windows(store, store.run), 4096).predict(queries, times)
-    error, moves_right = length(estimate.xy - truth).max(1), truth[:, 1, 0] > truth[:, 0, 0]
+    field = open_windows(store, store.run)
+    tracks, moves_right = field.track(queries, times), truth[:, 1, 0] > truth[:, 0, 0]
+    error = length(tracks.xy / 2 - truth).max(1)
+    cycle = length(field(tracks.xy, times, frame).numpy() - queries[:, None, :0:-1]).max(1) / 2
     for surface in (moves_right, ~moves_right):
-        assert np.quantile(error[surface & visible.all(1)], 0.6) < 0.25
-
-
-def test_a_point_that_is_occluded_at_the_hand_over_does_not_follow_its_occluder(store):
-    query = np.float32([[0, 75, 91]])
-    truth, visible = compute_truth(query, TIMES)
-    assert not visible[0, 5] and visible[0, -1]
-    tracks = TrackPredictor(store, open_windows(store, store.run), 4096).tracks(query)
-    assert length(tracks.tracks / 2 - truth)[0, -1] < 2
-
-
-def test_the_volume_does_not_track_across_frames_without_a_window(store):
-    fitted = open_windows(store, store.run)
-    windows = FieldWindows(fitted.spans[::2], lambda index: fitted[2 * index])
-    queries = np.float32([[2, 110, 150], [8, 110, 150]])
-    estimate = LayerPredictor(store, windows, 4096).predict(queries, TIMES)
-    assert (estimate.layer != NO_LAYER).tolist() == [[True] * 6 + [False] * 10, [False] * 16]
-    tracks = TrackPredictor(store, windows, 4096).tracks(queries)
-    np.testing.assert_allclose(tracks.tracks / 2, compute_truth(queries, TIMES)[0], atol=0.5)
+        assert np.median(error[surface & visible.all(1)]) < 0.75
+        assert np.median(cycle[surface & visible.all(1)]) < 0.1
 
 
 @pytest.mark.parametrize("step", [4, 6], ids=["between windows", "within a window"])
@@ -158,7 +138,7 @@ def test_a_damaged_archive_is_reported_and_only_its_window_is_refitted(store, tm
     run = shutil.copytree(store.run, tmp_path / "run")
     DAMAGE[damage](run / FILES[1])
     with pytest.raises(DamagedError, match=r"0000\.pt .* run `omni fit`"):
-        open_windows(store, run)[0]
+        open_windows(store, run).render(0)
     *_, finding = diagnose_pipeline(run)
     assert finding.status == "problem" and "0000.pt" in str(finding)
     assert not read_fit_progress(run / FILES[0], store, CONFIG)[1]

@@ -8,12 +8,18 @@ from fits import make_trainer
 
 CPU = torch.device("cpu")
 
-both_fields = pytest.mark.parametrize("tiny_config", ["layered", "neural"], indirect=True)
+both_models = pytest.mark.parametrize("tiny_config", ["grids", "networks"], indirect=True)
+
+
+def override(config, **sections):
+    """Change the settings of several sections, even those that the configuration does not use."""
+    changed = {name: replace(getattr(config, name), **values) for name, values in sections.items()}
+    return replace(config, **changed)
 
 
 def make_cpu_trainer(store, config, path, **optim):
     """Create a CPU trainer, overriding the given `optim` settings."""
-    return make_trainer(store, replace(config, optim=replace(config.optim, **optim)), path, CPU)
+    return make_trainer(store, override(config, optim=optim), path, CPU)
 
 
 def at_step(step, action):

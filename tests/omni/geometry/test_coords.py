@@ -12,7 +12,6 @@ from omni.geometry.coords import (
     pixel_centers,
     processing_size,
     rescale,
-    sample_image,
 )
 
 SIZE = (24, 32)
@@ -49,16 +48,6 @@ def test_queries_are_time_row_column():
 def test_inside_includes_edges():
     points = np.array([*CORNERS, [-0.01, 5], [5, 24.01], [32.01, 5]])
     assert inside(points, SIZE).tolist() == [True] * 4 + [False] * 3
-
-
-def test_sample_image_agrees_with_the_raster_convention():
-    image = torch.from_numpy(pixel_centers(SIZE))
-    at_centers = torch.tensor([[5.5, 3.5], [31.5, 23.5]])
-    between = torch.tensor([[6.0, 3.75], [10.2, 11.9]])
-    beyond = torch.tensor([[-4.0, 3.5], [40.0, 30.0]])
-    assert torch.allclose(sample_image(image, at_centers), at_centers, atol=1e-4)
-    assert torch.allclose(sample_image(image, between), between, atol=1e-4)
-    assert torch.allclose(sample_image(image, beyond), torch.tensor([[0.5, 3.5], [31.5, 23.5]]))
 
 
 def test_processing_size_shrinks_large_and_enlarges_small_frames():

@@ -5,6 +5,7 @@ from omni.geometry.splines import (
     bspline_weights,
     catmull_rom_weights,
     evaluate_spline,
+    locate_cells,
     num_control_points,
 )
 
@@ -63,3 +64,11 @@ def test_catmull_rom_clamps_times_outside_the_video(num_frames):
     table = torch.randn(num_frames, 2)
     spline = make_curve(lambda t: catmull_rom_weights(t, num_frames), table)
     assert torch.allclose(spline(torch.tensor([-3.0, num_frames + 4.0])), table[[0, -1]])
+
+
+@pytest.mark.parametrize("count", [4, torch.tensor(4)])
+def test_cells_stay_among_the_nodes_and_pass_gradients_only_between_them(count):
+    position = torch.tensor([-2, 0, 1.25, 3, 9, torch.inf, torch.nan], requires_grad=True)
+    cell, fraction = locate_cells(position, count)
+    assert cell.tolist() == [0, 0, 1, 2, 2, 2, 0] and fraction.tolist() == [0, 0, 0.25, 1, 1, 1, 0]
+    assert torch.autograd.grad(fraction.sum(), position)[0].tolist() == [0, 1, 1, 1, 0, 0, 0]

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import omni
 from omni.errors import OmniError
-from omni.geometry.coords import length
+from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.pipeline.edit_log import EditLog, parse_edit
 from omni.pipeline.exports import export
@@ -113,9 +113,12 @@ def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_p
     np.testing.assert_allclose(position_at(dense[0], 0, 6), [x, y], atol=0.5)
     np.testing.assert_allclose(dense[1]["tracks"][17, 27, 6], [x, y], atol=1)
     assert length(pinned_subframe_xy[0, 0] - subframe_xy[0, 0]) > 5
-    pixels = tuple(np.stack([position, [x, y]]).astype(int).T[::-1])
-    assert (layers[6, ..., 3][pixels] > 0.5).tolist() == [True, False]
-    assert (pinned_layers[6, ..., 3][pixels] > 0.5).tolist() == [False, True], "the paint moves too"
+    # The pin pulls the paint into a tip, so single pixels would lie on its edge.
+    pixels = pixel_centers((96, 128))
+    alpha, pinned_alpha = layers[6, ..., 3], pinned_layers[6, ..., 3]
+    at_origin, at_pin = length(pixels - position) < 4, length(pixels - [x, y]) < 1.5
+    assert alpha[at_origin].mean() > 0.9 and not alpha[at_pin].any()
+    assert pinned_alpha[at_origin].mean() < 0.5 < pinned_alpha[at_pin].max(), "the paint moves too"
     export(run_copy.folder, tmp_path / "sparse.npz", points, edits=False)
     assert (tmp_path / "sparse.npz").read_bytes() == files[0]
 

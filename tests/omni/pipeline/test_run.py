@@ -114,7 +114,7 @@ def test_fit_uses_one_thread_by_default_and_restores_the_thread_count(
         return step(trainer)
 
     monkeypatch.setattr(Trainer, "train_step", counted)
-    config = replace(small_config, device="cpu", optim=replace(small_config.optim, steps=2))
+    config = load_config(small_config, ["device=cpu", "optim.warm_start_steps=2", "optim.steps=2"])
     before = torch.get_num_threads()
     torch.set_num_threads(3)
     try:
@@ -139,20 +139,15 @@ def fit_error(run, scene, config):
     """Fit a run and return the field's mean error on visible points, in original pixels."""
     fit(run, config)
     truth = exact_tracks(scene)
-    predicted = load(run, "cpu").predictor.field_predictor.predict(truth.query_points, np.arange(6))
-    return np.linalg.norm(2 * predicted.xy - truth.tracks, axis=-1)[truth.visible].mean()
+    predicted = load(run, "cpu").field.track(truth.query_points)
+    return np.linalg.norm(predicted.xy - truth.tracks, axis=-1)[truth.visible].mean()
 
 
 @pytest.mark.slow
 def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
     inconsistent_run, scene, small_config, tmp_path
 ):
-    config = replace(
-        small_config,
-        device="cpu",
-        optim=replace(small_config.optim, steps=40, warmup=5),
-        sampling=replace(small_config.sampling, tracks=0.9),
-    )
+    config = replace(small_config, device="cpu")
     plain, guided = (
         shutil.copytree(inconsistent_run, tmp_path / name) for name in ("plain", "guided")
     )
@@ -163,7 +158,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
 
 
 def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp_path):
-    config = replace(small_config, device="cpu", optim=replace(small_config.optim, steps=2))
+    config = load_config(small_config, ["device=cpu", "optim.warm_start_steps=2", "optim.steps=2"])
     checkpoint = run / "checkpoint.pt"
 
     def fitted_again():
@@ -187,7 +182,8 @@ def clip(scene, tmp_path_factory):
     return folder
 
 
-TINY_SETTINGS = "optim.steps=2 device=cpu threads=1 flow.provider=dis flow.workers=1".split()
+TINY_SETTINGS = "optim.warm_start_steps=2 optim.steps=2".split()
+TINY_SETTINGS += "device=cpu threads=1 flow.provider=dis flow.workers=1".split()
 TINY_SETTINGS += "data.resolution=0 output.render_frames=1 output.render_side=16".split()
 
 
@@ -318,7 +314,8 @@ def snapshot_files(folder):
 def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weights_of_the_user):
     """Windows cannot delete mapped files, so this must not wait for the garbage collector."""
     weights = weights_of_the_user["dinov2"]
-    settings = ["data.resolution=0", "optim.steps=5", "output.grid=16", "output.render_frames=1"]
+    settings = ["data.resolution=0", "output.grid=16", "output.render_frames=1"]
+    settings += ["optim.warm_start_steps=5", "optim.steps=5"]
     settings += [f"descriptors.weights={weights.path}"] if weights else []
 
     def list_mapped_files():
@@ -418,10 +415,10 @@ def fitted_run(run, small_config):
 def test_warper_uses_the_field_after_a_fit(run, small_config):
     short = replace(small_config, optim=replace(small_config.optim, steps=30))
     opened = open_preprocessed(run, short)
-    assert opened.warper([0]).predictor.field_predictor is None
+    assert opened.warper([0]).predictor.field is None
     fit(opened)
     warper = opened.warper([1])
-    assert warper.predictor.field_predictor is not None
+    assert warper.predictor.field is not None
     assert [anchors.frame for anchors in warper.anchors] == [1]
 
 

@@ -29,9 +29,8 @@ from omni.pipeline.state import RunStage
 
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none threads=1 flow.workers=1 optim.steps=3 "
-    "flow.pairs=exhaustive "
-    "sampling.pairs=4 "
-    "sampling.points=8 output.grid=16 output.render_side=16 output.render_frames=1"
+    "optim.warm_start_steps=3 flow.pairs=exhaustive "
+    "output.grid=16 output.render_side=16 output.render_frames=1"
 ).split()
 FRAMES = np.stack([np.dstack([frame[:32, :48]] * 3) for frame in pan(4)]).astype(np.uint8)
 VIDEOS = ["clip.mp4", "clip", "clip/####.png"]
@@ -44,7 +43,15 @@ COMMANDS = {
         *("frames", "masks", "flow", "evidence", "chained")
     ],
     "track": [*PREPROCESSING, CHAINS, "plate.mp4"],
-    "optimize": [*PREPROCESSING, CHAINS, "fit", "export", "plate.mp4"],
+    "optimize": [
+        *PREPROCESSING,
+        CHAINS,
+        "warm start",
+        "initial volume",
+        "fit",
+        "export",
+        "plate.mp4",
+    ],
     "paint --image layer.png -o out/####.png": [
         *(*PREPROCESSING, "fit", "tracking the paint", "painting")
     ],

@@ -22,7 +22,8 @@ def test_grid_is_tracked_once_and_announced_before_the_previews(tmp_path, monkey
         "omni.pipeline.stages.visualize", lambda *_, **__: announced.append(caplog.text)
     )
     caplog.set_level(logging.INFO, "omni")
-    settings = ["data.resolution=0", "optim.steps=3", "objects.provider=none", "output.grid=8"]
+    settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]
+    settings += ["optim.warm_start_steps=3", "optim.steps=3"]
     run = omni.optimize(make_clip("demo", 5, (48, 64)).video, tmp_path / "run", "cpu", settings)
     grid = run.queries()
     assert sum(np.array_equal(xy, grid[:, :0:-1]) for xy in batches) == 1

@@ -11,14 +11,15 @@ from footage import SIZE, ffmpeg, linear, pan, write_plate
 from PIL import Image
 
 import omni
-from omni.editing.object_planes import find_object_planes, render_canonical_image, sort_by_depth
+from omni.editing.object_surfaces import find_object_surfaces, render_canonical_image, sort_by_depth
 from omni.editing.shadows import ShadowDetector
+from omni.field.motion import MotionField
 from omni.pipeline.stages import preprocess_video
 
 COUNT = 10
 SETTINGS = """
     data.resolution=0 threads=1 flow.workers=1 flow.max_gap=4 descriptors.provider=none
-    optim.steps=4 sampling.num_tracks=600 sampling.pairs=8 model.window=7
+    optim.warm_start_steps=20 optim.steps=4 sampling.num_tracks=600 model.window=7
     output.grid=32 output.render_frames=1 output.render_side=16
 """.split()
 LABELS, SHADOWS = np.zeros((COUNT, *SIZE), np.uint8), np.zeros((COUNT, *SIZE), bool)
@@ -46,10 +47,7 @@ def make_run(folder, frames, labels, suffix="png", kind="uint8", settings=()):
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
     run = make_run(tmp_path_factory.mktemp("layers"), FRAMES, LABELS)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.trainer.NUM_HELD_OUT", 64)
-        patch.setattr("omni.field.layers.initialization.DEFORMATION_STEPS", 3)
-        omni.fit(run)
+    omni.fit(run)
     return omni.load(run.folder)
 
 
@@ -100,7 +98,7 @@ def test_a_layer_holds_its_object_and_a_translucent_shadow(exported):
     assert np.median(alpha[SHADOWS]) == pytest.approx(0.45, abs=0.06)
 
 
-def test_each_window_has_a_panorama_and_a_view_of_each_object(exported):
+def test_each_volume_has_a_panorama_and_a_view_of_each_object(exported):
     for layer in read_layers(exported):
         first, last = layer["canonical"]
         assert (first["first_frame"], last["last_frame"]) == (1001, 1000 + COUNT)
@@ -112,14 +110,17 @@ def test_each_window_has_a_panorama_and_a_view_of_each_object(exported):
         assert low < len(opaque) / len(expected) < high
 
 
-def test_the_order_follows_the_depths_of_the_volume(run):
-    volume, labels = omni.load(run.folder).predictor.layers, dict(enumerate(LABELS))
-    planes = find_object_planes(volume, labels)
-    for order in ([2, 5], [5, 2]):
-        for plane in planes:
-            depth = {order[1]: -2000, order[0]: -1000, 0: 1000}[plane.label]
-            volume.get_field(plane.window).depths[:, plane.layer] = depth
-        assert sort_by_depth(labels, find_object_planes(volume, labels)) == order
+def test_the_order_follows_the_depths_of_the_field(run, monkeypatch):
+    volume, labels = run.field.select_volume(0), dict(enumerate(LABELS))
+
+    def find_order():
+        return sort_by_depth(labels, find_object_surfaces(volume, run.store.region, labels))
+
+    bands, find_depth = volume.list_bands(0), MotionField.find_depth
+    expected = [band.label for band in reversed(bands) if band.label]
+    assert find_order() == expected
+    monkeypatch.setattr(MotionField, "find_depth", lambda *args: bands[-1].far - find_depth(*args))
+    assert find_order() == expected[::-1]
 
 
 @pytest.mark.parametrize("fitted", [True, False])
@@ -236,13 +237,13 @@ def test_an_interrupted_export_is_repeated_beside_other_files(run, exported, tmp
 
 @pytest.mark.parametrize(("rows", "area"), [(24, 24 * 24), (12, 24 * 16)])
 def test_only_views_with_the_same_outline_complete_an_object(run, rows, area):
-    volume, labels = run.predictor.layers, dict(enumerate(LABELS.copy()))
-    plane = next(plane for plane in find_object_planes(volume, labels) if plane.label == 5)
-    key, *others = plane.frames
+    field, labels = run.field, dict(enumerate(LABELS.copy()))
+    surface = next(s for s in find_object_surfaces(field, run.store.region, labels) if s.label == 5)
+    key, *others = surface.frames
     labels[key][:, 24 + 5 * key :] = 2
     for t in others:
         labels[t][8 + rows :] = 0
     image = render_canonical_image(
-        volume, plane, labels, lambda t: np.dstack([FRAMES[t], labels[t] == 5]).astype(np.float32)
+        field, surface, labels, lambda t: np.dstack([FRAMES[t], labels[t] == 5]).astype(np.float32)
     )
     assert image[..., 3].sum() == pytest.approx(area, rel=0.12)

@@ -21,7 +21,7 @@ def predictor(fitted, monkeypatch):
     monkeypatch.setattr("omni.tracking.dense.ANCHORS_PER_BATCH", 1)
     gc.collect()  # generators left by earlier tests could otherwise reset the thread count
     with torch_threads(1):
-        yield TrackPredictor(fitted.trainer.store, fitted.windows, chunk=4096)
+        yield TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
 
 
 def test_anchors_resume_after_interruption_and_are_cached(predictor, tmp_path, monkeypatch):
@@ -71,7 +71,7 @@ def test_corrupted_anchors_are_recomputed(predictor, tmp_path):
 @pytest.fixture(scope="module")
 def dense(fitted, tmp_path_factory):
     """Return a predictor with anchors in FRAME."""
-    store, field = fitted.trainer.store, fitted.windows
+    store, field = fitted.trainer.store, fitted.field
     stage = open_anchor_stage(
         tmp_path_factory.mktemp("anchors"), "key", store.size, store.num_frames
     )
@@ -127,7 +127,7 @@ def test_result_is_independent_of_other_requested_times(dense, pixels, time):
 
 def test_chunks_and_threads_do_not_change_results(dense, pixels, fitted, monkeypatch):
     monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 600)
-    chunked = TrackPredictor(fitted.trainer.store, fitted.windows, 700)
+    chunked = TrackPredictor(fitted.trainer.store, fitted.field, 700)
     monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
     with torch_threads(3):
         parts = chunked.with_anchors(dense.anchors).tracks(pixels.query_points)
@@ -139,6 +139,6 @@ def test_queries_in_other_frames_ignore_anchors(dense, fitted, pixels):
     others = np.array([[3, 10.5, 20.5], [FRAME + 0.5, 30, 40], [0, 40, 9]], np.float32)
     mixed = np.concatenate([pixels.query_points[:2], others, pixels.query_points[2:3]])
     result = dense.tracks(mixed)
-    alone = TrackPredictor(fitted.trainer.store, fitted.windows, 4096).tracks(others)
+    alone = TrackPredictor(fitted.trainer.store, fitted.field, 4096).tracks(others)
     np.testing.assert_allclose(result.tracks[2:5], alone.tracks, atol=1e-3)
     np.testing.assert_allclose(result.tracks[[0, 1, 5]], pixels.tracks[:3], atol=1e-3)

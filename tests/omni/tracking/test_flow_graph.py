@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
-import torch
+from footage import sample_image
 
-from omni.geometry.coords import pixel_centers, sample_image
+from omni.geometry.coords import pixel_centers
 from omni.storage.codec import (
     COARSE_SPACING_PX,
     Consistency,
@@ -106,8 +106,8 @@ def test_batched_advection_matches_per_pair_sampling(write_store, tmp_path):
 
     def motion(k, at):
         spacing, flow = store.flow.spacing[k], decode_flow(store.flow[k])
-        position = torch.from_numpy((at - 0.5) / np.float32(spacing) + 0.5)
-        return sample_image(torch.from_numpy(flow), position).numpy()
+        position = (at - 0.5) / np.float32(spacing) + 0.5
+        return sample_image(flow, position)
 
     for k, start in enumerate(xy):
         target_xy = start + motion(2 * k, start)
@@ -143,7 +143,7 @@ def test_sampling_is_bilinear_with_replicated_border(shape, stored):
     xy = rng.uniform([-3, -3], [shape[1] + 3, shape[0] + 3], (300, 2)).astype(np.float32)
     xy = np.concatenate([xy, pixel_centers(shape).reshape(-1, 2), [[0, 0], [shape[1], shape[0]]]])
     xy = xy.astype(np.float32)
-    expected = sample_image(torch.from_numpy(flow), torch.from_numpy(xy)).numpy()
+    expected = sample_image(flow, xy)
     given = encode_flow(flow) if stored else flow
     np.testing.assert_allclose(sample_flow(given, xy), expected, atol=1e-4)
 

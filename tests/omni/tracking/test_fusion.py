@@ -5,7 +5,7 @@ import pytest
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.tracking.chaining import LOST, STRICT, UNVERIFIED, Chains
-from omni.tracking.fusion import FieldEstimate, bridge_gaps, complete_chains, smooth_positions
+from omni.tracking.fusion import bridge_gaps, complete_chains, smooth_positions
 
 FRAMES = 20
 TIMES = np.arange(FRAMES)
@@ -50,54 +50,35 @@ def make_chains(xy, level, frames, sigma=0.3):
     return chains
 
 
-def make_estimate(xy):
-    ones = np.ones(xy.shape[:2], np.float32)
-    return FieldEstimate(xy.astype(np.float32), ones, 0 * ones)
-
-
-@pytest.mark.parametrize("drift", [0.0, 0.4])
-def test_field_with_linear_offset_bridges_gaps_exactly(drift):
-    truth, level = make_curves(), make_levels()
-    field = truth + [4.0, -3.0] + drift * TIMES[:, None]
-    np.testing.assert_allclose(
-        bridge_gaps(corrupt_lost(truth, level), level > LOST, field), truth, atol=1e-4
-    )
-
-
-def test_gaps_are_linear_without_a_field():
+def test_gaps_are_linear():
     level = make_levels()
     np.testing.assert_allclose(
-        bridge_gaps(corrupt_lost(make_lines(), level), level > LOST, None), make_lines(), atol=1e-4
+        bridge_gaps(corrupt_lost(make_lines(), level), level > LOST), make_lines(), atol=1e-4
     )
-    curved = bridge_gaps(corrupt_lost(make_curves(), level), level > LOST, None)
+    curved = bridge_gaps(corrupt_lost(make_curves(), level), level > LOST)
     np.testing.assert_allclose(np.diff(curved[:, 6:14], 2, axis=1), 0, atol=1e-4)
     np.testing.assert_allclose(curved[:, [6, 13]], make_curves()[:, [6, 13]], atol=1e-4)
 
 
-def test_position_or_offset_is_constant_beyond_known_frames():
+def test_position_is_constant_beyond_known_frames():
     truth = make_curves()
     level = np.full((4, FRAMES), LOST)
     level[:, 5:10] = STRICT
-    plain = bridge_gaps(corrupt_lost(truth, level), level > LOST, None)
+    plain = bridge_gaps(corrupt_lost(truth, level), level > LOST)
     np.testing.assert_allclose(plain[:, :5], np.repeat(truth[:, 5:6], 5, 1), atol=1e-4)
     np.testing.assert_allclose(plain[:, 10:], np.repeat(truth[:, 9:10], 10, 1), atol=1e-4)
-    guided = bridge_gaps(corrupt_lost(truth, level), level > LOST, truth + [3.0, 8.0])
-    np.testing.assert_allclose(guided, truth, atol=1e-4)
 
 
 def test_multiple_gaps_are_bridged_independently():
     truth = make_curves()
     level = np.where(np.random.default_rng(1).uniform(size=(4, FRAMES)) < 0.5, LOST, STRICT)
     level[:, 3] = STRICT
-    np.testing.assert_allclose(
-        bridge_gaps(corrupt_lost(truth, level), level > LOST, truth - 2.0), truth, atol=1e-4
-    )
     alone = [
-        bridge_gaps(corrupt_lost(truth, level)[n : n + 1], level[n : n + 1] > LOST, None)
+        bridge_gaps(corrupt_lost(truth, level)[n : n + 1], level[n : n + 1] > LOST)
         for n in range(4)
     ]
     np.testing.assert_array_equal(
-        bridge_gaps(corrupt_lost(truth, level), level > LOST, None), np.concatenate(alone)
+        bridge_gaps(corrupt_lost(truth, level), level > LOST), np.concatenate(alone)
     )
 
 
@@ -111,17 +92,14 @@ def test_a_smoothed_path_passes_through_the_query(frame):
     assert np.linalg.norm(noisy - make_curves(40), axis=-1).mean() > 0.4
 
 
-def test_chains_are_bridged_along_the_field():
+def test_completing_a_chain_keeps_its_known_positions():
     truth, level, frames = make_curves(), make_levels(), np.zeros(4, int)
     chains = make_chains(corrupt_lost(truth, level), level, frames)
-    guided = complete_chains(chains, STATIC_CAMERA, make_estimate(truth + [3.0, -3.0]))
-    straight = complete_chains(chains, STATIC_CAMERA)
-    error = [np.linalg.norm(xy - truth, axis=-1) for xy in (guided, straight)]
-    assert error[0][:, GAP].mean() < 0.3 * error[1][:, GAP].mean()
-    assert max(e[level == STRICT].max() for e in error) < 1e-3
+    completed, known = complete_chains(chains, STATIC_CAMERA), level == STRICT
+    np.testing.assert_allclose(completed[known], truth[known], atol=1e-3)
 
 
-def test_point_lost_after_its_query_is_static_or_moves_with_the_field():
+def test_point_lost_after_its_query_is_static():
     truth, frames = make_curves(), np.array([3, 0, 19, 10])
     level = np.full((4, FRAMES), LOST)
     level[np.arange(4), frames] = STRICT
@@ -129,20 +107,15 @@ def test_point_lost_after_its_query_is_static_or_moves_with_the_field():
     query = truth[np.arange(4), frames]
     static = complete_chains(chains, STATIC_CAMERA)
     np.testing.assert_allclose(static, np.repeat(query[:, None], FRAMES, 1), atol=1e-3)
-    np.testing.assert_allclose(
-        complete_chains(chains, STATIC_CAMERA, make_estimate(truth + 5)), truth, atol=1e-3
-    )
 
 
-@pytest.mark.parametrize("with_field", [False, True])
-def test_an_unverified_chain_extends_a_path_but_never_bridges_a_gap(with_field):
+def test_an_unverified_chain_extends_a_path_but_never_bridges_a_gap():
     truth, frames = make_lines(), np.full(4, 5)
     level = np.full((4, FRAMES), STRICT)
     level[:, GAP] = level[:, 16:] = UNVERIFIED
     unverified = truth.copy()
     unverified[:, GAP] += 6
-    field = make_estimate(np.repeat(truth[:, 5:6], FRAMES, 1)) if with_field else None
-    completed = complete_chains(make_chains(unverified, level, frames), STATIC_CAMERA, field)
+    completed = complete_chains(make_chains(unverified, level, frames), STATIC_CAMERA)
     error = np.linalg.norm(completed - truth, axis=-1)
     assert error[:, 16:].max() < 0.3, "the chain is used at the end"
     assert error[:, GAP].max() < 2, "the gap is interpolated"
@@ -163,8 +136,6 @@ def test_bridging_preserves_camera_shake(shaky_camera):
     assert np.abs(np.diff(truth - stabilized, axis=1)).mean() > 2, "the camera shakes"
     chains = make_chains(corrupt_lost(truth, level), level, frames)
     np.testing.assert_allclose(complete_chains(chains, shaky_camera), truth, atol=0.02)
-    field = make_estimate(shaky_camera.restore(stabilized + [0.2, -0.1], TIMES))
-    np.testing.assert_allclose(complete_chains(chains, shaky_camera, field), truth, atol=0.02)
     np.testing.assert_allclose(shaky_camera.stabilize(truth), stabilized, atol=1e-3)
 
 

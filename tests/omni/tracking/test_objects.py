@@ -142,10 +142,12 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
 
 
 @pytest.mark.slow
-def test_a_fit_in_windows_keeps_the_object_on_its_own_layer(run, tmp_path):
+def test_a_fit_in_windows_keeps_the_object_in_its_own_band(run, tmp_path):
     folder = shutil.copytree(run.folder, tmp_path / "run")
-    omni.fit(folder, CONFIG, ["model.window=10", "optim.steps=4", "sampling.num_tracks=300"])
+    settings = ["model.window=10", "sampling.num_tracks=300"]
+    omni.fit(folder, CONFIG, [*settings, "optim.warm_start_steps=20", "optim.steps=4"])
     fitted = omni.load(folder)
-    labels = [field.object_labels.tolist() for field in fitted.fitted[0]]
-    assert len(labels) == 2 and all(1 in layers and layers[-1] == 0 for layers in labels)
+    field = fitted.field
+    labels = [[band.label for band in field.list_bands(time)] for time in field.list_volumes()]
+    assert len(labels) == 2 and all(1 in bands and bands[-1] == 0 for bands in labels)
     assert np.median(error_after_occlusion(fitted.tracks(QUERIES))) < 1

@@ -1,4 +1,4 @@
-"""`TrackPredictor` and `FieldPredictor` on a two-layer scene with known motion."""
+"""`TrackPredictor` and its field on a scene of two surfaces with known motion."""
 
 import numpy as np
 import pytest
@@ -16,11 +16,11 @@ TIMES = np.arange(6)
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(fitted.trainer.store, fitted.windows, chunk=4096)
+    return TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
 
 
 def make_queries(scene, frame, square):
-    """Create queries (t, y, x) on one layer, in original pixels (twice the processing size)."""
+    """Create queries (t, y, x) on one surface, in original pixels (twice the processing size)."""
     x, y = np.meshgrid(np.arange(2.5, 30, 3), np.arange(2.5, 22, 3))
     xy = np.stack([x, y], -1).reshape(-1, 2)
     near = scene.on_square(xy, frame)
@@ -45,7 +45,7 @@ def compute_truth(scene, queries):
 
 @pytest.mark.parametrize("frame", [0, 3, 5])
 @pytest.mark.parametrize("square", [True, False])
-def test_both_layers_are_tracked_forward_and_backward(predictor, scene, frame, square):
+def test_both_surfaces_are_tracked_forward_and_backward(predictor, scene, frame, square):
     queries = make_queries(scene, frame, square)
     assert len(queries) >= 4
     expected, visible = compute_truth(scene, queries)
@@ -56,19 +56,19 @@ def test_both_layers_are_tracked_forward_and_backward(predictor, scene, frame, s
     assert np.linalg.norm(expected[:, 5] - expected[:, 0], axis=-1).min() > 4, "there is motion"
 
 
-def test_field_predictor_tracks_the_square(predictor, scene):
+def test_field_tracks_the_square(predictor, scene):
     queries = make_queries(scene, 0, True)
     expected, visible = compute_truth(scene, queries)
-    estimate = predictor.field_predictor.predict(queries.astype(np.float32), TIMES)
-    distance = np.linalg.norm(2 * estimate.xy - expected, axis=-1)
+    estimate = predictor.field.track(queries.astype(np.float32), TIMES)
+    distance = np.linalg.norm(estimate.xy - expected, axis=-1)
     assert np.median(distance[visible]) < 0.5
 
 
-def test_field_predictor_is_the_identity_at_the_query_time(predictor, scene):
+def test_field_is_the_identity_at_the_query_time(predictor, scene):
     queries = make_queries(scene, 2, False).astype(np.float32)
     queries[:, 0] = 2.5
-    estimate = predictor.field_predictor.predict(queries, np.array([2.5]))
-    np.testing.assert_allclose(2 * estimate.xy[:, 0], queries[:, :0:-1], atol=1e-3)
+    estimate = predictor.field.track(queries, np.array([2.5]))
+    np.testing.assert_allclose(estimate.xy[:, 0], queries[:, :0:-1], atol=1e-3)
 
 
 @pytest.mark.parametrize("time, tolerance", [(0, 0.05), (2, 0.05), (5, 0.05), (1.5, 0.3)])
@@ -102,17 +102,13 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    parts, done = TrackPredictor(fitted.trainer.store, fitted.windows, chunk), []
+    parts, done = TrackPredictor(fitted.trainer.store, fitted.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
     # On some CPUs the field's rounding depends on the batch size, which can change a sampled color
     # by one gray level.
     np.testing.assert_allclose(result.tracks, whole.tracks, atol=0.01)
     np.testing.assert_allclose(result.visibility, whole.visibility, atol=1e-4)
     assert sum(done) == len(queries) and max(done) <= chunk
-    for image, part in zip(
-        predictor.field_predictor.render(1.5), parts.field_predictor.render(1.5), strict=True
-    ):
-        np.testing.assert_allclose(image, part, atol=1e-5)
 
 
 @pytest.mark.parametrize("max_states, max_positions", [(1, 1), (2000, 500)])
@@ -213,15 +209,15 @@ def test_invalid_query_is_reported_with_its_index(predictor, query, message):
 
 
 def test_rendered_frame_resembles_the_input(predictor, fitted):
-    color, depth = predictor.field_predictor.render(3)
+    color, depth = (image.detach().numpy() for image in predictor.field.render(3, (24, 32)))
     observed = fitted.trainer.store.frames[3] / 255
     assert color.shape == (24, 32, 3) and depth.shape == (24, 32)
     assert np.abs(color - observed).mean() < 0.9 * np.abs(observed - observed.mean((0, 1))).mean()
-    assert predictor.field_predictor.render(3, short_side=12)[0].shape == (12, 16, 3)
+    assert predictor.field.render(3)[0].shape == (48, 64, 3)
 
 
 def test_the_square_lies_in_front_of_the_background(predictor, scene):
-    _, depth = predictor.field_predictor.render(2)
+    depth = predictor.field.render(2, scene.size)[1].detach().numpy()
     square = scene.on_square(pixel_centers(scene.size).astype(np.float64), 2)
     assert depth[square].mean() < depth[~square].mean() - 0.1
 

@@ -10,14 +10,15 @@ from omni.config import Config
 from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
-from omni.tracking.supervision import build_long_tracks, convert_to_long_tracks
+from omni.tracking.supervision import build_supervision, convert_to_long_tracks
 
 CPU = torch.device("cpu")
 
 
-def test_long_tracks_match_both_layers_where_visible(small_store, scene):
-    tracks = build_long_tracks(small_store, Config(), CPU)
-    xy, visible, frames = tracks.xy.numpy(), tracks.visible.numpy() > 0, tracks.visible.argmax(1)
+def test_long_tracks_match_both_surfaces_where_visible(small_store, scene):
+    tracks = build_supervision(small_store, Config(), CPU).training
+    xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
+    frames = tracks.confidence.argmax(1)
     queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
     expected = [[scene.track(*query, t) for t in range(scene.num_frames)] for query in queries]
     assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= 0.25
@@ -41,12 +42,13 @@ CRAFTED = {
 
 @pytest.mark.parametrize("name", CRAFTED)
 def test_crafted_cached_tracks_are_recomputed(small_store, tmp_path, name):
-    expected = build_long_tracks(small_store, Config(), CPU)
+    expected = build_supervision(small_store, Config(), CPU).training
     store = Store.open(shutil.copytree(small_store.run, tmp_path / "run"))
     with np.load(path := store.folder / "supervision.npz") as file:
         arrays = dict(file)
     np.savez(path, **arrays | {"tracks": CRAFTED[name](arrays["tracks"])})
-    torch.testing.assert_close(vars(build_long_tracks(store, Config(), CPU)), vars(expected))
+    tracks = build_supervision(store, Config(), CPU).training
+    torch.testing.assert_close(vars(tracks), vars(expected))
 
 
 def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
@@ -57,9 +59,9 @@ def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
             pairs += [(t, t + 1), (t + 1, t)]
     frames = np.zeros((count, *scene.size, 3), np.uint8)
     flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
-    tracks = build_long_tracks(write_store(tmp_path, frames, pairs, flows), Config(), CPU)
-    assert (tracks.visible.sum(0) > 0).all()
-    first, last = tracks.visible[:, :10].any(1), tracks.visible[:, 10:].any(1)
+    tracks = build_supervision(write_store(tmp_path, frames, pairs, flows), Config(), CPU).training
+    assert tracks.is_confident.any(0).all()
+    first, last = tracks.confidence[:, :10].any(1), tracks.confidence[:, 10:].any(1)
     assert not (first & last).any()
 
 
@@ -89,17 +91,20 @@ def test_occluded_and_non_finite_imported_positions_are_invisible(small_store):
     )
     expected = visible.copy()
     expected[1, 0] = expected[2, 0] = False
-    assert np.array_equal(tracks.visible.numpy(), expected.astype(np.float32))
+    assert np.array_equal(tracks.confidence.numpy(), expected.astype(np.float32))
     assert torch.isfinite(tracks.xy).all()
     np.testing.assert_allclose(tracks.xy.numpy()[expected], positions[expected], rtol=1e-6)
     np.testing.assert_allclose(tracks.sigma[3], 1.5, rtol=1e-6)
     np.testing.assert_allclose(tracks.sigma[[0, 1, 2, 4]], 0.5, rtol=1e-6)
 
 
-def test_pinned_tracks_are_oversampled(small_store):
+def test_pinned_tracks_are_oversampled_and_never_held_out(small_store):
     positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
     visible = np.array([flags, flags])
     pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
-    tracks = build_long_tracks(small_store, Config(), CPU, None, pinned)
-    fraction = (tracks.xy == 5).all((1, 2)).float().mean()
-    assert 0.2 < fraction < 0.3
+    supervision = build_supervision(small_store, Config(), CPU, None, pinned)
+    training, held_out = (
+        (tracks.xy == 5).all((1, 2)) for tracks in (supervision.training, supervision.held_out)
+    )
+    assert 0.2 < training.float().mean() < 0.3
+    assert len(held_out) and not held_out.any()

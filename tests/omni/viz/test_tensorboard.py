@@ -10,18 +10,23 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
+from fits import make_trainer
 from PIL import Image
 from tensorboard.backend.event_processing.plugin_event_accumulator import EventAccumulator
 
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
-from omni.viz.summaries import format_summary_table
+from omni.viz.summaries import Summaries, format_summary_table
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tensorboard_server import serve_tensorboard
+from omni.viz.volume import draw_depth_slice
 
 REPORT = {"stages": {"fit": {"seconds": 1.23456, "peak_memory_mb": 3}}}
 SERVE = (
@@ -178,6 +183,37 @@ def test_config_and_summary_are_rendered_as_markdown(server):
 def test_point_cloud_is_subsampled_to_20000_points(server):
     metadata = server.json("plugin/mesh/meshes", run=RUN, tag="tracks3d/points", sample=0)
     assert {tuple(row["data_shape"]) for row in metadata} == {(1, 20_000, 3)}
+
+
+def test_a_fit_logs_its_losses_and_every_depth_slice_as_it_proceeds(plate_run):
+    events = EventAccumulator(str(plate_run.folder / "tensorboard"), {"tensors": 0}).Reload()
+    losses = {f"loss/{name}" for name in (*vars(plate_run.config.loss), "total")}
+    assert losses | {"lr/bijection", "held_out/median"} <= set(events.Tags()["tensors"])
+    knots = range(plate_run.field.list_bands(0)[-1].far + 1)
+    images = [f"field/{name}" for name in ("reconstruction", "depth", "flow")]
+    for tag in (*images, *(f"volume/depth {knot:02d}" for knot in knots)):
+        assert [event.step for event in events.Tensors(tag)] == [0, 20, 40]
+
+
+def test_a_depth_slice_shows_its_colors_where_it_is_opaque(fitted):
+    """The right half is opaque at every depth, and every ray ends at the last one."""
+    field = deepcopy(fitted.trainer.field)
+    red = torch.tensor([0.0, 1, 0, 0])
+    field.volume.forward = lambda points: red + (points[..., :1] - 0.5).sign() * torch.eye(4)[0]
+    first, last = (draw_depth_slice(field, k) for k in (0, len(field.bijection.bands) - 1))
+    left, right = np.array_split(first, 2, axis=1)
+    assert (right == (255, 0, 0)).all() and (last == (255, 0, 0)).all()
+    assert np.ptp(left[:, :-1], axis=-1).max() == 0 and len(np.unique(left[:, :-1])) == 2
+
+
+def test_networks_are_summarized_like_grids(small_store, neural_config, tmp_path, monkeypatch):
+    monkeypatch.setattr("omni.field.initialization.initial_field.TRANSFER_STEPS", 1)
+    config = replace(neural_config, optim=replace(neural_config.optim, warm_start_steps=1))
+    trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cpu"))
+    with Summaries(tmp_path, config) as summaries:
+        summaries.log_images(trainer)
+    tags = EventAccumulator(str(tmp_path)).Reload().Tags()["tensors"]
+    assert {"volume/depth 00", "volume/depth 01", "field/reconstruction"} <= set(tags)
 
 
 def test_folder_without_events_or_without_run_is_an_error(tmp_path):

@@ -1,124 +1,115 @@
+import cv2
+import numpy as np
 import pytest
 import torch
 
-from omni.field.model.bijection import GlobalMotion, RealNVP, SplineCode
+from omni.config import ModelConfig
+from omni.field.model.bijection import Bijection
 
-FRAMES = 9
-TIMES = torch.tensor([0.0, 3.4, 8.0])
+FRAMES, SIDES_PX = 5, (455, 256)
+LIMITS = torch.tensor([[0.0, 0]] + [[1, 3]] * 3 + [[4, 8]] * 5)
+TIMES = {"whole": torch.tensor([0, 4, 2]), "fractional": torch.tensor([0.3, 3.99, 1.5])}
 
-
-def make_network(state, dtype, **changes):
-    """Create a Real NVP with identity initialization or with random weights."""
-    torch.manual_seed(3)
-    settings = dict(couplings=6, octaves=4, hidden=24, layers=2, bound=0.5)
-    network = RealNVP(SplineCode(FRAMES, 8), 8, **(settings | changes))
-    if state == "random":
-        for layer in network.couplings:
-            torch.nn.init.normal_(layer.output.weight, std=0.3)
-            torch.nn.init.normal_(layer.output.bias, std=0.3)
-    return network.to(dtype)
+pytestmark = pytest.mark.usefixtures("seeded")
 
 
-def random_points(shape, dtype):
-    return (
-        torch.rand(*shape, 3, dtype=dtype, generator=torch.Generator().manual_seed(1)) * 2.4 - 1.2
-    )
+def make_bijection(conditioner, deformed=True):
+    """Create a bijection whose planes are enlarged and shrunk by half at the frame's corners."""
+    model = ModelConfig(conditioner=conditioner, grid_nodes=32, couplings=6, hidden=32, code_dim=8)
+    bijection = Bijection(FRAMES, len(LIMITS), model)
+    bijection.bands.limits.copy_(LIMITS)
+    mean = torch.tensor([1, 0, 228, 0, 1, 128, 0, 0])
+    spread = torch.tensor([0.2, 0.2, 40, 0.2, 0.2, 40, 1e-3, 1e-3])
+    motion = mean + spread * (2 * torch.rand(FRAMES, len(LIMITS), 8) - 1)
+    bijection.planes.motion.copy_(motion[:, LIMITS[:, 0].long()])
+    bijection.planes.boxes[:] = torch.tensor([-300, -200, 600, 400])
+    for layer in bijection.couplings if deformed else ():
+        if conditioner == "grid":
+            torch.nn.init.normal_(layer.shifts, std=0.3)
+        else:
+            torch.nn.init.normal_(layer.output.weight, std=0.4)
+    bijection.project()
+    return bijection
 
 
-@pytest.mark.parametrize("state", ["identity", "random"])
-@pytest.mark.parametrize("dtype, tolerance", [(torch.float64, 1e-10), (torch.float32, 1e-4)])
-@pytest.mark.parametrize("shape", [(1, 1), (3, 50), (3, 0)])
+def draw_points(count=1000):
+    """Draw points (N, 1, 3) in the frame, on the knots and between them."""
+    knots = torch.randint(len(LIMITS), (count,))
+    offset = (torch.rand(count) - 0.5) * (torch.rand(count) > 0.5)
+    depth = (knots + offset).clamp(*LIMITS[knots].T)
+    return torch.column_stack([torch.rand(count, 2) * torch.tensor(SIDES_PX), depth])[:, None]
+
+
+@pytest.fixture(params=["grid", "mlp"])
+def conditioner(request):
+    return request.param
+
+
+@pytest.mark.parametrize("kind", TIMES)
 @torch.no_grad()
-def test_inverse_undoes_forward_and_forward_undoes_inverse(shape, dtype, tolerance, state):
-    network, x = make_network(state, dtype), random_points(shape, dtype)
-    embedding = network.embed(TIMES[: shape[0]].to(dtype))
-    y, log_det = network(x, embedding)
-    back, inverse_log_det = network.inverse(y, embedding)
-    assert torch.allclose(back, x, atol=tolerance, rtol=0)
-    assert torch.allclose(inverse_log_det, -log_det, atol=tolerance)
-    round_trip = network(network.inverse(x, embedding)[0], embedding)[0]
-    assert torch.allclose(round_trip, x, atol=tolerance, rtol=0)
-    if state == "random" and x.shape[1] > 1:
-        assert (y - x).abs().amax((0, 1)).min() > 0.05, "every axis must be moved"
+def test_the_round_trip_through_another_time_errs_by_less_than_a_hundredth_pixel(conditioner, kind):
+    bijection, points, source = make_bijection(conditioner), draw_points(), TIMES[kind]
+    canonical, target = bijection(points, source), source.roll(1)
+    assert (bijection.inverse(canonical, source) - points).abs().max() < 0.01
+    moved = bijection.inverse(canonical, target)
+    assert (bijection.inverse(bijection(moved, target), source) - points).abs().max() < 0.01
+    planar = bijection.planes(canonical, source, bijection.bands, True)
+    assert (planar - points)[..., :2].norm(dim=-1).mean() > 10, "the deformation must be strong"
 
 
-def test_log_det_equals_the_autograd_jacobian():
-    network = make_network("random", torch.float64)
-    embedding = network.embed(TIMES[1:2].double())
-    for x in random_points((1, 5), torch.float64).unbind(1):
-        jacobian = torch.autograd.functional.jacobian(
-            lambda p: network(p.view(1, 1, 3), embedding)[0].view(3), x[0]
+@torch.no_grad()
+def test_whole_frames_give_the_same_map_as_integers_and_as_floats(conditioner):
+    bijection, points, times = make_bijection(conditioner), draw_points(), TIMES["whole"]
+    expected = bijection(points, times)
+    torch.testing.assert_close(bijection(points, times.float()), expected, atol=1e-4, rtol=0)
+    for step in (-1e-4, 1e-4):
+        torch.testing.assert_close(bijection(points, times + step), expected, atol=0.01, rtol=0)
+
+
+@pytest.mark.parametrize("kind", TIMES)
+@torch.no_grad()
+def test_depth_changes_but_stays_in_its_band_and_keeps_the_limits(conditioner, kind):
+    bijection, points = make_bijection(conditioner), draw_points()
+    before, after = points[..., 2], bijection(points, TIMES[kind])[..., 2]
+    near, far = LIMITS[before.round().long()].unbind(-1)
+    on_limit = ((before == near) | (before == far))[:, 0]
+    assert ((after >= near) & (after <= far)).all() and (after == before)[on_limit].all()
+    assert (after - before)[~on_limit].abs().mean() > 0.03
+
+
+@torch.no_grad()
+def test_a_new_bijection_moves_each_band_by_its_homography(conditioner):
+    bijection, xy = make_bijection(conditioner, deformed=False), draw_points()[:, 0, :2]
+    for knot in (0, 2, 8):
+        matrices = []
+        for parameters in bijection.planes.motion[[1, 3], knot].double().numpy():
+            (a, b, x, c, d, y, g, h), shift = parameters, np.eye(3)
+            shift[:2, 2] = x, y
+            matrices.append(shift @ [[a, b, 0], [c, d, 0], [g, h, 1]])
+        expected = cv2.perspectiveTransform(
+            xy[None].numpy(), matrices[1] @ np.linalg.inv(matrices[0])
         )
-        log_det = network(x[None], embedding)[1]
-        assert abs(log_det).item() > 1e-3
-        assert torch.allclose(jacobian.slogdet().logabsdet, log_det, atol=1e-10)
+        points = torch.column_stack([xy, torch.full((len(xy),), knot)])
+        moved = bijection.inverse(bijection(points, torch.tensor(1)), torch.tensor(3))
+        np.testing.assert_allclose(moved[:, :2], expected[0], atol=0.01)
 
 
 @torch.no_grad()
-def test_initial_mapping_is_the_identity():
-    network, x = make_network("identity", torch.float32), random_points((3, 50), torch.float32)
-    y, log_det = network(x, network.embed(TIMES))
-    assert torch.equal(y, x) and not log_det.any()
+def test_planes_remain_invertible_beyond_their_horizon():
+    bijection, points = make_bijection("grid", deformed=False), draw_points()
+    bijection.planes.motion[..., 6:] = torch.tensor([0.01, -0.005])  # the horizon is in the frame
+    for times in TIMES.values():
+        assert (bijection.inverse(bijection(points, times), times) - points).abs().max() < 0.01
 
 
-def test_initial_mapping_has_gradients_in_every_coupling():
-    network, x = make_network("identity", torch.float32), random_points((3, 50), torch.float32)
-    (network(x, network.embed(TIMES))[0] * x).sum().backward()
-    assert all(layer.output.weight.grad.abs().max() > 0 for layer in network.couplings)
+def test_extreme_network_outputs_leave_an_mlp_invertible():
+    bijection, points, times = make_bijection("mlp", deformed=False), draw_points(), TIMES["whole"]
+    for layer, bias in zip(bijection.couplings[2::3], (200.0, -200.0), strict=True):
+        torch.nn.init.constant_(layer.output.bias, bias)
+    assert (bijection.inverse(bijection(points, times), times) - points).abs().max() < 0.01
 
 
-def test_log_scale_is_bounded_and_keeps_a_gradient_beyond_the_bound():
-    network = make_network("identity", torch.float64, couplings=1)
-    bias = network.couplings[0].output.bias
-    with torch.no_grad():
-        bias[0] = 2.0
-    log_det = network(random_points((1, 4), torch.float64), network.embed(TIMES[:1].double()))[1]
-    log_det.sum().backward()
-    assert log_det.abs().max() < 0.5 and bias.grad[0].abs() > 1e-4
-
-
-@torch.no_grad()
-def test_different_times_map_differently():
-    network, x = (
-        make_network("random", torch.float32),
-        random_points((1, 20), torch.float32).expand(3, -1, -1),
-    )
-    y = network(x, network.embed(TIMES))[0]
-    assert (y[0] - y[1]).abs().max() > 1e-3 and (y[1] - y[2]).abs().max() > 1e-3
-
-
-@torch.no_grad()
-def test_spline_code_has_continuous_second_differences_in_time():
-    code = SplineCode(FRAMES, 4).double()
-    second = code(torch.arange(0, 8, 1e-3, dtype=torch.float64)).diff(dim=0).diff(dim=0)
-    assert second.diff(dim=0).abs().max() < 0.01 * second.abs().max()
-
-
-def random_motion():
-    motion = GlobalMotion(FRAMES)
-    torch.manual_seed(5)
-    with torch.no_grad():
-        motion.matrices.add_(0.2 * torch.randn(FRAMES, 2, 3))
-    return motion.double()
-
-
-@torch.no_grad()
-def test_global_motion_is_invertible_and_preserves_depth():
-    motion, x = random_motion(), random_points((3, 50), torch.float64)
-    matrix = motion.at(TIMES.double())
-    moved = GlobalMotion.stabilize(x, matrix)
-    assert (moved - x)[..., :2].abs().max() > 0.1 and torch.equal(moved[..., 2], x[..., 2])
-    assert torch.allclose(GlobalMotion.restore(moved, matrix), x, atol=1e-12)
-
-
-@torch.no_grad()
-def test_global_motion_interpolates_its_per_frame_matrices():
-    motion = random_motion()
-    assert torch.allclose(motion.at(torch.arange(FRAMES).double()), motion.matrices, atol=1e-14)
-
-
-@torch.no_grad()
-def test_global_motion_maps_by_rows_of_its_matrix():
-    matrix = torch.tensor([[[2.0, 0.5, 0.1], [0.0, 3.0, -0.2]]])
-    moved = GlobalMotion.stabilize(torch.tensor([[[1.0, 2.0, 7.0]]]), matrix)
-    assert torch.allclose(moved, torch.tensor([[[3.1, 5.8, 7.0]]]))
+@pytest.mark.parametrize("kind", TIMES)
+def test_no_points_give_no_points(conditioner, kind):
+    bijection, points, times = make_bijection(conditioner), torch.zeros(0, 3), TIMES[kind][:0]
+    assert bijection.inverse(bijection(points, times), times).shape == (0, 3)

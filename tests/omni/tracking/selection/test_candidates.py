@@ -2,8 +2,6 @@
 
 import numpy as np
 import pytest
-import torch
-from fits import get_windows, make_trainer
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import rotate_and_scale
@@ -11,7 +9,7 @@ from omni.tracking.chaining import LOST, STRICT, Chains
 from omni.tracking.gaps import count_frames_to_known
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.candidates import (
-    FIELD,
+    CAMERA,
     NODE,
     OWN,
     STATIC,
@@ -33,30 +31,25 @@ def points(scene):
 
 
 @pytest.fixture(scope="module")
-def candidates(small_store, neural_config, points, tmp_path_factory):
-    """Gather candidates in a noise-free clip with a fitted neural field."""
-    path = tmp_path_factory.mktemp("neural") / "checkpoint.pt"
-    trainer = make_trainer(small_store, neural_config, path, torch.device("cpu"))
-    trainer.run()
-    ((result, _),) = TrackPredictor(small_store, get_windows(trainer), 4096).candidates(points)
+def candidates(small_store, points):
+    """Gather candidates in a noise-free clip."""
+    ((result, _),) = TrackPredictor(small_store, None, 4096).candidates(points)
     return result
 
 
-def test_every_available_source_gives_a_candidate(fitted, candidates, points):
+def test_every_available_source_gives_a_candidate(candidates, points):
     xy, frames = points[:, :0:-1] / 2, points[:, 0].astype(int)
-    assert candidates.xy.shape == (COUNT, 6, 7 + NUM_NEIGHBORS, 2)
-    assert sorted(candidates.source[:7]) == [0, 1, 2, 2, 2, 2, 3]
-    assert (candidates.source[7:] == NODE).all()
+    assert candidates.xy.shape == (COUNT, 6, 6 + NUM_NEIGHBORS, 2)
+    assert sorted(candidates.source[:6]) == [OWN, *4 * [CAMERA], STATIC]
+    assert (candidates.source[6:] == NODE).all()
     np.testing.assert_allclose(candidates.xy[np.arange(COUNT), frames, OWN], xy, atol=1e-3)
     static = candidates.source.tolist().index(STATIC)
     np.testing.assert_allclose(candidates.xy[:, :, static], np.repeat(xy[:, None], 6, 1), atol=1e-5)
-    ((flow, _),) = TrackPredictor(fitted.trainer.store, None, 4096).candidates(points)
-    assert FIELD not in flow.source and flow.xy.shape[2] == 6 + NUM_NEIGHBORS
 
 
 def test_neighbors_on_the_same_surface_match_the_truth(scene, candidates, points):
     """The camera rotates and pans, so the offsets must rotate with it."""
-    xy, frames, first = points[:, :0:-1] / 2, points[:, 0].astype(int), 7
+    xy, frames, first = points[:, :0:-1] / 2, points[:, 0].astype(int), 6
     node = xy[:, None] + candidates.offset[:, first:]
     square = np.stack([scene.on_square(xy[[n]], frames[n]) for n in range(COUNT)])
     same = np.stack([scene.on_square(node[n], frames[n]) for n in range(COUNT)]) == square

@@ -158,7 +158,7 @@ def test_visibility_flag_ignores_single_frame_flicker():
 
 
 def test_features_are_finite_and_match_the_shipped_network(fitted):
-    predictor = TrackPredictor(fitted.trainer.store, fitted.windows, chunk=4096)
+    predictor = TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
     queries = np.array([[0, 5, 5], [2, 30.3, 40.2], [5, 47.9, 63.9], [3, 0.1, 0.1]])
     ((_, features),) = predictor.candidates(queries)
     assert features.shape == (4, 6, 14, len(load_default_network().mean))

@@ -3,7 +3,7 @@ import math
 import pytest
 import torch
 
-from omni.field.model.networks import (
+from omni.field.model.encodings import (
     BASE_RESOLUTION,
     PER_LEVEL_SCALE,
     GridEncoding,
