@@ -48,6 +48,7 @@ nav:
   - How-to guides:
       - how-to/track.md
       - how-to/correct.md
+      - how-to/field.md
       - how-to/export.md
       - how-to/paint.md
       - how-to/segment.md

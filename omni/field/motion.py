@@ -35,7 +35,7 @@ WELL_RENDERED_ERROR = 1.0
 MAX_ERROR = 10.0
 """Rendering error of the times that no volume reaches."""
 
-SIGMA_COEFFICIENTS = (0.28, 0.7, 0.46, 1.78)
+SIGMA_COEFFICIENTS = (0.501, 0.98, 0.36, 1.66)
 """(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
 short side. They are fitted to generated clips by `scripts/calibrate_field.py`."""
 

@@ -87,8 +87,6 @@ class WindowTracks(NamedTuple):
     visibility: Tensor
     occluder: Tensor
     residual: Tensor
-    hidden: Tensor
-    change: Tensor
 
 
 class FieldReader(nn.Module):
@@ -187,8 +185,6 @@ class FieldReader(nn.Module):
             visibility=visibility * inside(path, self.field.size),
             occluder=occluder.masked_fill(covered < 0.5, torch.nan),
             residual=residual,
-            hidden=covered,
-            change=change,
         )
 
     @torch.no_grad()

@@ -1,7 +1,7 @@
 """Split a video into overlapping windows of frames, each of which gets its own field.
 
-This bounds the memory of a fit, and the size of the canonical volume during a pan or zoom. No window
-crosses a cut.
+This bounds the memory of a fit, and the size of the canonical volume during a pan or zoom. No
+window crosses a cut.
 """
 
 from collections.abc import Sequence

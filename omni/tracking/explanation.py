@@ -34,7 +34,7 @@ class Explanation:
 
     Attributes:
         track: Track of one point in every frame.
-        source: (T,) name of the source of each position, such as "flow chain" or "field at depth 3".
+        source: (T,) source of each position, such as "flow chain" or "field at depth 3".
         runner_up: (T,) name of the second-best source.
         invisible_reason: (T,) reason why the point is not visible; empty where it is visible.
         pins: (T,) mask of the frames in which the point was pinned.

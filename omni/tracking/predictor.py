@@ -554,8 +554,6 @@ class TrackPredictor:
             )
             ellipses[rows] = self.network.error_model(features.to(self.device)).cpu().numpy()
         ellipses[..., 0] *= min(self.size) / REFERENCE_SIDE_PX
-        # The field's sigma is already calibrated, so only the shape of its ellipse is predicted.
-        np.copyto(ellipses[..., 0], selected.sigma, where=selected.source[..., 0] == FIELD)
         return ellipses
 
     def _smooth(self, points: "_Points", selected: Selection) -> Trajectories:

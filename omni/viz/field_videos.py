@@ -1,7 +1,5 @@
 """Render the color and depth of a fitted field as videos."""
 
-from pathlib import Path
-
 import numpy as np
 
 from omni.field.motion import MotionField

@@ -1,1 +1,1 @@
-"""Initialize a field from long tracks: pseudo-depth, a warm start of the motion, then the volume."""
+"""Initialize a field from long tracks: pseudo-depth, warm start of the motion, and volume."""

@@ -45,6 +45,9 @@ TRANSFER_STEPS = 200
 TRANSFER_RATE = 0.02
 """Steps and learning rate with which a hash grid learns the fused voxels."""
 
+TRANSFER_PIXELS_PER_RAY = 256
+"""Area of a frame per ray of those steps."""
+
 
 def initialize_field(
     frames: np.ndarray,
@@ -123,7 +126,7 @@ def _transfer_volume(field: Field, voxels: VoxelGrid, config: Config) -> HashVol
     optimizer = make_adam({"volume": (volume.parameters(), TRANSFER_RATE)})
     frames = torch.arange(field.num_frames, device=device)[:, None]
     generator = torch.Generator(device).manual_seed(config.seed)
-    shape, steps = (field.num_frames, config.sampling.color_rays), TRANSFER_STEPS
+    shape, steps = (field.num_frames, 1 + height * width // TRANSFER_PIXELS_PER_RAY), TRANSFER_STEPS
     for step in range(steps):
         x, y, jitter = torch.rand(3, *shape, generator=generator, device=device)
         with torch.no_grad():

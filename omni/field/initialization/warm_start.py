@@ -1,7 +1,7 @@
 """Fit the bijections to the long tracks alone, before there is a volume to render.
 
-Each track is one point at its pseudo-depth, which is refined within its band. A step therefore costs
-a fraction of a rendering step, and an empty volume cannot mislead the motion.
+Each track is one point at its pseudo-depth, which is refined within its band. A step therefore
+costs a fraction of a rendering step, and an empty volume cannot mislead the motion.
 
 Shapes: T frames, M tracks.
 """
