@@ -221,7 +221,7 @@ class OptimConfig:
     steps: Annotated[Int, Field(ge=1, le=1 << 40)] = 100
     """Maximum number of rendering steps per window."""
     lr_warm_start: Annotated[Float, Field(ge=0, le=10)] = 0.1
-    """Learning rate of the couplings in the warm start; in cells for a grid."""
+    """Learning rate of the couplings in the warm start; in cells of the finest grid."""
     lr_bijection: Annotated[Float, Field(ge=0, le=10)] = 0.01
     """Learning rate of the couplings during rendering."""
     lr_volume: Annotated[Float, Field(ge=0, le=10)] = 0.02

@@ -41,6 +41,9 @@ so that they do not deform to follow the noise of their tracks."""
 
 STIFFNESS_RANGE = (1.0, 100.0)
 
+PLANAR_STIFFNESS = 5.0
+"""Further factor on the stiffness of a band with a single knot."""
+
 TRANSFER_STEPS = 200
 TRANSFER_RATE = 0.02
 """Steps and learning rate with which a hash grid learns the fused voxels."""
@@ -113,8 +116,9 @@ def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Co
         planes.boxes[knots,] = scale * torch.tensor([*(low + high - extent) / 2, *extent]).float()
         bands.limits[knots,] = torch.tensor([knots[0], knots[-1]]).float()
         bands.labels[knots,] = group.label
+        factor = PLANAR_STIFFNESS if len(knots) == 1 else 1
         stiffness = (RIGID_RESIDUAL_PX / (group.residual + 1e-3)) ** 2
-        bands.stiffness[knots,] = float(np.clip(stiffness, *STIFFNESS_RANGE))
+        bands.stiffness[knots,] = float(np.clip(stiffness, *STIFFNESS_RANGE)) * factor
     return bijection
 
 

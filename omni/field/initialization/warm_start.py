@@ -14,7 +14,7 @@ from omni.field import losses
 from omni.field.long_tracks import LongTracks
 from omni.field.model.bijection import Bijection
 from omni.field.objective import measure_acceleration
-from omni.field.optimizer import make_adam
+from omni.field.optimizer import group_couplings, make_adam
 from omni.field.sampling import HARDEST_ERROR_PX, TrackSampler, count_rays
 from omni.field.schedules import learning_rate
 from omni.geometry.coords import tolerance_scale
@@ -57,7 +57,7 @@ def warm_start(
     depth, steps = nn.Parameter(depth.clone()), config.optim.warm_start_steps
     optimizer = make_adam(
         {
-            "bijection": (bijection.parameters(), config.optim.lr_warm_start),
+            **group_couplings(bijection, config.optim.lr_warm_start),
             "depth": ([depth], DEPTH_RATE_KNOTS),
         }
     )

@@ -16,7 +16,7 @@ from omni.field.model.grid_coupling import GridCoupling
 from omni.field.model.mlp_coupling import MlpCoupling
 from omni.field.model.plane_coupling import PlaneCoupling
 
-__all__ = ["Bijection"]
+__all__ = ["COARSE_FACTOR", "Bijection"]
 
 COARSE_FACTOR = 4
 """Ratio of the cell sizes of the coarse and the fine grids."""
@@ -36,12 +36,14 @@ class Bijection(nn.Module):
         bands: Division of depth into bands, which the map preserves.
         planes: First layer, which removes the dominant motion of each band.
         couplings: Trained layers over x, y and depth.
+        num_coarse: Number of leading layers among them that move x or y with a coarse grid.
     """
 
     def __init__(self, num_frames: int, num_knots: int, model: ModelConfig):
         super().__init__()
         self.bands = DepthBands(num_knots)
         self.planes = PlaneCoupling(num_frames, num_knots)
+        self.num_coarse = 2 if model.conditioner == "grid" else 0
         if model.conditioner == "grid":
             fine, coarse = model.grid_nodes, max(2, model.grid_nodes // COARSE_FACTOR)
             grids = (0, coarse), (1, coarse), (0, fine), (1, fine), (2, coarse)
