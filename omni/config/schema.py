@@ -147,8 +147,8 @@ class ModelConfig:
     samples: Annotated[Int, Field(ge=2, le=256)] = 4
     """Samples per ray, at most one per depth knot. Empty space is skipped."""
     conditioner: Literal["grid", "mlp"] = "grid"
-    """Conditioner of the coupling layers: a grid per frame, or the MLP of OmniMotion, which needs
-    the learning rates of the omnimotion preset."""
+    """Conditioner of the coupling layers: a grid per frame, or the MLP of OmniMotion. Wide MLPs
+    need lower learning rates, as in the omnimotion preset."""
     grid_nodes: Annotated[Int, Field(ge=2, le=256)] = 32
     """Nodes per side of the finest conditioner grid."""
     couplings: Annotated[Int, Field(ge=2, le=64)] = 6

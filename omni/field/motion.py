@@ -32,6 +32,9 @@ __all__ = ["WELL_RENDERED_ERROR", "Band", "FieldTracks", "MotionField", "Surface
 WELL_RENDERED_ERROR = 1.0
 """Rendering error, in noise levels, below which the field is reliable without further evidence."""
 
+MIN_ERROR = 0.1
+"""Lower bound on the rendering error in sigma. A surface without texture renders exactly."""
+
 MAX_ERROR = 10.0
 """Rendering error of the times that no volume reaches."""
 
@@ -159,6 +162,10 @@ class MotionField(nn.Module):
         """Device on which the field is evaluated."""
         return self._anchor.device
 
+    def extra_repr(self) -> str:
+        """Describe the extent of the field."""
+        return f"frames={self.frames}, volumes={len(self._windows.spans)}"
+
     def forward(
         self,
         xy: ArrayLike | Tensor,
@@ -176,20 +183,21 @@ class MotionField(nn.Module):
 
         Returns:
             (..., 2) positions at the target times, also of points that are occluded then. They are
-            NaN where the field does not connect the two times, as across a cut.
+            NaN where the field does not connect the two times, as across a cut, or if the depth
+            is NaN.
 
         Raises:
             OmniError: The shapes do not match, or a time is outside the video.
         """
         depth = self.find_depth(xy, source) if depth is None else depth
         shape, points, source, target, depth = self._flatten(xy, source, target, depth)
-        moved, goals = torch.full_like(points, torch.nan), target.detach().cpu().numpy()
-        for window, rows in self._group_by_window(source):
-            seeds = Seeds(points[rows], self._to_window(source[rows], window), depth[rows])
-            for index, entry, reached in self._walk(window, seeds, goals[rows]):
-                times = self._to_window(target[rows[reached]], index)
-                entry = Seeds(*(values[np.flatnonzero(reached)] for values in entry))
-                moved[rows[reached]] = self._get_reader(index).move(entry, times)[..., :2]
+        moved = self._map_points(Seeds(points, source, depth), target)
+        if len(seams := np.flatnonzero(self._windows.find_seams(_to_array(target)))):
+            # Two windows disagree slightly, so bridge the frame in which one takes over.
+            seeds, start = Seeds(points[seams], source[seams], depth[seams]), target[seams].detach()
+            ends = (self._map_points(seeds, start.floor() + k) for k in (0, 1))
+            moved[seams] = torch.lerp(next(ends), next(ends), target[seams, None].frac())
+        moved = moved.masked_fill(depth.isnan()[:, None], torch.nan)
         return self._store.region.to_original(moved).view(*shape, 2)
 
     def find_depth(self, xy: ArrayLike | Tensor, time: ArrayLike | Tensor) -> Tensor:
@@ -232,14 +240,13 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The field does not cover the time, or the size is not positive.
         """
-        window, size = self._require_window(time), size or self._store.region.extent
+        window = self._require_window(time)
+        size = self._store.region.extent if size is None else size
         if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
             raise OmniError(f"invalid size {size}: give a positive height and width")
         size = int(sides[0]), int(sides[1])
-        field, local = (
-            self._get_reader(window).field,
-            self._to_window(self._to_tensor(time), window),
-        )
+        field = self._get_reader(window).field
+        local = self._to_window(self._to_tensor(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
         parts = []
         for batch in pixels.split(self._batch_size):
@@ -274,13 +281,23 @@ class MotionField(nn.Module):
         depth, visibility, occluder, error = np.moveaxis(values[..., 2:], -1, 0)
         a, b, c, d = SIGMA_COEFFICIENTS
         growth = np.abs(times - queries[:, :1]) ** c * np.exp(d * (1 - visibility))
-        sigma = a * error**b * growth * tolerance_scale(store.size) / store.region.scale
+        sigma = (
+            a
+            * np.maximum(error, MIN_ERROR) ** b
+            * growth
+            * tolerance_scale(store.size)
+            / store.region.scale
+        )
         positions = store.region.to_original(values[..., :2])
+        if (seams := self._windows.find_seams(times)).any():
+            bridged = self(queries[:, None, :0:-1], queries[:, :1], times[seams]).cpu().numpy()
+            positions[:, seams] = np.where(np.isnan(bridged), positions[:, seams], bridged)
         return FieldTracks(positions, visibility, sigma.astype(np.float32), error, depth, occluder)
 
     def covers(self, time: float) -> bool:
         """Return whether the field exists at a time. It lacks single-frame shots, for example."""
-        return bool(self._windows.covers(int(self._windows.find(time)), time))
+        in_video = 0 <= time <= self._store.num_frames - 1
+        return bool(in_video and self._windows.covers(int(self._windows.find(time)), time))
 
     def select_volume(self, time: float) -> "MotionField":
         """Restrict the field to the frames that share the canonical volume of a time.
@@ -309,6 +326,18 @@ class MotionField(nn.Module):
         bands = self._get_reader(self._require_window(time)).field.bijection.bands
         rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
         return sorted({Band(*row) for row in rows})
+
+    def _map_points(self, seeds: Seeds, target: Tensor) -> Tensor:
+        """Map N points at times of the video to `target` (N,), giving (N, 2) processing pixels."""
+        moved, goals = torch.full_like(seeds.xy, torch.nan), _to_array(target)
+        for window, rows in self._group_by_window(seeds.time):
+            start = self._to_window(seeds.time[rows], window, seeds.xy, seeds.depth)
+            home = Seeds(seeds.xy[rows], start, seeds.depth[rows])
+            for index, entry, reached in self._walk(window, home, goals[rows]):
+                entry = Seeds(*(values[np.flatnonzero(reached)] for values in entry))
+                times = self._to_window(target[rows[reached]], index, *entry)
+                moved[rows[reached]] = self._get_reader(index).move(entry, times)[..., :2]
+        return moved
 
     def _track_from(
         self, window: int, xy: np.ndarray, query_times: np.ndarray, times: np.ndarray
@@ -345,10 +374,8 @@ class MotionField(nn.Module):
             while shared := self._windows.find_shared(window, direction):
                 if not (remaining & ((times - shared[0]) * direction > 0)).any():
                     break
-                entry, window = (
-                    self._hand_over(entry, window, direction, shared),
-                    window + direction,
-                )
+                entry = self._hand_over(entry, window, direction, shared)
+                window += direction
                 reached = remaining & self._windows.covers(window, times)
                 remaining = remaining & ~reached
                 yield window, entry, reached
@@ -363,7 +390,8 @@ class MotionField(nn.Module):
         old, new = (self._to_window(frames, k) for k in (window, window + direction))
         seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
         score, best = (seen.visibility / (1 + seen.residual)).max(1)
-        xy, time = before.move(seeds, old[best])[..., :2], new[best]
+        leaving = self._to_window(frames.to(self.device)[best], window, *seeds)
+        xy, time = before.move(seeds, leaving)[..., :2], new[best]
         with torch.no_grad():
             visible = after.locate(xy, time)
             depths = torch.cat([visible[None], after.field.cast(xy, time).depth])
@@ -372,7 +400,8 @@ class MotionField(nn.Module):
             )
             drift = (after.move(rays, new)[..., :2] - seen.xy).norm(dim=-1).mean(-1)
             drift[0] -= score * SAME_POINT_PX * tolerance_scale(after.field.size)
-        return Seeds(xy, time, depths.gather(0, drift.argmin(0, keepdim=True))[0])
+        depth = depths.gather(0, drift.argmin(0, keepdim=True))[0]
+        return Seeds(xy, time.to(leaving.dtype), depth)
 
     @property
     def _batch_size(self) -> int:
@@ -385,10 +414,13 @@ class MotionField(nn.Module):
             if str(span.start) in self._readers:
                 reader = self._readers.pop(str(span.start))
             else:
+                trained = any(parameter.requires_grad for parameter in self.parameters())
                 if len(self._readers) >= CACHED_WINDOWS:
                     del self._readers[next(iter(self._readers))]
                 frames = self._store.frames[span.start : span.stop]
                 reader = FieldReader(self._load(window), frames).to(self.device)
+                if trained:
+                    reader.requires_grad_()
             self._readers[str(span.start)] = reader
         assert isinstance(reader, FieldReader)
         return reader
@@ -412,10 +444,15 @@ class MotionField(nn.Module):
             if len(rows := np.flatnonzero((home == window) & self._windows.covers(window, values))):
                 yield window, rows
 
-    def _to_window(self, times: Tensor, window: int) -> Tensor:
-        """Count times from the start of a window, as integers if possible, which is faster."""
+    def _to_window(self, times: Tensor, window: int, *inputs: Tensor) -> Tensor:
+        """Count times from the start of a window, as integers if possible, which is faster.
+
+        Integers select the CPU kernels, which have no second derivatives. They are therefore not
+        used if the times or the other `inputs` of the mapping require a gradient.
+        """
         times = times - self._windows.spans[window].start
-        whole = not times.requires_grad and bool((times == times.round()).all())
+        tracked = torch.is_grad_enabled() and any(v.requires_grad for v in (times, *inputs))
+        whole = not tracked and bool((times == times.round()).all())
         return times.to(self.device, torch.long if whole else torch.float32)
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:

@@ -4,7 +4,8 @@ The checkpoint holds the window that was trained last. The windows before it are
 folder `RunPaths.windows`. All of these files are untrusted.
 """
 
-from itertools import pairwise
+from contextlib import suppress
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from omni.config import Config
 from omni.config.merging import to_dict
 from omni.errors import DamagedError
 from omni.field.checkpoint import is_count, load_checkpoint, load_field
+from omni.field.held_out import METRIC_NAMES
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
 from omni.runtime.hashing import digest
@@ -28,6 +30,7 @@ __all__ = [
     "is_archived",
     "load_windows",
     "read_fit_progress",
+    "read_held_out_errors",
     "read_window",
 ]
 
@@ -96,6 +99,19 @@ def read_fit_progress(
     archived = (is_archived(checkpoint, key, k) for k in range(index))
     finished = state["finished"] and index == len(state["windows"]) - 1 and all(archived)
     return index * config.optim.steps + state["step"], finished
+
+
+def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
+    """Return the last evaluation of each window that has one, with the index as `window`."""
+    last, errors = read_window(checkpoint, key), list[dict[str, float]]()
+    if last is None:
+        return errors
+    archives = (read_window(archive_path(checkpoint, k), key, k) for k in range(last["window"]))
+    for state in filter(None, chain(archives, [last])):
+        with suppress(KeyError, IndexError, TypeError, ValueError):  # the files are untrusted
+            result = {name: float(state["history"][-1][name]) for name in METRIC_NAMES}
+            errors.append({"window": state["window"], **result})
+    return errors
 
 
 def load_windows(

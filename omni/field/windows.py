@@ -81,6 +81,12 @@ class Windows:
         earlier, later = (self.spans[k] for k in sorted([index, index + direction]))
         return range(later.start, earlier.stop)
 
+    def find_seams(self, times: np.ndarray) -> np.ndarray:
+        """Mark the times between two frames at which a track may change its window."""
+        pairs = [(a, b) for a, b in pairwise(self.spans) if b.start < a.stop]
+        before = [frame for a, b in pairs for frame in (b.start - 1, a.stop - 1)]
+        return np.isin(np.floor(times), before) & (times % 1 > 0)
+
     def list_centers(self) -> list[float]:
         """List the middle of each window."""
         return [(span[0] + span[-1]) / 2 for span in self.spans]

@@ -17,7 +17,7 @@ from omni.config import Config
 from omni.errors import reject_options
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
-from omni.field.progress import read_fit_progress
+from omni.field.progress import read_fit_progress, read_held_out_errors
 from omni.geometry.coords import processing_size
 from omni.io.tracks.api import Tracks
 from omni.pipeline.arrays import Video, locate_video
@@ -249,7 +249,7 @@ def fit(
     ):
         opened.write_settings()
         remove(RunPaths(opened.paths.refit).edit_log)  # Deactivate the previous refit.
-        record["rollbacks"] = 0
+        record["rollbacks"], record["held_out"] = 0, []
         for trainer in make_trainers(store, settings, checkpoint, device, matches, pins, pinned):
             trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
             # The operations are so small that thread synchronization costs more than it gains,
@@ -258,8 +258,8 @@ def fit(
                 trainer.run()
             record["steps"] = trainer.global_step
             record["windows"] = [[span[0], span[-1]] for span in trainer.windows]
-            if trainer.history:
-                record["held_out"] = trainer.history
+            if trainer.window == len(trainer.windows) - 1:
+                record["held_out"] = read_held_out_errors(checkpoint, trainer.key)
             record["rollbacks"] += trainer.rollbacks
             if trainer.diverged:
                 log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)

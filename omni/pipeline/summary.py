@@ -84,7 +84,9 @@ def summarize_quality(run: Run, tracks: Tracks) -> str:
     stages = run.report.get("stages", {})
     statistics = [f"{100 * tracks.visible.mean():.0f} % of the tracked positions are visible"]
     if held_out := stages.get("fit", {}).get("held_out"):
-        statistics.append(f"median error on held-out tracks {held_out[-1]['median']:.2f} px")
+        worst = max(window["median"] for window in held_out)
+        where = " in the worst window" if len(held_out) > 1 else ""
+        statistics.append(f"median error on held-out tracks {worst:.2f} px{where}")
     seconds = sum(record.get("seconds", 0) for record in stages.values())
     statistics.append(f"{_format_duration(seconds)} in total")
     return ", ".join(statistics) + "".join(f"; {note}" for note in _list_difficulties(run))

@@ -36,6 +36,7 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
             color, depth = np.zeros((*size, 3), np.float32), np.zeros(size, np.float32)
             if field.covers(time):
                 color, depth = (image.cpu().numpy() for image in field.render(time, size))
+                depth /= field.list_bands(time)[-1].far  # volumes differ in their depth range
             colors.append((color * 255).round().astype(np.uint8))
             depths.append(depth)
             bar.update()

@@ -102,13 +102,13 @@ def format_summary_table(report: dict[str, Any]) -> str:
     lines = ["| stage | seconds | peak memory (MB) |", "|---|---|---|"]
     for stage, record in report.get("stages", {}).items():
         lines.append(f"| {stage} | {record['seconds']:.1f} | {record['peak_memory_mb']} |")
-    history = report.get("stages", {}).get("fit", {}).get("held_out", [])
-    if history:
-        last = history[-1]
+    if windows := report.get("stages", {}).get("fit", {}).get("held_out"):
+        worst = max(windows, key=lambda errors: errors["median"])
+        where = " of the worst window" if len(windows) > 1 else ""
         lines.append("")
         lines.append(
-            f"Held-out tracks: median {last['median']:.2f} px, "
-            f"{100 * last['within_1px']:.0f} % within 1 px (processing resolution)."
+            f"Held-out tracks{where}: median {worst['median']:.2f} px, "
+            f"{100 * worst['within_1px']:.0f} % within 1 px (processing resolution)."
         )
     return "\n".join(lines)
 

@@ -13,7 +13,7 @@ from training_helpers import CPU, at_step, diff_states
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.progress import load_windows, read_fit_progress
+from omni.field.progress import fit_key, load_windows, read_fit_progress, read_held_out_errors
 from omni.field.windows import plan_windows
 from omni.geometry.coords import grid_queries, length
 from omni.pipeline.fitting import make_trainers
@@ -113,6 +113,29 @@ def test_tracks_are_handed_over_between_windows(store, frame):
     for surface in (moves_right, ~moves_right):
         assert np.median(error[surface & visible.all(1)]) < 0.75
         assert np.median(cycle[surface & visible.all(1)]) < 0.1
+
+
+@pytest.mark.parametrize(("frame", "end", "beyond"), [(0, 5, 5.001), (15, 10, 9.999)])
+def test_tracks_are_continuous_where_the_window_changes(store, frame, end, beyond):
+    field, queries = open_windows(store, store.run), grid_queries(store.video_size, frame, 5)
+    mapped = field(queries[:, None, :0:-1], frame, [end, beyond]).numpy()
+    for path in (mapped, field.track(queries, [end, beyond]).xy):
+        assert length(path[:, 1] - path[:, 0]).max() < 0.1
+
+
+def test_derivatives_of_derivatives_are_right_across_windows(store):
+    field, xy = open_windows(store, store.run), torch.tensor([10.3, 12.6])
+    jacobian = torch.autograd.functional.jacobian(lambda p: field(p, 0, 15), xy)
+    _, product = torch.autograd.functional.jvp(lambda p: field(p, 0, 15), xy, torch.ones(2))
+    assert product.min() > 0.5 and torch.allclose(product, jacobian.sum(1), atol=1e-4)
+
+
+def test_every_window_reports_its_own_held_out_error(store):
+    errors = read_held_out_errors(store.run / FILES[0], fit_key(store, CONFIG))
+    histories = [load_checkpoint(store.run / name)["history"] for name in (*FILES[1:], FILES[0])]
+    assert [entry["window"] for entry in errors] == [0, 1, 2]
+    assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]
+    assert read_held_out_errors(store.run / FILES[0], "another fit") == []
 
 
 @pytest.mark.parametrize("step", [4, 6], ids=["between windows", "within a window"])
