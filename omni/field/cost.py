@@ -72,7 +72,7 @@ def estimate_fit_cost(
         1, math.ceil((num_frames / model.window - OVERLAP_FRACTION) / (1 - OVERLAP_FRACTION))
     )
     frames = num_frames + (windows - 1) * OVERLAP_FRACTION * model.window
-    motion_bytes = sum(p.nbytes for p in bijection.parameters())
+    motion_bytes = float(sum(p.nbytes for p in bijection.parameters()))
     motion_bytes *= frames / 2 if model.conditioner == "grid" else windows
     return FitCost(
         seconds=STEP_OVERHEAD * frames * passes * point_seconds,

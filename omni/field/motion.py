@@ -190,14 +190,14 @@ class MotionField(nn.Module):
             OmniError: The shapes do not match, or a time is outside the video.
         """
         depth = self.find_depth(xy, source) if depth is None else depth
-        shape, points, source, target, depth = self._flatten(xy, source, target, depth)
-        moved = self._map_points(Seeds(points, source, depth), target)
-        if len(seams := np.flatnonzero(self._windows.find_seams(_to_array(target)))):
+        shape, points, sources, targets, depths = self._flatten(xy, source, target, depth)
+        moved = self._map_points(Seeds(points, sources, depths), targets)
+        if len(seams := np.flatnonzero(self._windows.find_seams(_to_array(targets)))):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
-            seeds, start = Seeds(points[seams], source[seams], depth[seams]), target[seams].detach()
-            ends = (self._map_points(seeds, start.floor() + k) for k in (0, 1))
-            moved[seams] = torch.lerp(next(ends), next(ends), target[seams, None].frac())
-        moved = moved.masked_fill(depth.isnan()[:, None], torch.nan)
+            seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
+            before, after = (self._map_points(seeds, times.detach().floor() + k) for k in (0, 1))
+            moved[seams] = torch.lerp(before, after, times.frac()[:, None])
+        moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
         return self._store.region.to_original(moved).view(*shape, 2)
 
     def find_depth(self, xy: ArrayLike | Tensor, time: ArrayLike | Tensor) -> Tensor:

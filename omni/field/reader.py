@@ -141,7 +141,8 @@ class FieldReader(nn.Module):
         index = torch.stack([first, first + 1, first + width, first + width + 1])
         corners = pixels.index_select(0, index.flatten().clamp(max=len(pixels) - 1))
         left, right = corners.view(2, 2, *first.shape, 3).float().unbind(1)
-        return torch.lerp(*torch.lerp(left, right, a[..., None]), b[..., None]) / 255
+        upper, lower = torch.lerp(left, right, a[..., None])
+        return torch.lerp(upper, lower, b[..., None]) / 255
 
     def observe_patch(self, xy: Tensor, times: Tensor) -> Tensor:
         """Return the colors (P, N, 3) around points (N, 2), by which `track` recognizes them."""

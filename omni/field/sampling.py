@@ -56,14 +56,14 @@ class Correspondences(NamedTuple):
     """Measured motion of N points of every frame.
 
     Attributes:
-        index: (T, N) track or tile that each was drawn from.
+        example: (T, N) track or tile that each was drawn from.
         xy: (T, N, 2) source positions.
         target: (T, N) target frames.
         target_xy: (T, N, 2) target positions.
         weight: (T, N) weights in the flow loss; 0 if the measurement is unreliable.
     """
 
-    index: Tensor
+    example: Tensor
     xy: Tensor
     target: Tensor
     target_xy: Tensor
@@ -215,7 +215,7 @@ class RaySampler:
         parts = zip(self._tracks.draw(num_tracks), self._draw_flow(num_flows), strict=True)
         matches = Correspondences(*(torch.cat(pair, 1) for pair in parts))
         tile, x, y = self._draw_pixels("color", COLOR_TILE_PX, num_pixels)
-        index = torch.cat([matches.index, tile], 1)
+        index = torch.cat([matches.example, tile], 1)
         pixel = (self._source * self._size[0] + y) * self._size[1] + x
         return Batch(
             index=index,

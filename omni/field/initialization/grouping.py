@@ -72,10 +72,10 @@ def group_tracks(
         seed: Seed of the random search.
     """
     step = -(-len(xy) // MAX_CLUSTERED_FRAMES)
-    subsampled = (np.ascontiguousarray(values[::step]) for values in (xy, weight))
-    cluster = cluster_tracks(*subsampled, labels, max_groups, seed)
+    sparse_xy, sparse_weight = (np.ascontiguousarray(values[::step]) for values in (xy, weight))
+    cluster = cluster_tracks(sparse_xy, sparse_weight, labels, max_groups, seed)
     seeds = [np.flatnonzero(cluster == k) for k in range(cluster.max() + 1)]
-    owners = [np.bincount(labels[members]).argmax() for members in seeds]
+    owners = [int(np.bincount(labels[members]).argmax()) for members in seeds]
     for label in np.flatnonzero(np.bincount(labels) >= MIN_OBJECT_TRACKS).tolist():
         members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
         is_missing = label and label not in owners and len(members) >= MIN_OBJECT_TRACKS
@@ -92,7 +92,7 @@ def group_tracks(
     for k, members in enumerate(seeds):
         group[members] = k
     return [
-        _describe_group(xy, weight, np.flatnonzero(group == k), int(owners[k]), motion)
+        _describe_group(xy, weight, np.flatnonzero(group == k), owners[k], motion)
         for k, motion in enumerate(motions)
     ]
 
@@ -109,7 +109,7 @@ def _measure_mismatch(
     points = project(np.linalg.inv(to_matrices(motion)), xy)
     start = points[weight.argmax(0), :, np.arange(weight.shape[1])]
     neighbors = min(NUM_NEIGHBORS, len(members))
-    distance = cKDTree(start[members]).query(start, [*range(1, neighbors + 1)])[0].mean(1)
+    distance = np.mean(cKDTree(start[members]).query(start, [*range(1, neighbors + 1)])[0], 1)
     observed = weight[1:] * weight[:-1] + 1e-6
     speed = np.linalg.norm(np.diff(points, axis=0), axis=1)
     return distance + DISTANCE_PER_RESIDUAL * np.average(speed, 0, observed)

@@ -68,8 +68,9 @@ def estimate_pseudo_depth(
     """
     size = frames.shape[1], frames.shape[2]
     pixels, scale = tracks.xy.numpy().swapaxes(0, 1), tolerance_scale(size)
-    weight = tracks.compute_weights(size) ** 4 * tracks.is_confident
-    weight = np.ascontiguousarray(weight.numpy().T)
+    # Doubtful positions would blur the differences between the motions of the groups.
+    precise = tracks.compute_weights(size) ** 4 * tracks.is_confident
+    weight = np.ascontiguousarray(precise.numpy().T)
     column, row = np.moveaxis(pixels.clip(0, (size[1] - 1, size[0] - 1)).astype(int), -1, 0)
     index, labels = (np.arange(len(frames))[:, None], row, column), np.zeros(len(tracks.xy), int)
     if objects is not None:

@@ -69,9 +69,9 @@ def warm_start(
             progress = step / steps
             max_gap = 1 + int(num_frames * (progress / CURRICULUM_FRACTION) ** 2)
             batch = sampler.draw(count, max_gap)
-            noise = torch.rand(2, *batch.index.shape, generator=generator, device=depth.device)
+            noise = torch.rand(2, *batch.example.shape, generator=generator, device=depth.device)
             z = bijection.bands.shift(
-                depth.take(batch.index), DEPTH_JITTER_KNOTS * (2 * noise[0] - 1)
+                depth.take(batch.example), DEPTH_JITTER_KNOTS * (2 * noise[0] - 1)
             )
             canonical = bijection(torch.cat([batch.xy, z[..., None]], -1), frames)
             residual = bijection.inverse(canonical, batch.target)[..., :2] - batch.target_xy
@@ -91,7 +91,7 @@ def warm_start(
             optimizer.step()
             bijection.project()
             depth.detach().clamp_(near, far)
-            sampler.miner.record(batch.index, error.detach() / HARDEST_ERROR_PX, batch.weight > 0)
+            sampler.miner.record(batch.example, error.detach() / HARDEST_ERROR_PX, batch.weight > 0)
             bar.update()
     optimizer.zero_grad()
     return depth.detach()

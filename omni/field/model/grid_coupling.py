@@ -91,7 +91,7 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
     counts, scales = (nodes, nodes, num_knots, num_frames), (nodes - 1, nodes - 1, 1, 1)
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
     values = [*points.unbind(-1), times.expand(points.shape[:-1])]
-    corners = []
+    corners: list[list[tuple[Tensor, Any]]] = []
     for other in (k for k in range(4) if k != axis):
         if values[other].is_floating_point():
             cell, fraction = locate_cells(values[other] * scales[other], counts[other])

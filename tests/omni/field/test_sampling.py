@@ -55,8 +55,8 @@ def test_a_batch_holds_the_true_motion_colors_and_pseudo_depths(store):
 @pytest.mark.parametrize("max_gap", [None, 1, 3])
 def test_tracks_supervise_only_where_both_ends_are_visible(max_gap):
     matches = TrackSampler(TRACKS, SIZE, 0.5, torch.Generator().manual_seed(0)).draw(500, max_gap)
-    both = TRACKS.is_confident[matches.index, FRAMES]
-    both &= TRACKS.is_confident[matches.index, matches.target]
+    both = TRACKS.is_confident[matches.example, FRAMES]
+    both &= TRACKS.is_confident[matches.example, matches.target]
     assert torch.equal(matches.weight > 0, both & (matches.target != FRAMES))
     assert (matches.target - FRAMES).abs().max() == (max_gap or TIMES[-1])
 
