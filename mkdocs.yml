@@ -44,6 +44,7 @@ nav:
   - Home: index.md
   - Getting started:
       - installation.md
+      - gpu.md
       - tutorial.md
   - How-to guides:
       - how-to/track.md

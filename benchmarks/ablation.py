@@ -80,19 +80,19 @@ class Ablation:
     def score(self, variant: str, config: Config) -> list[Row]:
         """Fit a variant with its settings, and return one row per query mode."""
         if variant == "no fit":
-            return [self._score_tracks(TrackPredictor, None, config, mode) for mode in self.modes]
+            return [self.score_tracks(TrackPredictor, None, config, mode) for mode in self.modes]
         constant_depth = patch.object(initial_field, "estimate_pseudo_depth", make_constant_depth)
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
             with constant_depth if variant == "no pseudo-depth" else nullcontext():
-                field, seconds = self._fit(config, RunPaths(Path(folder)).checkpoint)
+                field, seconds = self.fit(config, RunPaths(Path(folder)).checkpoint)
             fit, rows = {"psnr": compute_psnr(field, self.store), "cpu seconds": seconds}, []
             for mode in self.modes:
-                combined = self._score_tracks(TrackPredictor, field, config, mode)
-                alone = self._score_tracks(FieldTracker, field, config, mode)
+                combined = self.score_tracks(TrackPredictor, field, config, mode)
+                alone = self.score_tracks(FieldTracker, field, config, mode)
                 rows.append(combined | {f"field {name}": alone[name] for name in METRICS} | fit)
         return rows
 
-    def _fit(self, config: Config, checkpoint: Path) -> tuple[MotionField, float]:
+    def fit(self, config: Config, checkpoint: Path) -> tuple[MotionField, float]:
         """Fit a field, and return it with the CPU time that this took."""
         store, device = self.store, self.device
         for span in plan_windows(store, config):  # cache the long tracks before the clock starts
@@ -104,7 +104,7 @@ class Ablation:
         seconds = round(time.process_time() - start, 1)
         return load_windows(checkpoint, load_checkpoint(checkpoint), store, device)[0], seconds
 
-    def _score_tracks(
+    def score_tracks(
         self, tracker: type[TrackPredictor], field: MotionField | None, config: Config, mode: Mode
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""

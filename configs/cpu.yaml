@@ -1,2 +1,3 @@
 # Default without a GPU: a lower processing resolution.
 data: {resolution: 256}
+flow: {raft_resolution: 256}

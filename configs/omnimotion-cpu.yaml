@@ -5,12 +5,13 @@ flow:
   provider: raft
   raft: small
   updates: 6
+  raft_resolution: 256
   pairs: exhaustive
   cycle_threshold: 3.0
   appearance_threshold: 0.5
   chain: true
 descriptors: {provider: dinov2}
-sampling: {flow_rays: 128}
+sampling: {tracker: chains, flow_rays: 128}
 optim: {warm_start_steps: 400, steps: 200}
 output: {source: field}
 objects: {provider: none}

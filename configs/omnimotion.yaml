@@ -19,7 +19,7 @@ model:
   hash_log2_size: 19
   hash_hidden: 64
   samples: 16
-sampling: {track_rays: 8, flow_rays: 4, color_rays: 16}
+sampling: {tracker: chains, track_rays: 8, flow_rays: 4, color_rays: 16}
 optim:
   warm_start_steps: 5000
   steps: 10000

@@ -13,6 +13,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.preprocess.descriptors import FeatureExtractor
 from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.parallel import worker_count
 from omni.runtime.memory import available_memory
 from omni.runtime.threads import single_threaded_opencv
@@ -89,6 +90,7 @@ def estimate_cost(
     # calls from hitting the provider's cache.
     provider.estimate(*(np.ascontiguousarray(image[::-1]) for image in images))
     wall_start, cpu_start = time.perf_counter(), time.process_time()
+    network_start = _read_network_seconds(provider)
     # Time both directions, because some providers compute them together.
     flow, _ = provider.estimate(*images), provider.estimate(*images[::-1])
     near_seconds = (time.perf_counter() - wall_start) / 2
@@ -101,7 +103,9 @@ def estimate_cost(
     far_seconds = (time.perf_counter() - wall_start) / 2 - near_seconds
     # A network on a CPU already uses several cores, which leaves fewer for other workers.
     busy_cores = (time.process_time() - cpu_start) / (2 * (near_seconds + far_seconds))
-    threads = min(provider.workers, worker_count(0) / max(1.0, busy_cores))
+    # The workers take turns in the network.
+    serial = (_read_network_seconds(provider) - network_start) / (2 * (near_seconds + far_seconds))
+    threads = min(provider.workers, worker_count(0) / max(1.0, busy_cores), 1 / max(serial, 1e-9))
     seconds = ((len(pairs) - num_far_pairs) * near_seconds + num_far_pairs * far_seconds) / threads
     if extractor:
         extractor.extract(images[0])
@@ -112,6 +116,10 @@ def estimate_cost(
     flow_bytes = _FLOW_BYTES_PER_PIXEL * pixels * provider.workers
     memory = _BASE_BYTES + flow_bytes + _DECODER_BYTES_PER_PIXEL * math.prod(video_size)
     return CostEstimate(file_bytes(arrays), memory, seconds)
+
+
+def _read_network_seconds(provider: FlowProvider) -> float:
+    return provider.network.busy_seconds if isinstance(provider, RaftFlow) else 0.0
 
 
 def max_workers_for_memory(

@@ -1,5 +1,6 @@
 """Select and load the feature extractor of a run."""
 
+from collections.abc import Sequence
 from typing import Protocol
 
 import numpy as np
@@ -22,9 +23,11 @@ class FeatureExtractor(Protocol):
 
     Attributes:
         name: Identifier of the network and its weights.
+        batch: Number of images that `extract_batch` should be given at once.
     """
 
     name: str
+    batch: int
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
         """Return the descriptor shape (channels, rows, columns) for frames of `size` (H, W)."""
@@ -36,6 +39,9 @@ class FeatureExtractor(Protocol):
             image: `(H, W, 3)` uint8 RGB frame or crop.
             patches: Rows and columns of the patch grid. Defaults to the grid given by `shape`.
         """
+
+    def extract_batch(self, images: Sequence[np.ndarray]) -> np.ndarray:
+        """Like `extract` for B images of one size, giving (B, channels, rows, columns)."""
 
 
 def descriptor_weights(config: DescriptorConfig, finished: str | None = None) -> Weights | None:

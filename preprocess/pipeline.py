@@ -9,7 +9,7 @@ import logging
 import os
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import islice
@@ -39,6 +39,7 @@ from omni.preprocess.flow.compute import compute_flows, levels_by_gap
 from omni.preprocess.flow.dis import SearchFlow
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.objects.cutouts import (
@@ -59,6 +60,7 @@ from omni.runtime.device import choose_device
 from omni.runtime.files import is_intact
 from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
+from omni.runtime.threads import chunk_slices
 from omni.storage.codec import (
     PairMaps,
     decode_flow,
@@ -182,6 +184,14 @@ class _PreprocessingJob:
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
         return resolve_provider(self.config.flow, self._device)
+
+    def _list_flow_sizes(self) -> list[tuple[int, int]]:
+        """List the frame sizes that flow is computed from: `flow_size`, and RAFT's if larger."""
+        if isinstance(self.provider, RaftFlow):
+            region = self.source.region(self.provider.network.resolution)
+            if (size := min(region.size, region.extent)) > self.flow_size:
+                return [self.flow_size, size]
+        return [self.flow_size]
 
     def _finished_provider(self) -> str:
         """Return the name of the provider that computed the stored flow."""
@@ -344,8 +354,9 @@ class _PreprocessingJob:
         arrays = self._array_specs()
         done = {n: self.store.has(n, key) for n, key in self.keys.items()}
         missing = {n: a for n, a in arrays.items() if not done[n]}
-        if "flow" in missing and self.flow_size > self.size:
-            missing["larger frames"] = ((self.source.num_frames, *self.flow_size, 3), np.uint8)
+        for size in self._list_flow_sizes():
+            if "flow" in missing and size > self.size:
+                missing[f"frames of {size}"] = ((self.source.num_frames, *size, 3), np.uint8)
         require_space(self.store.folder, missing)
         if self.provider:
             limit_workers(self.provider, self.flow_size, self.source.size)
@@ -435,9 +446,12 @@ class _PreprocessingJob:
         def fill(stage: Stage, bar: tqdm) -> None:
             assert self.provider is not None  # None only if the flow is already finished
             background = StaticBackground(self.store.frames, shots)
-            with self._open_flow_frames() as frames:
-                priors = background, shots, self._load_draft_flows()
-                compute_flows(frames, self.size, pairs, self.provider, stage, bar, *priors)
+            with ExitStack() as stack:
+                frames, *originals = (
+                    stack.enter_context(self._open_frames(size)) for size in self._list_flow_sizes()
+                )
+                inputs = background, shots, self._load_draft_flows(), *originals
+                compute_flows(frames, self.size, pairs, self.provider, stage, bar, *inputs)
             metadata = {"provider": self.provider.name, "size": self.size}
             stage.meta.update(pairs=pairs.tolist(), **metadata)
 
@@ -464,17 +478,16 @@ class _PreprocessingJob:
         }
 
     @contextmanager
-    def _open_flow_frames(self) -> Iterator[np.ndarray]:
-        """Yield `(T, H, W, 3)` frames at the flow resolution, via a temporary file if needed."""
-        if self.flow_size == self.size:
+    def _open_frames(self, size: tuple[int, int]) -> Iterator[np.ndarray]:
+        """Yield the `(T, h, w, 3)` frames at `size` (h, w), via a temporary file if needed."""
+        if size == self.size:
             yield self.store.frames
             return
         with TemporaryFile(dir=self.store.folder) as file:
             for image in self._enhanced_source:
-                file.write(self._crop_and_resize(image, self.flow_size).tobytes())
+                file.write(self._crop_and_resize(image, size).tobytes())
             file.flush()
-            shape = (self.source.num_frames, *self.flow_size, 3)
-            yield np.memmap(file, np.uint8, "c", shape=shape)
+            yield np.memmap(file, np.uint8, "c", shape=(self.source.num_frames, *size, 3))
 
     def write_consistency(self) -> None:
         """Check each flow against its reverse, and record sigma and statistics for each gap."""
@@ -546,12 +559,15 @@ class _PreprocessingJob:
             return
 
         def fill(stage: Stage, bar: tqdm) -> None:
-            for t, image in enumerate(self._enhanced_source):
-                if not stage.done[t]:
-                    crop = np.ascontiguousarray(self.region.crop(image))
-                    stage.arrays["descriptors"][t] = encode_descriptors(extractor.extract(crop))
-                    stage.mark_done(t)
-                    bar.update()
+            images = iter(self._enhanced_source)
+            for batch in chunk_slices(self.source.num_frames, extractor.batch):
+                crops = [self.region.crop(image) for image in islice(images, extractor.batch)]
+                # A partly finished batch is repeated, because rounding can depend on its size.
+                if not stage.done[batch].all():
+                    for t, descriptors in enumerate(extractor.extract_batch(crops), batch.start):
+                        stage.arrays["descriptors"][t] = encode_descriptors(descriptors)
+                        bar.update(not stage.done[t])
+                        stage.mark_done(t)
             stage.meta["network"] = extractor.name
 
         self._run_stage("descriptors", self.source.num_frames, fill)

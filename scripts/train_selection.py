@@ -8,7 +8,7 @@ Each clip provides examples of both inference modes: sparse tracking, and dense 
 anchors. No evaluation clip is used. After an interruption, the same command resumes.
 
 `--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
-clips then have `mixed-gmflow` flow, and a fifth have `gmflow`.
+clips then have `mixed` flow, and a fifth have `raft`.
 
 Shapes: N points, T frames, K candidates, F features.
 """
@@ -32,7 +32,7 @@ from train_uncertainty import calibrate
 from training_clips import (
     DIS_CLIPS,
     HELD_OUT_CLIPS,
-    LEARNED_FLOW_CLIPS,
+    RAFT_CLIPS,
     NUM_SPARSE_QUERIES,
     add_arguments,
     make_clips,
@@ -128,7 +128,7 @@ def main() -> None:
     )
     options = parser.parse_args()
     dis_clips, num_held_out = DIS_CLIPS[::4] if options.start else DIS_CLIPS, len(HELD_OUT_CLIPS)
-    folders = make_clips([*HELD_OUT_CLIPS, *dis_clips, *LEARNED_FLOW_CLIPS], options)
+    folders = make_clips([*HELD_OUT_CLIPS, *dis_clips, *RAFT_CLIPS], options)
     # The operations are too small to benefit from multithreading.
     torch.set_num_threads(1)
     clips = load_examples(write_sparse_examples, folders, options.workers)

@@ -4,7 +4,7 @@
 
 Each clip gets a folder with its exact ground truth and a run. The script can be interrupted; the
 same command resumes. `manifest.json` records the settings and the commit that produced each clip.
-No evaluation clip is used. Weights of learned flow models are downloaded on first use.
+No evaluation clip is used. RAFT's weights are downloaded on first use.
 """
 
 import argparse
@@ -39,7 +39,7 @@ __all__ = [
     "HELD_OUT_CLIPS",
     "DIS_CLIPS",
     "FIELD_CLIPS",
-    "LEARNED_FLOW_CLIPS",
+    "RAFT_CLIPS",
     "Recipe",
     "add_arguments",
     "make_clips",
@@ -152,18 +152,18 @@ _SHORT_CLIPS = [
     ),
     *_make_alternating("walk patterns cloth outdoors tripod mixed", 150, frames=24, stride=2),
 ]
-LEARNED_FLOW_CLIPS = [
-    *(replace(recipe, flow="mixed-gmflow") for recipe in _SHORT_CLIPS),
-    *(replace(recipe, flow="gmflow") for recipe in _SHORT_CLIPS[:9]),
+RAFT_CLIPS = [
+    *(replace(recipe, flow="mixed") for recipe in _SHORT_CLIPS),
+    *(replace(recipe, flow="raft") for recipe in _SHORT_CLIPS[:9]),
 ]
-"""Training clips with learned flow. They are short because a CPU needs seconds per frame pair."""
+"""Training clips with RAFT flow. They are short because a CPU needs seconds per frame pair."""
 
 HELD_OUT_CLIPS = [
     *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
     Recipe("wheels", 900),
     Recipe("rests", 900, frames=PAUSING_FRAMES),
-    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
-    *(Recipe("mixed", 902, 24, degraded=False, flow=flow) for flow in ("mixed-gmflow", "gmflow")),
+    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed", "raft")),
+    *(Recipe("mixed", 902, 24, degraded=False, flow=flow) for flow in ("mixed", "raft")),
 ]
 """Validation clips, used only to decide which weights to ship."""
 
@@ -196,7 +196,7 @@ def main() -> None:
     """Build the training and validation clips."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
-    make_clips([*HELD_OUT_CLIPS, *DIS_CLIPS, *LEARNED_FLOW_CLIPS], parser.parse_args())
+    make_clips([*HELD_OUT_CLIPS, *DIS_CLIPS, *RAFT_CLIPS], parser.parse_args())
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

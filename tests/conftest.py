@@ -49,7 +49,7 @@ def default_signal_handlers():
 @pytest.fixture(scope="session", autouse=True)
 def weights_of_the_user(tmp_path_factory):
     """Hide cached weights and disable downloads, also in subprocesses; yield the hidden ones."""
-    before = {network: cached_weights(network) for network in ("dinov2", "gmflow", "sam2")}
+    before = {network: cached_weights(network) for network in ("dinov2", "sam2")}
     cache = tmp_path_factory.mktemp("cache")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(cache / "hub"))

@@ -57,7 +57,7 @@ def paint(
         codec: Video codec (default: the source's codec, if the output container supports it).
         crf: Compression level of h264, hevc and vp9. Lower values give higher quality, and 0 is
             lossless (default: 16).
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni paint runs/clip --image logo.png --frame 0 -o painted.mp4
@@ -127,7 +127,7 @@ def inpaint(
         codec: Video codec (default: the source's codec, if the output container supports it).
         crf: Compression level of h264, hevc and vp9. Lower values give higher quality, and 0 is
             lossless (default: 16).
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni inpaint clip.mp4 --object 0,240,400 -o clean.mp4
@@ -189,7 +189,7 @@ def layers(
             tracked otherwise.
         track_mask: Track the mask even if it appears to cover a static logo.
         video: Path of the run's source video, if it has moved.
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni layers clip.mp4 -o layers
@@ -241,7 +241,7 @@ def propagate(
             label).
         matte: Also write soft alpha mattes as EXR files, for hair and motion blur.
         video: Path of the run's source video, if it has moved.
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni propagate runs/clip --masks mask.png -o masks
@@ -278,7 +278,7 @@ def segment(
         run: Run folder, or a video, whose run is created or resumed automatically.
         out: Output folder, which receives one indexed PNG per frame and preview.mp4.
         video: Path of the run's source video, if it has moved.
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni segment clip.mp4 -o labels
@@ -343,7 +343,7 @@ def stabilize(
         codec: Video codec (default: the source's codec, if the output container supports it).
         crf: Compression level of h264, hevc and vp9. Lower values give higher quality, and 0 is
             lossless (default: 16).
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni stabilize clip.mp4 -o steady.mp4 --smooth 1s --crop

@@ -100,7 +100,7 @@ def export(
         edits: Apply the manual corrections from `omni view` and `omni edit`.
         source: Tracking method. fused combines chained optical flow with the fitted motion field,
             field uses the field alone, and auto uses the setting output.source.
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni export runs/clip -o tracks.csv --grid 16

@@ -59,6 +59,8 @@ def main(args: list[str] | None = None) -> None:
     logging.getLogger("omni").setLevel(logging.INFO)  # Libraries stay at WARNING.
     # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
+    # Run operations that Apple GPUs lack on the CPU. Torch also reads this on import.
+    os.environ.setdefault("PYTORCH_ENABLE_MPS_FALLBACK", "1")
     retain_freed_memory()
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.

@@ -91,7 +91,7 @@ def measure(
         tensor: With --strain, the strain measure: Green-Lagrange or the small-strain approximation
             (default: green-lagrange).
         video: Path of the run's source video, if it has moved.
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni measure runs/clip -o gap.csv --points 0,90,50 0,160,60 --names a b --distance a,b

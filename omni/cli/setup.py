@@ -1,14 +1,15 @@
 """Commands that inspect the settings, pretrained weights and installation."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Literal
 
 from tyro.conf import Positional, arg
 
-from omni.cli.options import Overrides, optional_arg
+from omni.cli.options import Device, Overrides, optional_arg
 from omni.errors import OmniError
+from omni.runtime.device import choose_device
 from omni.runtime.diagnostics import Finding, examine_machine
 
 __all__ = ["config", "doctor", "weights"]
@@ -69,27 +70,49 @@ def config(
         print(f"{name:<32}{value:<24}{description}")
 
 
-def doctor(run: Positional[Annotated[Path | None, optional_arg("[RUN]")]] = None, /) -> None:
-    """Check the installation or a run folder, and suggest fixes.
+def doctor(
+    run: Positional[Annotated[Path | None, optional_arg("[RUN]")]] = None,
+    /,
+    gpu: bool = False,
+    device: Device = None,
+    overrides: Overrides = [],  # noqa: B006
+) -> None:
+    """Check the installation, a run folder or a GPU, and suggest fixes.
+
+    The exit code is 1 if there is a problem.
 
     Args:
         run: Run folder to check in addition to the installation.
+        gpu: Also run short fits and RAFT on the GPU and on the CPU, and report their agreement,
+            speed and memory.
+        device: Device that --gpu checks: cuda, cuda:N, mps or cpu (default: cuda).
+        overrides: Override one flow setting of --gpu, such as flow.weights=raft.pth.
 
     Examples:
         omni doctor
         omni doctor runs/clip
+        omni doctor --gpu
     """
+    if not gpu and (device or overrides):
+        raise OmniError("--device and --set only apply to the GPU check: add --gpu")
     problems = 0
-    for finding in _run_checks(run):
-        print(finding)
+    for finding in _run_checks(run, (device or "cuda") if gpu else None, overrides):
+        print(finding, flush=True)  # a driver can abort the process
         problems += finding.status == "problem"
     if problems:
         sys.exit(1)
 
 
-def _run_checks(run: Path | None) -> Iterator[Finding]:
-    """Check the machine and, if the required libraries load, the pipeline and the run."""
+def _run_checks(
+    run: Path | None, device: str | None, overrides: Sequence[str]
+) -> Iterator[Finding]:
+    """Check the machine and, if the required libraries load, the pipeline, run and device."""
     if (yield from examine_machine(Path.cwd() if run is None else run)):
         from omni.tasks.doctor import diagnose_pipeline
 
         yield from diagnose_pipeline(run)
+        if device is not None:
+            chosen = choose_device(device, "--device cpu")
+            from omni.tasks.device_check import check_device
+
+            yield from check_device(chosen, overrides)

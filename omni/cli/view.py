@@ -72,7 +72,7 @@ def visualize(
         compare: Tracks (.npz) from another tracker to show side by side.
         tracks: Tracks (.npz) to draw (default: a grid of points, with more added where new areas
             come into view).
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni visualize runs/clip -o speed.mp4 --color speed --trail 20
@@ -144,7 +144,7 @@ def explain(
         run: Run folder created by `omni optimize` or `omni track`.
         point: Point to track, as frame index (0 is the first processed frame), y and x in pixels.
         out: Output PNG for the close-ups (default: RUN/explained.png).
-        device: Compute device: auto, cpu, cuda or cuda:N (default: the run's setting).
+        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni explain runs/clip --point 0,240,320

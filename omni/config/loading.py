@@ -61,7 +61,7 @@ def load_config(base: Config | Path | str = "", overrides: Sequence[str] = ()) -
 
 
 def preset_for(overrides: Sequence[str]) -> str:
-    """Return the preset for the device that `overrides` select: `default` on CUDA, else `cpu`.
+    """Return the preset for the device that `overrides` select: `default` on a GPU, else `cpu`.
 
     Raises:
         OmniError: The device is unavailable.
@@ -71,7 +71,7 @@ def preset_for(overrides: Sequence[str]) -> str:
     """
     device_overrides = [text for text in overrides if text.partition("=")[0].strip() == "device"]
     device = choose_device(load_config(overrides=device_overrides).device)
-    return "default" if device.type == "cuda" else "cpu"
+    return "cpu" if device.type == "cpu" else "default"
 
 
 def parse_config(tree: Any, source: str) -> Config:
@@ -171,11 +171,12 @@ _UNUSED_BY_COMPONENT = {
 def _reject_unused(config: Config, keys: Collection[str]) -> None:
     """Raise `OmniError` if the rest of a `Config` makes one of the explicitly set `keys` unused."""
     flow, resolution, model = config.flow, config.data.resolution, config.model
-    no_raft = flow.provider in ("dis", "search", "gmflow", "mixed-gmflow")
+    no_raft = flow.provider in ("dis", "search")
     for key, unused, cause in (
         ("flow.raft", no_raft, f"flow.provider={flow.provider}"),
         ("flow.raft", flow.weights, "flow.weights"),
         ("flow.updates", no_raft, f"flow.provider={flow.provider}"),
+        ("flow.raft_resolution", no_raft, f"flow.provider={flow.provider}"),
         ("flow.max_gap", flow.pairs == "exhaustive", "flow.pairs=exhaustive"),
         ("flow.resolution", 0 < flow.resolution < resolution, f"data.resolution={resolution}"),
         *(

@@ -76,18 +76,21 @@ class FlowConfig:
     """Optical flow between frame pairs, and its consistency checks."""
 
     provider: str = "auto"
-    """Optical flow method: dis, raft, gmflow, mixed (DIS with RAFT or the network in `weights`),
-    mixed-gmflow, search (a fast, coarse DIS), or a plugin name. auto selects mixed on CUDA or if
-    `weights` is set, otherwise dis."""
+    """Optical flow method: dis, raft, mixed (the better of the two at each pixel), search (a fast,
+    coarse DIS), or a plugin name. auto selects mixed on a GPU or if `weights` is set, otherwise
+    dis."""
     weights: str = ""
-    """Path of a RAFT (original or torchvision) or GMFlow checkpoint, .pth or .safetensors. The
-    architecture is detected from the file. Empty downloads the published weights."""
+    """Path of a RAFT checkpoint from its authors or from torchvision, .pth or .safetensors. The
+    size is detected from the file. Empty downloads torchvision's weights."""
     raft: Literal["large", "small"] = "large"
     """Size of the torchvision RAFT model to use if `weights` is empty."""
     updates: Annotated[Int, Field(ge=1, le=1000)] = 12
     """Number of RAFT iterations per frame pair. Run time is proportional to it."""
+    raft_resolution: Annotated[Int, Field(ge=16, le=4096)] = 480
+    """Short side of RAFT's input in pixels. Smaller frames are enlarged, by at most a factor of 2.
+    Memory grows with the fourth power."""
     resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 0
-    """Short side in pixels at which flow is computed, at least data.resolution; 0 uses
+    """Short side in pixels at which DIS runs and flow is refined, at least data.resolution; 0 uses
     data.resolution."""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"
     """Frame pairs to compute flow for, in both directions. sparse: gaps 1, 4, 16, ... up to
@@ -95,7 +98,7 @@ class FlowConfig:
     max_gap: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
     """Longest gap between paired frames. Ignored if flow.pairs is exhaustive."""
     workers: Annotated[Int, Field(ge=0, le=1024)] = 0
-    """Number of threads for DIS flow; 0 uses one per core."""
+    """Number of threads for DIS and flow refinement; 0 uses one per core."""
     cycle_threshold: Annotated[Float, Field(ge=1e-3, le=1e3)] = 1.5
     """Largest forward-backward error of a reliable correspondence, in processing pixels."""
     appearance_threshold: Annotated[Float, Field(ge=0, le=0.99)] = 0.0
@@ -181,6 +184,9 @@ class SamplingConfig:
 
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
     """Largest number of long tracks per window."""
+    tracker: Literal["full", "chains"] = "full"
+    """Source of the long tracks. full is the complete tracker, with its selection network, scene
+    reconstruction, re-detection and cutouts; chains only links flows, as OmniMotion does."""
     held_out: Annotated[Float, Field(ge=0, le=0.9)] = 0.05
     """Fraction of the long tracks that are excluded from initialization and training, and on which
     the field is validated."""
@@ -285,7 +291,7 @@ class Config:
     seed: Int = 0
     """Seed for all random number generators."""
     device: str = "auto"
-    """Compute device: auto, cpu, cuda or cuda:N."""
+    """Compute device: auto, cpu, cuda, cuda:N or mps."""
     threads: Annotated[Int, Field(ge=0, le=1024)] = 0
     """CPU threads for fitting and track prediction; 0 uses one for fitting and PyTorch's default
     for prediction."""

@@ -20,7 +20,7 @@ from omni.evaluation.flow_tracks import DirectFlow, Method, trace_flows
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["predict_baseline"]
+__all__ = ["make_tracks", "predict_baseline"]
 
 
 def predict_baseline(
@@ -55,10 +55,10 @@ def predict_baseline(
     frames = np.rint(query_points[:, 0]).astype(int)
     xy = store.region.to_processing(query_points[:, :0:-1])
     estimates = trace_flows(store, frames, xy, method, direct_flow, threshold)
-    return _make_tracks(store, *estimates, frames, query_points)
+    return make_tracks(store, *estimates, frames, query_points)
 
 
-def _make_tracks(
+def make_tracks(
     store: Store,
     xy: np.ndarray,
     sigma: np.ndarray,
@@ -66,7 +66,16 @@ def _make_tracks(
     frames: np.ndarray,
     query_points: np.ndarray,
 ) -> Tracks:
-    """Convert the output of `trace_flows` to `Tracks` in original pixels."""
+    """Convert the output of `trace_flows` to `Tracks` in original pixels.
+
+    Args:
+        store: Preprocessed video.
+        xy: (N, T, 2) positions in processing pixels.
+        sigma: (N, T) their standard deviations.
+        visible: (N, T) visibility mask.
+        frames: (N,) query frames.
+        query_points: (N, 3) t, y, x in original pixels.
+    """
     source, target = store.size, store.region.extent
     xy = store.region.to_original(xy)
     xy[np.arange(len(xy)), frames] = query_points[:, :0:-1]

@@ -16,7 +16,7 @@ from omni.runtime.threads import torch_threads
 
 __all__ = ["FitCost", "estimate_fit_cost"]
 
-PROBE_POINTS = {"cpu": 4096, "cuda": 65536}
+PROBE_POINTS = {"cpu": 4096, "cuda": 65536, "mps": 65536}
 """Number of points in the timed batch by device type. Larger batches are extrapolated."""
 
 STEP_OVERHEAD = 1.5

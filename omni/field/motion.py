@@ -48,8 +48,9 @@ CACHED_WINDOWS = 3
 NUM_HANDOVER_FRAMES = 5
 """Number of frames shared by two windows in which a point may be handed over."""
 
-BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**18}
-"""Number of positions that `track` and `render` evaluate at once, by device type."""
+BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**16, "mps": 2**16}
+"""Number of positions that `track` and `render` evaluate at once, by device type. With wide MLP
+couplings, each takes about 50 kB."""
 
 _CACHE_LOCK = threading.Lock()
 
@@ -196,7 +197,7 @@ class MotionField(nn.Module):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
             seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
             before, after = (self._map_points(seeds, times.detach().floor() + k) for k in (0, 1))
-            moved[seams] = torch.lerp(before, after, times.frac()[:, None])
+            moved[seams] = torch.lerp(before, after, self._to_tensor(times.frac()[:, None]))
         moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
         return self._store.region.to_original(moved).view(*shape, 2)
 
@@ -209,8 +210,8 @@ class MotionField(nn.Module):
         depth = points.new_full((len(points),), torch.nan)
         for window, rows in self._group_by_window(times):
             reader, local = self._get_reader(window), self._to_window(times[rows], window)
-            for part in chunk_slices(len(rows), self._batch_size // 4):
-                depth[rows[part]] = reader.locate(points[rows[part]], local[part])
+            batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
+            depth[rows] = torch.cat(list(map(reader.locate, *batches)))
         return depth.view(shape)
 
     def cast(self, xy: ArrayLike | Tensor, time: float) -> Surfaces:
@@ -220,7 +221,7 @@ class MotionField(nn.Module):
             OmniError: The positions have the wrong shape, or the field does not cover the time.
         """
         window, (shape, points) = self._require_window(time), self._flatten(xy)
-        reader, local = self._get_reader(window), self._to_window(self._to_tensor(time), window)
+        reader, local = self._get_reader(window), self._to_window(_to_host(time), window)
         rays, _, error = reader.compare(points, local)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
         samples = (part.movedim(0, 1) for part in (*rays, labels))
@@ -246,7 +247,7 @@ class MotionField(nn.Module):
             raise OmniError(f"invalid size {size}: give a positive height and width")
         size = int(sides[0]), int(sides[1])
         field = self._get_reader(window).field
-        local = self._to_window(self._to_tensor(time), window)
+        local = self._to_window(_to_host(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
         parts = []
         for batch in pixels.split(self._batch_size):
@@ -390,7 +391,7 @@ class MotionField(nn.Module):
         old, new = (self._to_window(frames, k) for k in (window, window + direction))
         seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
         score, best = (seen.visibility / (1 + seen.residual)).max(1)
-        leaving = self._to_window(frames.to(self.device)[best], window, *seeds)
+        leaving = self._to_window(frames, window, *seeds)[best]
         xy, time = before.move(seeds, leaving)[..., :2], new[best]
         with torch.no_grad():
             visible = after.locate(xy, time)
@@ -438,36 +439,36 @@ class MotionField(nn.Module):
 
     def _group_by_window(self, times: Tensor) -> Iterator[tuple[int, np.ndarray]]:
         """Yield windows with the indices of the times (N,) that belong to them."""
-        values = times.detach().cpu().numpy()
+        values = times.detach().numpy()
         home = self._windows.find(values)
         for window in np.unique(home).tolist():
             if len(rows := np.flatnonzero((home == window) & self._windows.covers(window, values))):
                 yield window, rows
 
     def _to_window(self, times: Tensor, window: int, *inputs: Tensor) -> Tensor:
-        """Count times from the start of a window, as integers if possible, which is faster.
+        """Count times from the start of a window, and move them from the host to the device.
 
-        Integers select the CPU kernels, which have no second derivatives. They are therefore not
-        used if the times or the other `inputs` of the mapping require a gradient.
+        Whole times become integers, which select the faster CPU kernels. These have no second
+        derivatives, so they are not used if the times or the other `inputs` require a gradient.
         """
         times = times - self._windows.spans[window].start
         tracked = torch.is_grad_enabled() and any(v.requires_grad for v in (times, *inputs))
         whole = not tracked and bool((times == times.round()).all())
-        return times.to(self.device, torch.long if whole else torch.float32)
+        return times.to(torch.long if whole else torch.float32).to(self.device)
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
-        if not isinstance(values, Tensor):
-            values = torch.from_numpy(np.array(values, np.float32))
-        return values.to(self.device, torch.float32)
+        return (values.float() if isinstance(values, Tensor) else _to_host(values)).to(self.device)
 
     def _flatten(self, xy: ArrayLike | Tensor, *others: ArrayLike | Tensor) -> tuple:
         """Broadcast and validate positions, up to two times and a depth.
 
         Returns:
             Their common shape, the positions (N, 2) in processing pixels, and the others (N,).
+            Times are on the host, which assigns them to windows without waiting for the device.
         """
         try:
-            points, *values = map(self._to_tensor, (xy, *others))
+            points = self._to_tensor(xy)
+            values = [*map(_to_host, others[:2]), *map(self._to_tensor, others[2:])]
             shape = np.broadcast_shapes(points.shape[:-1], *(part.shape for part in values))
             if points.shape[-1:] != (2,):
                 raise ValueError(f"the positions have shape {tuple(points.shape)}")
@@ -478,9 +479,16 @@ class MotionField(nn.Module):
             ) from None
         for times in values[:2]:
             if times.numel():
-                check_times(times.detach().cpu().numpy().ravel(), self._store.num_frames)
+                check_times(times.detach().numpy().ravel(), self._store.num_frames)
         points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
         return shape, points, *(part.expand(shape).flatten() for part in values)
+
+
+def _to_host(values: ArrayLike | Tensor) -> Tensor:
+    """Convert an argument to a float32 tensor on the CPU, preserving its gradient."""
+    if isinstance(values, Tensor):
+        return values.float().cpu()
+    return torch.from_numpy(np.array(values, np.float32))
 
 
 def _to_array(values: ArrayLike | Tensor) -> np.ndarray:

@@ -126,7 +126,7 @@ class FieldReader(nn.Module):
             observed color, and the rendering error (...) in noise levels.
         """
         rays, observed = self.field.cast(xy, times), self.observe(xy, times)
-        noise = self.noise[self.field.find_frames(times)]
+        noise = self._look_up_noise(times)
         likelihood = ((rays.color - observed).abs().mean(-1) / -noise).exp()
         posterior = rays.weight * (likelihood + MIN_COLOR_LIKELIHOOD)
         residual = (composite(rays.weight, rays.color) - observed).abs().mean(-1) / noise
@@ -175,7 +175,7 @@ class FieldReader(nn.Module):
         foreign = posterior * ((returned - xy).norm(dim=-1) > SAME_POINT_PX * self._scale)
         covered = foreign.sum(0)
         difference = (self.observe(paths[..., :2], times) - patch[:, :, None]).abs().mean(-1)
-        tolerance = PATCH_TOLERANCE * self.noise[self.field.find_frames(times)]
+        tolerance = PATCH_TOLERANCE * self._look_up_noise(times)
         change = difference.median(0).values / (tolerance + patch.std(0).mean(-1, keepdim=True))
         evidence = covered + APPEARANCE_WEIGHT * change
         visibility = ((OCCLUSION_THRESHOLD - evidence) / VISIBILITY_SOFTNESS).sigmoid()
@@ -202,6 +202,10 @@ class FieldReader(nn.Module):
         at_query = self.compare(self._surround(seeds.xy, 1.0), seeds.time)[2].mean(0)
         along = ((in_frame * residual).sum(1) + at_query) / (in_frame.sum(1) + 1)
         return torch.maximum(along, QUERY_ERROR_WEIGHT * at_query)
+
+    def _look_up_noise(self, times: Tensor) -> Tensor:
+        """Return the noise level at each time. Indexing with a scalar would wait for a GPU."""
+        return self.noise.take(self.field.find_frames(times))
 
     def _surround(self, xy: Tensor, spacing: float) -> Tensor:
         """Return 3 x 3 patches (P, ..., 2) around positions (..., 2), which come first."""

@@ -22,6 +22,7 @@ from omni.config import Config, SamplingConfig
 from omni.field.long_tracks import LongTracks
 from omni.field.mining import HardMiner
 from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.runtime.device import free_device_memory
 from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
 from omni.storage.store import Store
 
@@ -48,8 +49,8 @@ TARGETS_PER_TRACK = 64
 MAX_OCCLUDED_GAP_FRAMES = 2
 """Longest gap at which plausible flow of occluded points is used, as in OmniMotion."""
 
-GENERATOR_STATE_BYTES = 16, torch.Generator().get_state().numel()
-"""Sizes of the random generator state on a GPU and on a CPU."""
+GENERATOR_STATE_BYTES = 16, 44, torch.Generator().get_state().numel()
+"""Sizes of the random generator state on CUDA, on MPS and on a CPU."""
 
 
 class Correspondences(NamedTuple):
@@ -318,7 +319,7 @@ def _move_to_device(arrays: Sequence[np.ndarray], device: torch.device) -> list[
     tensors = [torch.from_numpy(array) for array in arrays]
     if device.type == "cpu":
         return tensors
-    budget = torch.cuda.mem_get_info(device)[0] // 2
+    budget = free_device_memory(device) // 2
     for index, tensor in enumerate(tensors):
         if tensor.nbytes <= budget:
             tensors[index], budget = tensor.to(device), budget - tensor.nbytes

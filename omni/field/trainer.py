@@ -35,6 +35,7 @@ from omni.field.reader import FieldReader
 from omni.field.sampling import Batch, RaySampler, Residuals
 from omni.field.schedules import learning_rate
 from omni.field.update import CapturedUpdate, Update, term_weights
+from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import Interrupted, handle_stop_signals
@@ -214,7 +215,7 @@ class Trainer:
         return self.device.type == "cpu" or any(step % interval == 0 for interval in intervals)
 
     def _make_update(self) -> Update | CapturedUpdate:
-        """Create the update function for the current field, as a CUDA graph on a GPU."""
+        """Create the update function for the current field, as a graph on a CUDA device."""
         update = Update(self.field, self.optimizer)
         return CapturedUpdate(update) if self.device.type == "cuda" else update
 
@@ -332,8 +333,7 @@ class Trainer:
         """Continue with half as many rays per batch."""
         self.sampler.halvings += 1
         self.optimizer.zero_grad(set_to_none=True)
-        if self.device.type == "cuda":
-            torch.cuda.empty_cache()
+        release_device_memory(self.device)
         log.warning(
             "out of memory at step %d: continuing with %d rays per frame",
             self.step,

@@ -148,9 +148,11 @@ class CapturedUpdate:
         """
         arguments, before = (batch, weights, 1.0), self._take_snapshot()
         try:
-            self._capture(*arguments)
             losses, deltas = [], []
             for update in (self.update, self._replay):
+                if update is not self.update:
+                    # A graph keeps its memory, so eager updates after it would need twice as much.
+                    self._capture(*arguments)
                 self._restore_snapshot(before)
                 update(*arguments)
                 losses.append(float(update(*arguments)[0]["total"]))

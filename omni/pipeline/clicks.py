@@ -110,7 +110,7 @@ def resolve_masks(
         objects: Clicked objects, which get the labels 1, 2, ... in this order.
         source: Video that the masks or clicks refer to.
         folder: Run folder, which need not exist. It may have cached the masks of these clicks.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting.
 
     Returns:
         (H, W) uint8 labels by frame index, or None without masks and objects. If several frames are

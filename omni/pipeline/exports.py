@@ -75,7 +75,7 @@ def export(
         edits: Whether to apply manual corrections. Rejected tracks are omitted (or marked as not
             visible with `dense`), and a split adds a track.
         source: Source of the tracks; see `Run.with_source`.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
         **options: Format options for `Tracks.save`.
 
     Raises:
@@ -230,7 +230,7 @@ def export_maps(
             about one pixel at the processing resolution.
         down: Whether the vertical component of smart vectors points down instead of up.
         source: Source of the tracks behind stmap, sigma and visibility; see `Run.with_source`.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
 
     Returns:
         The paths of the written files.

@@ -39,8 +39,8 @@ def load(
 
     Args:
         run: The run folder.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting, or to
-            auto if that device is unavailable.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting, or
+            to auto if that device is unavailable.
         video: The source video, if it is already open.
 
     Raises:

@@ -116,7 +116,7 @@ def open_run(
         path: The run folder or video that was passed to `locate_run`.
         source: The video that `locate_run` returned.
         needs: Stage to complete, with its prerequisites. FIT also completes CUTOUTS.
-        device: auto, cpu, cuda or cuda:N. Defaults to the run's setting.
+        device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting.
 
     Raises:
         OmniError: The device is unavailable, a stage fails, or another process holds the run.

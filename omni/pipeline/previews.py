@@ -61,7 +61,7 @@ def visualize(
             into view.
         precomputed: Uncorrected tracks of this run, which are reused if they are those of the
             default grid.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
 
     Raises:
         OmniError: The run cannot be loaded, is locked, or is not writable.
@@ -119,7 +119,7 @@ def draw(
         compare: File of another tracker's tracks to show side by side.
         tracks: File of the tracks to draw. Defaults to a grid of points, with more added where new
             areas come into view.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
 
     Raises:
         OmniError: An input is unreadable or does not match the video, or `out` is not writable.
@@ -162,7 +162,7 @@ def explain(
         run: Open run or run folder.
         query: Point (t, y, x) to track.
         out: PNG file for the close-ups. None writes nothing.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the run's setting.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
 
     Raises:
         OmniError: The run cannot be loaded, the query is outside the video, or `out` is not

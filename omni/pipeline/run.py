@@ -79,7 +79,7 @@ class Run:
     Args:
         folder: Run folder.
         config: Settings of the run.
-        device: Compute device (auto, cpu, cuda or cuda:N). Defaults to the one in `config`.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the one in `config`.
         video: Source video, if it is already open or has moved.
 
     Attributes:

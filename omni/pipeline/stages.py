@@ -84,7 +84,7 @@ def optimize(
             (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder.
         run: Run folder. Defaults to `runs/VIDEO_NAME`.
         config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
-            new run, to the preset `default` with CUDA and `cpu` without.
+            new run, to the preset `default` with a GPU and `cpu` without.
         overrides: Settings of the form `section.key=value`, applied last.
         masks: Object masks as a folder, a video or one image. None keeps the run's masks
             or clicks, and "none" drops them to return to automatic objects.

@@ -6,7 +6,7 @@ implemented in transformers.
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -32,6 +32,9 @@ SHORT_SIDE_PATCHES = 16
 MAX_PATCHES = 2048
 """Approximate limit on the patches per frame, which only very elongated frames reach."""
 
+GPU_BATCH_IMAGES = 16
+"""Number of images per call on a GPU. A CPU gains nothing from batches."""
+
 USED_LAYER_FRACTION = 5 / 6
 """Fraction of the layers to run. The last layers encode object class rather than object part."""
 
@@ -47,6 +50,7 @@ class DinoV2:
     Attributes:
         name: Identifier of the network and its weights.
         channels: Length of a descriptor.
+        batch: Number of images that `extract_batch` should be given at once.
 
     Raises:
         OmniError: The weights are missing, unreadable or belong to another network.
@@ -60,6 +64,7 @@ class DinoV2:
             self.channels = state["embeddings.cls_token"].shape[-1]
             network = _build_network(state)
         self._network = network.to(self._device)
+        self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_IMAGES
         self._mean = torch.tensor(IMAGENET_MEAN, device=self._device).view(3, 1, 1)
         self._std = torch.tensor(IMAGENET_STD, device=self._device).view(3, 1, 1)
         logger.info("descriptors: DINOv2 (%s) on %s", weights.path, self._device)
@@ -70,7 +75,6 @@ class DinoV2:
         rows, columns = (max(1, round(scale * side)) for side in size)
         return self.channels, rows, columns
 
-    @torch.inference_mode()
     def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
         """Compute unit-length float16 descriptors of shape (channels, rows, columns).
 
@@ -78,13 +82,21 @@ class DinoV2:
             image: `(H, W, 3)` uint8 RGB frame or crop.
             patches: Rows and columns of the patch grid. Defaults to the grid given by `shape`.
         """
-        rows, columns = patches or self.shape(image.shape[:2])[1:]
-        resized = resize_frame(image, (PATCH_SIDE_PX * rows, PATCH_SIDE_PX * columns))
-        batch = torch.from_numpy(resized).to(self._device).permute(2, 0, 1)[None] / 255
+        return self.extract_batch([image], patches)[0]
+
+    @torch.inference_mode()
+    def extract_batch(
+        self, images: Sequence[np.ndarray], patches: tuple[int, int] | None = None
+    ) -> np.ndarray:
+        """Like `extract` for B images of one size, giving (B, channels, rows, columns)."""
+        rows, columns = patches or self.shape(images[0].shape[:2])[1:]
+        size = PATCH_SIDE_PX * rows, PATCH_SIDE_PX * columns
+        resized = np.stack([resize_frame(image, size) for image in images])
+        batch = torch.from_numpy(resized).to(self._device).permute(0, 3, 1, 2) / 255
         with torch.autocast(self._device.type, enabled=self._device.type == "cuda"):
             tokens = self._network((batch - self._mean) / self._std).last_hidden_state
-            descriptors = F.normalize(tokens[0, 1:], dim=-1)  # token 0 is the class token
-        return descriptors.T.reshape(-1, rows, columns).half().cpu().numpy()
+            descriptors = F.normalize(tokens[:, 1:], dim=-1)  # token 0 is the class token
+        return descriptors.mT.reshape(len(images), -1, rows, columns).half().cpu().numpy()
 
 
 def _build_network(state: dict[str, Tensor]) -> nn.Module:

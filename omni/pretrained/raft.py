@@ -10,8 +10,6 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torchvision.models import optical_flow
 
-from omni.pretrained.common import make_pixel_grid, upsample_convex
-
 __all__ = ["MIN_SIDE_PX", "FlowNetwork"]
 
 MIN_SIDE_PX = 128
@@ -39,9 +37,13 @@ class FlowNetwork(nn.Module):
         self.raft.load_state_dict(state)
         self._hidden_channels = self.raft.update_block.hidden_state_size
 
-    def encode(self, images: Tensor) -> tuple[Tensor, Tensor]:
-        """Compute matching and context features (B, C, h, w) of images (B, 3, H, W) in [-1, 1]."""
-        return self.raft.feature_encoder(images), self.raft.context_encoder(images)
+    def encode(self, images: Tensor) -> Tensor:
+        """Compute the matching features (B, C, h, w) of images (B, 3, H, W) in [-1, 1]."""
+        return self.raft.feature_encoder(images).float()
+
+    def encode_context(self, images: Tensor) -> Tensor:
+        """Compute the context features (B, C, h, w), which only the source images need."""
+        return self.raft.context_encoder(images).float()
 
     def forward(
         self,
@@ -63,14 +65,13 @@ class FlowNetwork(nn.Module):
         raft, update = self.raft, self.raft.update_block
         raft.corr_block.corr_pyramid = []  # free the previous pyramid before building the next
         with torch.autocast(context.device.type, enabled=False):  # subpixel peaks need float32
-            raft.corr_block.build_pyramid(features1.float(), features2.float())
-        context = context.float()
+            raft.corr_block.build_pyramid(features1, features2)
         hidden, context = (
             torch.tanh(context[:, : self._hidden_channels]),
             F.relu(context[:, self._hidden_channels :]),
         )
         flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
-        origin = make_pixel_grid(context).repeat(len(context), 1, 1, 1)
+        origin = _make_pixel_grid(context).repeat(len(context), 1, 1, 1)
         hidden = _to_channels_last(hidden)
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
@@ -84,7 +85,7 @@ class FlowNetwork(nn.Module):
             return stride * F.interpolate(
                 flow, scale_factor=stride, mode="bilinear", align_corners=True
             )
-        return upsample_convex(flow, raft.mask_predictor(hidden).float().contiguous(), stride)
+        return _upsample_convex(flow, raft.mask_predictor(hidden).float().contiguous(), stride)
 
 
 class _ConditionedGru:
@@ -121,3 +122,31 @@ class _ConditionedGru:
 def _to_channels_last(tensor: Tensor) -> Tensor:
     """Convert to the memory layout that convolutions use without reordering."""
     return tensor.contiguous(memory_format=torch.channels_last)
+
+
+def _make_pixel_grid(like: Tensor) -> Tensor:
+    """Return the `(2, H, W)` column and row indices of a `(..., H, W)` tensor, in its dtype."""
+    height, width = like.shape[-2:]
+    rows, columns = (torch.arange(s, device=like.device, dtype=like.dtype) for s in (height, width))
+    return torch.stack([columns.expand(height, width), rows[:, None].expand(height, width)])
+
+
+def _upsample_convex(flow: Tensor, logits: Tensor, factor: int) -> Tensor:
+    """Upsample flow by convex combinations of each 3 x 3 neighborhood.
+
+    Source: Teed and Deng, RAFT, ECCV 2020, section 3.3.
+
+    Args:
+        flow: `(B, 2, H, W)` flow in low-resolution pixels.
+        logits: `(B, 9 * factor**2, H, W)` unnormalized weights of the neighbors.
+        factor: Upsampling factor.
+
+    Returns:
+        `(B, 2, factor * H, factor * W)` flow in high-resolution pixels.
+    """
+    weight = logits.unflatten(1, (9, factor, factor)).softmax(1)
+    neighbors = F.unfold(factor * flow, 3, padding=1)
+    neighbors = neighbors.unflatten(1, (2, 9)).unflatten(-1, flow.shape[-2:])
+    with torch.autocast(flow.device.type, enabled=False):  # half precision would round the flow
+        upsampled = torch.einsum("bkijhw,bckhw->bchiwj", weight, neighbors)
+    return upsampled.flatten(4, 5).flatten(2, 3)

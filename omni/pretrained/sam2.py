@@ -10,7 +10,9 @@ Shapes: L objects, T frames, S x S network input size.
 """
 
 import json
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -22,9 +24,11 @@ import torch
 
 from omni.geometry.coords import resize_frame
 from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
+from omni.pretrained.sam2_memory import MEMORY_FRAMES, Memory, Timing, encode_masks, find_objects
 from omni.pretrained.weights import read_weights, wrap_load_errors
+from omni.runtime.threads import chunk_slices
 
-__all__ = ["Embedding", "Memory", "Sam2", "propagate_object_masks"]
+__all__ = ["Embedding", "Sam2", "propagate_object_masks"]
 
 GPU_INPUT_SIDE_PX = 1024
 """Input size on a GPU; the network was trained at this size."""
@@ -32,15 +36,11 @@ GPU_INPUT_SIDE_PX = 1024
 CPU_INPUT_SIDE_PX = 512
 """Input size on a CPU, where the training size would take six times as long."""
 
-MEMORY_FRAMES = 16
-"""Number of past frames that the network attends to. Older outputs are freed."""
+GPU_BATCH_OBJECTS = 8
+"""Largest number of objects per call on a GPU. A CPU gains nothing from batches."""
 
 _CORNER_LABELS = (2, 3)
 """Point labels that stand for the top-left and bottom-right corners of a box."""
-
-
-Memory = dict[str, torch.Tensor]
-"""SAM 2's encoded memory of one object in one frame."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +48,7 @@ class Embedding:
     """Encoded image, which serves any number of prompts and objects.
 
     Attributes:
-        levels: (N, 1, C) float16 features of the N pixels at strides 4, 8 and 16.
+        levels: (N, 1, C) features of the N pixels at strides 4, 8 and 16.
         size: (H, W) of the image.
     """
 
@@ -61,7 +61,7 @@ class Sam2:
 
     Args:
         weights: Weights file. Its folder must also contain `config.json`.
-        device: Device to run the network on.
+        device: Device to run the network on. CUDA devices use half precision.
         side: Input size S in pixels, a multiple of 32. The default depends on the device.
 
     Raises:
@@ -72,15 +72,18 @@ class Sam2:
         self.device = device
         self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
         self._network: Any = _load_network(weights, self.side).to(device)
-        self._positions: torch.Tensor | None = None
+        self._batch_size = 1 if device.type == "cpu" else GPU_BATCH_OBJECTS
+        self._positions = torch.empty(0)
 
     @torch.inference_mode()
-    def embed(self, image: np.ndarray) -> Embedding:
-        """Encode an (H, W, 3) uint8 RGB image. This takes far longer than a prompt."""
+    def embed(self, image: np.ndarray, dtype: torch.dtype = torch.float16) -> Embedding:
+        """Encode an (H, W, 3) uint8 RGB image as `dtype`. This takes far longer than a prompt."""
         pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
-        output = self._network.get_image_features(pixels, return_dict=True)
+        with self._autocast():
+            output = self._network.get_image_features(pixels, return_dict=True)
         self._positions = output.fpn_position_encoding[-1]  # the same for all images
-        return Embedding(tuple(level.half() for level in output.fpn_hidden_states), image.shape[:2])
+        levels = tuple(level.to(dtype) for level in output.fpn_hidden_states)
+        return Embedding(levels, image.shape[:2])
 
     def segment(
         self,
@@ -127,90 +130,83 @@ class Sam2:
             level.permute(1, 2, 0).unflatten(2, size)
             for level, size in zip(levels, network.backbone_feature_sizes, strict=True)
         )
-        logits, quality, *_ = network.mask_decoder(
-            image_embeddings=coarse,
-            image_positional_embeddings=network.get_image_wide_positional_embeddings(),
-            sparse_prompt_embeddings=sparse,
-            dense_prompt_embeddings=dense,
-            multimask_output=len(points) + (box is not None) == 1,
-            high_resolution_features=fine,
-        )
-        return logits[0, 0].cpu().numpy(), quality[0, 0].cpu().numpy()
+        with self._autocast():
+            logits, quality, *_ = network.mask_decoder(
+                image_embeddings=coarse,
+                image_positional_embeddings=network.get_image_wide_positional_embeddings(),
+                sparse_prompt_embeddings=sparse,
+                dense_prompt_embeddings=dense,
+                multimask_output=len(points) + (box is not None) == 1,
+                high_resolution_features=fine,
+            )
+        return logits[0, 0].float().cpu().numpy(), quality[0, 0].float().cpu().numpy()
 
     @torch.inference_mode()
-    def memorize(self, embedding: Embedding, mask: np.ndarray) -> Memory:
-        """Encode an object's bool mask of any size, so that `track` can find the object again."""
-        session = self._open_session(embedding, 0)
-        resized = resize_frame(mask.astype(np.float32), (self.side, self.side)) >= 0.5
-        session.add_mask_inputs(0, 0, torch.from_numpy(resized)[None, None])
-        session.obj_with_new_inputs = [0]
-        self._network(session, frame_idx=0)
-        return session.output_dict_per_obj[0]["cond_frame_outputs"][0]
+    def memorize(
+        self, embedding: Embedding, masks: Iterable[np.ndarray]
+    ) -> tuple[torch.Tensor, list[Memory]]:
+        """Encode the bool masks of L objects, of any size, so that `track` can find them again.
+
+        Returns:
+            The masks as (L, S / 4, S / 4) logits on the device, and the memory of each.
+        """
+        size, levels = (self.side, self.side), [level.float() for level in embedding.levels]
+        resized = np.stack([resize_frame(mask.astype(np.float32), size) >= 0.5 for mask in masks])
+        batches = torch.from_numpy(resized).to(self.device).split(self._batch_size)
+        with self._autocast():
+            parts = [encode_masks(self._network, levels, batch) for batch in batches]
+        return torch.cat([part[0] for part in parts]), [m for part in parts for m in part[1]]
 
     @torch.inference_mode()
     def track(
         self,
         embedding: Embedding,
-        anchors: Sequence[Memory],
-        recent: Sequence[Memory] = (),
+        memories: Sequence[Sequence[Memory]],
+        timings: Sequence[Timing],
         remember: bool = True,
-    ) -> tuple[np.ndarray, Memory]:
-        """Find an object in an image. The time grows with the number of memories.
+    ) -> tuple[np.ndarray, list[Memory]]:
+        """Find L objects in an image. The time grows with the number of memories.
+
+        On a GPU, objects with equal timings go through the network together.
 
         Args:
             embedding: The encoded image.
-            anchors: At least one memory of a trusted mask.
-            recent: Memories of the frames that lead up to this one, nearest last.
-            remember: Whether to encode the memory. If not, the returned one is unusable.
+            memories: For each object, at least one memory of a given mask, and then those of the
+                frames that lead up to this one, nearest last.
+            timings: The ages of each object's memories.
+            remember: Whether to encode memories of this frame.
 
         Returns:
-            (S / 4, S / 4) float32 mask logits, negative everywhere if the object is hidden, and
-            the memory of this frame.
+            (L, S / 4, S / 4) float32 mask logits, negative everywhere if an object is hidden, and
+            the L memories of this frame, or none if they were not requested.
         """
-        t = len(anchors) + len(recent)
-        session = self._open_session(embedding, t)
-        outputs = session.output_dict_per_obj[0]
-        outputs["cond_frame_outputs"].update(enumerate(anchors))
-        outputs["non_cond_frame_outputs"].update(enumerate(recent, len(anchors)))
-        logits = self._network(session, frame_idx=t, run_mem_encoder=remember).pred_masks[0, 0]
-        return logits.cpu().numpy(), outputs["non_cond_frame_outputs"][t]
+        groups = defaultdict(list)
+        for k, timing in enumerate(timings):
+            groups[timing].append(k)
+        image = [level.float() for level in embedding.levels], self._positions
+        logits, encoded = dict[int, torch.Tensor](), dict[int, Memory]()
+        for timing, group in groups.items():
+            for rows in chunk_slices(len(group), self._batch_size):
+                batch = [memories[k] for k in group[rows]]
+                with self._autocast():
+                    found, new = find_objects(self._network, *image, batch, timing, remember)
+                logits.update(zip(group[rows], found, strict=True))
+                encoded.update(zip(group[rows], new, strict=remember))
+        stacked = torch.stack([logits[k] for k in sorted(logits)])
+        return stacked.cpu().numpy(), [encoded[k] for k in sorted(encoded)]
 
-    def _open_session(self, embedding: Embedding, t: int) -> Any:
-        """Create an inference session of one object in which frame `t` is already encoded."""
-        session = _create_session(self.device)
-        session.processed_frames = range(MEMORY_FRAMES)  # only the length is used
-        session.obj_id_to_idx(0)
-        levels = [level.float() for level in embedding.levels]
-        features = {"vision_feats": levels, "vision_pos_embeds": [self._positions]}
-        session.cache.cache_vision_features(t, features)
-        return session
-
-
-def _create_session(device: torch.device) -> Any:
-    from transformers.models.sam2_video.modeling_sam2_video import Sam2VideoInferenceSession
-
-    return Sam2VideoInferenceSession(
-        inference_device=device, inference_state_device=device, dtype=torch.float32
-    )
+    def _autocast(self) -> AbstractContextManager[object]:
+        """Enable half precision on CUDA: bfloat16, as in training, unless it would be emulated."""
+        if self.device.type != "cuda":
+            return nullcontext()
+        has_bfloat16 = torch.cuda.get_device_capability(self.device) >= (8, 0)
+        return torch.autocast("cuda", torch.bfloat16 if has_bfloat16 else torch.float16)
 
 
 def _normalize(image: np.ndarray) -> torch.Tensor:
     """Convert an (S, S, 3) uint8 image to the network's (3, S, S) input."""
     colors = torch.from_numpy(np.array(image)) / 255
     return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(2, 0, 1)
-
-
-@dataclass(frozen=True)
-class _LazyFrames:
-    """Sequence that converts (T, S, S, 3) uint8 frames to normalized tensors on access."""
-
-    resized: np.ndarray
-
-    def __len__(self) -> int:
-        return len(self.resized)
-
-    def __getitem__(self, t: int) -> torch.Tensor:
-        return _normalize(self.resized[t])
 
 
 def propagate_object_masks(
@@ -236,35 +232,37 @@ def propagate_object_masks(
     Raises:
         OmniError: The weights are corrupt or belong to another network.
     """
-    side = CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX
-    network = _load_network(weights, side).to(device)
+    network, horizon = Sam2(weights, device), min(count, MEMORY_FRAMES)
+    size = network.side, network.side
     with TemporaryFile() as file:
-        resized = np.memmap(file, np.uint8, "w+", shape=(count, side, side, 3))
+        resized = np.memmap(file, np.uint8, "w+", shape=(count, *size, 3))
         for t, frame in enumerate(frames):
-            resized[t] = resize_frame(frame, (side, side))
-        session = _create_session(device)
-        session.processed_frames = _LazyFrames(resized)
+            resized[t] = resize_frame(frame, size)
+        given, anchors, recent = {}, {}, dict[int, list[Memory]]()
         for t, object_masks in masks.items():
-            for k, mask in enumerate(object_masks.astype(np.float32)):
-                resized_mask = cv2.resize(mask, (side, side), interpolation=cv2.INTER_AREA) >= 0.5
-                object_index = session.obj_id_to_idx(k)
-                session.add_mask_inputs(object_index, t, torch.from_numpy(resized_mask)[None, None])
-            session.obj_with_new_inputs = list(range(len(object_masks)))
-            _predict_logits(network, session, t, False)
+            scaled = (
+                cv2.resize(mask.astype(np.float32), size, interpolation=cv2.INTER_AREA) >= 0.5
+                for mask in object_masks
+            )
+            given[t], anchors[t] = network.memorize(
+                network.embed(resized[t], torch.float32), scaled
+            )
         first = min(masks)
         for step, times in (1, range(first, count)), (-1, range(first - 1, -1, -1)):
             for t in times:
-                yield t, _predict_logits(network, session, t, step < 0)
-                for outputs in session.output_dict_per_obj.values():
-                    outputs["non_cond_frame_outputs"].pop(t - step * MEMORY_FRAMES, None)
-
-
-@torch.inference_mode()
-def _predict_logits(network: torch.nn.Module, session: object, t: int, reverse: bool) -> np.ndarray:
-    """Predict the mask logits (L, S / 4, S / 4) of frame `t`."""
-    prediction = network(session, frame_idx=t, reverse=reverse).pred_masks[:, 0]
-    logits: np.ndarray = prediction.half().cpu().numpy()
-    return logits
+                if t in given:
+                    logits = given.pop(t).cpu().numpy()
+                else:
+                    ages = tuple(
+                        age for age in range(horizon - 1, 0, -1) if t - step * age in recent
+                    )
+                    timing = Timing(tuple(step * (t - s) for s in anchors), ages, horizon)
+                    by_frame = [*anchors.values(), *(recent[t - step * age] for age in ages)]
+                    memories = list(zip(*by_frame, strict=True))
+                    embedding = network.embed(resized[t], torch.float32)
+                    logits, recent[t] = network.track(embedding, memories, [timing] * len(memories))
+                yield t, logits.astype(np.float16)
+                recent.pop(t - step * MEMORY_FRAMES, None)
 
 
 def _load_network(weights: Path, side: int) -> torch.nn.Module:

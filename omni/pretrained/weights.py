@@ -110,7 +110,6 @@ def read_weights(path: Path) -> "dict[str, Tensor]":
     import torch
 
     state = torch.load(path, map_location="cpu", weights_only=True)
-    state = state.get("model", state)  # GMFlow's checkpoints nest the state dict
     return {name.removeprefix("module."): value for name, value in state.items()}
 
 
@@ -212,9 +211,9 @@ def _define_dinov2(size_mb: int, source: HubSource) -> Published:
     return Published(purpose, "Apache-2.0", size_mb, source, fallback, "descriptors.weights")
 
 
-def _define_flow(license: str, size_mb: int, url: str) -> Published:
-    fallback = "optical flow will be computed by DIS alone"
-    return Published("optical flow", license, size_mb, UrlSource(url), fallback, "flow.weights")
+def _define_raft(size_mb: int, url: str) -> Published:
+    purpose, fallback = "optical flow", "optical flow will be computed by DIS alone"
+    return Published(purpose, "BSD-3-Clause", size_mb, UrlSource(url), fallback, "flow.weights")
 
 
 PUBLISHED: dict[str, Published] = {
@@ -226,19 +225,11 @@ PUBLISHED: dict[str, Published] = {
         346,
         HubSource("facebook/dinov2-base", "f9e44c814b77203eaa57a6bdbbd535f21ede1415", "d73036b5"),
     ),
-    "gmflow": _define_flow(
-        "Apache-2.0",
-        19,
-        "https://s3.eu-central-1.amazonaws.com/avg-projects/unimatch/pretrained/"
-        "gmflow-scale2-sintel-3ed1cf48.pth",
+    "raft-large": _define_raft(
+        21, "https://download.pytorch.org/models/raft_large_C_T_SKHT_V2-ff5fadd5.pth"
     ),
-    "raft-large": _define_flow(
-        "BSD-3-Clause",
-        21,
-        "https://download.pytorch.org/models/raft_large_C_T_SKHT_V2-ff5fadd5.pth",
-    ),
-    "raft-small": _define_flow(
-        "BSD-3-Clause", 4, "https://download.pytorch.org/models/raft_small_C_T_V2-01064c6d.pth"
+    "raft-small": _define_raft(
+        4, "https://download.pytorch.org/models/raft_small_C_T_V2-01064c6d.pth"
     ),
     "sam2": Published(
         "object segmentation",

@@ -1,7 +1,9 @@
-"""Selection of the PyTorch device."""
+"""Selection of the PyTorch device, and access to its memory."""
 
+import logging
 import shutil
 import subprocess
+from functools import cache
 from typing import TYPE_CHECKING
 
 from omni.errors import OmniError
@@ -9,14 +11,17 @@ from omni.errors import OmniError
 if TYPE_CHECKING:
     import torch
 
-__all__ = ["choose_device", "has_unusable_gpu"]
+__all__ = ["choose_device", "free_device_memory", "has_unusable_gpu", "release_device_memory"]
+
+log = logging.getLogger(__name__)
 
 
 def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
-    """Return the torch device called `name`; a CUDA device includes its index.
+    """Return the torch device called `name`; a GPU includes its index.
 
     Args:
-        name: One of auto (CUDA if available, otherwise the CPU), cpu, cuda or cuda:N.
+        name: One of auto (CUDA if available, otherwise the CPU), cpu, cuda, cuda:N or mps (an
+            Apple GPU, which logs a warning that it is untested).
         cpu_option: The option that error messages suggest for selecting the CPU.
 
     Raises:
@@ -30,15 +35,15 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
         device = torch.device(name)
     except RuntimeError:
         device = None
-    if device is not None and device.type == "mps":
-        raise OmniError(
-            "device mps (Apple GPU) is not supported, because track prediction needs double "
-            f"precision: use {cpu_option}"
-        )
-    if device is None or device.type not in ("cpu", "cuda"):
-        raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N")
+    if device is None or device.type not in ("cpu", "cuda", "mps"):
+        raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N, mps")
     if device.type == "cpu":
         return torch.device("cpu")
+    if device.type == "mps":
+        if not torch.backends.mps.is_available():
+            raise OmniError(f"no Apple GPU (mps) is available: use {cpu_option}")
+        _warn_about_mps()
+        return torch.device("mps", 0)
     if not torch.cuda.is_available():
         raise OmniError(f"no CUDA device is available: use {cpu_option}, or a CUDA build of torch")
     index = torch.cuda.current_device() if device.index is None else device.index
@@ -46,6 +51,33 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
         last = torch.cuda.device_count() - 1
         raise OmniError(f"device {name} does not exist: choose one of cuda:0 to cuda:{last}")
     return torch.device("cuda", index)
+
+
+@cache
+def _warn_about_mps() -> None:
+    log.warning(
+        "device mps is untested: check it with `omni doctor --gpu --device mps`. If an operation "
+        "is not implemented, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
+    )
+
+
+def free_device_memory(device: "torch.device") -> int:
+    """Return the number of bytes that can still be allocated on a GPU."""
+    import torch
+
+    if device.type == "mps":
+        return max(0, torch.mps.recommended_max_memory() - torch.mps.driver_allocated_memory())
+    return torch.cuda.mem_get_info(device)[0]
+
+
+def release_device_memory(device: "torch.device") -> None:
+    """Return the unused blocks of PyTorch's allocator to a GPU. On a CPU, do nothing."""
+    import torch
+
+    if device.type == "cuda":
+        torch.cuda.empty_cache()
+    elif device.type == "mps":
+        torch.mps.empty_cache()
 
 
 def has_unusable_gpu() -> bool:

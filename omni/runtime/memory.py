@@ -24,9 +24,9 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # parameters of mallopt(3)
 
 _OUT_OF_MEMORY_PATTERN = re.compile(
     "DefaultCPUAllocator|CUDA error: out of memory|ALLOC_FAILED|Insufficient memory"
-    "|can't start new thread|could not (create|execute) a primitive$"
+    "|MPS backend out of memory|can't start new thread|could not (create|execute) a primitive$"
 )
-"""Matches the out-of-memory messages of PyTorch, CUDA, cuBLAS, cuDNN, OpenCV, Python and oneDNN."""
+"""Matches the out-of-memory messages of PyTorch, its GPU libraries, OpenCV, Python and oneDNN."""
 
 
 def available_memory() -> int:

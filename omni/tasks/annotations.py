@@ -35,7 +35,7 @@ def propagate_annotations(
         video: Contrast-enhanced source video.
         masks: (H, W) uint8 label maps by frame index.
         unknown: Label for uncertain pixels. If None, they get the most likely label.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Returns:
         An iterator over the (H, W) uint8 labels of all frames.

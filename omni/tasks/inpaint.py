@@ -54,7 +54,7 @@ def inpaint_video(
         crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
         static_mask: True applies the union of the masks to every frame without tracking it; False
             tracks it. By default, a single mask over a fixed logo is detected and kept static.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         with_shadow: Also remove the shadows that the objects cast.

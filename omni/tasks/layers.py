@@ -76,7 +76,7 @@ def export_layers(
         static_mask: True keeps the masks in place and False tracks them. By default, a single mask
             over a fixed logo is detected and kept static.
         video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Returns:
         The contents of `layers.json`, whose entry `layers` lists the layers from back to front.

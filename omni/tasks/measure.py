@@ -122,7 +122,7 @@ def measure_points(
         cutoff: Low-pass cutoff in Hz, or in cycles per frame if the frame rate is unknown. 0
             disables the filter, and None selects the cutoff automatically.
         video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Raises:
         OmniError: An option is invalid, a point is never visible, the video has fewer than three

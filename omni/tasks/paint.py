@@ -53,7 +53,7 @@ def paint_video(
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
             output extension.
         crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Raises:
         OmniError: An image does not match the video, nothing is painted, a shot has no image, or a

@@ -44,7 +44,7 @@ def propagate_masks(
         unknown: Label for uncertain pixels. By default, they get the most likely label.
         matte: Also write alpha mattes as `NAME.exr`, or `LABEL/NAME.exr` for several objects.
         video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 

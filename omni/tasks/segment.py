@@ -34,7 +34,7 @@ def segment_video(
             clicks, their objects are written instead.
         out: Output folder. It receives one indexed PNG per frame, and `preview.mp4`.
         video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Returns:
         The labels of the objects. If there are none, all written masks are empty.

@@ -67,7 +67,7 @@ def stabilize_video(
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
             output extension.
         crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
 

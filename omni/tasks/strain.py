@@ -56,7 +56,7 @@ def measure_strain(
         window: Side length of the strain window in pixels.
         tensor: Strain measure, `green-lagrange` or `small`.
         video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda` or `cuda:N`. Defaults to the run's setting.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
 
     Raises:
         OmniError: An option is invalid, the video has only one frame, or a file cannot be read or

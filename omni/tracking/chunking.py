@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import torch
 
+from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["AdaptiveChunker"]
@@ -42,6 +43,5 @@ class AdaptiveChunker:
                     raise
             # Outside the handler, the traceback no longer keeps the failed chunk's arrays alive.
             self.size //= 2
-            if self.device.type == "cuda":
-                torch.cuda.empty_cache()
+            release_device_memory(self.device)
             log.warning("out of memory: continuing in chunks of %d points", self.size)

@@ -11,8 +11,9 @@ from omni.config import Config
 from omni.field.long_tracks import LongTracks, Supervision
 from omni.geometry.coords import inside, length, pixel_centers, transform_points
 from omni.io.tracks.api import Tracks
-from omni.runtime.progress import progress_bar
+from omni.runtime.progress import Progress, progress_bar
 from omni.storage.store import Store
+from omni.tracking.chain_tracks import track_chains
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.predictor import TrackPredictor
@@ -60,7 +61,7 @@ def build_supervision(
         matches: Tracks of the whole video imported from another tracker, if any.
         pinned: Manually pinned tracks, if any. They are repeated to make up `PINNED_FRACTION`.
     """
-    settings = config.sampling.num_tracks, config.seed
+    settings = config.sampling.num_tracks, config.sampling.tracker, config.seed
     shapes = {"tracks": (-1, store.num_frames, 4)}
     (packed,) = store.load_or_compute(
         "supervision",
@@ -94,25 +95,38 @@ def _is_plausible(packed: np.ndarray) -> bool:
 
 
 def _track_samples(store: Store, config: Config, device: torch.device) -> np.ndarray:
-    """Run the complete tracker on random points; return x, y, sigma and confidence (N, T, 4)."""
-    # The default tracking settings are used, so that changing them does not invalidate the fit.
-    predictor = TrackPredictor(store, None, config.output.chunk, device=device)
+    """Run `sampling.tracker` on random points; return x, y, sigma and confidence (N, T, 4)."""
     frames, (height, width) = range(1, store.num_frames, QUERY_INTERVAL_FRAMES), store.size
     count = -(-config.sampling.num_tracks // len(frames))
     count = min(count, MAX_QUERIES_PER_FRAME, -(-height * width // MIN_PIXELS_PER_QUERY))
     rng = np.random.default_rng(config.seed % 2**32)
     objects = store.objects if config.objects.cutouts else None
-    points = {t: _sample_points(predictor.flow_graph, objects, t, count, rng) for t in frames}
-    queries = np.concatenate([store.region.make_queries(t, xy) for t, xy in points.items()])
-    with progress_bar("long tracks", len(queries), unit="tracks") as bar:
-        selected = predictor.select(queries, bar.update)
-    sigma = np.maximum(selected.sigma, MIN_SUPERVISION_SIGMA_PX)
-    confidence = selected.confidence * inside(selected.xy, store.size)
-    components = predictor.scene.components  # no flow links different ones, such as two shots
-    confidence *= components == components[queries[:, :1].astype(int)]
-    at_query = np.arange(len(queries)), queries[:, 0].astype(int)
+    graph = FlowGraph(store)
+    points = {t: _sample_points(graph, objects, t, count, rng) for t in frames}
+    starts = np.repeat(frames, count)
+    with progress_bar("long tracks", len(starts), unit="tracks") as bar:
+        if config.sampling.tracker == "chains":
+            queries, similarity = np.vstack([*points.values()]), config.flow.appearance_threshold
+            xy, sigma, confidence = track_chains(store, starts, queries, similarity, bar.update)
+        else:
+            queries = np.vstack([store.region.make_queries(t, xy) for t, xy in points.items()])
+            xy, sigma, confidence = _track_fully(store, queries, config, device, bar.update)
+    sigma, at_query = np.maximum(sigma, MIN_SUPERVISION_SIGMA_PX), (np.arange(len(xy)), starts)
     sigma[at_query], confidence[at_query] = MIN_SUPERVISION_SIGMA_PX, 1
-    return np.dstack([selected.xy, sigma, confidence]).astype(np.float32)
+    return np.dstack([xy, sigma, confidence]).astype(np.float32)
+
+
+def _track_fully(
+    store: Store, queries: np.ndarray, config: Config, device: torch.device, progress: Progress
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Run the complete tracker on queries (N, 3); return what `track_chains` does."""
+    # The default tracking settings are used, so that changing them does not invalidate the fit.
+    predictor = TrackPredictor(store, None, config.output.chunk, device=device)
+    selected = predictor.select(queries, progress)
+    components = predictor.scene.components  # no flow links different ones, such as two shots
+    connected = components == components[queries[:, :1].astype(int)]
+    confidence = selected.confidence * inside(selected.xy, store.size) * connected
+    return selected.xy, selected.sigma, confidence
 
 
 def _sample_points(

@@ -56,10 +56,10 @@ _CALIBRATION_PATH = Path(__file__).with_name("sigma.json")
 def calibration_key(provider: str) -> str:
     """Map a provider's name to its entry in `sigma.json`, which all weights of a network share.
 
-    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-sharpened")
+    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-480px")
     'mixed-raft'
     """
-    network = re.match(r"(mixed-)?(raft|gmflow)(?=-)", provider)
+    network = re.match(r"(mixed-)?raft(?=-)", provider)
     return network[0] if network else provider
 
 

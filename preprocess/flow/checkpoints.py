@@ -1,4 +1,4 @@
-"""Identify the flow network in a checkpoint, and convert RAFT's original parameter names."""
+"""Identify the variant of RAFT in a checkpoint, and convert its original parameter names."""
 
 import re
 from pathlib import Path
@@ -35,9 +35,8 @@ _RAFT_RENAMES = (
 _SIGNATURES = {
     "raft-large": "update_block.recurrent_block.convgru2.convz.weight",
     "raft-small": "feature_encoder.layer1.0.convnormrelu3.0.weight",
-    "gmflow": "feature_flow_attn.q_proj.weight",
 }
-"""For each network, a parameter that the other networks do not have."""
+"""For each variant, a parameter that the other does not have."""
 
 
 def convert_raft_names(state: "dict[str, Tensor]") -> "dict[str, Tensor]":
@@ -55,16 +54,14 @@ def convert_raft_names(state: "dict[str, Tensor]") -> "dict[str, Tensor]":
 
 
 def detect_network(path: Path) -> str:
-    """Identify the network in a .pth or .safetensors file: `raft-large`, `raft-small` or `gmflow`.
+    """Identify the network in a .pth or .safetensors file: `raft-large` or `raft-small`.
 
     Raises:
         OmniError: The file is missing, corrupt, or holds another network.
     """
     if not path.is_file():
         raise OmniError(f"{path} is not a file: set flow.weights to a .pth or .safetensors file")
-    with wrap_load_errors(
-        path, "RAFT or GMFlow", "set flow.weights to another file, or leave it empty"
-    ):
+    with wrap_load_errors(path, "RAFT", "set flow.weights to another file, or leave it empty"):
         state = convert_raft_names(read_weights(path))
         for network, parameter in _SIGNATURES.items():
             if parameter in state:

@@ -11,6 +11,7 @@ from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.pairs import composition_path
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.warp import compose, resize_flow
 from omni.preprocess.parallel import run_items
@@ -36,6 +37,7 @@ def compute_flows(
     background: StaticBackground | None = None,
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
+    originals: np.ndarray | None = None,
 ) -> None:
     """Compute the flow of each pair and write it to `stage.arrays["flow"]`.
 
@@ -53,6 +55,7 @@ def compute_flows(
         shots: `(T,)` shot ID of each frame, or None for a single shot.
         draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
             `DisFlow`, and other providers ignore them.
+        originals: The frames at a higher resolution, for the network of a `RaftFlow`.
     """
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
@@ -76,6 +79,9 @@ def compute_flows(
     def compute_group(group: Sequence[int]) -> None:
         if draft and isinstance(provider, DisFlow):
             estimated = [provider.estimate(*prepare_pair(k), load_draft(k)) for k in group]
+        elif originals is not None and isinstance(provider, RaftFlow):
+            images = [np.asarray(originals[pairs[k]]) for k in group]
+            estimated = provider.estimate_batch(list(map(prepare_pair, group)), images)
         else:
             estimated = provider.estimate_batch(list(map(prepare_pair, group)))
         for k, values in zip(group, estimated, strict=True):

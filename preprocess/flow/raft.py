@@ -1,95 +1,135 @@
-"""RAFT as a flow provider: each frame is encoded once, pairs are computed in batches.
+"""Optical flow from RAFT, with pre-warping of distant pairs and subpixel refinement.
 
-Implements the interface `omni.preprocess.flow.provider.FlowProvider`.
+1. Between distant frames, RAFT replaces the motion of a small object with that of the background,
+   even if the initial flow is right. The target is therefore warped by the initial flow, and RAFT
+   only estimates what remains.
+2. Each pixel keeps the initial flow if that matches the frames better than the prediction.
+3. RAFT predicts flow at 1/8 resolution. Propagation and variational refinement restore motion
+   boundaries and subpixel accuracy.
+
+Source: Teed and Deng, RAFT: Recurrent All-Pairs Field Transforms for Optical Flow, ECCV 2020.
 """
 
 from collections.abc import Sequence
-from functools import partial
+from typing import Protocol
 
+import cv2
 import numpy as np
-import torch
-import torch.nn.functional as F
-from torch import Tensor
 
-from omni.config import FlowConfig
-from omni.preprocess.flow.checkpoints import convert_raft_names
-from omni.preprocess.flow.network_flow import NetworkFlow
+from omni.geometry.coords import length
+from omni.preprocess.flow.dis import sharpen_flow
+from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.frame import Frame
+from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import ImagePair
-from omni.pretrained.raft import MIN_SIDE_PX, FlowNetwork
-from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
+from omni.preprocess.flow.warp import compose, resize_flow, sample
 
-__all__ = ["RaftFlow"]
+__all__ = ["Network", "RaftFlow"]
 
-_MAX_CACHED_FRAMES = 80  # enough to reuse features between frames 32 apart
-_MAX_CORRELATION_ENTRIES = 2**28  # per batch: 1.4 GB with the pyramid, or 6 pairs at 480x854
+DISTANT_MOTION_FRACTION = 3 / 8
+"""Initial flow, relative to the short side, above which a pair is pre-warped. Closer pairs are not,
+because RAFT hardly departs from the flow of a warp, and so cannot correct its gross errors."""
+
+DISTANT_QUANTILE = 0.99
+"""Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
 
 
-class RaftFlow(NetworkFlow):
-    """Flow provider based on RAFT (recurrent all-pairs field transforms).
+class Network(Protocol):
+    """A flow network that any thread may call.
 
-    Args:
-        weights: Checkpoint from torchvision or from RAFT's authors.
-        device: Torch device. CUDA devices use half precision and batching.
-        updates: Number of recurrent updates per pair.
-
-    Raises:
-        OmniError: The weights are missing, unreadable or belong to another network.
+    Attributes:
+        name: Identifier of the network, its weights and its settings.
+        batch: Number of pairs that it processes at once.
+        resolution: Short side of its input in pixels.
+        busy_seconds: Time that it has run so far, during which other calls had to wait.
     """
 
-    handles_exposure = True  # trained with color jitter; unchanged frames also hit the cache
+    name: str
+    batch: int
+    resolution: int
+    busy_seconds: float
 
-    def __init__(self, weights: Weights, device: str = "cpu", updates: int = FlowConfig.updates):
-        self.name = f"{weights.name}-{updates}updates"
-        self._updates = updates
-        variant = weights.network.removeprefix("raft-")
-        with wrap_load_errors(
-            weights.path,
-            f"RAFT-{variant}",
-            "set flow.weights to another file, or use flow.provider=dis",
-        ):
-            network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
-        super().__init__(network, device, "RAFT", _MAX_CACHED_FRAMES)
+    def predict(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
+        """Predict the `(h, w, 2)` float32 flow of equally sized pairs, in their pixels."""
+        ...
 
-    def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Estimate the `(h, w, 2)` flow of equally sized pairs, in batches that fit in memory."""
-        flows: list[np.ndarray] = []
-        while len(flows) < len(pairs):
-            chunk = pairs[len(flows) :][: self._choose_batch_size(pairs[0][0].shape[:2])]
-            flows += self._try_batch(partial(self._estimate, chunk), len(chunk)) or []
+
+class RaftFlow:
+    """Flow provider that refines the predictions of RAFT.
+
+    While one worker's batch is in the network, the others refine theirs on the host.
+
+    Args:
+        network: RAFT on its device.
+        workers: Maximum number of concurrent calls.
+    """
+
+    handles_exposure = True  # RAFT is trained with color jitter, and unchanged frames hit its cache
+
+    def __init__(self, network: Network, workers: int = 1):
+        self.network, self.workers = network, workers
+        self.name, self.batch = network.name, network.batch
+
+    def estimate(
+        self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
+    ) -> np.ndarray:
+        """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
+        return self.estimate_batch([(image1, image2, flow_init)])[0]
+
+    def estimate_batch(
+        self,
+        pairs: Sequence[ImagePair],
+        originals: Sequence[np.ndarray] | None = None,
+    ) -> list[np.ndarray]:
+        """Estimate the `(h, w, 2)` flow of each `(image1, image2, flow_init)`, all of one size.
+
+        Args:
+            pairs: Images at the resolution of the refinement and of the result.
+            originals: The `(2, H, W, 3)` images of each pair at a higher resolution, for the network.
+        """
+        images = originals or [(first, second) for first, second, _ in pairs]
+        warps = [init if _is_distant(init) else None for _, _, init in pairs]
+        inputs = [
+            _prepare_input(first, second, pair[2], prewarp=warp is not None)
+            for (first, second), pair, warp in zip(images, pairs, warps, strict=True)
+        ]
+        flows = []
+        for pair, warp, predicted in zip(pairs, warps, self.network.predict(inputs), strict=True):
+            # Half precision may overflow, and refining would spread one such value over the frame.
+            flow = resize_flow(np.nan_to_num(predicted, posinf=0, neginf=0), pair[0].shape[:2])
+            flows.append(self.refine(*pair, flow if warp is None else compose(flow, warp)))
         return flows
 
-    def _choose_batch_size(self, size: tuple[int, int]) -> int:
-        """Return how many pairs of `size` (h, w) fit in the budget for correlation volumes."""
-        right, bottom = _compute_padding(size)[1::2]
-        cells = (size[0] + bottom) * (size[1] + right) // 64
-        return max(1, min(self._max_batch_size, _MAX_CORRELATION_ENTRIES // cells**2))
-
-    @torch.inference_mode()
-    def _estimate(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Run the network on one batch, and crop the padding from the resulting flows."""
-        height, width = pairs[0][0].shape[:2]
-        features1, context = self._encode_batch([pair[0] for pair in pairs])
-        features2, _ = self._encode_batch([pair[1] for pair in pairs])
-        flow_init = torch.cat([self._downsample_initial_flow(pair[2], context) for pair in pairs])
-        with self._autocast():
-            flow = self._network(features1, features2, context, flow_init, self._updates)
-        flow = flow[..., :height, :width].movedim(1, -1).float()
-        return list(np.ascontiguousarray(flow.cpu().numpy()))
-
-    def _prepare_input(self, batch: Tensor) -> Tensor:
-        padding = _compute_padding((batch.shape[2], batch.shape[3]))
-        return F.pad(batch / 127.5 - 1, padding, mode="replicate")
-
-    def _downsample_initial_flow(self, flow_init: np.ndarray | None, context: Tensor) -> Tensor:
-        """Convert an initial flow to a (1, 2, h, w) tensor at 1/8 resolution; None gives zeros."""
-        if flow_init is None:
-            return torch.zeros_like(context[:1, :2])
-        dense = torch.from_numpy(flow_init).to(self._device).movedim(-1, 0)[None]
-        padding = _compute_padding((flow_init.shape[0], flow_init.shape[1]))
-        return F.avg_pool2d(F.pad(dense, padding, mode="replicate"), 8) / 8
+    def refine(
+        self,
+        image1: np.ndarray,
+        image2: np.ndarray,
+        flow_init: np.ndarray | None,
+        predicted: np.ndarray,
+    ) -> np.ndarray:
+        """Turn the network's `(h, w, 2)` prediction for a pair into the final flow."""
+        image2 = match_exposure(image1, image2, predicted)
+        if flow_init is not None:
+            consistency = PhotoConsistency(Frame(image1), Frame(image2))
+            predicted = consistency.choose([predicted, flow_init], [0, 0])
+        return sharpen_flow(image1, image2, predicted)
 
 
-def _compute_padding(size: tuple[int, int]) -> tuple[int, int, int, int]:
-    """Return the `F.pad` amounts that make each side a multiple of 8 and at least `MIN_SIDE_PX`."""
-    bottom, right = (max(MIN_SIDE_PX, -(-side // 8) * 8) - side for side in size)
-    return 0, right, 0, bottom
+def _is_distant(flow_init: np.ndarray | None) -> bool:
+    """Return whether parts of the image move too far for RAFT to follow them."""
+    if flow_init is None:
+        return False
+    motion = np.quantile(length(flow_init[::4, ::4]), DISTANT_QUANTILE)
+    return bool(motion > DISTANT_MOTION_FRACTION * min(flow_init.shape[:2]))
+
+
+def _prepare_input(
+    first: np.ndarray, second: np.ndarray, flow_init: np.ndarray | None, prewarp: bool
+) -> ImagePair:
+    """Scale the initial flow to the images, and either pass it on or warp the target by it."""
+    if flow_init is None:
+        return first, second, None
+    flow_init = resize_flow(flow_init, first.shape[:2])
+    if prewarp:
+        return first, sample(second, flow_init, cv2.INTER_CUBIC), None
+    return first, second, flow_init

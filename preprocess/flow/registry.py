@@ -11,6 +11,7 @@ from omni.preprocess.flow.checkpoints import detect_network
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.parallel import worker_count
 from omni.pretrained.weights import Weights, find_weights, optional_weights, weights_digest
 
@@ -28,32 +29,24 @@ optionally followed by a hyphen and an identifier of its settings and weights.
 
 _CLASSICAL: dict[str, type[DisFlow | SearchFlow]] = {"dis": DisFlow, "search": SearchFlow}
 
-_RAFT = ("raft-large", "raft-small")
-_LEARNED = {
-    "auto": (*_RAFT, "gmflow"),
-    "mixed": (*_RAFT, "gmflow"),
-    "mixed-gmflow": ("gmflow",),
-    "gmflow": ("gmflow",),
-    "raft": _RAFT,
-}
-"""The networks that each value of `flow.provider` can run."""
+_WITH_RAFT = {"auto": MixedFlow, "mixed": MixedFlow, "raft": RaftFlow}
 
-_LEARNED_NAME = re.compile(
-    r"(?P<mixed>mixed-)?(?P<network>gmflow|raft-large|raft-small)-(?P<digest>[0-9a-f]+)"
-    r"(-(?P<updates>\d+)updates)?"
+_RAFT_NAME = re.compile(
+    r"(?P<mixed>mixed-)?raft-(?P<size>large|small)-(?P<digest>[0-9a-f]+)"
+    r"-(?P<updates>\d+)updates-(?P<resolution>\d+)px"
 )
 
 
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     """Create the provider that `config.provider` names, with its network on torch device `device`.
 
-    `auto` is `mixed` if `config.weights` is set, or on CUDA if RAFT's weights can be obtained.
+    `auto` is `mixed` if `config.weights` is set, or on a GPU if RAFT's weights can be obtained.
     Otherwise it is DIS: on a CPU the network takes several times as long as everything else.
 
     Raises:
         OmniError: The provider is unknown, or its weights are unavailable, invalid or unused.
     """
-    if config.provider not in (*_CLASSICAL, *_LEARNED):
+    if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
     weights = _select_weights(config, device)
@@ -67,37 +60,38 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
             )
         logger.info("flow: DIS")
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
-    learned = _load_network(weights, config, device)
-    if config.provider in ("raft", "gmflow"):
-        return learned
-    logger.info("flow: refined and mixed with DIS")
-    # Measured: preferring the network gains accuracy with GMFlow and loses it with RAFT.
-    return MixedFlow(learned, workers, prefer_learned=weights.network == "gmflow")
+    from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
+
+    label = weights.network.replace("raft", "RAFT")
+    network = RaftInference(weights, device, config)
+    mixing = "" if config.provider == "raft" else ", mixed with DIS"
+    logger.info(
+        "flow: %s, %s weights (%s) on %s%s", label, weights.origin, weights.path, device, mixing
+    )
+    return _WITH_RAFT[config.provider](network, workers)
 
 
 def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     """Check whether finished flow from the provider called `name` satisfies `config`.
 
     No weights are needed, so a run can continue on another machine. Without `config.weights`,
-    `auto` accepts flow from DIS and from any network.
+    `auto` accepts flow from DIS and from either size of RAFT.
     """
-    if config.provider not in _LEARNED:
+    if config.provider not in _WITH_RAFT:
         accepted = name == config.provider or name.startswith(f"{config.provider}-")
         if accepted and config.provider in _CLASSICAL:
             _reject_unused_weights(config)
         return accepted
     auto = config.provider == "auto"
-    stored = _LEARNED_NAME.match(name)
+    stored = _RAFT_NAME.match(name)
     if stored is None:
         return auto and name == DisFlow.name and not config.weights
-    if (
-        stored["network"] not in _LEARNED[config.provider]
-        or (not auto and bool(stored["mixed"]) != config.provider.startswith("mixed"))
-        or (stored["network"] in _RAFT and stored["updates"] != str(config.updates))
-    ):
+    if not auto and bool(stored["mixed"]) != (config.provider == "mixed"):
+        return False
+    if stored.group("updates", "resolution") != (f"{config.updates}", f"{config.raft_resolution}"):
         return False
     if not config.weights:
-        return auto or stored["network"] == _default_network(config)
+        return auto or stored["size"] == config.raft
     if not Path(config.weights).is_file():
         logger.warning(
             "flow.weights %s is missing: reusing the stored flow from %s", config.weights, name
@@ -114,43 +108,15 @@ def _reject_unused_weights(config: FlowConfig) -> None:
         )
 
 
-def _default_network(config: FlowConfig) -> str:
-    """Name the published network that is used when `config.weights` is empty."""
-    return "gmflow" if config.provider.endswith("gmflow") else f"raft-{config.raft}"
-
-
 def _select_weights(config: FlowConfig, device: str) -> Weights | None:
     """Find the weights for a built-in provider; return None if it runs without a network."""
     if config.provider in _CLASSICAL:
         return None
     if config.weights:
-        network = detect_network(Path(config.weights))
-        if network not in _LEARNED[config.provider]:
-            raise OmniError(
-                f"flow.weights {config.weights} holds {network} weights, which flow.provider="
-                f"{config.provider} cannot use: set flow.provider to mixed or "
-                f"{network.split('-')[0]}"
-            )
-        return find_weights(network, config.weights)
+        return find_weights(detect_network(Path(config.weights)), config.weights)
     if config.provider == "auto":
-        return optional_weights(_default_network(config)) if device.startswith("cuda") else None
-    return find_weights(_default_network(config))
-
-
-def _load_network(weights: Weights, config: FlowConfig, device: str) -> FlowProvider:
-    """Create the provider for `weights`. The imports are local because they take seconds."""
-    provider: FlowProvider
-    if weights.network == "gmflow":
-        from omni.preprocess.flow.gmflow import GmFlow
-
-        label, provider = "GMFlow", GmFlow(weights, device)
-    else:
-        from omni.preprocess.flow.raft import RaftFlow
-
-        label = weights.network.replace("raft", "RAFT")
-        provider = RaftFlow(weights, device, config.updates)
-    logger.info("flow: %s, %s weights (%s) on %s", label, weights.origin, weights.path, device)
-    return provider
+        return None if device == "cpu" else optional_weights(f"raft-{config.raft}")
+    return find_weights(f"raft-{config.raft}")
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:
@@ -170,7 +136,7 @@ def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:
                 ) from error
             logger.info("flow: %s (%s) on %s", provider.name, plugin.value, device)
             return provider
-    known = [*sorted([*_CLASSICAL, *_LEARNED]), *sorted(plugins.names)]
+    known = [*sorted([*_CLASSICAL, *_WITH_RAFT]), *sorted(plugins.names)]
     raise OmniError(
         f"unknown flow provider {name!r}: set flow.provider to one of {', '.join(known)}, or "
         f"install a plugin that provides it (entry point group {ENTRY_POINTS})"

@@ -6,6 +6,7 @@ resumed run needs no other state to produce the same result.
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from itertools import product
 
 import numpy as np
 
@@ -14,7 +15,7 @@ from omni.preprocess.objects.discovery import KeyMasks, discover_objects, find_m
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.regions import fraction_inside, merge_labels, resize_mask
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.preprocess.objects.windows import split_windows
 from omni.storage.store import UNKNOWN_LABEL, Store
 
@@ -68,10 +69,8 @@ def label_moving_objects(
                 known = _continue_objects(segmenter, active, list(evidence), limit)
                 available = [*known, *range(next_label, UNKNOWN_LABEL)][:limit]
                 objects = discover_objects(segmenter, evidence, [*known.values()], len(available))
-                scores = {
-                    label: interpolator.interpolate(masks, frames)
-                    for label, masks in zip(available, objects, strict=False)
-                }
+                interpolated = interpolator.interpolate(objects, frames)
+                scores = dict(zip(available, interpolated, strict=False))
                 for t in frames:
                     labels[t] = merge_labels({k: maps[t] for k, maps in scores.items()}, store.size)
             next_label = max(next_label, *(int(labels[t].max()) + 1 for t in frames))
@@ -90,18 +89,20 @@ def _continue_objects(
 ) -> dict[int, KeyMasks]:
     """Follow objects through new key frames; return up to `limit` visible ones by label."""
     visible: dict[int, KeyMasks] = {}
-    for label, known in sorted(active.items(), key=lambda item: item[1].idle_windows):
-        if len(visible) == limit:
-            break
-        anchor, latest = map(segmenter.memorize, (known.anchor, known.latest))
-        masks = {}
-        for t, logits in segmenter.follow(keys, [anchor], [latest]):
-            masks[t] = resize_mask(logits, known.anchor.mask.shape)
-            for other in visible.values():  # a hidden object must not take over a similar one
+    waiting = sorted(active, key=lambda label: active[label].idle_windows)
+    while batch := waiting[: limit - len(visible)]:
+        del waiting[: len(batch)]
+        courses = [
+            Course(keys, [segmenter.memorize(known.anchor)], [segmenter.memorize(known.latest)])
+            for known in map(active.__getitem__, batch)
+        ]
+        for label, logits in zip(batch, segmenter.follow(courses), strict=True):
+            masks = {t: resize_mask(logits[t], active[label].anchor.mask.shape) for t in keys}
+            for t, other in product(keys, visible.values()):
                 if fraction_inside(masks[t], other[t]) > 0.5:
-                    masks[t][:] = False
-        if any(mask.any() for mask in masks.values()):
-            visible[label] = masks
+                    masks[t][:] = False  # a hidden object must not take over a similar one
+            if any(mask.any() for mask in masks.values()):
+                visible[label] = masks
     return visible
 
 

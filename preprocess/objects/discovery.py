@@ -18,7 +18,7 @@ from omni.preprocess.objects.regions import (
     resize_mask,
     split_regions,
 )
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 
 __all__ = ["KeyMasks", "discover_objects", "find_moving_frames"]
 
@@ -139,9 +139,9 @@ def _follow_proposal(segmenter: Segmenter, proposal: Proposal, keys: list[int]) 
     """Follow a proposal forward and backward through the key frames."""
     anchors = [segmenter.memorize(FrameMask(proposal.t, proposal.mask))]
     masks, start = {proposal.t: proposal.mask}, keys.index(proposal.t)
-    for frames in keys[start + 1 :], keys[:start][::-1]:
-        for t, logits in segmenter.follow(frames, anchors):
-            masks[t] = resize_mask(logits, proposal.mask.shape)
+    courses = [Course(frames, anchors) for frames in (keys[start + 1 :], keys[:start][::-1])]
+    for logits in segmenter.follow(courses):
+        masks |= {t: resize_mask(values, proposal.mask.shape) for t, values in logits.items()}
     return {t: masks[t] for t in keys}
 
 

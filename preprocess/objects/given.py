@@ -7,7 +7,7 @@ import numpy as np
 
 from omni.io.masks import is_partial
 from omni.preprocess.objects.regions import merge_labels
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.preprocess.objects.windows import split_windows
 from omni.storage.store import UNKNOWN_LABEL, Store
 
@@ -42,9 +42,16 @@ def label_given_objects(
                     needed = {*firsts, schedule[0][0][0], *previous, *frames}
                     anchors = {k: _choose_anchor(times, frames) for k, times in annotated.items()}
                     segmenter.retain(needed.union(anchors.values()))
+                    owners, courses = [], []
                     for label, anchor in anchors.items():
                         recent = [FrameMask(t, labels[t] == label) for t in previous]
-                        for t, values in _follow(segmenter, masks, label, frames, anchor, recent):
+                        for course in _plan_courses(
+                            segmenter, masks, label, frames, anchor, recent
+                        ):
+                            owners.append(label)
+                            courses.append(course)
+                    for label, found in zip(owners, segmenter.follow(courses), strict=True):
+                        for t, values in found.items():
                             logits[t][label] = values
                 for t in frames:
                     predicted = merge_labels(logits[t], store.size)
@@ -84,15 +91,15 @@ def _choose_anchor(annotated: list[int], frames: list[int]) -> int:
     return max((t for t in annotated if t < frames[0]), default=annotated[0])
 
 
-def _follow(
+def _plan_courses(
     segmenter: Segmenter,
     masks: np.ndarray,
     label: int,
     frames: list[int],
     anchor: int,
     recent: list[FrameMask],
-) -> Iterator[tuple[int, np.ndarray]]:
-    """Yield an object's mask logits in the incomplete `frames`, restarting at each given mask."""
+) -> Iterator[Course]:
+    """Yield an object's courses through the incomplete `frames`, one from each given mask."""
     runs: list[tuple[int, list[int], list[FrameMask]]] = [(anchor, [], recent)]
     for t in frames:
         if label in masks[t]:
@@ -105,4 +112,4 @@ def _follow(
         if run:
             anchors = [segmenter.memorize(FrameMask(start, masks[start] == label))]
             memories = [segmenter.memorize(seen) for seen in before if seen.mask.any()]
-            yield from segmenter.follow(run, anchors, memories)
+            yield Course(run, anchors, memories)

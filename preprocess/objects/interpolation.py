@@ -12,7 +12,7 @@ import cv2
 import numpy as np
 
 from omni.preprocess.objects.regions import dilate, fraction_inside
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
 
@@ -30,18 +30,18 @@ class MaskInterpolator:
         self._pair_index = {(i, j): k for k, (i, j) in enumerate(store.pairs.tolist())}
 
     def interpolate(
-        self, masks: Mapping[int, np.ndarray], frames: list[int]
-    ) -> dict[int, np.ndarray]:
-        """Return (r, c) float32 scores in [-1, 1] by frame, which are positive on the object.
+        self, objects: Sequence[Mapping[int, np.ndarray]], frames: list[int]
+    ) -> list[dict[int, np.ndarray]]:
+        """Return each object's (r, c) float32 scores in [-1, 1] by frame, positive on the object.
 
         Args:
-            masks: (r, c) bool masks of the key frames, including the first and last frame.
+            objects: Each object's (r, c) bool masks in the same key frames, which include the first
+                and the last frame.
             frames: Consecutive frames of a shot.
         """
-        scores = {t: 2 * mask.astype(np.float32) - 1 for t, mask in masks.items()}
-        memorize = cache(lambda t: self._segmenter.memorize(FrameMask(t, masks[t])))
-        for keys in pairwise(sorted(masks)):
-            visible = [t for t in keys if masks[t].any()]
+        scores = [{t: 2 * mask.astype(np.float32) - 1 for t, mask in o.items()} for o in objects]
+        memorize = cache(lambda k, t: self._segmenter.memorize(FrameMask(t, objects[k][t])))
+        for keys in pairwise(sorted(objects[0]) if objects else ()):
             spans = [frames[frames.index(keys[0]) : frames.index(keys[1]) + 1]]
             while spans:
                 span = spans.pop()
@@ -49,15 +49,18 @@ class MaskInterpolator:
                     continue
                 middle = len(span) // 2
                 t, halves = span[middle], (span[: middle + 1], span[middle:][::-1])
-                first, second = (self._warp(scores[half[0]], half) for half in halves)
-                either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)
-                if fraction_inside(either, ~dilate(both, 1)) <= MAX_DISAGREEMENT_FRACTION:
-                    scores[t] = (first + second) / 2
-                else:
-                    order = np.argsort(np.abs(np.array(visible) - t), kind="stable")
-                    *recent, anchor = (memorize(visible[k]) for k in order)
-                    ((_, logits),) = self._segmenter.follow([t], [anchor], recent)
-                    scores[t] = np.tanh(cv2.resize(logits, self._size[::-1]) / 2)
+                nearest, courses = keys if t - keys[0] <= keys[1] - t else keys[::-1], {}
+                for k, maps in enumerate(scores):
+                    first, second = (self._warp(maps[half[0]], half) for half in halves)
+                    either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)
+                    if fraction_inside(either, ~dilate(both, 1)) <= MAX_DISAGREEMENT_FRACTION:
+                        maps[t] = (first + second) / 2
+                    else:
+                        *recent, anchor = (memorize(k, s) for s in nearest if objects[k][s].any())
+                        courses[k] = Course([t], [anchor], recent)
+                found = self._segmenter.follow(list(courses.values()))
+                for k, logits in zip(courses, found, strict=True):
+                    scores[k][t] = np.tanh(cv2.resize(logits[t], self._size[::-1]) / 2)
                 spans += halves
         return scores
 

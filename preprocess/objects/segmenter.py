@@ -1,16 +1,17 @@
 """Apply SAM 2 to the frames of a video, encoding each frame once for all objects and prompts."""
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
-    from omni.pretrained.sam2 import Embedding, Memory, Sam2
+    from omni.pretrained.sam2 import Embedding, Sam2
+    from omni.pretrained.sam2_memory import Memory, Timing
 
-__all__ = ["FrameMask", "Segmenter"]
+__all__ = ["Course", "FrameMask", "Segmenter"]
 
 RECENT_FRAMES = 1
 """Number of the latest frames showing an object that SAM 2 attends to, besides the anchors."""
@@ -21,6 +22,20 @@ class FrameMask(NamedTuple):
 
     t: int
     mask: np.ndarray
+
+
+class Course(NamedTuple):
+    """An object to follow.
+
+    Attributes:
+        frames: Frames to visit, in order.
+        anchors: At least one memory of a trusted mask.
+        recent: Memories of the frames that lead up to the first one, nearest last.
+    """
+
+    frames: Sequence[int]
+    anchors: Sequence["Memory"]
+    recent: Sequence["Memory"] = ()
 
 
 class Segmenter:
@@ -70,20 +85,39 @@ class Segmenter:
 
     def memorize(self, seen: FrameMask) -> "Memory":
         """Encode a known mask for `follow`."""
-        return self._network.memorize(self._embed(seen.t), seen.mask)
+        return self._network.memorize(self._embed(seen.t), [seen.mask])[1][0]
 
-    def follow(
-        self, frames: Iterable[int], anchors: Sequence["Memory"], recent: Sequence["Memory"] = ()
-    ) -> Iterator[tuple[int, np.ndarray]]:
-        """Follow an object through `frames`, and yield each index with its mask logits (s, s).
+    def follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
+        """Follow objects, and return the mask logits (s, s) of each by frame.
 
-        Frames in which the object is hidden are not remembered, so that an occlusion of any length
-        does not displace its last appearance. See `Sam2.track` for the memories.
+        Objects that visit the same frame next go through the network together. Frames in which an
+        object is hidden are not remembered, so that an occlusion of any length does not displace
+        its last appearance.
         """
-        memories, remaining = deque(recent, RECENT_FRAMES), deque(frames)
-        while remaining:
-            t = remaining.popleft()
-            logits, memory = self._network.track(self._embed(t), anchors, memories, bool(remaining))
-            if (logits > 0).any():
-                memories.append(memory)
-            yield t, logits
+        results: list[dict[int, np.ndarray]] = [{} for _ in courses]
+        remaining = [deque(course.frames) for course in courses]
+        recent = [deque(course.recent, RECENT_FRAMES) for course in courses]
+        while any(remaining):
+            t = max(remaining, key=len)[0]  # longer courses catch up with shorter ones
+            batch = [k for k, frames in enumerate(remaining) if frames and frames[0] == t]
+            for k in batch:
+                remaining[k].popleft()
+            logits, memories = self._network.track(
+                self._embed(t),
+                [[*courses[k].anchors, *recent[k]] for k in batch],
+                [_time_consecutively(len(courses[k].anchors), len(recent[k])) for k in batch],
+                remember=any(remaining[k] for k in batch),
+            )
+            for index, k in enumerate(batch):
+                results[k][t] = logits[index]
+                if remaining[k] and (logits[index] > 0).any():
+                    recent[k].append(memories[index])
+        return results
+
+
+def _time_consecutively(num_anchors: int, num_recent: int) -> "Timing":
+    """Present the anchors and the recent memories as the frames just before the current one."""
+    from omni.pretrained.sam2_memory import Timing
+
+    ages = tuple(range(num_anchors + num_recent, 0, -1))
+    return Timing(ages[:num_anchors], ages[num_anchors:])

@@ -10,6 +10,7 @@ import pytest
 from omni.evaluation.datasets import load_clips
 from omni.evaluation.synthetic.clip import make_clip
 from omni.pipeline.stages import preprocess_video
+from omni.preprocess.flow.raft_inference import GPU_BATCH_PAIRS
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +72,7 @@ def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, mo
 
 
 def test_kernel_benchmark_compares_both_versions(run_script):
-    rows = run_script("kernels.py --frames 2 --points 64 --repeats 1", settings=[])
+    rows = run_script("field_kernels.py --frames 2 --points 64 --repeats 1", settings=[])
     assert len(rows) == 6 and all(row["speedup"] > 0 for row in rows)
 
 
@@ -100,9 +101,12 @@ def test_measurement_finds_no_strain_in_a_static_sheet(run_script):
     assert row["valid %"] == 100 and row["deviation 1e-4"] < 5
 
 
-def test_gpu_check_agrees_with_itself_on_the_cpu(run_script):
-    first, second = run_script("gpu.py --device cpu --frames 4 --size 48 64")
-    assert first["held-out error px"] == second["held-out error px"] > 0
+def test_gpu_memory_counts_the_correlation_pyramids(run_script):
+    settings = ["--set=descriptors.provider=none", "--set=objects.provider=none"]
+    (row,) = run_script("gpu_memory.py --config default --frames 2 --size 480 640", settings)
+    pyramid_gb = 4 * (60 * 80) ** 2 * (1 + 1 / 4 + 1 / 16 + 1 / 64) / 1e9
+    assert GPU_BATCH_PAIRS * pyramid_gb < row["RAFT"] < 4 * GPU_BATCH_PAIRS * pyramid_gb
+    assert row["fit"] > 0 and row["SAM 2"] == 0
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

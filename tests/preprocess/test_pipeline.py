@@ -401,7 +401,7 @@ def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
 def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_path, monkeypatch):
     config = replace(make_config(max_gap=1), descriptors=DescriptorConfig(weights=str(dinov2)))
     prepare(clip, tmp_path / "whole", config, progress=False)
-    original, calls = DinoV2.extract, []
+    original, calls = DinoV2.extract_batch, []
 
     def interrupted(extractor, image):
         calls.append(1)
@@ -409,7 +409,7 @@ def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_p
             raise KeyboardInterrupt
         return original(extractor, image)
 
-    monkeypatch.setattr(DinoV2, "extract", interrupted)
+    monkeypatch.setattr(DinoV2, "extract_batch", interrupted)
     with pytest.raises(KeyboardInterrupt):
         prepare(clip, tmp_path / "run", config, progress=False)
     calls[:] = [1] * 10

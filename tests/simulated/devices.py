@@ -5,7 +5,8 @@
 
 A `CudaTensor` wraps a CPU tensor. Python sees it on `cuda:N`; torch's C++ code sees a `meta`
 tensor, so `.to` and autograd never call the driver. Host synchronizations are counted in `WAITS`,
-and raise during graph capture. A graph is a recorded list of operations.
+and raise during graph capture. A graph is a recorded list of operations. A float64 tensor on the
+device raises, as it does on an Apple GPU; on most CUDA devices it would merely be slow.
 
 Speed, memory limits, half precision and host reads inside torch's C++ code are not simulated.
 """
@@ -154,8 +155,9 @@ def execute(func, args, kwargs, index):
 
 def _dispatch(func, args, kwargs):
     """Run an operation on the wrapped CPU tensors, raising wherever CUDA would."""
-    # Inference mode bypasses autograd, which normally decomposes composite operations.
-    if torch.is_inference_mode_enabled() and _is_composite(func):
+    # Inference mode and its tensors bypass autograd, which decomposes composite operations.
+    is_copy = func.overloadpacket is torch.ops.aten.to
+    if (torch.is_inference_mode_enabled() or is_copy) and _is_composite(func):
         with SimulationMode():
             return func.decompose(*args, **kwargs)
     name, is_view = _inspect_operation(func)
@@ -183,6 +185,8 @@ def _dispatch(func, args, kwargs):
     STATE.last = index
 
     def wrap(tensor):
+        if tensor.dtype == torch.float64:
+            raise TypeError(f"float64 is not allowed on the device ({name})")
         return originals[id(tensor)] if id(tensor) in originals else CudaTensor(tensor, index)
 
     # Even in inference mode, a view of a normal tensor is a normal tensor.

@@ -1,7 +1,9 @@
 """Check that results on simulated CUDA devices (`devices.py`) match those on the CPU."""
 
+import re
 import shutil
 import sys
+from collections import Counter
 from dataclasses import replace
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -10,6 +12,7 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from commands import run_cli
 from fits import get_field, make_trainer
 from footage import pan
 from random_weights import make_dinov2
@@ -17,7 +20,7 @@ from safetensors.torch import save_file
 from simulated import devices as simulation
 from simulated.devices import MEMORY_BYTES, WAITS, simulated
 from torch.func import functional_call
-from torchvision.models.optical_flow import raft_large
+from torchvision.models.optical_flow import raft_large, raft_small
 from tqdm import tqdm
 from werkzeug.test import Client
 
@@ -31,12 +34,11 @@ from omni.field.update import CapturedUpdate
 from omni.pipeline.settings import resolve_settings
 from omni.pipeline.stages import preprocess_video
 from omni.preprocess.descriptors import load_feature_extractor
-from omni.preprocess.flow.gmflow import GmFlow
 from omni.preprocess.flow.registry import resolve_provider
-from omni.pretrained.gmflow import GMFlow
 from omni.pretrained.weights import Weights
-from omni.runtime.device import choose_device
+from omni.runtime.device import _warn_about_mps, choose_device
 from omni.storage.store import Store
+from omni.tasks import device_check
 from omni.viewer.app import Application
 
 pytestmark = pytest.mark.simulated
@@ -91,7 +93,7 @@ def weights(tmp_path_factory):
     """Write random weights files, and return them by network name."""
     folder = tmp_path_factory.mktemp("weights")
     torch.manual_seed(0)
-    networks = {"dinov2": make_dinov2(), "gmflow": GMFlow()}
+    networks = {"dinov2": make_dinov2(), "raft-small": raft_small()}
     for name, network in networks.items():
         save_file(network.state_dict(), folder / f"{name}.safetensors")
     return {name: Weights(folder / f"{name}.safetensors", name, "given") for name in networks}
@@ -118,11 +120,37 @@ def assert_tracks_close(tracks, expected):
     np.testing.assert_allclose(tracks.visibility, expected.visibility, atol=0.01)
 
 
-def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
+def save_masks(folder):
     masks = np.zeros((6, 48, 64), np.uint8)
     for t, mask in enumerate(masks):
         mask[10 + t : 24 + t, 8 + 4 * t : 22 + 4 * t] = 1
-    np.save(tmp_path / "masks.npy", masks)
+    np.save(folder / "masks.npy", masks)
+
+
+@pytest.mark.parametrize("run", ["cuda:1"], indirect=True)
+@pytest.mark.parametrize(
+    "command",
+    [
+        "paint --image paint.png --frame 0 -o out.mp4",
+        "inpaint --masks masks.npy -o out.mp4",
+        "stabilize --points 0,16,14 0,20,18 -o out.mp4",
+        "measure --points 0.5,16,14 -o out.csv",
+        "export --dense -o out.npz",
+    ],
+    ids=lambda command: command.split()[0],
+)
+def test_applications_run_on_cuda(run, command, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    save_masks(tmp_path)
+    paint = np.zeros((48, 64, 4), np.uint8)
+    paint[12:40, 10:50] = 255
+    cv2.imwrite("paint.png", paint)
+    name, *options = command.split()
+    assert run_cli(name, run.folder, *options) == 0 and list(tmp_path.glob("out*"))
+
+
+def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
+    save_masks(tmp_path)
     options = {"with_shadow": True, "device": str(run.device)}
     manifest = omni.export_layers(run.folder, tmp_path / "out", tmp_path / "masks.npy", **options)
     assert [len(layer["canonical"]) for layer in manifest["layers"]] == [1, 1]
@@ -197,26 +225,45 @@ def test_the_initialization_does_not_synchronize_per_step(
     assert counts[1] == counts[2] and counts[1]
 
 
+def test_the_simulation_rejects_double_precision():
+    with pytest.raises(TypeError, match="float64"):
+        torch.ones(2, device="cuda").double()
+    with pytest.raises(TypeError, match="float64"):
+        torch.from_numpy(np.ones(2)).to("cuda")
+
+
 @every_model
-def test_a_fit_and_its_tracks_need_no_double_precision(small_store, preset, tmp_path, monkeypatch):
-    config, dtypes, execute = reduce_preset(preset, steps=1), set(), simulation.execute
-    make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cpu"))  # caches the tracks
-
-    def record(func, args, kwargs, index):
-        result = execute(func, args, kwargs, index)
-        if index is not None and isinstance(result, torch.Tensor):
-            dtypes.add(result.dtype)
-        return result
-
-    monkeypatch.setattr(simulation, "execute", record)
-    trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cuda"))
-    trainer.run()
-    field = get_field(trainer)
+def test_the_field_accepts_double_precision_arguments(small_store, preset, tmp_path, monkeypatch):
+    config = reduce_preset(preset)
+    field = get_field(make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cuda")))
     field.track(np.array([[0.5, 20, 30]]), np.array([1, 2.5]))
-    field(np.array([30.0, 20]), np.array(0.5), 3), field.render(1.5, (4, 4))
+    moved = field(torch.tensor([30.0, 20]).double(), np.array(0.5), 3)
+    assert moved.dtype == field.render(1.5, (4, 4))[0].dtype == torch.float32
     monkeypatch.setattr("omni.field.cost.PROBE_POINTS", {"cuda": 16})
-    estimate_fit_cost(config, 6, (24, 32), trainer.device)
-    assert torch.float32 in dtypes and torch.float64 not in dtypes
+    assert estimate_fit_cost(config, 6, (24, 32), field.device).seconds > 0
+
+
+def count_waits(work):
+    """Count the synchronizations of a call by their reason, after one that fills the caches."""
+    work()
+    WAITS.clear()
+    work()
+    return Counter(reason for reason, _ in WAITS.elements())
+
+
+def test_synchronizations_do_not_grow_with_the_query_frames(run, monkeypatch):
+    for name, value in ("MAX_CONFIDENCE", 2), ("MIN_VISIBILITY", -1):  # re-detect every point
+        monkeypatch.setattr(f"omni.tracking.selection.redetection.{name}", value)
+    monkeypatch.setattr("omni.tracking.selection.network.GPU_BATCH_POSITIONS", 6)
+    one = count_waits(lambda: run.tracks([[0, 20, 30]]))
+    assert count_waits(lambda: run.tracks([[t, 20, 30] for t in range(6)])) == one
+    assert any("redetection" in line for _, line in WAITS)
+
+
+def test_mapping_points_copies_nothing_to_the_host(run):
+    xy = np.array([[14.0, 16.0], [50.5, 30.0]])
+    waits = count_waits(lambda: (run.field(xy, [0, 1], [[3], [4.5]]), run.field.cast(xy, 2)))
+    assert set(waits) == {"to device", "index to device"}, WAITS
 
 
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
@@ -268,20 +315,6 @@ def test_flow_stays_on_the_host_if_device_memory_is_short(
     assert trainer.train_step() and not trainer.update.capture_failed
 
 
-@pytest.mark.parametrize("device", ["cuda", "cuda:1"])
-def test_flow_and_descriptor_networks_match_the_cpu(weights, clip, device, monkeypatch):
-    # The simulated device computes in single precision, as a CPU without bfloat16 does.
-    monkeypatch.setattr(torch.cpu, "get_capabilities", dict, raising=False)
-    frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
-    flow, expected = (GmFlow(weights["gmflow"], name).estimate(*frames) for name in (device, "cpu"))
-    np.testing.assert_allclose(flow, expected, atol=TOLERANCE_PX)
-    descriptors, expected = (
-        load_feature_extractor(weights["dinov2"], name).extract(frames[0])
-        for name in (device, "cpu")
-    )
-    np.testing.assert_allclose(descriptors, expected, atol=1e-3)
-
-
 def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tmp_path, caplog):
     def provider(run, *settings):
         config = load_config(
@@ -294,8 +327,8 @@ def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tm
     caplog.set_level("INFO", "omni.preprocess")
     assert provider("plain", "device=cuda") == "dis-wide"
     assert "Continuing without" in caplog.text and "raft-large" in caplog.text
-    mixed = provider("run", "device=cuda:1", f"flow.weights={weights['gmflow'].path}")
-    assert mixed.startswith("mixed-gmflow-") and provider("run", "device=cpu") == mixed
+    mixed = provider("run", "device=cuda:1", f"flow.weights={weights['raft-small'].path}")
+    assert mixed.startswith("mixed-raft-small-") and provider("run", "device=cpu") == mixed
 
 
 def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
@@ -311,23 +344,43 @@ def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
     assert np.isfinite(mixed.estimate(*frames)).all()
     pairs = [(*frames, None), (*frames[::-1], np.ones((48, 64, 2), np.float32))]
     flows, expected = (
-        resolve_provider(FlowConfig("raft", updates=2), device).estimate_batch(pairs)
+        resolve_provider(FlowConfig("raft", updates=2), device).network.predict(pairs)
         for device in ("cuda:1", "cpu")
     )
     np.testing.assert_allclose(flows, expected, atol=TOLERANCE_PX)
+    assert count_waits(lambda: mixed.estimate_batch(pairs))["to host"] == 1
+
+
+@pytest.mark.parametrize("preset", ["omnimotion", "omnimotion-cpu"])
+def test_the_omnimotion_presets_run_on_cuda(preset, weights, clip, tmp_path, tinycudann):
+    settings = "device=cuda:1 data.stop=4 data.resolution=0 flow.updates=1 flow.workers=2"
+    settings += " sampling.num_tracks=200 optim.warm_start_steps=2 optim.steps=2"
+    settings += " output.render_frames=1 output.render_side=16"
+    settings += " model.hidden=8 model.hash_log2_size=10" * (preset == "omnimotion")
+    files = weights["raft-small"].path, weights["dinov2"].path
+    overrides = [*settings.split(), f"flow.weights={files[0]}", f"descriptors.weights={files[1]}"]
+    run = omni.optimize(clip, tmp_path / "run", preset, overrides)
+    assert run.field.device == torch.device("cuda:1") and len(run.store.chained) == 4 * 3
+    tracks = omni.Tracks.load(run.folder / "tracks.npz")
+    expected = omni.load(run.folder, "cpu").field.track(tracks.query_points).xy
+    np.testing.assert_allclose(tracks.tracks, expected, atol=TOLERANCE_PX)
 
 
 class FakeTcnnEncoding(torch.nn.Module):
-    """Stub for tiny-cuda-nn's encoding, which uses the current device and stores only `params`."""
+    """Stub for tiny-cuda-nn's encoding, which uses the current device and stores only `params`.
 
-    def __init__(self, inputs, settings):
+    Like the real one, it has half-precision output unless another `dtype` is requested.
+    """
+
+    def __init__(self, inputs, settings, dtype=torch.float16):
         super().__init__()
+        self._dtype = dtype
         grid = GridEncoding(settings["n_levels"], settings["log2_hashmap_size"]).to("cuda")
         self.params, self._grid = torch.nn.Parameter(grid.params.detach()), [grid]
 
     def forward(self, x):
         assert x.get_device() == torch.cuda.current_device()
-        return functional_call(self._grid[0], {"params": self.params}, x).half()
+        return functional_call(self._grid[0], {"params": self.params}, x).to(self._dtype)
 
 
 @pytest.fixture
@@ -361,7 +414,7 @@ def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(small_store, tmp_pat
     "module",
     [
         "raise OSError('no extension for compute capability 120')",
-        "def Encoding(inputs, settings): raise RuntimeError('no kernel image is available')",
+        "def Encoding(inputs, settings, dtype): raise RuntimeError('no kernel image is available')",
     ],
 )
 def test_tiny_cuda_nn_built_for_another_gpu_falls_back_to_torch(
@@ -390,11 +443,84 @@ def test_default_preset_depends_on_the_device(tmp_path):
     ("name", "message"),
     [
         ("cuda:7", "cuda:7 does not exist: choose one of cuda:0 to cuda:1"),
-        ("mps", "mps .Apple GPU. is not supported.*double precision.*device=cpu"),
+        ("mps", "no Apple GPU .mps. is available: use --set device=cpu"),
         ("meta", "'meta' is not one of auto, cpu, cuda, cuda:N"),
         ("gpu", "'gpu' is not one of auto, cpu, cuda, cuda:N"),
     ],
 )
-def test_unsupported_devices_are_rejected(name, message):
+def test_unsupported_devices_are_rejected(name, message, monkeypatch):
+    monkeypatch.setattr(torch.backends.mps, "is_available", lambda: False)
     with pytest.raises(OmniError, match=message):
         choose_device(name)
+
+
+def test_mps_is_only_used_on_request_and_warns_once(monkeypatch, caplog):
+    monkeypatch.setattr(torch.backends.mps, "is_available", lambda: True)
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    _warn_about_mps.cache_clear()
+    assert choose_device("auto").type == "cpu" and not caplog.text
+    assert choose_device("mps").type == choose_device("mps").type == "mps"
+    assert caplog.text.count("mps is untested") == 1
+
+
+def test_a_batch_of_descriptors_is_copied_once(weights, clip):
+    frames = [cv2.imread(str(clip / f"{t}.png")) for t in range(3)]
+    on_gpu, on_cpu = (load_feature_extractor(weights["dinov2"], name) for name in ("cuda", "cpu"))
+    assert count_waits(lambda: on_gpu.extract_batch(frames))["to host"] == 1
+    expected = [on_cpu.extract(frame) for frame in frames]
+    np.testing.assert_allclose(on_gpu.extract_batch(frames), expected, atol=1e-3)
+
+
+@pytest.fixture
+def doctor(monkeypatch, capsys):
+    """Return a function that runs a reduced `omni doctor --gpu`, giving its exit code and lines."""
+    settings = "sampling.num_tracks=100 sampling.color_rays=64 model.bands=2"
+    settings += " optim.warm_start_steps=2 optim.steps=2 flow.workers=1"
+    monkeypatch.setattr(device_check, "SETTINGS", device_check.SETTINGS + settings.split())
+    for name, value in {"CLIP_FRAMES": 4, "CLIP_SIZE": (48, 64), "TIMED_STEPS": 1}.items():
+        monkeypatch.setattr(device_check, name, value)
+    monkeypatch.setattr("omni.runtime.diagnostics._command_succeeds", lambda *command: True)
+
+    def run(*options):
+        code = run_cli("doctor", "--gpu", *options)
+        return code, [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+
+    return run
+
+
+def count_lines(lines, pattern):
+    return sum(bool(re.match(pattern, line)) for line in lines)
+
+
+def test_doctor_accepts_a_correct_device(doctor, tinycudann, weights):
+    path = weights["raft-small"].path
+    code, lines = doctor("--device=cuda:1", f"--set=flow.weights={path}", "--set=flow.updates=2")
+    assert code == 0, [line for line in lines if line.startswith("problem")]
+    assert count_lines(lines, "ok .*: gradients differ by") == 3  # two fits and tiny-cuda-nn
+    assert count_lines(lines, "ok .*: CUDA graph captured") == 2
+    assert count_lines(lines, "ok RAFT: flows differ by") == 1
+    assert count_lines(lines, "ok .*peak memory 1 MB") == 3
+
+
+def test_doctor_finds_wrong_values_and_continues_after_a_crash(doctor, monkeypatch):
+    execute, wrong = simulation.execute, (torch.ops.aten.mean.default, torch.ops.aten.div.Scalar)
+
+    def execute_wrongly(func, args, kwargs, index):
+        if index is not None and func is torch.ops.aten.convolution.default:
+            raise RuntimeError("no kernel image is available")
+        result = execute(func, args, kwargs, index)
+        return 1.1 * result if index is not None and func in wrong else result
+
+    monkeypatch.setattr(simulation, "execute", execute_wrongly)
+    code, lines = doctor()
+    assert code == 1
+    assert count_lines(lines, "problem tracker: crashed in omni.tracking.*no kernel image") == 1
+    assert count_lines(lines, "problem .*: losses of one batch differ by") == 2
+    assert count_lines(lines, "problem .*: gradients differ by") == 2
+    assert count_lines(lines, "note RAFT: not checked, because raft-large weights") == 1
+
+
+def test_doctor_explains_a_missing_gpu(monkeypatch, capsys):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    assert run_cli("doctor", "--gpu") == 2
+    assert capsys.readouterr().err.startswith("omni: no CUDA device is available: use --device cpu")

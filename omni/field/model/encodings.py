@@ -131,7 +131,7 @@ def _combine_corners(
 
 
 class TcnnGridEncoding(nn.Module):
-    """`GridEncoding` computed by tiny-cuda-nn. Same parameters, half-precision arithmetic.
+    """`GridEncoding` computed by tiny-cuda-nn. It has the same parameters.
 
     It is created on the current CUDA device and cannot be moved.
     """
@@ -151,6 +151,8 @@ class TcnnGridEncoding(nn.Module):
                 "base_resolution": BASE_RESOLUTION,
                 "per_level_scale": PER_LEVEL_SCALE,
             },
+            # With the default half-precision output, small gradients would be rounded to zero.
+            dtype=torch.float32,
         )
         self.params = encoding.params
         # Store only the method: a submodule would register the parameters twice.
@@ -159,7 +161,7 @@ class TcnnGridEncoding(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         """Encode points (N, 3) in [0, 1] as float32 features (N, levels * features)."""
         with torch.cuda.device(x.device):  # tiny-cuda-nn uses the current device
-            return self._encode(x).float()
+            return self._encode(x)
 
 
 def make_grid_encoding(

@@ -220,8 +220,8 @@ class SelectionNetwork(nn.Module):
         # Only differences matter, and centering preserves their float32 precision.
         offset = (xy - xy[:, :, [OWN]]) / np.float32(scale)
         inputs = features, candidates.valid, offset, frames, candidates.weights
-        batches = zip(*(torch.as_tensor(array).split(batch_size) for array in inputs), strict=True)
-        parts = [self(*(array.to(self.mean.device) for array in batch)) for batch in batches]
+        tensors = [torch.as_tensor(array).to(self.mean.device) for array in inputs]
+        parts = map(self, *(tensor.split(batch_size) for tensor in tensors))
         score, predicted = (torch.cat(part).cpu() for part in zip(*parts, strict=True))
         # The network is not trained on the query frame, where the point's own chain is exact.
         score[np.arange(len(score)), frames, OWN] = 1e3

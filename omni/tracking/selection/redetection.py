@@ -16,7 +16,7 @@ Shapes: N points, T frames, C channels, r x c patches.
 
 import math
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cached_property
 from itertools import pairwise
 
 import numpy as np
@@ -67,9 +67,6 @@ MODE_RADIUS_PATCHES = 2.0
 SIGMA_INFLATION = 3.0
 """Factor on the posterior's standard deviation, which wrongly assumes independent frames."""
 
-MAX_CACHED_GRIDS = 4096
-"""Number of adjacent frame pairs whose sampling grids are cached."""
-
 BLOCK_FRAMES = 64
 """Number of frames whose messages are held in memory. Those of earlier blocks are recomputed."""
 
@@ -95,7 +92,7 @@ class _Points:
 
     xy: Tensor
     confidence: Tensor
-    frames: np.ndarray
+    frames: Tensor
     query: Tensor
     descriptors: Tensor
     labels: Tensor
@@ -113,7 +110,8 @@ class Redetector:
     def __init__(self, store: Store, flow_graph: FlowGraph, device: torch.device):
         assert store.descriptors is not None
         self._flow_graph, self._device = flow_graph, device
-        self._descriptors = self._to_device(store.descriptors)
+        self._stored_descriptors = torch.from_numpy(store.descriptors)
+        self._descriptors = self._stored_descriptors.to(device)
         self._masks = None if store.masks is None else self._to_device(store.masks)
         self._grid = rows, columns = store.descriptors.shape[2:]
         self._patch_size = np.array([store.size[1] / columns, store.size[0] / rows], np.float32)
@@ -121,9 +119,14 @@ class Redetector:
         self._x = torch.arange(columns, device=device) + 0.5
         kernel = torch.exp(-0.5 * (torch.arange(-1, 2, device=device) / MOTION_SIGMA_PATCHES) ** 2)
         self._motion_kernel = kernel[:, None] * kernel / kernel.sum() ** 2
-        self._sampling_grid = lru_cache(MAX_CACHED_GRIDS)(
-            partial(_make_sampling_grid, flow_graph, self._grid, device)
-        )
+
+    @cached_property
+    def _sampling_grids(self) -> dict[tuple[int, int], Tensor]:
+        """Grids by frame and adjacent frame, except where no flow is stored, as across a cut."""
+        graph, forward = self._flow_graph, list(pairwise(range(len(self._descriptors))))
+        pairs = [pair for pair in forward + [p[::-1] for p in forward] if graph.has_pair(*pair)]
+        grids = np.array([_make_sampling_grid(graph, self._grid, *p) for p in pairs], np.float32)
+        return dict(zip(pairs, self._to_device(grids), strict=True))
 
     def correct(self, selected: Selection, frames: np.ndarray, query: np.ndarray) -> None:
         """Re-detect the positions that may be visible but have low confidence.
@@ -151,6 +154,7 @@ class Redetector:
         batch_size = max(
             1, MAX_STATES_PER_THREAD // (min(xy.shape[1], BLOCK_FRAMES) * math.prod(self._grid))
         )
+        _ = self._sampling_grids  # before the threads start, or each of them would build the grids
         parts = run_in_slices(redetect_batch, len(points), batch_size, THREAD_BYTES)
         new_xy, new_sigma = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
         replaced[points] &= length((new_xy - xy[points]) / self._patch_size) > MIN_SHIFT_PATCHES
@@ -165,13 +169,9 @@ class Redetector:
         """Run the forward-backward algorithm; return positions (N, T, 2) and sigma (N, T) in px."""
         descriptors, count = self._sample_descriptors(frames, query), xy.shape[1]
         labels = self._to_device(self._flow_graph.lookup_labels(frames, query))
-        positions = (
-            self._to_device(xy / self._patch_size),
-            self._to_device(query / self._patch_size),
-        )
-        points = _Points(
-            positions[0], self._to_device(confidence), frames, positions[1], descriptors, labels
-        )
+        arrays = xy / self._patch_size, confidence, frames, query / self._patch_size
+        tracks, confidences, query_frames, queries = map(self._to_device, arrays)
+        points = _Points(tracks, confidences, query_frames, queries, descriptors, labels)
         uniform = torch.full(
             (len(xy), *self._grid), 1 / math.prod(self._grid), device=descriptors.device
         )
@@ -203,23 +203,19 @@ class Redetector:
 
     def _compute_likelihoods(self, points: _Points, times: range) -> dict[int, Tensor]:
         """Compute the unnormalized likelihood (N, r, c) of each patch, keyed by frame."""
-        likelihoods = {}
+        likelihoods, at_query = {}, self._gaussian_density(points.query, MOTION_SIGMA_PATCHES)
         for t in times:
             similarity = torch.einsum("nd,drc->nrc", points.descriptors, self._load_descriptors(t))
             confidence = points.confidence[:, t, None, None]
             track_term = 1 + confidence * (
                 self._gaussian_density(points.xy[:, t], TRACK_SIGMA_PATCHES) - 1
             )
-            likelihoods[t] = (
+            likelihood = (
                 ((similarity - 1) / SIMILARITY_TEMPERATURE).exp()
                 * track_term
                 * self._match_labels(t, points.labels)
             )
-            queried = np.flatnonzero(points.frames == t)
-            if len(queried):
-                likelihoods[t][queried] = self._gaussian_density(
-                    points.query[queried], MOTION_SIGMA_PATCHES
-                )
+            likelihoods[t] = torch.where((points.frames == t)[:, None, None], at_query, likelihood)
         return likelihoods
 
     def _pass_messages(
@@ -233,7 +229,7 @@ class Redetector:
         uniform = 1 / math.prod(self._grid)
         messages = {times[0]: message}
         for previous, t in pairwise(times):
-            grid = self._sampling_grid(t, previous)
+            grid = self._sampling_grids.get((t, previous))
             if grid is None:
                 message = torch.full_like(message, uniform)
             else:
@@ -275,15 +271,19 @@ class Redetector:
         return F.normalize(self._descriptors[t].float(), dim=0)
 
     def _sample_descriptors(self, frames: np.ndarray, xy: np.ndarray) -> Tensor:
-        """Sample unit-length descriptors (N, C) at processing pixels (N, 2) in frames (N,)."""
-        grid = self._to_device(2 * xy / (self._patch_size * self._grid[::-1]) - 1).float()
-        descriptors = torch.empty(len(xy), self._descriptors.shape[1], device=self._device)
+        """Sample unit-length descriptors (N, C) at processing pixels (N, 2) in frames (N,).
+
+        This runs on the host: it is little work, and a GPU would wait for the rows of each frame.
+        """
+        grid = torch.from_numpy(2 * xy / (self._patch_size * self._grid[::-1]) - 1).float()
+        descriptors = torch.empty(len(xy), self._descriptors.shape[1])
         for t in np.unique(frames).tolist():
-            index = self._to_device(np.flatnonzero(frames == t))
-            inputs = self._load_descriptors(t)[None], grid[index][None, None]
+            index = np.flatnonzero(frames == t)
+            image = F.normalize(self._stored_descriptors[t].float(), dim=0)
+            inputs = image[None], grid[index][None, None]
             values = F.grid_sample(*inputs, padding_mode="border", align_corners=False)
             descriptors[index] = values[0, :, 0].T
-        return F.normalize(descriptors, dim=1)
+        return F.normalize(descriptors, dim=1).to(self._device)
 
     def _match_labels(self, t: int, labels: Tensor) -> Tensor | float:
         """Return (N, r, c) weights: 1 where a patch overlaps the point's mask label, else 0."""
@@ -299,19 +299,14 @@ class Redetector:
 
 
 def _make_sampling_grid(
-    flow_graph: FlowGraph, grid: tuple[int, int], device: torch.device, t: int, previous: int
-) -> Tensor | None:
-    """Build the `grid_sample` grid that warps patches from the adjacent frame `previous` to `t`.
-
-    Returns None if no flow is stored for the pair, as across a cut.
-    """
-    if not flow_graph.has_pair(t, previous):
-        return None
+    flow_graph: FlowGraph, grid: tuple[int, int], t: int, previous: int
+) -> np.ndarray:
+    """Build the `grid_sample` grid (1, r, c, 2) that warps patches from frame `previous` to `t`."""
     flow = torch.from_numpy(decode_flow(flow_graph.load_pair(t, previous)[0]))
     flow_graph.release()
     motion = F.adaptive_avg_pool2d(flow.movedim(-1, 0), grid).movedim(0, -1).numpy()
     source = normalize(pixel_centers(grid) + rescale(motion, flow_graph.size, grid), grid)
-    return torch.from_numpy(source[None]).to(device, torch.float32)
+    return source[None]
 
 
 def _convolve(maps: Tensor, kernel: Tensor) -> Tensor:

@@ -44,7 +44,7 @@ GRADIENTS = {
     "depth": {"x", "y", "depth", "density"},
     "distortion": {"x", "y", "depth", "density"},
 }
-"""What each loss trains: the couplings of each axis, the volume's outputs, and the exposure."""
+"""Parameters that each loss trains: the couplings of each axis, the volume's outputs, and the exposure."""
 
 PIXELS = pixel_centers(SIZE)
 QUERIES = grid_queries((2 * SIZE[0], 2 * SIZE[1]), 2, 6)
@@ -216,7 +216,7 @@ def test_the_omnimotion_presets_use_the_flow_and_the_tracks_of_the_paper(preset)
     config = load_config(preset)
     assert (config.flow.provider, config.flow.pairs) == ("raft", "exhaustive")
     assert config.flow.chain and config.flow.appearance_threshold
-    assert config.output.source == "field"
+    assert (config.sampling.tracker, config.output.source) == ("chains", "field")
     if preset == "omnimotion":
         assert (config.model.conditioner, config.model.volume) == ("mlp", "hash")
 

@@ -36,9 +36,8 @@ def make_images(count=2, size=(128, 128)):
 
 
 def predict(network, first, second, updates=2):
-    features, context = network.encode(torch.cat([first, second]))
-    source, target = features.chunk(2)
-    return network(source, target, context[: len(first)], updates=updates)
+    source, target = network.encode(torch.cat([first, second])).chunk(2)
+    return network(source, target, network.encode_context(first), updates=updates)
 
 
 @pytest.fixture(scope="module", params=["small", "large"])

@@ -216,7 +216,7 @@ def test_command_downloads_and_lists(server, capsys):
 def test_command_names_the_valid_networks(names, capsys):
     with pytest.raises(SystemExit, match="2"):
         main(["weights", "get", *names])
-    assert "gmflow, raft-large" in capsys.readouterr().err
+    assert "raft-large, raft-small" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -6,17 +6,22 @@ import numpy as np
 import pytest
 import torch
 
-from omni.config import Config
+from omni.config import Config, SamplingConfig
 from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
+from omni.tracking.chain_tracks import track_chains
 from omni.tracking.supervision import build_supervision, convert_to_long_tracks
 
 CPU = torch.device("cpu")
 
 
-def test_long_tracks_match_both_surfaces_where_visible(small_store, scene):
-    tracks = build_supervision(small_store, Config(), CPU).training
+@pytest.mark.parametrize("tracker", ["full", "chains"])
+def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, tracker, monkeypatch):
+    if tracker == "chains":
+        monkeypatch.delattr("omni.tracking.supervision.TrackPredictor")
+    config = Config(sampling=SamplingConfig(tracker=tracker))
+    tracks = build_supervision(small_store, config, CPU).training
     xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
     frames = tracks.confidence.argmax(1)
     queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
@@ -27,6 +32,16 @@ def test_long_tracks_match_both_surfaces_where_visible(small_store, scene):
     on_square = np.mean([scene.on_square(*query) for query in queries])
     assert 0.25 < on_square < 0.75, "the square covers 16% of the frame, and is oversampled"
     assert ((xy >= 0) & (xy <= (32, 24)))[visible].all()
+
+
+def test_flow_chains_have_no_confidence_where_the_appearance_changes(small_store, tmp_path):
+    store = Store.open(shutil.copytree(small_store.run, tmp_path / "run"))
+    with store.stage("descriptors", "k4", {"descriptors": ((6, 2, 3, 4), np.int8)}, 6) as stage:
+        stage.arrays["descriptors"][:, 0] = 127
+        stage.arrays["descriptors"][[1, 4], 0] = -127  # frame 1 is too near to be filtered
+    query = np.array([0]), np.float32([[6, 20]])
+    assert track_chains(store, *query)[2].tolist() == [[1] * 6]
+    assert track_chains(store, *query, min_similarity=0.5)[2].tolist() == [[1, 1, 1, 1, 0, 1]]
 
 
 CRAFTED = {

@@ -46,7 +46,7 @@ def test_uncalibrated_provider_uses_the_fallback():
     assert load_calibration("plugin-12345678", GAPS) == load_calibration("dis-wide", GAPS)
 
 
-@pytest.mark.parametrize("name", ["raft-{}", "mixed-raft-{}-sharpened"])
+@pytest.mark.parametrize("name", ["raft-{}", "mixed-raft-{}"])
 def test_all_raft_weights_share_a_calibration_of_their_own(name):
     small = load_calibration(name.format("small-c7d41b9c-12updates"), GAPS)
     assert small == load_calibration(name.format("large-ff5fadd5-20updates"), GAPS)

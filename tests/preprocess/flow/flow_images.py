@@ -1,4 +1,4 @@
-"""Synthetic images with known motion."""
+"""Synthetic images with known motion, and a stand-in for a flow network."""
 
 import cv2
 import numpy as np
@@ -43,3 +43,16 @@ def compute_reference_cost(source: np.ndarray, target: np.ndarray) -> np.ndarray
     difference = np.abs(np.subtract(source, target, dtype=np.float32))
     color, gradient = difference[..., :2].mean(-1), difference[..., 2:].mean(-1)
     return 0.5 * np.minimum(color, 24) + np.minimum(gradient, 8)
+
+
+class FixedNetwork:
+    """Stand-in for RAFT that predicts a fixed flow and records its inputs."""
+
+    name, batch, resolution, busy_seconds = "raft-fixed", 1, 480, 0.0
+
+    def __init__(self, *flow):
+        self.flow, self.inputs = np.float32(flow), []
+
+    def predict(self, pairs):
+        self.inputs += pairs
+        return [np.broadcast_to(self.flow, (*pair[0].shape[:2], 2)).copy() for pair in pairs]

@@ -1,29 +1,16 @@
 import cv2
 import numpy as np
 import pytest
-from flow_images import make_faint_cells, make_texture, translate
+from flow_images import FixedNetwork, make_faint_cells, make_texture, translate
 
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.mixed import MixedFlow
 
 
-class FixedFlow:
-    """Stub for a learned provider that returns a fixed flow and records its target images."""
-
-    name, workers, batch = "learned-1", 1, 1
-
-    def __init__(self, *flow):
-        self.flow, self.targets = np.float32(flow), []
-
-    def estimate(self, image1, image2, flow_init=None):
-        self.targets.append(image2)
-        return np.broadcast_to(self.flow, (*image1.shape[:2], 2)).copy()
-
-
 @pytest.mark.parametrize("flow_init", [None, np.zeros((96, 128, 2), np.float32)])
 def test_learned_flow_is_refined_and_recovers_large_motion(flow_init):
     image = make_texture((96, 128))
-    flow = MixedFlow(FixedFlow(38.5, 1)).estimate(image, translate(image, 40, 0), flow_init)
+    flow = MixedFlow(FixedNetwork(38.5, 1)).estimate(image, translate(image, 40, 0), flow_init)
     assert np.median(np.abs(flow[20:-20, :70] - np.float32([40, 0]))) < 0.2
 
 
@@ -34,19 +21,19 @@ def test_a_wrong_learned_flow_does_no_harm(flow_init, wrong):
     images = image, translate(image, 2, 0)
     flows = [
         provider.estimate(*images, flow_init)
-        for provider in (DisFlow(), MixedFlow(FixedFlow(*wrong)))
+        for provider in (DisFlow(), MixedFlow(FixedNetwork(*wrong)))
     ]
     error = [np.abs(flow[20:-20, 20:-20] - np.float32([2, 0])).mean() for flow in flows]
     assert error[1] < error[0] + 0.02
 
 
-def test_a_preferred_network_wins_at_equal_cost():
+def test_the_network_wins_at_equal_cost():
     """Stripes moved by nearly a period look the same as if they had moved back a little."""
     x = np.arange(160) + np.zeros((96, 1))
     image = (127 + 100 * np.sin(2 * np.pi * x / 16))[..., None].repeat(3, 2).astype(np.uint8)
     plain, mixed = (
         np.median(provider.estimate(image, translate(image, 14, 0))[20:-20, 30:-30, 0])
-        for provider in (DisFlow(), MixedFlow(FixedFlow(13, 0), prefer_learned=True))
+        for provider in (DisFlow(), MixedFlow(FixedNetwork(13, 0)))
     )
     assert abs(plain + 2) < 0.5 and abs(mixed - 14) < 0.5
 
@@ -56,12 +43,12 @@ def test_a_network_that_blurs_motion_boundaries_is_no_worse_than_dis():
     second, truth = first.copy(), np.zeros((96, 128, 2), np.float32)
     first[28:68, 40:80] = second[28:68, 43:83] = patch
     truth[28:68, 40:80, 0] = 3
-    blurry = FixedFlow(*cv2.GaussianBlur(truth, (0, 0), 8))
-    classical, mixed, preferred = (
+    blurry = FixedNetwork(*cv2.GaussianBlur(truth, (0, 0), 8))
+    classical, mixed = (
         (np.linalg.norm(provider.estimate(first, second) - truth, axis=-1) > 0.25).mean()
-        for provider in (DisFlow(), MixedFlow(blurry), MixedFlow(blurry, prefer_learned=True))
+        for provider in (DisFlow(), MixedFlow(blurry))
     )
-    assert mixed < classical + 0.002 < preferred
+    assert mixed < classical + 0.002
 
 
 def test_learned_flow_is_rejected_at_occlusions():
@@ -69,7 +56,7 @@ def test_learned_flow_is_rejected_at_occlusions():
     first = make_texture((128, 160))
     second, occluded = translate(first, 2, 0), np.s_[40:88, 56:104]
     second[occluded] = make_texture((128, 160), 1)[occluded]
-    flow = MixedFlow(FixedFlow(12, 0)).estimate(first, second)
+    flow = MixedFlow(FixedNetwork(12, 0)).estimate(first, second)
     uses_learned = np.abs(flow[46:82, 60:86] - np.float32([12, 0])).max(-1) < 4
     assert uses_learned.mean() < 0.2
 
@@ -77,19 +64,19 @@ def test_learned_flow_is_rejected_at_occlusions():
 @pytest.mark.parametrize("gain", [1, 7], ids=["original", "contrast stretched"])
 def test_faint_cells_move_although_the_network_predicts_zero_flow(gain):
     images, centers, motion = make_faint_cells(gain)
-    flow = MixedFlow(FixedFlow(0, 0)).estimate(*images)
+    flow = MixedFlow(FixedNetwork(0, 0)).estimate(*images)
     assert np.linalg.norm(flow[centers] - motion, axis=1).mean() < 0.5
 
 
 def test_exposure_is_matched_for_selection_but_not_for_the_network():
-    image, learned = make_texture((96, 128)), FixedFlow(25, -25)
+    image, learned = make_texture((96, 128)), FixedNetwork(25, -25)
     darker = cv2.convertScaleAbs(translate(image, 4, 0), alpha=0.5)
     flow = MixedFlow(learned).estimate(image, darker)
     assert np.abs(flow[20:-20, 20:-20] - np.float32([4, 0])).mean() < 0.05
-    np.testing.assert_array_equal(learned.targets, [darker])
+    np.testing.assert_array_equal(learned.inputs[0][1], darker)
 
 
 @pytest.mark.parametrize("size", [(1, 1), (1, 50), (7, 5), (300, 2), (31, 33)])
 def test_tiny_frames_give_finite_flow_of_their_size(size):
-    flow = MixedFlow(FixedFlow(1, 0)).estimate(make_texture(size), make_texture(size, 1))
+    flow = MixedFlow(FixedNetwork(1, 0)).estimate(make_texture(size), make_texture(size, 1))
     assert flow.shape == (*size, 2) and np.isfinite(flow).all()

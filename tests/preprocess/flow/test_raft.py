@@ -1,243 +1,118 @@
+"""The RAFT provider, with stand-ins for the network that need no pretrained weights."""
+
+import threading
+
+import cv2
 import numpy as np
 import pytest
-import torch
-from safetensors.torch import save_file
-from torchvision.models.optical_flow import raft_small
+from flow_images import FixedNetwork, make_texture, translate
 
-from omni.config import FlowConfig
-from omni.errors import OmniError
-from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
-
-
-@pytest.fixture(scope="module")
-def network():
-    torch.manual_seed(0)
-    return raft_small(weights=None).eval()
+from omni.config import load_config
+from omni.preprocess import pipeline
+from omni.preprocess.flow import raft
+from omni.preprocess.flow.raft import RaftFlow
+from omni.storage.codec import decode_flow
 
 
-@pytest.fixture(scope="module")
-def weights(network, tmp_path_factory):
-    path = tmp_path_factory.mktemp("weights") / "small.pth"
-    torch.save(network.state_dict(), path)
-    return path
+class PyramidNetwork(FixedNetwork):
+    """Coarse-to-fine flow. Like RAFT, it gives a small object the motion of a distant background."""
+
+    def predict(self, pairs):
+        self.inputs += pairs
+        return [self._search(*pair) for pair in pairs]
+
+    def _search(self, first, second, flow_init):
+        grays = [cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second)]
+        start = np.zeros((*first.shape[:2], 2), np.float32) if flow_init is None else flow_init
+        flags = cv2.OPTFLOW_USE_INITIAL_FLOW
+        return cv2.calcOpticalFlowFarneback(*grays, start.copy(), 0.5, 2, 15, 5, 5, 1.1, flags)
 
 
-def load_small_raft(weights):
-    return resolve_provider(FlowConfig("raft", weights=str(weights), updates=3), "cpu")
+OBJECT = np.s_[44:84, 180:220]
+INTERIOR = np.s_[56:72, 192:208]
 
 
-def make_images(size):
-    rng = np.random.default_rng(0)
-    return rng.integers(0, 256, (2, *size, 3), dtype=np.uint8)
+def make_pan(distance):
+    """Return two frames, in which the camera follows an object, and a drifted initial flow."""
+    background = make_texture((128, 256 + distance))
+    frames = [background[:, :256].copy(), background[:, distance:].copy()]
+    flow_init = np.full((128, 256, 2), (-distance, 0), np.float32)
+    for frame in frames:
+        frame[OBJECT] = make_texture((40, 40), 1)
+    flow_init[OBJECT] = 5, -3
+    return *frames, flow_init
 
 
-def test_split_network_equals_torchvision_forward(network, weights):
-    first, second = make_images((128, 136))
-    batches = (torch.from_numpy(i).movedim(-1, 0)[None] / 127.5 - 1 for i in (first, second))
-    with torch.no_grad():
-        expected = network(*batches, num_flow_updates=3)[-1][0].movedim(0, -1).numpy()
-    provider = load_small_raft(weights)
-    np.testing.assert_allclose(provider.estimate(first, second), expected, atol=1e-3)
-    cached = provider.estimate(first, second)  # from cached features
-    np.testing.assert_allclose(cached, expected, atol=1e-3)
+def test_a_small_object_under_a_fast_pan_is_tracked():
+    """Without pre-warping, neither the network nor the refinement removes the drift."""
+    flow = RaftFlow(PyramidNetwork()).estimate(*make_pan(120))
+    assert np.median(np.linalg.norm(flow[INTERIOR], axis=-1)) < 0.2
+    assert np.median(np.linalg.norm(flow[:30, 140:] - (-120, 0), axis=-1)) < 0.2
 
 
-def test_initial_flow_enters_the_result_in_full_resolution_pixels(weights):
-    """Random weights barely change the flow, so the initial flow dominates."""
-    first, second = make_images((128, 128))
-    provider = load_small_raft(weights)
-    flow_init = np.broadcast_to(np.float32([16, -8]), (128, 128, 2)).copy()
-    difference = provider.estimate(first, second, flow_init) - provider.estimate(first, second)
-    np.testing.assert_allclose(np.median(difference, axis=(0, 1)), [16, -8], atol=4)
+def test_nearby_frames_reach_the_network_unwarped_with_their_initial_flow():
+    pair, network = make_pan(20), FixedNetwork(-20, 0)
+    RaftFlow(network).estimate(*pair)
+    np.testing.assert_equal(network.inputs, [pair])
 
 
-def test_small_and_odd_sizes_are_padded(weights):
-    flow = load_small_raft(weights).estimate(
-        *make_images((50, 67)), np.zeros((50, 67, 2), np.float32)
+def test_the_initial_flow_is_kept_where_the_network_loses_an_object():
+    first, second, flow_init = make_pan(40)
+    flow_init[OBJECT] = 0
+    flow = RaftFlow(FixedNetwork(-40, 0)).estimate(first, second, flow_init)
+    assert np.abs(flow[INTERIOR]).max() < 0.2
+
+
+def test_predictions_are_refined_to_subpixel_accuracy_despite_a_change_of_exposure():
+    image, network = make_texture((96, 128)), FixedNetwork(3, 1)
+    darker = cv2.convertScaleAbs(translate(image, 4.25, 0), alpha=0.5)
+    flow = RaftFlow(network).estimate(image, darker)
+    assert np.abs(flow[20:-20, 20:-20] - (4.25, 0)).mean() < 0.05
+    np.testing.assert_array_equal(network.inputs[0][1], darker)
+
+
+def test_overflow_in_the_network_does_not_spread():
+    image, prediction = make_texture((64, 64)), np.full((64, 64, 2), (2, 0), np.float32)
+    prediction[30, 30] = np.inf, np.nan
+    flow = RaftFlow(FixedNetwork(*prediction)).estimate(image, translate(image, 2, 0))
+    assert np.abs(flow[10:-10, 10:-10] - (2, 0)).max() < 0.2
+
+
+def preprocess_pan(provider, folder, monkeypatch):
+    """Preprocess five 128 x 192 frames that move 6 px each, at half that size."""
+    frames = [make_texture((128, 256))[:, 6 * t : 6 * t + 192] for t in range(5)]
+    np.save(folder / "pan.npy", frames)
+    monkeypatch.setattr(pipeline, "resolve_provider", lambda *_: provider)
+    settings = ["data.resolution=64", "descriptors.provider=none", "objects.provider=none"]
+    return pipeline.prepare(folder / "pan.npy", folder / "run", load_config("cpu", settings))
+
+
+def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch):
+    network = PyramidNetwork()
+    store = preprocess_pan(RaftFlow(network), tmp_path, monkeypatch)
+    first, _, flow_init = network.inputs[-2]
+    assert first.shape == (128, 192, 3) and store.pairs[-2].tolist() == [0, 4]
+    assert np.median(flow_init[..., 0]) == pytest.approx(-24, abs=0.2)
+    assert np.median(decode_flow(store.flow[len(store.pairs) - 2])[..., 0]) == pytest.approx(
+        -12, abs=0.1
     )
-    assert flow.shape == (50, 67, 2) and flow.dtype == np.float32
 
 
-def test_safetensors_hold_the_same_weights(network, weights, tmp_path):
-    path = tmp_path / "small.safetensors"
-    save_file(network.state_dict(), path)
-    pair = make_images((128, 128))
-    np.testing.assert_array_equal(
-        load_small_raft(path).estimate(*pair), load_small_raft(weights).estimate(*pair)
-    )
+def test_the_network_runs_on_a_batch_while_the_host_refines_another(tmp_path, monkeypatch):
+    network, second_batch, sharpen = FixedNetwork(0, 0), threading.Event(), raft.sharpen_flow
+    network.batch, predict, sizes = 4, network.predict, []
 
+    def record_batch(pairs):
+        sizes.append(len(pairs))
+        if sizes.count(4) == 2:
+            second_batch.set()
+        return predict(pairs)
 
-@pytest.mark.parametrize("content", [b"", b"no weights"])
-@pytest.mark.parametrize("suffix", [".pth", ".safetensors"])
-def test_corrupt_weights_error_names_the_file(tmp_path, content, suffix):
-    path = tmp_path / f"bad{suffix}"
-    path.write_bytes(content)
-    with pytest.raises(OmniError, match="bad.*RAFT or GMFlow"):
-        load_small_raft(path)
+    def sharpen_after_second_batch(*arguments):
+        assert 4 not in sizes or second_batch.wait(10)
+        return sharpen(*arguments)
 
-
-def test_weights_of_another_network_are_refused(tmp_path):
-    path = tmp_path / "other.pth"
-    torch.save({"layer": torch.zeros(3)}, path)
-    with pytest.raises(OmniError, match="does not hold"):
-        load_small_raft(path)
-
-
-def test_missing_weights_file_is_named(tmp_path):
-    with pytest.raises(OmniError, match="nowhere.pth is not a file"):
-        load_small_raft(tmp_path / "nowhere.pth")
-
-
-RAFT_SMALL = "raft_small_C_T_V2-01064c6d.pth"
-"""File name in the torch.hub cache."""
-
-
-@pytest.fixture
-def offline(tmp_path, monkeypatch):
-    """Block network access, and return the path of an empty torch.hub cache."""
-    monkeypatch.setenv("TORCH_HOME", str(tmp_path))
-    monkeypatch.setenv("https_proxy", "http://127.0.0.1:9")
-    return tmp_path / "hub" / "checkpoints"
-
-
-def test_unavailable_weights_error_gives_a_remedy(offline):
-    with pytest.raises(
-        OmniError, match="could not be downloaded.*omni weights get.*set flow.weights"
-    ):
-        resolve_provider(FlowConfig("raft"), "cpu")
-
-
-def test_user_weights_take_precedence_over_cached_weights(offline, weights, caplog):
-    """The two are different networks, distinguished by their names."""
-    caplog.set_level("INFO", "omni.preprocess")
-    offline.mkdir(parents=True)
-    torch.manual_seed(1)
-    cached = offline / RAFT_SMALL
-    torch.save(raft_small(weights=None).state_dict(), cached)
-
-    def resolve(**flow):
-        caplog.clear()
-        return resolve_provider(FlowConfig("raft", **flow), "cpu").name, caplog.text
-
-    first, log = resolve(raft="small")
-    assert first.startswith("raft-small-") and "RAFT-small, cache weights" in log
-    second, log = resolve(raft="small", weights=str(weights))
-    assert second.startswith("raft-small-") and second != first and "given weights" in log
-    assert can_reuse_flow(FlowConfig("raft", raft="small"), first)
-    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights), raft="small"), first)
-
-
-def test_batched_flow_matches_individual_pairs(weights):
-    rng = np.random.default_rng(2)
-    frames = rng.integers(0, 256, (3, 50, 67, 3), dtype=np.uint8)
-    flow_init = rng.normal(size=(50, 67, 2)).astype(np.float32)
-    pairs = [(frames[0], frames[1], flow_init), (frames[1], frames[2], None)]
-    provider = load_small_raft(weights)
-    batched = provider.estimate_batch(pairs)
-    for flow, pair in zip(batched, pairs, strict=True):
-        (alone,) = provider.estimate_batch([pair])
-        assert flow.shape == (50, 67, 2)
-        np.testing.assert_allclose(flow, alone, atol=2e-3)
-    np.testing.assert_array_equal(alone, provider.estimate(*pairs[1]))
-
-
-@pytest.mark.parametrize("provider", ["auto", "mixed"])
-def test_given_weights_are_mixed_with_dis(weights, provider):
-    config = FlowConfig(provider, weights=str(weights))
-    name = resolve_provider(config, "cpu").name
-    assert name.startswith("mixed-raft-small-") and can_reuse_flow(config, name)
-    assert not can_reuse_flow(config, "dis-wide")
-    assert not can_reuse_flow(FlowConfig(provider, weights=str(weights), updates=20), name)
-    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights)), name)
-
-
-@pytest.mark.parametrize("provider", ["dis", "search"])
-def test_unused_weights_are_rejected(weights, provider):
-    with pytest.raises(OmniError, match="does not use flow.weights"):
-        resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
-
-
-def test_raft_settings_are_rejected_where_auto_selects_dis():
-    with pytest.raises(OmniError, match="uses DIS on a CPU"):
-        resolve_provider(FlowConfig(raft="small"), "cpu")
-
-
-def test_weights_that_contradict_the_provider_are_rejected(weights):
-    with pytest.raises(OmniError, match="holds raft-small weights.*to mixed or raft"):
-        resolve_provider(FlowConfig("gmflow", weights=str(weights)), "cpu")
-
-
-def test_auto_keeps_finished_flow_of_either_kind():
-    assert can_reuse_flow(FlowConfig("auto"), "raft-large-0123abcd-12updates")
-    assert can_reuse_flow(FlowConfig("auto"), "dis-wide")
-    assert not can_reuse_flow(FlowConfig("auto"), "search")
-    assert not can_reuse_flow(FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates")
-    assert not can_reuse_flow(FlowConfig("dis"), "raft-large-0123abcd-12updates")
-    assert not can_reuse_flow(FlowConfig("raft"), "dis-wide")
-
-
-@pytest.mark.parametrize("provider", ["raft", "auto"])
-def test_stored_flow_is_reused_with_a_warning_if_its_weights_are_missing(
-    tmp_path, caplog, provider
-):
-    flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
-    assert can_reuse_flow(flow, "raft-small-0123abcd-12updates")
-    assert "gone.pth is missing: reusing the stored flow from raft-small-0123abcd" in caplog.text
-    assert not can_reuse_flow(flow, "dis-wide")
-
-
-def test_out_of_memory_halves_the_batch_size_permanently(weights, monkeypatch, caplog):
-    frames = np.random.default_rng(3).integers(0, 256, (6, 64, 64, 3), dtype=np.uint8)
-    pairs = [(frames[t], frames[t + 1], None) for t in range(5)]
-    provider = load_small_raft(weights)
-    expected = provider.estimate_batch(pairs)
-    forward, counts = provider._network.forward, []
-
-    def limited_forward(features, *rest):
-        counts.append(len(features))
-        if len(features) > 2:
-            raise torch.OutOfMemoryError("CUDA out of memory")
-        return forward(features, *rest)
-
-    monkeypatch.setattr(provider._network, "forward", limited_forward)
-    for _ in range(2):
-        for flow, reference in zip(provider.estimate_batch(pairs), expected, strict=True):
-            np.testing.assert_allclose(flow, reference, atol=2e-3)
-    assert counts == [5, 2, 2, 1, 2, 2, 1]
-    assert caplog.text.count("out of memory: continuing with RAFT batches of 2 pairs") == 1
-
-
-def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(weights, monkeypatch):
-    provider, cache_sizes = load_small_raft(weights), []
-    frames = np.random.default_rng(3).integers(0, 256, (4, 64, 64, 3), dtype=np.uint8)
-    provider.estimate(*frames[:2])
-
-    def failing_forward(*_):
-        cache_sizes.append(len(provider._feature_cache))
-        raise torch.OutOfMemoryError("CUDA out of memory")
-
-    monkeypatch.setattr(provider._network, "forward", failing_forward)
-    with pytest.raises(torch.OutOfMemoryError):
-        provider.estimate(*frames[2:])
-    assert cache_sizes == [4, 2]
-
-
-@pytest.mark.parametrize(
-    ("size", "batch_size"), [((64, 64), 8), ((480, 854), 6), ((1080, 1920), 1)]
-)
-def test_correlation_volume_limits_the_batch_size(weights, size, batch_size):
-    assert load_small_raft(weights)._choose_batch_size(size) == batch_size
-
-
-@pytest.mark.gpu
-@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-def test_half_precision_on_a_gpu_is_close_to_the_cpu(weights):
-    first, second = make_images((128, 160))
-    exact, half = (
-        resolve_provider(FlowConfig("raft", weights=str(weights), raft="small"), device)
-        for device in ("cpu", "cuda")
-    )
-    expected = exact.estimate(first, second)
-    actual = half.estimate_batch([(first, second, None)] * 3)
-    error = np.linalg.norm(np.array(actual) - expected, axis=-1).mean()
-    assert error < 0.05 * np.linalg.norm(expected, axis=-1).mean()
+    network.predict = record_batch
+    monkeypatch.setattr(raft, "sharpen_flow", sharpen_after_second_batch)
+    preprocess_pan(RaftFlow(network, workers=2), tmp_path, monkeypatch)
+    assert sizes[-3:] == [4, 4, 2]

@@ -1,6 +1,6 @@
 """Compare the CPU kernels of the field with their counterparts in PyTorch.
 
-    python benchmarks/kernels.py -o kernels.json
+    python benchmarks/field_kernels.py -o kernels.json
 
 The default sizes are those of one training step of the cpu preset. Differentiable operations are
 timed forward and backward. Both versions run alternately on one thread, and `speedup` is the median

@@ -1,0 +1,255 @@
+"""Compute the GPU memory that each preset needs, by counting the bytes of its live tensors.
+
+    python benchmarks/gpu_memory.py --frames 50 100 -o gpu_memory.json
+
+No GPU is needed. omni's own code runs on the simulated CUDA device of the tests, with tensors that
+have a size but no values. All activations count as float32, and attention as a fused kernel. The
+CUDA context, the workspaces of libraries and the allocator's fragmentation are not counted.
+
+The weights of DINOv2 and SAM 2 are downloaded if a preset uses them.
+"""
+
+import argparse
+import math
+import sys
+import tempfile
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+import torch
+from record import format_markdown, write_record
+from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
+from torchvision.models import optical_flow
+
+from omni.config import Config, FlowConfig, load_config
+from omni.field.cost import TYPICAL_KNOTS, TYPICAL_VOXELS_PER_PIXEL
+from omni.field.model.bijection import Bijection
+from omni.field.model.field import Field
+from omni.field.model.volume import HashVolume, VoxelGrid
+from omni.field.motion import BATCH_POSITIONS
+from omni.field.optimizer import make_optimizer
+from omni.field.reader import FieldReader, Seeds
+from omni.field.sampling import Batch, count_rays
+from omni.field.update import Update, term_weights
+from omni.geometry.coords import processing_size
+from omni.preprocess.descriptors import load_feature_extractor
+from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference, choose_input_size
+from omni.preprocess.objects.windows import MAX_WINDOW_FRAMES
+from omni.pretrained.sam2 import Sam2
+from omni.pretrained.sam2_memory import Timing
+from omni.pretrained.weights import Weights, find_weights
+from omni.storage.codec import PairMaps
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
+import devices
+
+PRESETS = ("draft", "cpu", "default", "omnimotion-cpu", "omnimotion")
+
+DEVICE = torch.device("cuda", 0)
+
+Size = tuple[int, int]
+
+
+class Meter:
+    """Runs the operations of the simulated device without values, and counts their live bytes."""
+
+    def __init__(self) -> None:
+        self.live = self.peak = 0
+        self._storages: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
+
+    def execute(self, func: Any, args: tuple, kwargs: dict, index: int | None) -> Any:
+        """Replace `devices.execute`. Values that are copied to the host are zero."""
+        if index is None or func is torch.ops.aten._local_scalar_dense.default:
+            return func(*tree_map_only(Tensor, self._to_host, args), **kwargs)
+        args = tree_map_only(Tensor, lambda t: t.to("meta") if t.dim() else t, args)
+        result = func(*args, **kwargs | ({"device": "meta"} if "device" in kwargs else {}))
+        for tensor in tree_leaves(result):
+            if isinstance(tensor, Tensor) and tensor.untyped_storage() not in self._storages:
+                storage = tensor.untyped_storage()
+                self._storages.add(storage)
+                self._add(storage.nbytes())
+                weakref.finalize(storage, self._add, -storage.nbytes())
+        return result
+
+    def _to_host(self, tensor: Tensor) -> Tensor:
+        is_counted = tensor.is_meta and tensor.untyped_storage() in self._storages
+        return torch.zeros(tensor.shape, dtype=tensor.dtype) if is_counted else tensor
+
+    def _add(self, count: int) -> None:
+        self.live += count
+        self.peak = max(self.peak, self.live)
+
+
+def _attend(query: Tensor, key: Tensor, value: Tensor, *args: Any, **kwargs: Any) -> Tensor:
+    """Allocate only the result of attention, as CUDA's fused kernels do."""
+    return query.new_empty(*query.shape[:-1], value.shape[-1])
+
+
+@contextmanager
+def count_bytes() -> Iterator[Meter]:
+    """Count the tensors that are created on the simulated device inside the block."""
+    meter = Meter()
+    with (
+        devices.simulated(),
+        patch.object(devices, "execute", meter.execute),
+        patch.object(torch.nn.functional, "scaled_dot_product_attention", _attend),
+    ):
+        yield meter
+
+
+@cache
+def measure_raft(variant: str, resolution: int, video_size: Size) -> tuple[int, int]:
+    """Return the peak bytes of RAFT on a batch with an empty cache, and those of a cached frame."""
+    size = choose_input_size(video_size, resolution)
+    first, second, target = (np.full((*size, 3), value, np.uint8) for value in range(3))
+    # More updates take no more memory.
+    config, name = FlowConfig(updates=2, raft_resolution=resolution), f"raft-{variant}"
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "random.pth"
+        torch.save(getattr(optical_flow, f"raft_{variant}")(weights=None).state_dict(), path)
+        with count_bytes() as meter:
+            network, live = RaftInference(Weights(path, name, "given"), str(DEVICE), config), []
+            for source in (first, second):
+                network.predict([(source, target, None)] * network.batch)
+                live.append(meter.live)
+    frame_bytes = live[1] - live[0]
+    return meter.peak - 2 * frame_bytes, frame_bytes
+
+
+@cache
+def measure_dinov2(size: Size) -> int:
+    """Return the peak bytes of DINOv2 on one batch of frames of `size` (H, W)."""
+    with count_bytes() as meter:
+        extractor = load_feature_extractor(find_weights("dinov2"), str(DEVICE))
+        extractor.extract_batch([np.zeros((*size, 3), np.uint8)] * extractor.batch)
+    return meter.peak
+
+
+@cache
+def measure_sam2(num_objects: int) -> int:
+    """Return the peak bytes of SAM 2 with a full window of embeddings, for any frame size."""
+    image, masks = np.zeros((8, 8, 3), np.uint8), np.ones((num_objects, 8, 8), bool)
+    with count_bytes() as meter:
+        network = Sam2(find_weights("sam2").path, DEVICE)
+        levels = network.embed(image).levels
+        window = [[level.clone() for level in levels] for _ in range(MAX_WINDOW_FRAMES)]
+        embedding = network.embed(image)
+        memories = [[memory] * 2 for memory in network.memorize(embedding, masks)[1]]
+        network.track(embedding, memories, [Timing((2,), (1,))] * num_objects)
+        del window
+    return meter.peak
+
+
+def make_field(config: Config, num_frames: int, size: Size) -> Field:
+    """Create a field of typical size on the device."""
+    model = config.model
+    volume = (
+        HashVolume(TYPICAL_KNOTS, model)
+        if model.volume == "hash"
+        else VoxelGrid(TYPICAL_KNOTS, TYPICAL_VOXELS_PER_PIXEL * math.prod(size))
+    )
+    field = Field(size, model.samples, Bijection(num_frames, TYPICAL_KNOTS, model), volume)
+    return field.to(DEVICE)
+
+
+def make_batch(config: Config, num_frames: int, size: Size) -> Batch:
+    """Create a training batch on the device."""
+    *matched, pixels = count_rays(config.sampling, size)
+    count = sum(matched)
+
+    def make(*shape: int, dtype: torch.dtype = torch.float32) -> Tensor:
+        return torch.zeros(num_frames, *shape, dtype=dtype, device=DEVICE)
+
+    return Batch(
+        index=make(count + pixels, dtype=torch.long),
+        xy=make(count + pixels, 2),
+        jitter=make(count + pixels),
+        target=make(count, dtype=torch.long),
+        target_xy=make(count, 2),
+        weight=make(count),
+        depth=make(pixels),
+        color=make(pixels, 3),
+        probe=make(count, dtype=torch.long),
+    )
+
+
+def measure_fit(config: Config, num_frames: int, size: Size) -> int:
+    """Return the peak bytes of fitting one window, without its training data."""
+    with count_bytes() as meter:
+        field = make_field(config, num_frames, size)
+        field_bytes, batch = meter.live, make_batch(config, num_frames, size)
+        update = Update(field, make_optimizer(field, config.optim))
+        update.compute_gradients(batch, term_weights(config.loss, 1.0))
+    # The field has two Adam moments. All three are copied for rollbacks, and again for saving.
+    return meter.peak + (3 * 3 - 1) * field_bytes
+
+
+def measure_tracks(config: Config, num_frames: int, size: Size) -> int:
+    """Return the peak bytes of reading one batch of tracks from the field of a window."""
+    with count_bytes() as meter:
+        reader = FieldReader(make_field(config, num_frames, size), np.zeros((1, *size, 3), "u1"))
+        count = BATCH_POSITIONS[DEVICE.type] // num_frames
+        xy, times = torch.zeros(count, 2, device=DEVICE), torch.arange(num_frames, device=DEVICE)
+        seeds = Seeds(xy, times.new_zeros(count), xy[:, 0])
+        reader.track(seeds, reader.observe_patch(xy, seeds.time), times)
+    return meter.peak + 3 * (num_frames - 1) * math.prod(size)  # the other frames
+
+
+def count_training_data(config: Config, num_frames: int, size: Size) -> int:
+    """Return the bytes of one window's frames, pseudo-depths, flows and consistency maps."""
+    pairs = schedule_pairs(num_frames, config.flow.pairs, config.flow.max_gap)
+    vector_bytes = 4 + 1 + 4 * config.flow.chain  # flow, consistency and chained flow
+    return (3 + 1) * num_frames * math.prod(size) + vector_bytes * PairMaps.layout(pairs, size)[-1]
+
+
+def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[str, int]:
+    """Return the peak bytes of each stage, or 0 if it does not use the GPU."""
+    size = processing_size(video_size, config.data.resolution)
+    window = min(num_frames, config.model.window), size
+    flow, raft_bytes = config.flow, 0
+    if flow.provider in ("auto", "raft", "mixed"):
+        batch_bytes, frame_bytes = measure_raft(flow.raft, flow.raft_resolution, video_size)
+        raft_bytes = batch_bytes + min(num_frames, MAX_CACHED_FRAMES) * frame_bytes
+    networks = {
+        "RAFT": raft_bytes,
+        "DINOv2": measure_dinov2(video_size) if config.descriptors.provider != "none" else 0,
+        "SAM 2": measure_sam2(config.objects.limit) if config.objects.provider != "none" else 0,
+    }
+    field = {
+        "fit": measure_fit(config, *window),
+        "training data": count_training_data(config, *window),
+        "tracks": measure_tracks(config, *window),
+    }
+    # The networks stay loaded until preprocessing ends, and a fit renders its summaries.
+    return networks | field | {"peak": max(sum(networks.values()), sum(field.values()))}
+
+
+def main() -> None:
+    """Print the memory of each preset and stage in GB."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--config", nargs="+", default=PRESETS, help="presets or YAML files")
+    parser.add_argument("--frames", type=int, nargs="+", default=[100], help="lengths of the video")
+    parser.add_argument("--size", type=int, nargs=2, default=(1080, 1920), metavar=("H", "W"))
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("-o", "--out", type=Path, help="JSON to write")
+    options, rows = parser.parse_args(), []
+    for preset in options.config:
+        for count in options.frames:
+            stages = measure_preset(load_config(preset, options.set), count, tuple(options.size))
+            gigabytes = {name: round(size / 1e9, 1) for name, size in stages.items()}
+            rows.append({"preset": preset, "frames": count, **gigabytes})
+    print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
+    if options.out:
+        write_record(options.out, results=rows)
+
+
+if __name__ == "__main__":
+    main()

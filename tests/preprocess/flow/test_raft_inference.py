@@ -1,0 +1,257 @@
+"""Loading RAFT and running it in batches, with random weights."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import save_file
+from torchvision.models.optical_flow import raft_small
+
+from omni.config import FlowConfig
+from omni.errors import OmniError
+from omni.preprocess.flow.raft_inference import choose_input_size
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+
+
+@pytest.fixture(scope="module")
+def network():
+    torch.manual_seed(0)
+    return raft_small(weights=None).eval()
+
+
+@pytest.fixture(scope="module")
+def weights(network, tmp_path_factory):
+    path = tmp_path_factory.mktemp("weights") / "small.pth"
+    torch.save(network.state_dict(), path)
+    return path
+
+
+def load_small_raft(weights, resolution=128):
+    config = FlowConfig("raft", weights=str(weights), updates=3, raft_resolution=resolution)
+    return resolve_provider(config, "cpu").network
+
+
+def predict(network, first, second, flow_init=None):
+    return network.predict([(first, second, flow_init)])[0]
+
+
+def make_images(size):
+    rng = np.random.default_rng(0)
+    return rng.integers(0, 256, (2, *size, 3), dtype=np.uint8)
+
+
+def test_split_network_equals_torchvision_forward(network, weights):
+    first, second = make_images((128, 136))
+    batches = (torch.from_numpy(i).movedim(-1, 0)[None] / 127.5 - 1 for i in (first, second))
+    with torch.no_grad():
+        expected = network(*batches, num_flow_updates=3)[-1][0].movedim(0, -1).numpy()
+    raft = load_small_raft(weights)
+    np.testing.assert_allclose(predict(raft, first, second), expected, atol=1e-3)
+    cached = predict(raft, first, second)  # from cached features
+    np.testing.assert_allclose(cached, expected, atol=1e-3)
+
+
+@pytest.mark.parametrize("size", [(128, 128), (67, 50), (256, 300)])
+def test_initial_flow_and_result_are_in_pixels_of_the_given_images(weights, size):
+    """Random weights barely change the flow, so the initial flow dominates."""
+    images, raft = make_images(size), load_small_raft(weights)
+    flow = predict(raft, *images, np.full((*size, 2), (32, -16), np.float32))
+    assert flow.shape == (*size, 2) and flow.dtype == np.float32
+    difference = flow - predict(raft, *images)
+    np.testing.assert_allclose(np.median(difference, axis=(0, 1)), [32, -16], rtol=0.25)
+
+
+@pytest.mark.parametrize(
+    ("size", "expected"),
+    [((100, 120), (160, 192)), ((320, 384), (160, 192)), ((70, 76), (144, 152))],
+    ids=["enlarged", "reduced", "at most doubled, and padded"],
+)
+def test_the_network_runs_at_its_own_resolution(weights, size, expected):
+    raft, shapes = load_small_raft(weights, 160), set()
+    raft._network.raft.feature_encoder.register_forward_pre_hook(
+        lambda _, inputs: shapes.add(inputs[0].shape[2:])
+    )
+    predict(raft, *make_images(size))
+    assert shapes == {expected}
+
+
+def test_a_panorama_gets_fewer_rows():
+    assert choose_input_size((1000, 10000), 480) == (240, 2400)
+
+
+def test_safetensors_hold_the_same_weights(network, weights, tmp_path):
+    path = tmp_path / "small.safetensors"
+    save_file(network.state_dict(), path)
+    pair = make_images((128, 128))
+    np.testing.assert_array_equal(
+        predict(load_small_raft(path), *pair), predict(load_small_raft(weights), *pair)
+    )
+
+
+@pytest.mark.parametrize("content", [b"", b"no weights"])
+@pytest.mark.parametrize("suffix", [".pth", ".safetensors"])
+def test_corrupt_weights_error_names_the_file(tmp_path, content, suffix):
+    path = tmp_path / f"bad{suffix}"
+    path.write_bytes(content)
+    with pytest.raises(OmniError, match="bad.*RAFT"):
+        load_small_raft(path)
+
+
+def test_weights_of_another_network_are_refused(tmp_path):
+    path = tmp_path / "other.pth"
+    torch.save({"layer": torch.zeros(3)}, path)
+    with pytest.raises(OmniError, match="does not hold"):
+        load_small_raft(path)
+
+
+def test_missing_weights_file_is_named(tmp_path):
+    with pytest.raises(OmniError, match="nowhere.pth is not a file"):
+        load_small_raft(tmp_path / "nowhere.pth")
+
+
+RAFT_SMALL = "raft_small_C_T_V2-01064c6d.pth"
+"""File name in the torch.hub cache."""
+
+
+@pytest.fixture
+def offline(tmp_path, monkeypatch):
+    """Block network access, and return the path of an empty torch.hub cache."""
+    monkeypatch.setenv("TORCH_HOME", str(tmp_path))
+    monkeypatch.setenv("https_proxy", "http://127.0.0.1:9")
+    return tmp_path / "hub" / "checkpoints"
+
+
+def test_unavailable_weights_error_gives_a_remedy(offline):
+    with pytest.raises(
+        OmniError, match="could not be downloaded.*omni weights get.*set flow.weights"
+    ):
+        resolve_provider(FlowConfig("raft"), "cpu")
+
+
+def test_user_weights_take_precedence_over_cached_weights(offline, weights, caplog):
+    """The two are different networks, distinguished by their names."""
+    caplog.set_level("INFO", "omni.preprocess")
+    offline.mkdir(parents=True)
+    torch.manual_seed(1)
+    cached = offline / RAFT_SMALL
+    torch.save(raft_small(weights=None).state_dict(), cached)
+
+    def resolve(**flow):
+        caplog.clear()
+        return resolve_provider(FlowConfig("raft", **flow), "cpu").name, caplog.text
+
+    first, log = resolve(raft="small")
+    assert first.startswith("raft-small-") and "RAFT-small, cache weights" in log
+    second, log = resolve(raft="small", weights=str(weights))
+    assert second.startswith("raft-small-") and second != first and "given weights" in log
+    assert can_reuse_flow(FlowConfig("raft", raft="small"), first)
+    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights), raft="small"), first)
+
+
+def test_batched_flow_matches_individual_pairs(weights):
+    rng = np.random.default_rng(2)
+    frames = rng.integers(0, 256, (3, 50, 67, 3), dtype=np.uint8)
+    flow_init = rng.normal(size=(50, 67, 2)).astype(np.float32)
+    pairs = [(frames[0], frames[1], flow_init), (frames[1], frames[2], None)]
+    raft = load_small_raft(weights)
+    raft.batch = 2
+    batched = raft.predict(pairs)
+    for flow, pair in zip(batched, pairs, strict=True):
+        (alone,) = raft.predict([pair])
+        assert flow.shape == (50, 67, 2)
+        np.testing.assert_allclose(flow, alone, atol=2e-3)
+    np.testing.assert_array_equal(alone, predict(raft, *pairs[1]))
+
+
+@pytest.mark.parametrize("provider", ["auto", "mixed"])
+def test_given_weights_are_mixed_with_dis(weights, provider):
+    config = FlowConfig(provider, weights=str(weights))
+    name = resolve_provider(config, "cpu").name
+    assert name.startswith("mixed-raft-small-") and can_reuse_flow(config, name)
+    assert not can_reuse_flow(config, "dis-wide")
+    assert not can_reuse_flow(FlowConfig(provider, weights=str(weights), updates=20), name)
+    assert not can_reuse_flow(replace(config, raft_resolution=256), name)
+    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights)), name)
+
+
+@pytest.mark.parametrize("provider", ["dis", "search"])
+def test_unused_weights_are_rejected(weights, provider):
+    with pytest.raises(OmniError, match="does not use flow.weights"):
+        resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
+
+
+def test_raft_settings_are_rejected_where_auto_selects_dis():
+    with pytest.raises(OmniError, match="uses DIS on a CPU"):
+        resolve_provider(FlowConfig(raft="small"), "cpu")
+
+
+def test_auto_keeps_finished_flow_of_either_kind():
+    assert can_reuse_flow(FlowConfig("auto"), "raft-large-0123abcd-12updates-480px")
+    assert can_reuse_flow(FlowConfig("auto"), "dis-wide")
+    assert not can_reuse_flow(FlowConfig("auto"), "search")
+    assert not can_reuse_flow(
+        FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates-480px"
+    )
+    assert not can_reuse_flow(FlowConfig("dis"), "raft-large-0123abcd-12updates-480px")
+    assert not can_reuse_flow(FlowConfig("raft"), "dis-wide")
+
+
+@pytest.mark.parametrize("provider", ["raft", "auto"])
+def test_stored_flow_is_reused_with_a_warning_if_its_weights_are_missing(
+    tmp_path, caplog, provider
+):
+    flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
+    assert can_reuse_flow(flow, "raft-small-0123abcd-12updates-480px")
+    assert "gone.pth is missing: reusing the stored flow from raft-small-0123abcd" in caplog.text
+    assert not can_reuse_flow(flow, "dis-wide")
+
+
+def test_out_of_memory_halves_the_batch_size_permanently(weights, monkeypatch, caplog):
+    frames = np.random.default_rng(3).integers(0, 256, (6, 64, 64, 3), dtype=np.uint8)
+    pairs = [(frames[t], frames[t + 1], None) for t in range(5)]
+    raft = load_small_raft(weights)
+    expected, raft.batch = raft.predict(pairs), 5
+    forward, counts = raft._network.forward, []
+
+    def limited_forward(features, *rest):
+        counts.append(len(features))
+        if len(features) > 2:
+            raise torch.OutOfMemoryError("CUDA out of memory")
+        return forward(features, *rest)
+
+    monkeypatch.setattr(raft._network, "forward", limited_forward)
+    for _ in range(2):
+        for flow, reference in zip(raft.predict(pairs), expected, strict=True):
+            np.testing.assert_allclose(flow, reference, atol=2e-3)
+    assert counts == [5, 2, 2, 1, 2, 2, 1]
+    assert caplog.text.count("out of memory: continuing with RAFT batches of 2 pairs") == 1
+
+
+def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(weights, monkeypatch):
+    raft, cache_sizes = load_small_raft(weights), []
+    frames = np.random.default_rng(3).integers(0, 256, (4, 64, 64, 3), dtype=np.uint8)
+    predict(raft, *frames[:2])
+
+    def failing_forward(*_):
+        cache_sizes.append(len(raft._cache))
+        raise torch.OutOfMemoryError("CUDA out of memory")
+
+    monkeypatch.setattr(raft._network, "forward", failing_forward)
+    with pytest.raises(torch.OutOfMemoryError):
+        predict(raft, *frames[2:])
+    assert cache_sizes == [2, 1]
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+def test_half_precision_on_a_gpu_is_close_to_the_cpu(weights):
+    first, second = make_images((128, 160))
+    exact, half = (
+        resolve_provider(FlowConfig("raft", weights=str(weights), raft="small"), device).network
+        for device in ("cpu", "cuda")
+    )
+    expected = predict(exact, first, second)
+    actual = half.predict([(first, second, None)] * 3)
+    error = np.linalg.norm(np.array(actual) - expected, axis=-1).mean()
+    assert error < 0.05 * np.linalg.norm(expected, axis=-1).mean()
