@@ -18,7 +18,7 @@ model:
   hash_levels: 8
   hash_log2_size: 19
   hash_hidden: 64
-  samples: 16
+  samples: 8
 sampling: {tracker: chains, track_rays: 8, flow_rays: 4, color_rays: 16}
 optim:
   warm_start_steps: 5000

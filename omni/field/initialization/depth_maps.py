@@ -65,14 +65,14 @@ def estimate_depth_map(
         t: Frame index.
         frames: (T, h, w, 3) uint8 frames.
         objects: (T, h, w) labels of the segmented objects, or None.
-        bijection: Motion of all frames, on the CPU.
+        bijection: Motion of all frames, which is evaluated on its device.
         tracks: Tracks that the motion was fitted to.
 
     Returns:
         (h, w) uint8 knots. Pixels far from all tracks get the last one.
     """
     (height, width), labels = frames.shape[1:3], bijection.bands.labels.tolist()
-    knots = np.full((height, width), len(labels) - 1, np.uint8)
+    knots, device = np.full((height, width), len(labels) - 1, np.uint8), bijection.device
     lowest, scale = np.full((height, width), np.inf, np.float32), tolerance_scale((height, width))
     for knot, label in enumerate(labels):
         points = tracks.xy[t, (np.rint(tracks.depth) == knot) & (tracks.weight[t] > 0.02)]
@@ -89,10 +89,11 @@ def estimate_depth_map(
         # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
         errors = []
         with torch.no_grad():
-            canonical = bijection(local, torch.tensor(t))
+            canonical = bijection(local.to(device), torch.tensor(t, device=device))
             for targets in _list_compared_frames(t, len(frames)):
-                moved = bijection.inverse(canonical, torch.tensor(targets)[:, None, None])
-                maps = map(upsample, moved[..., :2].contiguous().numpy())
+                times = torch.tensor(targets, device=device)[:, None, None]
+                moved = bijection.inverse(canonical, times)[..., :2].contiguous()
+                maps = map(upsample, moved.cpu().numpy())
                 warped = [remap_image(frames[s], xy) for s, xy in zip(targets, maps, strict=True)]
                 errors.append(_compute_color_error(frames[t][box], warped))
         cost = np.min(errors, 0) + DISTANCE_COST * upsample(distance)

@@ -30,6 +30,9 @@ MAX_VOXELS_PER_PIXEL = 16
 GRID_SPACING_VOXELS = 8
 """Spacing of the voxels at which the motion is evaluated exactly."""
 
+MAX_POINTS = 2**18
+"""Number of such points that are mapped at once."""
+
 OPACITY_RANGE = (0.01, 0.98)
 """Bounds on the initial opacity, within which it still receives a gradient."""
 
@@ -47,10 +50,10 @@ EMPTY_LOGIT = -8.0
 def fuse_depth_maps(
     bijection: Bijection, frames: np.ndarray, depth_maps: np.ndarray, tracks: DepthTracks
 ) -> VoxelGrid:
-    """Build the initial canonical volume.
+    """Build the initial canonical volume on the CPU.
 
     Args:
-        bijection: Warm-started motion, on the CPU.
+        bijection: Warm-started motion, which is evaluated on its device.
         frames: (T, h, w, 3) uint8 frames.
         depth_maps: (T, h, w) uint8 knot of the surface that each pixel shows.
         tracks: Tracks that the motion was fitted to, which determine the extent of the volume.
@@ -80,11 +83,11 @@ def find_occupied_knots(
     rows, columns = (-(-side // OCCUPANCY_CELL_PX) for side in depth_maps.shape[1:])
     centers = torch.from_numpy(pixel_centers((rows, columns)) * OCCUPANCY_CELL_PX)
     depth = torch.arange(num_knots - 1.0)[:, None, None, None].expand(-1, rows, columns, 1)
-    local = torch.cat([centers.expand(num_knots - 1, -1, -1, -1), depth], -1)
+    local = torch.cat([centers.expand(num_knots - 1, -1, -1, -1), depth], -1).to(bijection.device)
     logits = (_view_slice(volume, knot)[..., 0] * DENSITY_GAIN for knot in range(num_knots - 1))
     reach, occupancy = [_dilate(logit.sigmoid().numpy()) for logit in logits], []
     for t, knots in enumerate(depth_maps):
-        canonical = bijection(local, torch.tensor(t))[..., :2].numpy()
+        canonical = bijection(local, torch.tensor(t, device=local.device))[..., :2].cpu().numpy()
         priority = torch.full((rows, columns, num_knots), torch.inf)
         for knot, box in enumerate(volume.boxes[:-1].numpy()):
             opacity = remap_image(reach[knot], (canonical[knot] - box[:2]) * box[2:] + 0.5, fill=0)
@@ -99,16 +102,17 @@ def _allocate_volume(bijection: Bijection, tracks: DepthTracks, size: tuple[int,
     """Create empty slices around the tracks of each band. The last band covers every frame."""
     best, knots = tracks.weight.argmax(0), len(bijection.bands)
     local = np.column_stack([tracks.xy[best, np.arange(len(best))], tracks.depth])
-    canonical = bijection(torch.from_numpy(local), torch.from_numpy(best)).numpy()
-    extents, bounds = bijection.planes.boxes[:, 2:].numpy(), []
-    for extent, (near, far) in zip(extents, bijection.bands.limits.tolist(), strict=True):
+    inputs = (torch.from_numpy(array).to(bijection.device) for array in (local, best))
+    canonical, limits = bijection(*inputs).cpu().numpy(), bijection.bands.limits.cpu().numpy()
+    extents, bounds = bijection.planes.boxes[:, 2:].cpu().numpy(), []
+    for extent, (near, far) in zip(extents, limits.tolist(), strict=True):
         points = canonical[(tracks.depth >= near) & (tracks.depth <= far), :2]
         margin = MARGIN_PX * tolerance_scale(size) / extent
         box = np.percentile(points, (0.5, 99.5), axis=0) + [-margin, margin]
         bounds.append([(0, 0), (1, 1)] if far == knots - 1 else box.clip(-0.25, 1.25))
     low, high = np.moveaxis(np.array(bounds), 1, 0)
     sides = (high - low) * extents
-    voxel_px = np.where(np.diff(bijection.bands.limits.numpy()) > 0, DEFORMING_VOXEL_PX, 1.0)
+    voxel_px = np.where(np.diff(limits) > 0, DEFORMING_VOXEL_PX, 1.0)
     count = (sides / voxel_px).prod(1).sum()
     voxel_px *= max(1, np.sqrt(count / (MAX_VOXELS_PER_PIXEL * np.prod(size))))
     shapes = np.ceil(sides[:, ::-1] / voxel_px).astype(int) + 2
@@ -132,7 +136,11 @@ def _average_observations(
     (_, height, width), box = volume.layout[knot].tolist(), volume.boxes[knot].numpy()
     grid, upsample = make_coarse_grid((height, width), GRID_SPACING_VOXELS)
     points = np.dstack([box[:2] + (grid - 0.5) / box[2:], np.full_like(grid[..., 0], knot)])
-    paths = bijection.inverse(torch.from_numpy(points), torch.arange(len(frames))[:, None, None])
+    times = torch.arange(len(frames), device=bijection.device)[:, None, None]
+    # All frames at once would take gigabytes in a wide MLP.
+    batches = times.split(max(1, MAX_POINTS // grid[..., 0].size))
+    canonical = torch.from_numpy(points).to(times.device)
+    paths = torch.cat([bijection.inverse(canonical, batch) for batch in batches]).cpu()
     own, everything = np.zeros((2, height, width, 4), np.float32)
     unoccluded = np.zeros((height, width), np.float32)
     for frame, knots, path in zip(frames, depth_maps, paths[..., :2].contiguous(), strict=True):

@@ -18,6 +18,7 @@ from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.optimizer import make_adam
+from omni.field.sampling import count_rays
 from omni.field.schedules import learning_rate
 from omni.geometry.coords import tolerance_scale
 from omni.runtime.progress import progress_bar, with_progress
@@ -51,6 +52,10 @@ TRANSFER_RATE = 0.02
 TRANSFER_PIXELS_PER_RAY = 256
 """Area of a frame per ray of those steps."""
 
+MAX_TRANSFER_RAYS_FACTOR = 4
+"""Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
+so they then need less memory than a training step."""
+
 
 def initialize_field(
     frames: np.ndarray,
@@ -77,7 +82,6 @@ def initialize_field(
     bijection = _make_bijection(pseudo_depth, size, config).to(device)
     depth = torch.from_numpy(pseudo_depth.depth).to(device)
     depth = warm_start(bijection, tracks, depth, size, config)
-    bijection.cpu()
     located = DepthTracks(
         tracks.xy.numpy().swapaxes(0, 1), pseudo_depth.weight, depth.cpu().numpy()
     )
@@ -130,14 +134,15 @@ def _transfer_volume(field: Field, voxels: VoxelGrid, config: Config) -> HashVol
     optimizer = make_adam({"volume": (volume.parameters(), TRANSFER_RATE)})
     frames = torch.arange(field.num_frames, device=device)[:, None]
     generator = torch.Generator(device).manual_seed(config.seed)
-    shape, steps = (field.num_frames, 1 + height * width // TRANSFER_PIXELS_PER_RAY), TRANSFER_STEPS
-    for step in range(steps):
+    max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
+    shape = field.num_frames, min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
+    for step in range(TRANSFER_STEPS):
         x, y, jitter = torch.rand(3, *shape, generator=generator, device=device)
         with torch.no_grad():
             points = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
             target = voxels(points.canonical)
         optimizer.zero_grad()
         (volume(points.canonical) - target).abs().sum().backward()
-        optimizer.param_groups[0]["lr"] = TRANSFER_RATE * learning_rate(step, steps)
+        optimizer.param_groups[0]["lr"] = TRANSFER_RATE * learning_rate(step, TRANSFER_STEPS)
         optimizer.step()
     return volume

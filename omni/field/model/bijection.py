@@ -8,6 +8,7 @@ the unit square. Depth is in knots in both; see `omni.field.model.bands`.
 """
 
 import numpy as np
+import torch
 from torch import Tensor, nn
 
 from omni.config import ModelConfig
@@ -53,6 +54,11 @@ class Bijection(nn.Module):
             self.couplings = nn.ModuleList(
                 MlpCoupling(k % 3, num_frames, model) for k in range(model.couplings)
             )
+
+    @property
+    def device(self) -> torch.device:
+        """Device of the parameters."""
+        return self.bands.limits.device
 
     def forward(self, points: Tensor, times: Tensor) -> Tensor:
         """Map local points (..., 3) at times (...) to canonical points (..., 3)."""
