@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 import numpy as np
@@ -44,8 +45,8 @@ def score_variant(clip: Clip, config: Config, options: argparse.Namespace) -> Ro
     """Optimize a clip, and score its strided queries with and without the fit."""
     pixels, prefer_raft = Counter[str](), mixed.prefer_raft
 
-    def count_pixels(*arrays: np.ndarray) -> np.ndarray:
-        mask = prefer_raft(*arrays)
+    def count_pixels(*arguments: Any) -> np.ndarray:
+        mask = prefer_raft(*arguments)
         pixels.update(raft=int(mask.sum()), all=mask.size)
         return mask
 

@@ -46,7 +46,8 @@ SENSOR_NOISE_PX = 0.15
 """Added to every floor, because the calibration clips have no sensor noise."""
 
 FALLBACK_PROVIDER = "dis-wide"
-"""Provider whose coefficients are used for uncalibrated providers."""
+"""Provider whose coefficients are used for uncalibrated providers. They include `mixed`, most of
+whose reliable flow is that of DIS."""
 
 _SAMPLE_STRIDE_PX = 6  # spacing of the points at which residuals are measured
 _CYCLES_PER_GAP = 12  # enough for a stable median

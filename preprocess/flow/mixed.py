@@ -1,11 +1,13 @@
-"""Combine RAFT with DIS: each pixel takes the flow that matches the frames better.
+"""Correct the gross errors of DIS with RAFT.
 
-RAFT follows large motion and sees past thin occluders, while DIS is better on small, fast or faint
-objects. Both flows are refined in the same way, which makes their photometric costs comparable.
+RAFT follows large motion and sees past thin occluders, but it is no more precise than DIS, and it
+loses small, fast or faint objects. A pixel therefore takes RAFT's flow only if the two disagree and
+RAFT's matches the frames better. Both are refined in the same way, so their costs are comparable.
 """
 
 import numpy as np
 
+from omni.geometry.coords import length
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.frame import Frame
@@ -14,16 +16,15 @@ from omni.preprocess.flow.raft import Network, RaftFlow
 
 __all__ = ["MixedFlow", "prefer_raft"]
 
-MAX_MATCH_COST = 10.0
-"""Photometric cost, in gray levels, above which a pixel is probably occluded in the target."""
+AGREEMENT_PX = 1.0
+"""Distance within which two flows describe the same match."""
 
 MIN_CONTRAST = 0.5
 """`Frame.contrast` below which even a wrong flow has a low cost."""
 
 COST_MARGIN = 1.0
-"""Gray levels by which costs must differ to be conclusive. Below it, a clear match goes to RAFT,
-which uses more context than the cost does. Occlusions and faint or noisy frames go to DIS, because
-RAFT predicts cycle-consistent flow there, which would pass for a visible match."""
+"""Gray levels by which RAFT must win in faint or noisy frames, where the cost says little, and
+between adjacent frames, where its smooth flow in occlusions would pass for a visible match."""
 
 
 class MixedFlow(RaftFlow):
@@ -40,25 +41,27 @@ class MixedFlow(RaftFlow):
         flow_init: np.ndarray | None,
         predicted: np.ndarray,
     ) -> np.ndarray:
-        """Refine the network's `(h, w, 2)` prediction, and replace it where DIS is better."""
+        """Compute DIS flow, and correct it with the network's `(h, w, 2)` prediction."""
         raft = super().refine(image1, image2, flow_init, predicted)
         image2 = match_exposure(image1, image2, flow_init)
         dis = DisFlow().estimate(image1, image2, flow_init)
-        return np.where(prefer_raft(image1, image2, raft, dis)[..., None], raft, dis)
+        mask = prefer_raft(Frame(image1), Frame(image2), raft, dis, flow_init is None)
+        return np.where(mask[..., None], raft, dis)
 
 
 def prefer_raft(
-    image1: np.ndarray, image2: np.ndarray, raft: np.ndarray, dis: np.ndarray
+    source: Frame, target: Frame, raft: np.ndarray, dis: np.ndarray, adjacent: bool
 ) -> np.ndarray:
     """Return the `(h, w)` mask of the pixels that take RAFT's flow.
 
     Args:
-        image1: `(h, w, 3)` uint8 RGB source frame.
-        image2: Target frame, with matched exposure.
+        source: Source frame.
+        target: Target frame, with matched exposure.
         raft: `(h, w, 2)` refined flow from RAFT, in pixels.
         dis: `(h, w, 2)` refined flow from DIS.
+        adjacent: Whether the frames are adjacent.
     """
-    source = Frame(image1)
-    cost, dis_cost = map(PhotoConsistency(source, Frame(image2)).cost, (raft, dis))
-    clear = source.contrast > MIN_CONTRAST and source.noise_ratio < 1
-    return cost < dis_cost + np.where(clear & (cost < MAX_MATCH_COST), COST_MARGIN, -COST_MARGIN)
+    cost, dis_cost = map(PhotoConsistency(source, target).cost, (raft, dis))
+    is_clear = source.contrast > MIN_CONTRAST and source.noise_ratio < 1
+    margin = 0 if is_clear and not adjacent else COST_MARGIN
+    return (length(raft - dis) > AGREEMENT_PX) & (cost + margin < dis_cost)

@@ -27,15 +27,11 @@ def test_a_wrong_learned_flow_does_no_harm(flow_init, wrong):
     assert error[1] < error[0] + 0.02
 
 
-def test_the_network_wins_at_equal_cost():
-    """Stripes moved by nearly a period look the same as if they had moved back a little."""
-    x = np.arange(160) + np.zeros((96, 1))
-    image = (127 + 100 * np.sin(2 * np.pi * x / 16))[..., None].repeat(3, 2).astype(np.uint8)
-    plain, mixed = (
-        np.median(provider.estimate(image, translate(image, 14, 0))[20:-20, 30:-30, 0])
-        for provider in (DisFlow(), MixedFlow(FixedNetwork(13, 0)))
-    )
-    assert abs(plain + 2) < 0.5 and abs(mixed - 14) < 0.5
+def test_the_flow_of_dis_is_kept_where_both_agree():
+    image = make_texture((96, 128))
+    images = image, translate(image, 2.5, 0), np.full((96, 128, 2), 1, np.float32)
+    mixed, dis = (flow.estimate(*images) for flow in (MixedFlow(FixedNetwork(2, 0)), DisFlow()))
+    np.testing.assert_array_equal(mixed[10:-10, 10:-10], dis[10:-10, 10:-10])
 
 
 def test_a_network_that_blurs_motion_boundaries_is_no_worse_than_dis():
