@@ -17,12 +17,13 @@ from record import format_markdown, write_record
 
 from omni.config import load_config
 from omni.evaluation.datasets import Clip, load_clips
-from omni.geometry.coords import length, remap_image, rescale, resize_frame
+from omni.geometry.coords import length, rescale, resize_frame
 from omni.io.video.source import open_video
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.flow.warp import compose
+from omni.tracking.flow_graph import sample_flow
 
 SOURCE_FRAME = 8
 GAPS = (4, 16)
@@ -48,7 +49,7 @@ def measure_errors(clip: Clip, provider: FlowProvider, resolution: int) -> dict[
     for gap in GAPS:
         ends = [SOURCE_FRAME, SOURCE_FRAME + gap]
         xy = rescale(truth.tracks[truth.known[:, ends].all(1)][:, ends], truth.size, size)
-        moved = xy[:, 0] + remap_image(estimate(SOURCE_FRAME, gap), xy[:, 0])
+        moved = xy[:, 0] + sample_flow(estimate(SOURCE_FRAME, gap), xy[:, 0])
         errors[gap] = length(rescale(moved - xy[:, 1], size, (256, 256)))
     return errors
 

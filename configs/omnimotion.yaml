@@ -21,11 +21,11 @@ model:
   samples: 8
 sampling: {tracker: chains, track_rays: 8, flow_rays: 4, color_rays: 16}
 optim:
-  warm_start_steps: 5000
-  steps: 10000
+  warm_start_steps: 4000
+  steps: 4000
   lr_warm_start: 1.0e-3
   lr_bijection: 1.0e-4
   lr_volume: 3.0e-3
-  evaluate_every: 1000
+  evaluate_every: 500
 output: {source: field, render_side: 256}
 objects: {provider: none}

@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
+import torch
+from torchvision.models.optical_flow import raft_small
 
 from omni.evaluation.datasets import load_clips
 from omni.evaluation.synthetic.clip import make_clip
@@ -69,6 +71,35 @@ def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, mo
     assert not list(tmp_path.glob("new/*/store")) and not list(tmp_path.glob("runs/*/*.pt"))
     monkeypatch.setattr("omni.pipeline.fitting.Trainer", None)
     assert run_script(command, settings) == rows
+
+
+def test_convergence_scores_the_chains_and_each_length(run_script, tmp_path):
+    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
+    preprocess_video(clip.frames, tmp_path / "runs" / "tiny", "cpu", ["data.resolution=0"])
+    command = "convergence.py --data tiny.npz --steps 2:1 4:2 --config cpu"
+    rows = run_script(command, ["--set=sampling.tracker=chains", f"--preprocessed={tmp_path}/runs"])
+    assert [row["method"] for row in rows] == ["flow chains", "2:1", "4:2"]
+    assert rows[0]["AJ"] > 0.5 and rows[1]["psnr"] != rows[2]["psnr"]
+
+
+@pytest.fixture
+def raft_weights(folder):
+    torch.manual_seed(0)
+    torch.save(raft_small().state_dict(), folder / "raft.pth")
+
+
+def test_gpu_default_reports_the_share_of_raft(run_script, raft_weights):
+    rows = run_script("gpu_default.py --data tiny.npz --weights raft.pth --frames 3")
+    assert [row["RAFT share"] is None for row in rows] == [True, True, False]
+    assert all(row["AJ"] > 0.5 for row in rows) and rows[2]["RAFT share"] < 0.5
+
+
+def test_flow_pairs_scores_both_gaps(run_script, raft_weights):
+    make_clip("demo", 25, (48, 64)).save_clip(Path("longer.npz"), points=48)
+    Path("native.yaml").write_text("{data: {resolution: 0}, flow: {updates: 1}}")
+    command = "flow_pairs.py --data longer.npz --weights raft.pth --config native.yaml"
+    rows = run_script(command, ["--providers", "dis", "mixed"])
+    assert [row["gap"] for row in rows] == [4, 16] * 2 and rows[0]["delta_avg"] > 50
 
 
 def test_kernel_benchmark_compares_both_versions(run_script):
