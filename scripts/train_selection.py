@@ -32,8 +32,8 @@ from train_uncertainty import calibrate
 from training_clips import (
     DIS_CLIPS,
     HELD_OUT_CLIPS,
-    RAFT_CLIPS,
     NUM_SPARSE_QUERIES,
+    RAFT_CLIPS,
     add_arguments,
     make_clips,
     read_truth,

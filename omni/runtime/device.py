@@ -65,6 +65,7 @@ def free_device_memory(device: "torch.device") -> int:
     """Return the number of bytes that can still be allocated on a GPU."""
     import torch
 
+    release_device_memory(device)  # blocks that earlier stages have freed would count as used
     if device.type == "mps":
         return max(0, torch.mps.recommended_max_memory() - torch.mps.driver_allocated_memory())
     return torch.cuda.mem_get_info(device)[0]

@@ -192,7 +192,7 @@ class _Comparison:
         yield _compare_tracks("tracks of one checkpoint", tracks[0], tracks[1])
 
     def check_flow(self, config: FlowConfig) -> Iterator[Finding]:
-        """Compare RAFT's prediction for one pair of frames."""
+        """Compare RAFT's prediction for a batch of two pairs, one of them with an initial flow."""
         if not config.weights:
             try:
                 find_weights(f"raft-{config.raft}")
@@ -201,20 +201,22 @@ class _Comparison:
                 yield Finding("note", f"not checked, because {reason})", remedy)
                 return
         _reset_peak_memory(self.device)
-        pair, flows, seconds = (self.video[0], self.video[1], None), [], []
+        video, flows, seconds = self.video, [], []
+        flow_init = np.ones((*CLIP_SIZE, 2), np.float32)
+        pairs = [(video[0], video[1], None), (video[1], video[3], flow_init)]
         for device in (self.device, _CPU):
             provider = resolve_provider(config, str(device))
             assert isinstance(provider, RaftFlow)
             network = provider.network  # refinement runs on the host, and would hide its errors
             if device != _CPU:
-                network.predict([pair])  # the first call loads the kernels
+                network.predict(pairs)  # the first call loads the kernels
             start = time.perf_counter()
-            flows.append(network.predict([pair])[0])
+            flows.append(np.stack(network.predict(pairs)))
             seconds.append(time.perf_counter() - start)
         error, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
         limit = fraction * length(flows[1]).mean() + margin
         yield _judge(error <= limit, f"flows differ by {error:.2g} px (limit {limit:.2g})")
-        speed = f"{seconds[0]:.2f} s for one pair (CPU {seconds[1]:.2f}) with {provider.name}"
+        speed = f"{seconds[0]:.2f} s for two pairs (CPU {seconds[1]:.2f}) with {provider.name}"
         yield Finding("ok", speed + _describe_memory(self.device))
 
 

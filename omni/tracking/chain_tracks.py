@@ -41,7 +41,7 @@ def track_chains(
         frames: (N,) query frames.
         xy: (N, 2) query positions.
         min_similarity: Cosine similarity to the query's DINOv2 features below which a position has
-            no confidence, or 0 to skip this appearance filter.
+            no confidence. This appearance filter is skipped at 0, or without descriptors.
         progress: Called with the number of newly finished points, possibly from several threads.
 
     Returns:
@@ -62,7 +62,7 @@ def track_chains(
         run_in_slices(track_batch, len(xy), MAX_POINTS_PER_THREAD, thread_bytes)
     )
     positions, sigma, confidence = packed[..., :2], packed[..., 2], packed[..., 3]
-    if min_similarity:
+    if min_similarity and store.descriptors is not None:
         confidence *= _compare_appearance(store, frames, positions) > min_similarity
     return positions, sigma, confidence
 
@@ -70,7 +70,7 @@ def track_chains(
 def _compare_appearance(store: Store, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
     """Return the similarity (N, T) of positions (N, T, 2) to their queries; 1 in nearby frames."""
     features, similarity = store.descriptors, np.ones(xy.shape[:2], np.float32)
-    assert features is not None  # the settings require them
+    assert features is not None
     for source in np.unique(frames).tolist():
         rows = np.flatnonzero(frames == source)
         for target in range(store.num_frames):

@@ -50,7 +50,7 @@ class Network(Protocol):
     busy_seconds: float
 
     def predict(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Predict the `(h, w, 2)` float32 flow of equally sized pairs, in their pixels."""
+        """Predict the finite `(h, w, 2)` float32 flow of equally sized pairs, in their pixels."""
         ...
 
 
@@ -85,7 +85,7 @@ class RaftFlow:
 
         Args:
             pairs: Images at the resolution of the refinement and of the result.
-            originals: The `(2, H, W, 3)` images of each pair at a higher resolution, for the network.
+            originals: The `(2, H, W, 3)` images of each pair at the resolution of the network.
         """
         images = originals or [(first, second) for first, second, _ in pairs]
         warps = [init if _is_distant(init) else None for _, _, init in pairs]
@@ -95,8 +95,7 @@ class RaftFlow:
         ]
         flows = []
         for pair, warp, predicted in zip(pairs, warps, self.network.predict(inputs), strict=True):
-            # Half precision may overflow, and refining would spread one such value over the frame.
-            flow = resize_flow(np.nan_to_num(predicted, posinf=0, neginf=0), pair[0].shape[:2])
+            flow = resize_flow(predicted, pair[0].shape[:2])
             flows.append(self.refine(*pair, flow if warp is None else compose(flow, warp)))
         return flows
 

@@ -14,6 +14,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.config import FlowConfig
+from omni.errors import OmniError
 from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.checkpoints import convert_raft_names
 from omni.preprocess.flow.provider import ImagePair
@@ -57,7 +58,8 @@ class RaftInference:
 
     Args:
         weights: Checkpoint from torchvision or from RAFT's authors.
-        device: Torch device. GPUs process pairs in batches, and CUDA uses half precision.
+        device: Torch device. GPUs process pairs in batches, and CUDA uses half precision until
+            it overflows.
         config: Provides `updates` and `raft_resolution`.
 
     Raises:
@@ -71,7 +73,8 @@ class RaftInference:
         with wrap_load_errors(weights.path, f"RAFT-{variant}", remedy):
             network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
         self._network, self._device = network.to(device).eval(), torch.device(device)
-        self._updates, self._lock = config.updates, Lock()
+        self._updates, self._lock, self._path = config.updates, Lock(), weights.path
+        self._half_precision = self._device.type == "cuda"
         self._cache: OrderedDict[bytes, tuple[Tensor, Tensor]] = OrderedDict()
         self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_PAIRS
 
@@ -79,6 +82,9 @@ class RaftInference:
         """Predict the `(h, w, 2)` float32 flow of equally sized pairs, in pixels of their images.
 
         Only the network runs under the lock, so other threads can work on the host meanwhile.
+
+        Raises:
+            OmniError: The flow is not finite even in single precision.
         """
         size = pairs[0][0].shape[:2]
         inner = choose_input_size(size, self.resolution)
@@ -94,9 +100,24 @@ class RaftInference:
         with self._lock:
             start = time.perf_counter()
             while len(flows) < len(inputs):
-                flows += self._try_batch(inputs[len(flows) :][: self.batch])
+                batch = self._try_batch(inputs[len(flows) :][: self.batch])
+                if np.isfinite(batch).all():
+                    flows += batch
+                else:
+                    self._use_single_precision()
             self.busy_seconds += time.perf_counter() - start
         return [resize_flow(flow, size) for flow in flows]
+
+    def _use_single_precision(self) -> None:
+        """Recover from an overflow, or raise `OmniError` if half precision did not cause it."""
+        if not self._half_precision:
+            raise OmniError(
+                f"RAFT gives flow that is not finite with {self._path} on {self._device}: set "
+                "flow.weights to another file, or use flow.provider=dis"
+            )
+        logger.warning("RAFT overflowed in half precision: continuing in single precision")
+        self._half_precision = False
+        self._cache.clear()
 
     def _try_batch(self, inputs: Sequence[tuple[np.ndarray, ...]]) -> list[np.ndarray]:
         """Return the flows of a batch, or none if memory ran out and the caller should retry.
@@ -122,7 +143,7 @@ class RaftInference:
         """Run the network on (source, target, initial flow) triples of its input size."""
         sources, targets, initial = zip(*inputs, strict=True)
         height, width = sources[0].shape[:2]
-        with torch.autocast("cuda", torch.float16, self._device.type == "cuda"):
+        with torch.autocast("cuda", torch.float16, self._half_precision):
             features, context = map(torch.cat, zip(*map(self._encode_source, sources), strict=True))
             target_features = torch.cat([self._encode_target(image) for image in targets])
             flow_init = F.avg_pool2d(self._upload(np.stack(initial)), 8) / 8

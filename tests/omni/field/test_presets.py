@@ -44,7 +44,7 @@ GRADIENTS = {
     "depth": {"x", "y", "depth", "density"},
     "distortion": {"x", "y", "depth", "density"},
 }
-"""Parameters that each loss trains: the couplings of each axis, the volume's outputs, and the exposure."""
+"""Parameters that each loss trains: couplings by axis, the volume's outputs, and the exposure."""
 
 PIXELS = pixel_centers(SIZE)
 QUERIES = grid_queries((2 * SIZE[0], 2 * SIZE[1]), 2, 6)

@@ -14,14 +14,13 @@ def test_learned_flow_is_refined_and_recovers_large_motion(flow_init):
     assert np.median(np.abs(flow[20:-20, :70] - np.float32([40, 0]))) < 0.2
 
 
-@pytest.mark.parametrize("wrong", [(25, -25), (np.nan, np.inf)])
 @pytest.mark.parametrize("flow_init", [None, np.full((96, 128, 2), 2, np.float32)])
-def test_a_wrong_learned_flow_does_no_harm(flow_init, wrong):
+def test_a_wrong_learned_flow_does_no_harm(flow_init):
     image = make_texture((96, 128))
     images = image, translate(image, 2, 0)
     flows = [
         provider.estimate(*images, flow_init)
-        for provider in (DisFlow(), MixedFlow(FixedNetwork(*wrong)))
+        for provider in (DisFlow(), MixedFlow(FixedNetwork(25, -25)))
     ]
     error = [np.abs(flow[20:-20, 20:-20] - np.float32([2, 0])).mean() for flow in flows]
     assert error[1] < error[0] + 0.02

@@ -15,7 +15,7 @@ from omni.storage.codec import decode_flow
 
 
 class PyramidNetwork(FixedNetwork):
-    """Coarse-to-fine flow. Like RAFT, it gives a small object the motion of a distant background."""
+    """Coarse-to-fine flow. Like RAFT, it loses a small object that moves unlike the rest."""
 
     def predict(self, pairs):
         self.inputs += pairs
@@ -69,13 +69,6 @@ def test_predictions_are_refined_to_subpixel_accuracy_despite_a_change_of_exposu
     flow = RaftFlow(network).estimate(image, darker)
     assert np.abs(flow[20:-20, 20:-20] - (4.25, 0)).mean() < 0.05
     np.testing.assert_array_equal(network.inputs[0][1], darker)
-
-
-def test_overflow_in_the_network_does_not_spread():
-    image, prediction = make_texture((64, 64)), np.full((64, 64, 2), (2, 0), np.float32)
-    prediction[30, 30] = np.inf, np.nan
-    flow = RaftFlow(FixedNetwork(*prediction)).estimate(image, translate(image, 2, 0))
-    assert np.abs(flow[10:-10, 10:-10] - (2, 0)).max() < 0.2
 
 
 def preprocess_pan(provider, folder, monkeypatch):

@@ -1,5 +1,6 @@
 """Loading RAFT and running it in batches, with random weights."""
 
+import warnings
 from dataclasses import replace
 
 import numpy as np
@@ -241,6 +242,25 @@ def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(we
     with pytest.raises(torch.OutOfMemoryError):
         predict(raft, *frames[2:])
     assert cache_sizes == [2, 1]
+
+
+def test_an_overflow_in_half_precision_is_repeated_in_single_precision(weights, caplog):
+    raft, images = load_small_raft(weights), make_images((64, 64))
+    expected, raft._half_precision = predict(raft, *images), True
+    raft._network.register_forward_hook(
+        lambda _, inputs, flow: flow * torch.inf if raft._half_precision else flow
+    )
+    with warnings.catch_warnings(action="ignore"):  # autocast needs a CUDA device
+        for _ in range(2):
+            np.testing.assert_array_equal(predict(raft, *images), expected)
+    assert caplog.text.count("continuing in single precision") == 1
+
+
+def test_weights_that_give_no_finite_flow_are_refused(network, tmp_path):
+    state = network.state_dict() | {"update_block.flow_head.conv2.bias": torch.full((2,), np.nan)}
+    torch.save(state, tmp_path / "nan.pth")
+    with pytest.raises(OmniError, match="not finite.*nan.pth"):
+        predict(load_small_raft(tmp_path / "nan.pth"), *make_images((64, 64)))
 
 
 @pytest.mark.gpu
