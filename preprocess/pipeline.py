@@ -450,8 +450,10 @@ class _PreprocessingJob:
                 frames, *originals = (
                     stack.enter_context(self._open_frames(size)) for size in self._list_flow_sizes()
                 )
-                inputs = background, shots, self._load_draft_flows(), *originals
-                compute_flows(frames, self.size, pairs, self.provider, stage, bar, *inputs)
+                priors = background, shots, self._load_draft_flows()
+                compute_flows(
+                    frames, self.size, pairs, self.provider, stage, bar, *priors, *originals
+                )
             metadata = {"provider": self.provider.name, "size": self.size}
             stage.meta.update(pairs=pairs.tolist(), **metadata)
 

@@ -213,9 +213,9 @@ class _Comparison:
             start = time.perf_counter()
             flows.append(np.stack(network.predict(pairs)))
             seconds.append(time.perf_counter() - start)
-        error, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
+        distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
         limit = fraction * length(flows[1]).mean() + margin
-        yield _judge(error <= limit, f"flows differ by {error:.2g} px (limit {limit:.2g})")
+        yield _judge(distance <= limit, f"flows differ by {distance:.2g} px (limit {limit:.2g})")
         speed = f"{seconds[0]:.2f} s for two pairs (CPU {seconds[1]:.2f}) with {provider.name}"
         yield Finding("ok", speed + _describe_memory(self.device))
 

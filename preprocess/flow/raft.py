@@ -87,7 +87,7 @@ class RaftFlow:
             pairs: Images at the resolution of the refinement and of the result.
             originals: The `(2, H, W, 3)` images of each pair at the resolution of the network.
         """
-        images = originals or [(first, second) for first, second, _ in pairs]
+        images = originals or [np.stack(pair[:2]) for pair in pairs]
         warps = [init if _is_distant(init) else None for _, _, init in pairs]
         inputs = [
             _prepare_input(first, second, pair[2], prewarp=warp is not None)
