@@ -21,8 +21,10 @@ def test_only_default_preset_equals_defaults():
     assert [name for name in presets() if load_config(name) == Config()] == ["default"]
 
 
-def test_cpu_preset_changes_only_resolution():
-    assert load_config("cpu") == load_config("default", ["data.resolution=256"])
+def test_cpu_preset_changes_only_the_resolutions():
+    assert load_config("cpu") == load_config(
+        "default", ["data.resolution=256", "flow.raft_resolution=256"]
+    )
 
 
 def test_load_without_arguments_returns_defaults():

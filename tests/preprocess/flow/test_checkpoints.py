@@ -52,4 +52,4 @@ def test_an_original_checkpoint_is_detected_and_fills_the_right_layers(tmp_path,
     torch.save(original, tmp_path / "model.pth")
     provider = resolve_provider(FlowConfig("raft", str(tmp_path / "model.pth")), "cpu")
     assert provider.name.startswith(f"raft-{size}-")
-    torch.testing.assert_close(provider._network.raft.state_dict(), raft.state_dict())
+    torch.testing.assert_close(provider.network._network.raft.state_dict(), raft.state_dict())
