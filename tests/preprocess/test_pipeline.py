@@ -20,11 +20,10 @@ from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, Object
 from omni.errors import OmniError
 from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.pretrained import weights as published
 from omni.pretrained.dinov2 import DinoV2
-from omni.pretrained.weights import find_weights
 from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
@@ -266,14 +265,13 @@ def test_flow_by_raft_is_stored_and_needs_no_weights_once_it_is_finished(tmp_pat
     torch.manual_seed(0)
     weights = tmp_path / "weights.safetensors"
     save_file(raft_small(weights=None).state_dict(), weights)
-    flow = FlowConfig("raft", str(weights), "small", pairs=pairs, max_gap=2)
+    flow = FlowConfig("raft", str(weights), "small", raft_resolution=40, pairs=pairs, max_gap=2)
     config = Config(device="cpu", data=DataConfig(resolution=40), flow=flow)
     clip, run = write_clip(tmp_path / "clip", 4), tmp_path / "run"
     store = prepare(clip, run, config, progress=False)
     assert len(store.pairs) == count and store.meta("flow")["provider"].startswith("raft-small-")
     adjacent = decode_flow(store.flow[store.pairs.tolist().index([0, 1])])
-    raft = RaftFlow(find_weights("raft-small", str(weights)))
-    expected = raft.estimate(*np.array(store.frames[:2]))
+    expected = resolve_provider(flow, "cpu").estimate(*np.array(store.frames[:2]))
     np.testing.assert_allclose(adjacent, expected, atol=0.02)
     before = {p: p.stat().st_mtime_ns for p in (run / "store").iterdir()}
     weights.unlink()  # as after a move to another machine
@@ -403,11 +401,11 @@ def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_p
     prepare(clip, tmp_path / "whole", config, progress=False)
     original, calls = DinoV2.extract_batch, []
 
-    def interrupted(extractor, image):
+    def interrupted(*arguments):
         calls.append(1)
         if len(calls) == 6:
             raise KeyboardInterrupt
-        return original(extractor, image)
+        return original(*arguments)
 
     monkeypatch.setattr(DinoV2, "extract_batch", interrupted)
     with pytest.raises(KeyboardInterrupt):
