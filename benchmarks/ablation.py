@@ -12,19 +12,19 @@ after changing the code.
 """
 
 import argparse
-import json
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import fields, replace
+from functools import partial
 from pathlib import Path
 from typing import get_args
 from unittest.mock import patch
 
 import numpy as np
 import torch
-from runner import Row, preprocess_clip, run_benchmark
+from runner import Row, load_or_score, preprocess_clip, run_benchmark
 
 from omni.batch.predictions import predict_queries
 from omni.config import Config, LossConfig, load_config
@@ -40,7 +40,6 @@ from omni.field.progress import load_windows
 from omni.field.windows import plan_windows
 from omni.pipeline.fitting import make_trainers
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
@@ -123,15 +122,12 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
     else:
         store = Store.open(preprocess_clip(clip, options.runs, config))
     ablation = Ablation(clip, store, choose_device(config.device), options.modes)
-    make_folder(cache := options.runs / "ablation")
     for variant in options.variants:
         settings = load_config(config, VARIANT_SETTINGS[variant])
         key = digest(variant, to_dict(settings), options.modes, store.manifest["stages"])
-        path = cache / f"{clip.name}-{key}.json"
-        if not (rows := read_json(path)):
-            with torch_threads(config.threads or torch.get_num_threads()):
-                rows = ablation.score(variant, settings)
-            write_atomic(path, json.dumps(rows).encode())
+        path = options.runs / "ablation" / f"{clip.name}-{key}.json"
+        with torch_threads(config.threads or torch.get_num_threads()):
+            rows = load_or_score(path, partial(ablation.score, variant, settings))
         yield from ({"method": variant, **row} for row in rows)
 
 

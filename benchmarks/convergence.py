@@ -7,7 +7,6 @@ Scores are cached in `--runs` by their settings, so the same command resumes.
 """
 
 import argparse
-import json
 import tempfile
 from collections.abc import Iterator
 from functools import partial
@@ -15,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 from ablation import METRICS, Ablation, compute_psnr
-from runner import Row, run_benchmark
+from runner import Row, load_or_score, run_benchmark
 
 from omni.batch.predictions import predict_queries
 from omni.config import Config, load_config
@@ -25,7 +24,6 @@ from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.io.tracks.api import Tracks
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
@@ -55,15 +53,12 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
     scores = evaluate(tracks, clip.truth, "strided")
     yield {"method": "flow chains"} | {name: scores[name] for name in METRICS}
     ablation = Ablation(clip, store, choose_device(config.device), ["strided"])
-    make_folder(cache := options.runs / "convergence")
     for length in options.steps:
         warm, steps = length.split(":")
         settings = load_config(config, [f"optim.warm_start_steps={warm}", f"optim.steps={steps}"])
-        path = cache / f"{clip.name}-{digest(to_dict(settings), store.manifest['stages'])}.json"
-        if not (row := read_json(path)):
-            row = score_fit(ablation, settings)
-            write_atomic(path, json.dumps(row).encode())
-        yield {"method": length, **row}
+        key = digest(to_dict(settings), store.manifest["stages"])
+        path = options.runs / "convergence" / f"{clip.name}-{key}.json"
+        yield {"method": length, **load_or_score(path, partial(score_fit, ablation, settings))}
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

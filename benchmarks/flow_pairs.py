@@ -17,6 +17,7 @@ from record import format_markdown, write_record
 
 from omni.config import load_config
 from omni.evaluation.datasets import Clip, load_clips
+from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import length, rescale, resize_frame
 from omni.io.video.source import open_video
 from omni.preprocess.flow.exposure import match_exposure
@@ -27,7 +28,6 @@ from omni.tracking.flow_graph import sample_flow
 
 SOURCE_FRAME = 8
 GAPS = (4, 16)
-THRESHOLDS_PX = (1, 2, 4, 8, 16)
 
 
 def measure_errors(clip: Clip, provider: FlowProvider, resolution: int) -> dict[int, np.ndarray]:

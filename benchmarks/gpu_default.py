@@ -8,17 +8,17 @@ in `--runs` by their settings, so the same command resumes.
 """
 
 import argparse
-import json
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import numpy as np
 from raft_cache import cache_predictions
-from runner import Row, fit_clip, run_benchmark
+from runner import Row, fit_clip, load_or_score, run_benchmark
 
 from omni.batch.predictions import predict_queries, predict_tracks
 from omni.config import Config, load_config
@@ -27,7 +27,6 @@ from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import Truth
 from omni.preprocess.flow import mixed
-from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 
 VARIANTS = ("cpu", "default without RAFT", "default")
@@ -55,9 +54,7 @@ def score_variant(clip: Clip, config: Config, options: argparse.Namespace) -> Ro
     truth = shorten(clip.truth, options.frames)
 
     def score(method: str) -> Row:
-        tracks = predict_queries(
-            lambda queries: predict_tracks(run, method, queries), run.store, truth, "strided"
-        )
+        tracks = predict_queries(partial(predict_tracks, run, method), run.store, truth, "strided")
         return evaluate(tracks, truth, "strided")
 
     scores, share = score("optimize"), pixels["raft"] / pixels["all"] if pixels else None
@@ -67,15 +64,12 @@ def score_variant(clip: Clip, config: Config, options: argparse.Namespace) -> Ro
 
 def score_clip(clip: Clip, _: Config, options: argparse.Namespace) -> Iterator[Row]:
     """Yield one row per variant, from the cache if possible."""
-    make_folder(cache := options.runs / "gpu_default")
     for variant in options.variants:
         flow = f"flow.weights={options.weights}" if variant == "default" else "flow.provider=dis"
         settings = [*options.set, flow, f"data.stop={options.frames}"]
         config = load_config(variant.split()[0], settings)
-        path = cache / f"{clip.name}-{digest(to_dict(config))}.json"
-        if not (row := read_json(path)):
-            row = score_variant(clip, config, options)
-            write_atomic(path, json.dumps(row).encode())
+        path = options.runs / "gpu_default" / f"{clip.name}-{digest(to_dict(config))}.json"
+        row = load_or_score(path, partial(score_variant, clip, config, options))
         yield {"method": variant, **row}
 
 

@@ -91,7 +91,7 @@ def estimate_cost(
     provider.estimate(*(np.ascontiguousarray(image[::-1]) for image in images))
     wall_start, cpu_start = time.perf_counter(), time.process_time()
     network_start = _read_network_seconds(provider)
-    # Time both directions, because some providers compute them together.
+    # Time both directions, because the second can reuse the features of the first.
     flow, _ = provider.estimate(*images), provider.estimate(*images[::-1])
     near_seconds = (time.perf_counter() - wall_start) / 2
     if num_far_pairs:
@@ -101,10 +101,11 @@ def estimate_cost(
         provider.estimate(first, second, flow)
         provider.estimate(second, first, -flow)
     far_seconds = (time.perf_counter() - wall_start) / 2 - near_seconds
+    elapsed = 2 * (near_seconds + far_seconds)
     # A network on a CPU already uses several cores, which leaves fewer for other workers.
-    busy_cores = (time.process_time() - cpu_start) / (2 * (near_seconds + far_seconds))
+    busy_cores = (time.process_time() - cpu_start) / elapsed
     # The workers take turns in the network.
-    serial = (_read_network_seconds(provider) - network_start) / (2 * (near_seconds + far_seconds))
+    serial = (_read_network_seconds(provider) - network_start) / elapsed
     threads = min(provider.workers, worker_count(0) / max(1.0, busy_cores), 1 / max(serial, 1e-9))
     seconds = ((len(pairs) - num_far_pairs) * near_seconds + num_far_pairs * far_seconds) / threads
     if extractor:

@@ -155,7 +155,7 @@ class RaftInference:
         """Encode one frame, with caching. Batching would make rounding depend on other frames."""
         key = _hash_image(image)
         if key not in self._cache:
-            batch = self._upload(image[None]) / 127.5 - 1
+            batch = self._normalize(image)
             self._cache[key] = self._network.encode(batch), self._network.encode_context(batch)
         self._cache.move_to_end(key)
         if len(self._cache) > MAX_CACHED_FRAMES:
@@ -166,7 +166,11 @@ class RaftInference:
         """Return the matching features. They are not cached, as a warped target is used once."""
         if cached := self._cache.get(_hash_image(image)):
             return cached[0]
-        return self._network.encode(self._upload(image[None]) / 127.5 - 1)
+        return self._network.encode(self._normalize(image))
+
+    def _normalize(self, image: np.ndarray) -> Tensor:
+        """Convert an (h, w, 3) uint8 image to the encoders' (1, 3, H, W) input in [-1, 1]."""
+        return self._upload(image[None]) / 127.5 - 1
 
     def _upload(self, arrays: np.ndarray) -> Tensor:
         """Convert (B, h, w, C) arrays to float (B, C, H, W), padded to a size that RAFT accepts."""
