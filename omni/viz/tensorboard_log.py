@@ -3,6 +3,7 @@
 Only built-in dashboards are used (Scalars, Images, Text, Mesh), so any TensorBoard can show them.
 """
 
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,7 @@ class TensorBoardWriter:
                 # TensorBoard ignores the first session start it reads, so the first session has
                 # to mark one too, or the mark of the resumed one would be ignored.
                 purge_step = 0
+            _wait_for_new_name(Path(folder))
             self._writer = SummaryWriter(str(folder), purge_step=purge_step, flush_secs=10)
         except OSError as error:
             raise OmniError(
@@ -118,6 +120,16 @@ class TensorBoardWriter:
     def close(self) -> None:
         """Flush pending events and close the file."""
         self._writer.close()
+
+
+def _wait_for_new_name(folder: Path) -> None:
+    """Wait until a new event file would sort after the existing ones.
+
+    TensorBoard reads the files in the order of their names, which hold the time in whole seconds.
+    Within one second that order is arbitrary, and a resumed curve would lose its newest steps.
+    """
+    while any(folder.glob(f"events.out.tfevents.{int(time.time()):010d}.*")):
+        time.sleep(0.05)
 
 
 def format_yaml_block(text: str) -> str:

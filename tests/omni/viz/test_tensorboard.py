@@ -142,8 +142,11 @@ def test_resumed_run_has_one_curve_without_duplicates(server):
     assert [(row[1], row[2]) for row in rows] == EXPECTED
 
 
-def test_resumed_run_has_one_curve_in_the_python_loader_too(tmp_path):
+def test_resumed_run_has_one_curve_in_the_python_loader_too(tmp_path, monkeypatch):
     write_run(tmp_path)
+    # Files are named after the time and the host, so these two would sort in reverse.
+    hosts = iter("ba")
+    monkeypatch.setattr(socket, "gethostname", lambda: next(hosts))
     resume_run(tmp_path)
     events = EventAccumulator(str(tmp_path / "tensorboard"))
     events.Reload()
