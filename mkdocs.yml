@@ -48,6 +48,8 @@ nav:
       - tutorial.md
   - How-to guides:
       - how-to/track.md
+      - how-to/dense.md
+      - how-to/trackers.md
       - how-to/correct.md
       - how-to/field.md
       - how-to/export.md

@@ -24,8 +24,10 @@ from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
 from omni.evaluation.synthetic.scenes import SCENES
 from omni.pipeline.loading import load
+from omni.pipeline.matches import import_matches
 from omni.pipeline.run import Run
 from omni.pipeline.stages import fit, preprocess_video
+from omni.pipeline.trackers import Tracker, describe_tracker
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
@@ -155,11 +157,13 @@ def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
     return folder
 
 
-def fit_clip(clip: Clip, cache: Path, config: Config) -> Run:
-    """Fit a clip unless it is cached."""
+def fit_clip(clip: Clip, cache: Path, config: Config, tracker: Tracker | None = None) -> Run:
+    """Fit a clip unless it is cached, optionally under the supervision of another tracker."""
     base = preprocess_clip(clip, cache, config)
-    key = digest(base.name, to_dict(config))
+    key = digest(base.name, to_dict(config), *([describe_tracker(tracker)] if tracker else []))
     folder = _clone_run(base, cache / f"{clip.name}-{key}")
+    if tracker is not None:
+        import_matches(Run(folder, config), tracker=tracker)
     fit(folder, config)
     return load(folder, config.device)
 

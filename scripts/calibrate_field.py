@@ -17,10 +17,14 @@ from training_clips import FIELD_CLIPS, add_arguments, make_clips, read_truth
 
 from omni.field.motion import SIGMA_COEFFICIENTS
 from omni.geometry.coords import inside, tolerance_scale
+from omni.geometry.covariance import standard_deviations
 from omni.pipeline.loading import load
+from omni.tracking.uncertainty import DISAGREEMENT_WEIGHT
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""
+
+NUM_FUSED_QUERIES = 200
 
 ONE_SIGMA_QUANTILE = 0.683
 
@@ -40,6 +44,16 @@ def main() -> None:
         ratio = errors / compute_sigma(coefficients, terms)[:, None]
         print(f"{name}:", ", ".join(f"{(ratio < k).mean():.1%} within {k} sigma" for k in (1, 2)))
     print(f"SIGMA_COEFFICIENTS = {calibrated}")
+    coverage = np.mean([measure_fused_coverage(folder) for folder in folders])
+    print(f"fused, at DISAGREEMENT_WEIGHT = {DISAGREEMENT_WEIGHT}: {coverage:.1%} within 2 sigma")
+
+
+def measure_fused_coverage(folder: Path) -> float:
+    """Return the fraction of the fused tracks' visible errors that are within two sigma."""
+    queries, truth, visible = (array[:NUM_FUSED_QUERIES] for array in read_truth(folder))
+    tracks = load(folder / "run", "cpu").predictor.tracks(queries)
+    within = np.abs(tracks.tracks - truth) < 2 * standard_deviations(tracks.covariance)
+    return float(within[visible & (tracks.timeline.times != queries[:, :1])].mean())
 
 
 def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:

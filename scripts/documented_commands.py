@@ -3,7 +3,8 @@
     python scripts/documented_commands.py README.md docs/how-to/*.md --folder build/examples
 
 Code blocks run in order and in this process, with reduced settings. Servers are started, asked for
-a page and stopped. The exit code is 1 if an example fails.
+a page and stopped. A Python block whose title is a file name is saved as that file instead. The
+exit code is 1 if an example fails.
 """
 
 import argparse
@@ -50,6 +51,8 @@ def main() -> None:
         text = text.replace(tutorial_path, shared_path)
     examples = dict.fromkeys(extract_examples(text))
     write_inputs(options.folder)
+    for name, code in re.findall(r'^```python title="(\w+\.py)"\n(.*?)^```', text, re.S | re.M):
+        (options.folder / name).write_text(code, encoding="utf-8")
     with chdir(options.folder):
         outcomes = [run_example(language, code) for language, code in examples]
     print(", ".join(f"{outcomes.count(name)} {name}" for name in ("passed", "skipped", "failed")))
@@ -87,6 +90,8 @@ def find_missing_requirement(code: str) -> str | None:
     """Return what an example needs that this machine lacks, if anything."""
     if "--engine" in code:
         return "a cluster"
+    if "Adapter(" in code:
+        return "a trained tracker"
     if code.startswith("omni points"):
         try:
             find_weights("dinov2")

@@ -193,7 +193,7 @@ def illustrate_viewer() -> Frames:
     threading.Thread(target=server.serve_forever, daemon=True).start()
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
-        page = browser.new_page(viewport={"width": 1120, "height": 700}, color_scheme="dark")
+        page = browser.new_page(viewport={"width": 1366, "height": 768}, color_scheme="dark")
         page.goto(f"http://127.0.0.1:{server.port}/#frame=12&points={';'.join(QUERIES.values())}")
         page.wait_for_selector("#list li")
         page.wait_for_selector("#status:empty", state="attached")

@@ -4,8 +4,7 @@
 
 Builds the clips (`training_clips.py`), trains the network, reports scores on held-out clips, trains
 the error model (`train_uncertainty.py`) and writes `omni/tracking/selection/network.safetensors`.
-Each clip provides examples of both inference modes: sparse tracking, and dense tracking from
-anchors. No evaluation clip is used. After an interruption, the same command resumes.
+No evaluation clip is used. After an interruption, the same command resumes.
 
 `--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
 clips then have `mixed` flow, and a fifth have `raft`.
@@ -15,16 +14,15 @@ Shapes: N points, T frames, K candidates, F features.
 
 import argparse
 import multiprocessing
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 import numpy as np
 import torch
 import torch.nn.functional as F
-from safetensors.torch import load_file, save, save_file
+from safetensors.torch import load_file, save
 from torch import Tensor
 from torch.optim.swa_utils import AveragedModel
 from tqdm import tqdm
@@ -32,7 +30,6 @@ from train_uncertainty import calibrate
 from training_clips import (
     DIS_CLIPS,
     HELD_OUT_CLIPS,
-    NUM_SPARSE_QUERIES,
     RAFT_CLIPS,
     add_arguments,
     make_clips,
@@ -44,10 +41,8 @@ from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import rescale
 from omni.pipeline.loading import open_preprocessed
 from omni.runtime.files import write_atomic
-from omni.tracking.anchors import Anchors
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
-from omni.tracking.selection.nodes import make_node_grid
 
 HIDDEN_WIDTH = 48
 BATCH_POSITIONS = 16 * 36
@@ -116,8 +111,8 @@ def main() -> None:
     parser.add_argument(
         "--steps",
         type=int,
-        default=12000,
-        help="Training steps, plus a third for pretraining if --start is not given.",
+        default=16000,
+        help="Training steps.",
     )
     parser.add_argument(
         "-o",
@@ -131,87 +126,43 @@ def main() -> None:
     folders = make_clips([*HELD_OUT_CLIPS, *dis_clips, *RAFT_CLIPS], options)
     # The operations are too small to benefit from multithreading.
     torch.set_num_threads(1)
-    clips = load_examples(write_sparse_examples, folders, options.workers)
-    initial_weights = options.start or options.work / "selection_of_points.safetensors"
-    if not (options.start or initial_weights.is_file()):
-        checkpoint = options.work / "points.pt"
-        network = train(
-            flatten_examples(clips[num_held_out:]), options.steps // 3, checkpoint=checkpoint
-        )
-        save_file(network.state_dict(), initial_weights)
-    dense_clips = load_examples(
-        partial(write_dense_examples, weights=initial_weights), folders, options.workers
-    )
-    clips = [sparse | dense for sparse, dense in zip(clips, dense_clips, strict=True)]
-    checkpoint, start = options.work / "selection.pt", load_file(initial_weights)
+    clips = load_examples(folders, options.workers)
+    start = load_file(options.start) if options.start else None
     network = train(
-        flatten_examples(clips[num_held_out:]), options.steps, start, checkpoint=checkpoint
+        clips[num_held_out:], options.steps, start, checkpoint=options.work / "selection.pt"
     )
+    models = {"before": SelectionNetwork.load(options.start)} if options.start else {}
     for flow in dict.fromkeys(recipe.flow for recipe in HELD_OUT_CLIPS):
-        examples = flatten_examples(
-            [clips[k] for k, recipe in enumerate(HELD_OUT_CLIPS) if recipe.flow == flow]
-        )
-        for when, model in (("before", SelectionNetwork.load(initial_weights)), ("after", network)):
+        examples = [clips[k] for k, recipe in enumerate(HELD_OUT_CLIPS) if recipe.flow == flow]
+        for when, model in (models | {"after": network}).items():
             print(f"held out, {flow}, {when}:", evaluate_network(model, examples))
     calibrate(network, options)
     write_atomic(options.out, save(network.state_dict()))
 
 
-def flatten_examples(clips: Sequence[dict[str, Example]]) -> list[Example]:
-    """Return the examples of all clips and inference modes in one list."""
-    return [example for clip in clips for example in clip.values()]
-
-
-def load_examples(
-    write_examples: Callable[[Path], Path], folders: Sequence[Path], workers: int
-) -> list[dict[str, Example]]:
-    """Run `write_examples` on all clips in parallel and load the files that it returns."""
+def load_examples(folders: Sequence[Path], workers: int) -> list[Example]:
+    """Compute the examples of all clips in parallel, and load them."""
     # Use spawn, because the thread pools of torch do not survive a fork.
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as pool:
-        paths = list(tqdm(pool.map(write_examples, folders), desc="candidates", total=len(folders)))
-    files = (torch.load(path, weights_only=True, mmap=True) for path in paths)
-    return [{name: Example(**values) for name, values in file.items()} for file in files]
+        paths = list(tqdm(pool.map(write_example, folders), desc="candidates", total=len(folders)))
+    return [Example(**torch.load(path, weights_only=True, mmap=True)) for path in paths]
 
 
-def save_examples(path: Path, examples: dict[str, Example]) -> Path:
-    """Write examples atomically and return the path."""
-    unfinished = path.with_suffix(".partial")
-    torch.save({name: vars(example) for name, example in examples.items()}, unfinished)
-    return unfinished.replace(path)
+def write_example(folder: Path) -> Path:
+    """Cache a clip's example, and return the file's path."""
+    path = folder / "example.pt"
+    if not path.is_file():
+        torch.set_num_threads(1)
+        example = make_example(make_predictor(folder), *read_truth(folder))
+        torch.save(vars(example), path.with_suffix(".partial"))
+        path.with_suffix(".partial").replace(path)
+    return path
 
 
-def write_sparse_examples(folder: Path) -> Path:
-    """Cache a clip's sparse examples, and return the file's path."""
-    path = folder / "points.pt"
-    if path.is_file():
-        return path
-    torch.set_num_threads(1)
-    truth = (values[:NUM_SPARSE_QUERIES] for values in read_truth(folder))
-    return save_examples(path, {"flow": make_example(make_predictor(folder), *truth)})
-
-
-def write_dense_examples(folder: Path, weights: Path) -> Path:
-    """Cache a clip's dense examples, with anchors selected by `weights`, and return the path."""
-    path = folder / "pixels.pt"
-    if path.is_file():
-        return path
-    torch.set_num_threads(1)
-    truth = read_truth(folder)
-    frame = int(truth[0][-1, 0])
-    queries, tracks, visible = (values[truth[0][:, 0] == frame] for values in truth)
-    predictor = make_predictor(folder, SelectionNetwork.load(weights))
-    grid = make_node_grid(predictor.size)[0].reshape(-1, 2)
-    anchors = Anchors(frame, predictor.select(predictor.region.make_queries(frame, grid)))
-    dense = predictor.with_anchors(anchors)
-    return save_examples(path, {"pixels": make_example(dense, queries, tracks, visible)})
-
-
-def make_predictor(folder: Path, network: SelectionNetwork | None = None) -> TrackPredictor:
-    """Create a predictor of a clip that uses flow alone, by default with the shipped network."""
+def make_predictor(folder: Path) -> TrackPredictor:
+    """Create a predictor of a clip that uses flow alone."""
     run = open_preprocessed(folder / "run")
-    return TrackPredictor(
-        run.store, None, run.config.output.chunk, settings=run.config.tracking, network=network
-    )
+    return TrackPredictor(run.store, None, run.config.output.chunk, settings=run.config.tracking)
 
 
 def make_example(

@@ -23,7 +23,6 @@ from torch import Tensor
 from tqdm import tqdm
 from training_clips import (
     CALIBRATION_CLIPS,
-    NUM_SPARSE_QUERIES,
     Recipe,
     add_arguments,
     prepare_clip,
@@ -112,7 +111,7 @@ def collect_errors(
     torch.set_num_threads(1)
     config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
     folder = prepare_clip(recipe, options.work, config)
-    queries, truth, visible = (array[:NUM_SPARSE_QUERIES] for array in read_truth(folder))
+    queries, truth, visible = read_truth(folder)
     predictor = TrackPredictor(
         Store.open(folder / "run"),
         None,

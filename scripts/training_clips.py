@@ -35,7 +35,6 @@ from omni.runtime.provenance import code_revision
 
 __all__ = [
     "CALIBRATION_CLIPS",
-    "NUM_SPARSE_QUERIES",
     "HELD_OUT_CLIPS",
     "DIS_CLIPS",
     "FIELD_CLIPS",
@@ -48,11 +47,11 @@ __all__ = [
 ]
 
 FRAME_SIZE = (256, 256)
-NUM_SPARSE_QUERIES = 512
+NUM_QUERIES = 512
 """Number of queries spread over all frames of a clip."""
 
-NUM_DENSE_QUERIES = 256
-"""Number of additional queries in the middle frame."""
+QUERIES_PER_FRAME = 256
+"""Number of points per frame from which the queries are drawn."""
 
 SHORT_FRAMES = 36
 """Default clip length."""
@@ -259,8 +258,7 @@ def build_clip(recipe: Recipe, work: Path, config: Config, fitted: bool) -> None
 def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:
     """Render and preprocess a clip, save its ground truth, and return its folder.
 
-    The video is `clip.mp4` or the folder `frames`. In `truth.npz` (see `read_truth`), the sparse
-    queries come first, followed by the dense ones.
+    The video is `clip.mp4` or the folder `frames`. See `read_truth` for `truth.npz`.
     """
     folder = work / recipe.name
     video = folder / ("clip.mp4" if recipe.degraded else "frames")
@@ -272,11 +270,9 @@ def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:
             recipe.scene, recipe.frames * stride, FRAME_SIZE, recipe.seed, recipe.shutter
         )
         observed = degrade_clip(clip, recipe.seed) if recipe.degraded else clip
-        queries = observed.queries(NUM_DENSE_QUERIES * len(clip.video))
+        queries = observed.queries(QUERIES_PER_FRAME * len(clip.video))
         queries = np.random.default_rng((recipe.seed, 5)).permutation(queries)  # mix the objects
-        dense = queries[queries[:, 0] == stride * (recipe.frames // 2)][:NUM_DENSE_QUERIES]
-        sparse = queries[queries[:, 0] % stride == 0][:NUM_SPARSE_QUERIES]
-        queries = np.concatenate([sparse, dense])
+        queries = queries[queries[:, 0] % stride == 0][:NUM_QUERIES]
         tracks, visible = (values[:, ::stride] for values in observed.track(queries))
         queries[:, 0] /= stride
         if recipe.degraded:

@@ -18,7 +18,7 @@ FILE_REFERENCE = re.compile(
     r"(?P<path>[\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::(?P<name>[\w.]+))?"
 )
 RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits|layers)\.json|config\.yaml")
-ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow"}
+ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow", "omni.trackers"}
 
 every_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
 

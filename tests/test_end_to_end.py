@@ -56,7 +56,7 @@ def test_optimize_recovers_the_known_motion(finished):
     for name in ("overlay.mp4", "color.mp4", "depth.mp4"):
         assert len(iio.imread(finished / name, plugin="pyav")) >= 4
     report = json.loads((finished / "report.json").read_text())
-    assert set(report["stages"]) == {"preprocess", "chains", "fit", "export", "visualize"}
+    assert " ".join(sorted(report["stages"])) == "chains export fit preprocess quality visualize"
     held_out = report["stages"]["fit"]["held_out"]
     assert held_out[-1]["median"] < 0.5
 
@@ -90,8 +90,8 @@ def test_export_writes_queries_grids_dense_and_fractional_times(finished, tmp_pa
     assert np.abs(tracks.tracks[0, 5] - [56, 48]).max() < 0.5
     assert run_cli("export", finished, "-o", out, "--dense", "--grid", 2) == 0
     with np.load(out, allow_pickle=False) as data:
-        assert data["tracks"].shape == (32, 48, 8, 2)
-        assert data["query_points"].shape == (32, 48, 3)
+        assert data["tracks"].shape == (32 * 48, 8, 2)
+        assert data["query_points"].shape == (32 * 48, 3)
     assert run_cli("export", finished, "-o", out, "--times", 0.5, 1.25) == 0
     assert omni.Tracks.load(out).tracks.shape == (96, 2, 2)
 

@@ -412,7 +412,7 @@ def _write_record(
 def _remove_intermediates(folder: Path) -> None:
     """Delete the large intermediate files of a finished run."""
     paths = RunPaths(folder)
-    for path in (paths.store, paths.anchors, paths.tensorboard, paths.checkpoint, paths.windows):
+    for path in (paths.store, paths.tensorboard, paths.checkpoint, paths.windows):
         try:
             remove(path)
         except OSError as error:  # Windows cannot delete files that a viewer has open.

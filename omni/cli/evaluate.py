@@ -41,7 +41,8 @@ def evaluate(
 
     from omni.evaluation.metrics import evaluate as score
     from omni.evaluation.metrics import format_scores
-    from omni.evaluation.truth import load_prediction, load_truth
+    from omni.evaluation.truth import load_truth
+    from omni.io.tracks.api import Tracks
     from omni.pipeline.protection import ProtectedInputs
     from omni.runtime.files import write_atomic
 
@@ -49,7 +50,7 @@ def evaluate(
         pickle_path = truth.rpartition(":")[0] if ".pkl:" in truth else None
         ProtectedInputs(prediction, truth, pickle_path).check_output(out)
     ground_truth = load_truth(truth)
-    scores = score(load_prediction(prediction, ground_truth.size), ground_truth, mode)
+    scores = score(Tracks.load(prediction, ground_truth.size), ground_truth, mode)
     if out is not None:
         write_atomic(out, json.dumps(scores, indent=1).encode())
     print(format_scores(scores))

@@ -5,6 +5,7 @@ from typing import Any, Literal
 from omni.cli.options import (
     Device,
     FormatName,
+    FrameNumbers,
     FrameSize,
     MapKind,
     Names,
@@ -30,8 +31,10 @@ def export(
     out: OutputFile,
     queries: OptionalPath = None,
     points: Points = (),
-    frame: OptionalInt = None,
+    frame: FrameNumbers = (),
+    every: OptionalInt = None,
     grid: OptionalInt = None,
+    masks: OptionalPath = None,
     label: OptionalInt = None,
     cover: bool = False,
     dense: bool = False,
@@ -52,7 +55,7 @@ def export(
     source: Literal["auto", "fused", "field"] = "auto",
     device: Device = None,
 ) -> None:
-    """Export tracks or dense motion maps for another program.
+    """Export tracks, flow or motion maps for another program.
 
     Tracks a grid of points by default. Frame numbers (--frame, --reference) are those of the
     source, such as 1001 for shot.1001.exr. The frame index T counts processed frames from 0.
@@ -61,21 +64,26 @@ def export(
         run: Run folder created by `omni optimize` or `omni track`.
         out: Output file. The extension selects the format: .npz, .csv, .parquet, .zarr, .nk (Nuke),
             .txt (3DEqualizer), .py (Blender), .db (COLMAP), .h5 (DeepLabCut), .pkl (TAP-Vid), .rrd
-            (Rerun) or .usdc (USD). With --map, use NAME.####.exr.
+            (Rerun) or .usdc (USD). With --map, use NAME.####.exr. NAME.####.flo writes the flow
+            from the --reference frame to every frame, in the Middlebury format.
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
         points: Points to track, each as frame index (0 is the first processed frame), y and x in
             pixels.
-        frame: Frame number in which the grid is placed (default: the first frame). Cuts in the
-            video are detected automatically, and by default each shot after a cut gets its own
-            grid.
+        frame: Frame numbers in which the grid is placed (default: the first frame). Cuts in the
+            video are detected automatically, and without --dense each shot after a cut gets its own
+            grid by default.
+        every: Place the grid in every Nth processed frame, starting at --frame.
         grid: Grid spacing in pixels (default: the setting output.grid, or 1 with --dense).
-        label: Track only grid points on the object with this label, in the run's masks or as
-            numbered by `omni segment`.
+        masks: Track only grid points within these masks: a folder, a video or one image. An image
+            without a frame number in its name applies to every frame.
+        label: Track only grid points on the object with this label, in --masks, in the run's masks
+            or as numbered by `omni segment`.
         cover: Add points in other frames, so that newly visible areas are tracked too.
-        dense: Track every pixel of one frame, or every Nth pixel with --grid N.
-        exact: With --dense, run the full tracker on each pixel instead of refining a coarse grid of
-            tracks. This is slower.
+        dense: Track every pixel, or every Nth pixel with --grid N. The size is printed first, and
+            an interrupted export resumes.
+        exact: With --dense or .flo files, track each pixel on its own instead of interpolating
+            where the motion is smooth. This is slower.
         times: Frame indices at which to output positions. They may be fractional, such as 2.5
             (default: every frame).
         stabilize: Remove the camera motion from the positions, relative to the first frame.
@@ -83,7 +91,7 @@ def export(
             reference frame, and stmap_back does the reverse. motion holds vectors to the adjacent
             frames, and smartvector to more distant frames. sigma is the position uncertainty and
             visibility the probability of being visible.
-        reference: Frame number of the reference frame for --map (default: the first).
+        reference: Number of the reference frame for --map and .flo files (default: the first).
         v_down: Make the vertical component of --map smartvector point down instead of up.
         format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
             CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
@@ -96,7 +104,8 @@ def export(
             file name.
         max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
             many pixels.
-        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files.
+        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
+            or mark them as unknown in .flo files.
         edits: Apply the manual corrections from `omni view` and `omni edit`.
         source: Tracking method. fused combines chained optical flow with the fitted motion field,
             field uses the field alone, and auto uses the setting output.source.
@@ -105,11 +114,18 @@ def export(
     Examples:
         omni export runs/clip -o tracks.csv --grid 16
         omni export runs/clip -o tracker.nk --points 0,240,320 --names nose
+        omni export runs/clip -o dense.npz --dense --every 8
+        omni export runs/clip -o "flow/####.flo"
         omni export runs/clip -o "maps/st.####.exr" --map stmap
     """
     import numpy as np
 
     from omni.pipeline import exports
+    from omni.pipeline.loading import load
+    from omni.storage.store import Store
+
+    def to_index(number: int) -> int:
+        return Store.open(run).timeline.index(number)
 
     options: dict[str, Any] = {
         "format": format,
@@ -120,18 +136,24 @@ def export(
         "images": images,
         "max_sigma": max_sigma,
     }
+    track_options: dict[str, Any] = {
+        "queries": queries,
+        "points": points,
+        "frame": frame,
+        "every": every,
+        "masks": masks,
+        "label": label,
+        "cover": cover,
+        "dense": dense,
+        "stabilize": stabilize,
+    }
+    sample_times = np.asarray(times, np.float32) if times else None
     if map is not None:
         reject_options(
             "--map writes images, not tracks",
-            queries=queries,
-            points=points,
-            frame=frame,
-            label=label,
-            cover=cover,
-            dense=dense,
+            **track_options,
             exact=exact,
             times=times,
-            stabilize=stabilize,
             no_edits=not edits,
             **options,
         )
@@ -139,7 +161,7 @@ def export(
             run,
             out,
             kind=map,
-            reference=reference,
+            reference=None if reference is None else to_index(reference),
             grid=grid,
             down=v_down,
             source=source,
@@ -147,16 +169,32 @@ def export(
         )
         print(f"{paths[0]} to {paths[-1].name}")
         return
+    if out.suffix.lower() == ".flo" and not format:
+        reject_options(
+            ".flo files hold the flow of every pixel of the --reference frame",
+            **track_options,
+            grid=grid,
+            v_down=v_down,
+            **options | {"visible_only": False},
+        )
+        opened = load(run, device).with_source(source)
+        opened = opened if edits else opened.uncorrected()
+        start = 0 if reference is None else to_index(reference)
+        paths = exports.export_flow(opened, out, start, sample_times, visible_only, exact)
+        print(f"{paths[0]} to {paths[-1].name}" if paths[1:] else paths[0])
+        return
     reject_options("map options need --map", reference=reference, v_down=v_down)
     exports.export(
         run,
         out,
         queries=select_queries(queries, points),
-        frame=frame,
+        frame=[to_index(number) for number in frame] or None,
+        every=every,
         grid=grid,
+        masks=masks,
         dense=dense,
         exact=exact,
-        times=np.asarray(times, np.float32) if times else None,
+        times=sample_times,
         label=label,
         covering=cover,
         stabilize=stabilize,

@@ -45,12 +45,17 @@ ColorSpace = Annotated[
     Literal["auto", "display", "linear"] | None, optional_arg("auto|display|linear")
 ]
 FormatName = Annotated[str, optional_arg("NAME")]
+FrameNumbers = Annotated[tuple[int, ...], optional_arg("N ...")]
 OptionalInt = Annotated[int | None, optional_arg("N")]
 Pixels = Annotated[float | None, optional_arg("PIXELS")]
 Rate = Annotated[float | None, optional_arg("RATE")]
 FrameSize = Annotated[tuple[int, int] | None, optional_arg("HEIGHT WIDTH")]
 Points = Annotated[tuple[str, ...], optional_arg("T,Y,X ...")]
 Objects = UseAppendAction[Annotated[list[str], arg(name="object", metavar="T,Y,X")]]
+TrackerName = Annotated[str | None, optional_arg("NAME|MODULE:FUNCTION")]
+AxisOrder = Annotated[
+    Literal["ntxy", "ntyx", "tnxy", "tnyx"] | None, optional_arg("ntxy|ntyx|tnxy|tnyx")
+]
 Names = Annotated[tuple[str, ...], optional_arg("NAME ...")]
 Duration = Annotated[str, optional_arg("DURATION")]
 MotionReference = Annotated[str, optional_arg("camera|PATH|T,Y,X")]

@@ -1,27 +1,34 @@
 """Commands that track points in one video."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from tyro.conf import arg
 
 from omni.cli.options import (
+    AxisOrder,
     ColorSpace,
     ConfigSource,
+    FrameNumbers,
     FrameRange,
+    FrameSize,
     Objects,
+    OptionalInt,
     OptionalOutput,
     OptionalPath,
     Overrides,
     Points,
     Region,
     RunFolder,
+    TrackerName,
     VideoPath,
     select_queries,
 )
 from omni.errors import OmniError, reject_options
 
 __all__ = ["fit", "optimize", "preprocess", "track"]
+
+_DENSE_NAME = "dense.npz"
 
 
 def optimize(
@@ -32,13 +39,22 @@ def optimize(
     overrides: Overrides = [],  # noqa: B006 - tyro reads the default, it is never mutated
     masks: OptionalPath = None,
     objects: Objects = [],  # noqa: B006
+    tracker: TrackerName = None,
     matches: OptionalPath = None,
+    matches_size: FrameSize = None,
+    matches_order: AxisOrder = None,
+    matches_frames: FrameRange = "",
     queries: OptionalPath = None,
     points: Points = (),
     frames: FrameRange = "",
     region: Region = "",
     colorspace: ColorSpace = None,
     refit_with_edits: bool = False,
+    dense: bool = False,
+    frame: FrameNumbers = (),
+    every: OptionalInt = None,
+    grid: OptionalInt = None,
+    label: OptionalInt = None,
 ) -> None:
     """Track points through a video with the full pipeline.
 
@@ -61,7 +77,17 @@ def optimize(
         objects: Select an object instead of giving --masks: a point T,Y,X on it or a box
             T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels.
             Repeat the option for more objects, which get the labels 1, 2, and so on.
-        matches: Tracks from another tracker (.npz) to use as additional correspondences.
+        tracker: Supervise the fit with another point tracker, such as TAPIR or CoTracker: a Python
+            function of video and queries, or an entry point of omni.trackers. omni chooses the
+            queries, and the run keeps the result.
+        matches: Supervise the fit with a file (.npz) of another tracker's tracks (default: the
+            imported tracks that the run already has). `none` drops them.
+        matches_size: Size of the frames that the positions of --matches refer to, or 1 1 if they
+            are normalized (default: the size in the file, or else the video's).
+        matches_order: Order of the file's axes of points (n) and frames (t), and of its
+            coordinates (default: ntxy).
+        matches_frames: Source frames that the file covers, such as 0-49 or 0-98x2 (default: the
+            frame numbers in the file, or else the processed frames).
         queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
             or an .npz file with the array query_points.
         points: Points to track, each as frame index (0 is the first processed frame), y and x in
@@ -77,33 +103,54 @@ def optimize(
             tracks. Later commands use this fit until one of its pins is changed or removed; the
             first fit is kept. Even without this option, a pin corrects its own track and nearby
             ones.
+        dense: Also write the track of every pixel of the first frame to dense.npz in the run
+            folder. `omni export --dense` has more options.
+        frame: With --dense, the frame numbers whose pixels are tracked (default: the first frame).
+        every: With --dense, track the pixels of every Nth processed frame, starting at --frame.
+        grid: With --dense, track only every Nth pixel of each row and column.
+        label: With --dense, track only the pixels of the object with this label, such as 1 for
+            binary --masks or the first --object.
 
     Examples:
         omni optimize clip.mp4
+        omni optimize clip.mp4 --dense
         omni optimize clip.mp4 -o runs/test --frames 0-49 --points 0,240,320
     """
-    from omni.io.tracks.api import Tracks
     from omni.pipeline import stages
-    from omni.pipeline.summary import summarize_quality
+    from omni.pipeline.exports import export
 
+    video = _resolve_video(video)
+    overrides = _merge_overrides(overrides, frames, colorspace, region)
+    if dense:
+        _check_dense_options(video, out, config, overrides, frame, every, grid, label)
+    else:
+        reject_options("--dense is not given", frame=frame, every=every, grid=grid, label=label)
     run = stages.optimize(
-        _resolve_video(video),
+        video,
         run=out,
         config=config,
-        overrides=_merge_overrides(overrides, frames, colorspace, region),
+        overrides=overrides,
         masks=masks,
         objects=objects,
+        tracker=tracker,
         matches=matches,
+        matches_size=matches_size,
+        matches_order=matches_order,
+        matches_frames=matches_frames,
         queries=select_queries(queries, points),
         refit=refit_with_edits,
     )
+    if dense:
+        path, indices = run.folder / _DENSE_NAME, [run.store.timeline.index(n) for n in frame]
+        selection: dict[str, Any] = {"every": every, "grid": grid, "label": label}
+        export(run, path, dense=True, frame=indices or None, edits=False, **selection)
+        print(f"dense tracks {path}")
     print(f"tracks       {run.paths.tracks}")
     print(f"overlay      {run.paths.overlay}")
     if num_edits := len(run.edits.active):
         print(f"corrections  {num_edits}, not included in tracks.npz: `omni export` applies them")
     print(f"report       {run.paths.report}")
     print(f"TensorBoard  omni board {run.folder}")
-    print(f"result       {summarize_quality(run, Tracks.load(run.paths.tracks))}")
 
 
 def track(
@@ -157,7 +204,7 @@ def track(
     """
     from omni.pipeline import stages
 
-    path = stages.track(
+    run = stages.track(
         _resolve_video(video),
         run=out,
         config=config,
@@ -166,7 +213,7 @@ def track(
         objects=objects,
         queries=select_queries(queries, points),
     )
-    print(path)
+    print(run.paths.chains)
 
 
 def preprocess(
@@ -245,6 +292,33 @@ def fit(
     from omni.pipeline import stages
 
     stages.fit(run, config=config, overrides=overrides)
+
+
+def _check_dense_options(
+    video: Path,
+    out: Path | None,
+    config: str | None,
+    overrides: list[str],
+    numbers: tuple[int, ...],
+    every: int | None,
+    grid: int | None,
+    label: int | None,
+) -> None:
+    """Raise `OmniError` for invalid options of --dense now, instead of after the fit."""
+    from omni.io.video.source import open_configured_video
+    from omni.pipeline.checks import check_label, check_stride
+    from omni.pipeline.grid import check_every
+    from omni.pipeline.inputs import default_folder
+    from omni.pipeline.settings import resolve_settings
+
+    check_every(every, len(numbers))
+    check_stride(grid)
+    check_label("--label", label)
+    if numbers:
+        settings = resolve_settings(default_folder(video, out), config, overrides)
+        timeline = open_configured_video(video, settings.data).timeline
+        for number in numbers:
+            timeline.index(number)
 
 
 def _merge_overrides(

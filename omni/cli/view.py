@@ -111,10 +111,11 @@ def visualize(
 def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None:
     """Show loss curves, renderings and tracks in TensorBoard.
 
+    The Tracks tab shows the runs that TensorBoard lists, and compares two of them side by side.
     The server runs until you press Ctrl-C.
 
     Args:
-        run: Run folder, or a folder that contains runs.
+        run: Run folder, or a folder that contains runs or links to them.
         port: Port to listen on.
         host: Address to listen on. With 0.0.0.0, other machines can view and edit the runs
             through the Tracks tab.

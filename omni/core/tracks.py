@@ -5,10 +5,10 @@ Shapes: N points, T times. Positions are (x, y) in original pixels; queries are 
 
 import html
 import io
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 import numpy as np
 
@@ -19,15 +19,17 @@ from omni.errors import OmniError, short_repr
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import read_arrays, require_arrays
+from omni.runtime.files import require_arrays
 from omni.runtime.memory import require_memory
 
 __all__ = [
     "ARRAY_DTYPES",
     "ENTRY_BYTES",
+    "QueryOrder",
     "TrackData",
     "check_queries",
     "check_times",
+    "convert_queries",
     "parse_frame_size",
 ]
 
@@ -46,6 +48,11 @@ ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
 ENTRY_BYTES = 28
 """Memory needed per point and frame to load a tracks file, regardless of its dtypes."""
 
+QueryOrder = Literal["tyx", "txy"]
+"""Convention of queries: omni's (t, y, x), or CoTracker's (t, x, y) with integer pixel centers."""
+
+_MAX_SUMMARIZED_TRACKS = 10_000
+"""Approximate number of tracks from which the statistics of `repr` are computed."""
 
 _MAX_NOTEBOOK_TRACKS = 500
 """Maximum number of tracks drawn in the notebook preview."""
@@ -88,7 +95,8 @@ class TrackData:
 
     def __post_init__(self) -> None:
         for name in ("aspect", "correlation"):
-            object.__setattr__(self, name, np.broadcast_to(getattr(self, name), self.sigma.shape))
+            if np.shape(values := getattr(self, name)) != self.sigma.shape:
+                object.__setattr__(self, name, np.broadcast_to(values, self.sigma.shape))
 
     @property
     def covariance(self) -> np.ndarray:
@@ -111,7 +119,7 @@ class TrackData:
             **{
                 name: np.asarray(values, ARRAY_DTYPES[name]) for name, values in self.arrays.items()
             },
-            "query_points": self.query_points.astype(np.float32),
+            "query_points": np.asarray(self.query_points, np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
             "format_version": np.array(FORMAT_VERSION, np.int64),
@@ -137,8 +145,9 @@ class TrackData:
         """Summarize the tracks in one line."""
         count, times = self.visible.shape
         height, width = self.size
-        percent_visible = 100 * self.visible.mean() if self.visible.size else 0
-        sigma = np.nanmedian(self.sigma) if np.isfinite(self.sigma).any() else np.nan
+        sample = self.subset(slice(None, None, 1 + count // _MAX_SUMMARIZED_TRACKS))
+        percent_visible = 100 * sample.visible.mean() if sample.visible.size else 0
+        sigma = np.nanmedian(sample.sigma) if np.isfinite(sample.sigma).any() else np.nan
         return (
             f"<{count} tracks at {times} times of a video of {width} x {height} pixels, "
             f"{percent_visible:.0f} % visible, median sigma {sigma:.2f} px>"
@@ -191,6 +200,8 @@ class TrackData:
         """
         if min(size) < 1:
             raise OmniError(f"size must be a positive height and width, not {size}")
+        if size == self.size:
+            return self
         scale_y, scale_x = size[0] / self.size[0], size[1] / self.size[1]
         # Scaling the axes leaves the correlation unchanged. This form also tolerates NaN sigmas.
         aspect = self.aspect * np.float32(scale_x / scale_y)
@@ -206,16 +217,60 @@ class TrackData:
             size=size,
         )
 
-    @classmethod
     @validate_arguments
-    def load(cls, path: Path | str) -> Self:
-        """Load tracks from an `.npz` file.
+    def to_images(self, frame: float | None = None) -> dict[str, np.ndarray]:
+        """Arrange the tracks that start on a grid in one frame as images of that frame.
+
+        The images have one entry per grid point of the whole frame, so (H', W') is the size of the
+        video if every pixel was tracked. The spacing of the grid is inferred from the queries.
+
+        Args:
+            frame: Index of the frame in which the tracks start. Defaults to that of the first.
+
+        Returns:
+            `tracks` (H', W', T, 2), `visible`, `sigma` and the other arrays (H', W', T),
+            `query_points` (H', W', 3), and `mask` (H', W'), which is true where there is a track.
+            Elsewhere, the arrays hold NaN or False.
 
         Raises:
-            OmniError: The file is unreadable, has another format version, or has missing or
-                malformed arrays.
+            OmniError: No track starts in the frame, or the queries do not lie on a grid.
         """
-        return cls.from_arrays(path, read_arrays(path, (), text=("names",)))
+        starts = self.query_points[:, 0]
+        index = np.flatnonzero(starts == (starts[:1] if frame is None else np.float32(frame)))
+        if not len(index):
+            frames = ", ".join(f"{t:g}" for t in np.unique(starts)) or "none"
+            raise OmniError(f"no track starts in frame {frame}: choose among {frames:.200}")
+        yx = self.query_points[index, 1:].astype(np.float64)
+        offsets = yx - yx[0]
+        if not (inside(yx[:, ::-1], self.size).all() and (offsets % 1 == 0).all()):
+            raise OmniError("the queries do not lie on a grid of pixels: use dense tracks")
+        stride = int(np.gcd.reduce(offsets.astype(int), axis=None)) or 1
+        cells = (yx // stride).astype(int)
+        counts = np.ceil((self.size - yx[0] % stride) / stride).astype(int)
+        mask = np.zeros(np.maximum(counts, cells.max(0) + 1), bool)
+        require_memory(
+            2 * ENTRY_BYTES * mask.size * self.visible.shape[1],
+            "arranging the tracks as images",
+            "keep fewer times with `select_times`",
+        )
+        mask[*cells.T] = True
+        images = {"mask": mask}
+        for name, values in (self.arrays | {"query_points": self.query_points}).items():
+            empty = False if values.dtype == bool else np.nan
+            images[name] = np.full((*mask.shape, *values.shape[1:]), empty, values.dtype)
+            images[name][*cells.T] = values[index]
+        return images
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
+        """Join one or more sets of tracks that have the same timeline and frame size."""
+        if len(parts) == 1:
+            return parts[0]
+        arrays: dict[str, Any] = {
+            name: np.concatenate([getattr(part, name) for part in parts])
+            for name in (*ARRAY_DTYPES, "query_points")
+        }
+        return replace(parts[0], **arrays)
 
     @classmethod
     def from_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> Self:
@@ -236,11 +291,12 @@ class TrackData:
                 f"format {FORMAT_VERSION}: export the tracks again"
             )
         tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
-        require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", "use fewer tracks at once")
-        arrays: dict[str, Any] = {
-            "sigma": np.full(visible.shape, np.nan, np.float32),
-            "visibility": visible,
-        }
+        if any(name not in data or data[name].dtype != kind for name, kind in ARRAY_DTYPES.items()):
+            advice = "use fewer tracks at once"
+            require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", advice)
+        arrays: dict[str, Any] = {"visibility": visible}
+        if "sigma" not in data:
+            arrays["sigma"] = np.full(visible.shape, np.nan, np.float32)
         arrays |= {"confidence": data.get("visibility", visible)}
         arrays |= {name: data[name] for name in ARRAY_DTYPES if name in data}
         shapes = {(*array.shape, 2) for name, array in arrays.items() if name != "tracks"}
@@ -251,8 +307,11 @@ class TrackData:
                 f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
             )
         return cls(
-            **{name: values.astype(ARRAY_DTYPES[name]) for name, values in arrays.items()},
-            query_points=points.astype(np.float32),
+            **{
+                name: values.astype(ARRAY_DTYPES[name], copy=False)
+                for name, values in arrays.items()
+            },
+            query_points=points.astype(np.float32, copy=False),
             size=parse_frame_size(path, data["size"]),
             timeline=_read_timeline(path, data, tracks.shape[1]),
         )
@@ -291,22 +350,40 @@ def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) ->
     return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start)
 
 
+@validate_arguments
+def convert_queries(query_points: np.ndarray, order: QueryOrder = "tyx") -> np.ndarray:
+    """Convert (N, 3) or (1, N, 3) queries to (N, 3) float32 (t, y, x) in omni's pixel convention.
+
+    Raises:
+        OmniError: The queries have another shape, or a value is not finite.
+
+    Examples:
+        >>> convert_queries([[[2, 40, 30]]], "txy").tolist()
+        [[2.0, 30.5, 40.5]]
+    """
+    points = np.asarray(query_points, np.float32)
+    if points.ndim == 3 and len(points) == 1:
+        points = points[0]
+    if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
+        raise OmniError(
+            f"queries must be finite numbers (N, 3) or (1, N, 3) in the order {', '.join(order)}; "
+            f"got shape {query_points.shape}"
+        )
+    return points[:, [0, 2, 1]] + np.array([0, 0.5, 0.5], np.float32) if order == "txy" else points
+
+
 def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> np.ndarray:
     """Validate queries and return them as an (N, 3) float32 array.
 
     Args:
-        query_points: (N, 3) queries (t, y, x) in frames and original pixels.
+        query_points: (N, 3) or (1, N, 3) queries (t, y, x) in frames and original pixels.
         num_frames: Number of frames in the video.
         region: Processed region of the video.
 
     Raises:
         OmniError: The shape is wrong, or a query is not finite or outside the video or region.
     """
-    points = np.asarray(query_points, dtype=np.float32)
-    if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
-        raise OmniError(
-            f"queries must be finite numbers (N, 3) in the order t, y, x; got shape {points.shape}"
-        )
+    points = convert_queries(query_points)
     out_of_time = (points[:, 0] < 0) | (points[:, 0] > num_frames - 1)
     out_of_frame = ~inside(points[:, :0:-1], region.video)
     out_of_region = ~region.contains(points[:, :0:-1])

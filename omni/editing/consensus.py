@@ -10,16 +10,21 @@ interpolated.
 Shapes: N pixels, M tracks, K proposals per pixel. Positions are in processing pixels.
 """
 
+from collections.abc import Iterable
+from dataclasses import dataclass
+
 import numpy as np
 from scipy.spatial import cKDTree
 from scipy.special import logit
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside
-from omni.tracking.anchors import Anchors
+from omni.runtime.progress import progress_bar
 from omni.tracking.appearance import compute_path_color_error
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.network import Selection
+from omni.tracking.selection.nodes import make_node_grid
 
-__all__ = ["MotionConsensus", "log_odds"]
+__all__ = ["Anchors", "MotionConsensus", "log_odds", "track_anchors"]
 
 NUM_NEIGHBORS = 12
 """Number of nearest tracks used for the proposals of a pixel and the Jacobian of a track."""
@@ -64,6 +69,34 @@ NEUTRAL_DENSITY = 0.3
 
 MAX_DENSITY = 1.5
 """Track density of the undeformed anchor grid."""
+
+ANCHOR_BUDGET_FRAMES = 600
+"""Limit on the number of anchor grids times the length of the video."""
+
+
+@dataclass(frozen=True)
+class Anchors:
+    """Tracks of all grid nodes of one frame.
+
+    Attributes:
+        frame: Query frame of the anchors.
+        selected: Smoothed positions and confidence of each anchor in every frame.
+    """
+
+    frame: int
+    selected: Selection
+
+
+def track_anchors(predictor: TrackPredictor, frames: Iterable[int]) -> list[Anchors]:
+    """Track the anchors of the given frames, or of an even subset that fits the budget."""
+    grid, anchors = make_node_grid(predictor.size)[0].reshape(-1, 2), []
+    count = max(1, ANCHOR_BUDGET_FRAMES // predictor.num_frames)
+    for group in filter(len, np.array_split(sorted(set(frames)), count)):
+        frame = int(group[len(group) // 2])
+        with progress_bar("anchors", len(grid), unit="tracks") as bar:
+            selected = predictor.select(predictor.region.make_queries(frame, grid), bar.update)
+        anchors.append(Anchors(frame, selected))
+    return anchors
 
 
 class MotionConsensus:

@@ -12,11 +12,13 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.core.region import Region
 from omni.editing.mask_refinement import discount_logits
-from omni.geometry.coords import inside, length, pixel_centers, transform_points
+from omni.geometry.coords import inside, length, pixel_centers, remap_image, transform_points
+from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.flow_graph import FlowGraph
 
 __all__ = [
     "compute_motion_logits",
+    "find_moving_objects",
     "find_static_pixels",
     "suppress_boundary_logits",
 ]
@@ -48,6 +50,12 @@ MAX_STATIC_SPEED_PX = 0.5
 
 MAX_MOTION_LOGIT = 4.0
 """Largest magnitude of the logit that motion contributes."""
+
+OBJECT_GAPS = (1, 4, 16)
+"""Frame offsets at which the outline of a labeled object is compared."""
+
+MIN_STATIC_OVERLAP = 0.85
+"""Fraction of a static object that the camera motion maps onto the same object."""
 
 
 def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> np.ndarray:
@@ -142,6 +150,35 @@ def find_static_pixels(
         t, flow_graph, (deviation > np.median(deviation)).reshape(grid.shape[:2])
     )
     return region.paste(cv2.resize(speed, region.extent[::-1]) < MAX_STATIC_SPEED_PX, True)
+
+
+def find_moving_objects(
+    t: int, labels: np.ndarray, shots: np.ndarray, region: Region, camera: np.ndarray
+) -> np.ndarray:
+    """Mark the labeled objects (h, w) of a frame, except those that are seen to stay in place.
+
+    Unlike `find_static_pixels`, this also finds objects on which the flow fails.
+
+    Args:
+        t: Index of the frame.
+        labels: (T, h, w) uint8 labels of the processed region.
+        shots: (T,) shot of each frame.
+        region: The processed region.
+        camera: (T, 3, 3) matrices that align the background, in pixels of the video.
+    """
+    own, points = np.asarray(labels[t]), region.to_original(pixel_centers(region.size))
+    same, compared = np.zeros((2, 256))
+    for s in (t + step for gap in OBJECT_GAPS for step in (-gap, gap)):
+        if 0 <= s < len(labels) and shots[s] == shots[t]:
+            xy = transform_points(np.linalg.solve(camera[s], camera[t]), points)
+            found = remap_image(
+                labels[s], region.to_processing(xy), UNKNOWN_LABEL, cv2.INTER_NEAREST
+            )
+            same += np.bincount(own[found == own], minlength=256)
+            compared += np.bincount(own[found != UNKNOWN_LABEL], minlength=256)
+    moves = same <= MIN_STATIC_OVERLAP * compared
+    moves[[0, UNKNOWN_LABEL]] = False
+    return cv2.dilate(moves[own].view(np.uint8), np.ones((5, 5), np.uint8)) > 0
 
 
 def _iterate_residuals(

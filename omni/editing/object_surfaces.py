@@ -105,7 +105,7 @@ def _find_bounds(mask: np.ndarray, label: int) -> np.ndarray:
 
 
 def sort_by_depth(labels: Mapping[int, np.ndarray], surfaces: list[ObjectSurface]) -> list[int]:
-    """List the objects of (H, W) labels from back to front.
+    """Guess the order of the objects of (H, W) labels from back to front.
 
     Without surfaces, an object that reaches lower in the frame is nearer, as on level ground.
     """

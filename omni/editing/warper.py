@@ -16,10 +16,9 @@ from functools import lru_cache, partial
 import cv2
 import numpy as np
 
-from omni.editing.consensus import MotionConsensus, log_odds
+from omni.editing.consensus import Anchors, MotionConsensus, log_odds
 from omni.field.motion import WELL_RENDERED_ERROR
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, rescale
-from omni.tracking.anchors import Anchors
 from omni.tracking.objects import assign_objects
 from omni.tracking.predictor import TrackPredictor
 

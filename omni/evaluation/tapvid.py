@@ -33,12 +33,16 @@ class PickledClip:
         video: (T, H, W, 3) frames or T encoded images; None if the clip has neither.
         simulated: Whether it has the layout of RGB-Stacking. The other datasets were annotated
             manually, so the positions of their occluded points are placeholders.
+        size: (2,) frame size (H, W), which only omni's exports record.
+        query_points: (N, 3) queries (t, y, x) in pixels of `size`, likewise.
     """
 
     points: np.ndarray
     occluded: np.ndarray
     video: np.ndarray | list[bytes] | None
     simulated: bool
+    size: np.ndarray | None = None
+    query_points: np.ndarray | None = None
 
 
 def read_tapvid(path: Path) -> dict[str, PickledClip]:
@@ -63,7 +67,9 @@ def read_tapvid(path: Path) -> dict[str, PickledClip]:
             raise OmniError(f"{path}: points of clip {name!s:.40} must be of shape (N, T, 2)")
         video = _extract_video(fields.get("video"))
         simulated = isinstance(content, list) and isinstance(video, np.ndarray) and video.ndim == 4
-        clips[str(name)] = PickledClip(points, occluded, video, simulated)
+        size = _extract_array(fields.get("size"))
+        queries = None if size is None else _extract_array(fields.get("query_points"))
+        clips[str(name)] = PickledClip(points, occluded, video, simulated, size, queries)
     return clips
 
 

@@ -1,4 +1,4 @@
-"""Load ground truth and the predictions of other trackers.
+"""Load ground truth.
 
 All files are untrusted, so loading never executes pickled code.
 
@@ -13,11 +13,11 @@ import numpy as np
 from omni.core.tracks import ENTRY_BYTES, parse_frame_size
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
-from omni.io.tracks.api import Tracks
-from omni.runtime.files import read_arrays
+from omni.io.tracks.reading import first_visible_queries, read_track_arrays
+from omni.runtime.files import require_arrays
 from omni.runtime.memory import require_memory
 
-__all__ = ["Truth", "convert_tapvid", "load_prediction", "load_truth"]
+__all__ = ["Truth", "convert_tapvid", "load_truth"]
 
 
 @dataclass(frozen=True)
@@ -50,11 +50,11 @@ class Truth:
 def load_truth(source: Path | str) -> Truth:
     """Read ground truth: an `.npz`, or one clip `FILE.pkl:NAME` of a TAP-Vid pickle.
 
-    The `.npz` holds `tracks` (N, T, 2) and `visible` (N, T), the size as `size` (2,) or through
-    `video` (T, H, W, 3), and optionally `query_points` (N, 3), `annotated` (N, T), `mask_area`
-    (T,). A pickle is a dict or list of clips with normalized `points` (n, T, 2) and `occluded`
-    (n, T); clips of a list are named by their index. Where queries are not given, they are the
-    first visible position of every track that is ever visible.
+    The `.npz` holds tracks in any layout of `Tracks.load`, the size as `size` (2,) or through
+    `video` (T, H, W, 3), and optionally `annotated` (N, T) and `mask_area` (T,). A pickle is a dict
+    or list of clips with normalized `points` (n, T, 2) and `occluded` (n, T); clips of a list are
+    named by their index. Where queries are not given, they are the first visible position of every
+    track that is ever visible.
 
     Raises:
         OmniError: The file or clip is missing or unreadable, or its arrays are malformed.
@@ -67,82 +67,9 @@ def load_truth(source: Path | str) -> Truth:
     return _load_npz_truth(Path(source))
 
 
-def load_prediction(path: Path | str, size: tuple[int, int] | None = None) -> Tracks:
-    """Load tracks saved from omni, CoTracker or TAPIR.
-
-    CoTracker's arrays are `pred_tracks` (T, N, 2), `pred_visibility` (T, N) and `queries` (N, 3) as
-    (t, x, y). Its pixel centers are at integers, so 0.5 is added. TAPIR's arrays are `tracks` (N,
-    T, 2), `visibles` (N, T) and `query_points` (N, 3) as (t, y, x). Both may have a batch axis of
-    length 1, and get a `sigma` of NaN. Queries default to the first visible position.
-
-    Args:
-        path: An `.npz` file.
-        size: Frame size (H, W), used if the file has no `size` array.
-
-    Raises:
-        OmniError: The file is unreadable, its arrays are malformed, or the size is unknown.
-    """
-    data = read_arrays(path, (), text=("names",))
-    if size is not None:
-        data.setdefault("size", np.asarray(size))
-    if "pred_tracks" in data:
-        _convert_cotracker(path, data)
-    elif "visibles" in data:
-        data = {
-            name: _squeeze_to_ndim(array, _TAPIR_NDIMS.get(name, array.ndim))
-            for name, array in data.items()
-        }
-        data["visible"] = data["visibles"]
-    if "size" not in data:
-        raise OmniError(f"{path} does not contain the frame size: pass --size HEIGHT WIDTH")
-    if "query_points" not in data and {"tracks", "visible"} <= data.keys():
-        data["query_points"] = _first_visible_queries(data["tracks"], data["visible"])
-    return Tracks.from_arrays(path, data)
-
-
-_TAPIR_NDIMS = {"tracks": 3, "visibles": 2, "query_points": 2}
-"""Number of dimensions of TAPIR's arrays, excluding the batch axis."""
-
-
-def _convert_cotracker(path: Path | str, data: dict[str, np.ndarray]) -> None:
-    """Convert CoTracker's array names, axis order and pixel convention to omni's, in place."""
-    if "pred_visibility" not in data:
-        raise OmniError(f"{path} lacks pred_visibility: save it beside pred_tracks")
-    tracks, visibility = (
-        _squeeze_to_ndim(data["pred_tracks"], 3),
-        _squeeze_to_ndim(data["pred_visibility"], 2),
-    )
-    if tracks.shape[2:] != (2,) or visibility.shape != tracks.shape[:2]:
-        raise OmniError(f"{path}: pred_tracks must be (1, T, N, 2), pred_visibility (1, T, N)")
-    data["tracks"] = tracks.transpose(1, 0, 2).astype(np.float32) + np.float32(0.5)
-    data["visibility"] = visibility.T.astype(np.float32)
-    data["visible"] = data["visibility"] > 0.5
-    if "queries" in data:
-        queries = _squeeze_to_ndim(data["queries"], 2)
-        if queries.shape != (tracks.shape[1], 3):
-            raise OmniError(f"{path}: queries must be (1, N, 3), one (t, x, y) for each track")
-        data["query_points"] = queries[:, [0, 2, 1]] + [0, 0.5, 0.5]
-
-
-def _first_visible_queries(tracks: np.ndarray, visible: np.ndarray) -> np.ndarray:
-    """Return queries (N, 3) as (t, y, x) at the first visible position of each track."""
-    if tracks.ndim != 3 or 0 in tracks.shape[1:] or visible.shape != tracks.shape[:2]:
-        return np.empty(0)  # the caller reports invalid shapes
-    first = visible.argmax(1)
-    return np.column_stack([first, tracks[np.arange(len(first)), first, ::-1]])
-
-
-def _squeeze_to_ndim(array: np.ndarray, dims: int) -> np.ndarray:
-    """Remove singleton batch and channel axes; return an empty array unless `dims` axes remain."""
-    if array.ndim > dims and array.shape[0] == 1:
-        array = array[0]
-    if array.ndim > dims and array.shape[-1] == 1:
-        array = array[..., 0]
-    return array if array.ndim == dims else np.empty((0,) * dims)
-
-
 def _load_npz_truth(path: Path) -> Truth:
-    data = read_arrays(path, ("tracks", "visible"))
+    data = read_track_arrays(path)
+    require_arrays(path, data, ("tracks", "visible"))
     if "size" in data and data["size"].size == 2:
         size = data["size"]
     elif "video" in data and data["video"].ndim == 4:
@@ -170,10 +97,14 @@ def _load_pickled_truth(path: Path, name: str | None) -> Truth:
         raise OmniError(
             f"{path}: choose a clip with {path.name}:NAME, where NAME is one of {choices}"
         )
-    video = clips[name].video
+    clip = clips[name]
+    if clip.size is not None:  # an export of omni, which knows the occluded positions too
+        xy = clip.points * parse_frame_size(path, clip.size)[::-1]
+        return _make_truth(path, xy, np.equal(clip.occluded, 0), clip.size, None, clip.query_points)
+    video = clip.video
     # Encoded frames are not decoded for their size: TAP-Vid scores at 256 x 256 anyway.
     size = video.shape[1:3] if isinstance(video, np.ndarray) and video.ndim == 4 else (256, 256)
-    return convert_tapvid(path, clips[name], size)
+    return convert_tapvid(path, clip, size)
 
 
 def convert_tapvid(path: Path, clip: PickledClip, size: tuple[int, ...]) -> Truth:
@@ -223,7 +154,7 @@ def _make_truth(
         usable = visible & annotated
         keep = usable.any(axis=1)
         tracks, visible, annotated = tracks[keep], visible[keep], annotated[keep]
-        query_points = _first_visible_queries(tracks, usable[keep])
+        query_points = first_visible_queries(tracks, usable[keep])
     num_frames = tracks.shape[1]
     if query_points.shape != (len(tracks), 3):
         raise OmniError(f"{path}: query_points must be (N, 3), one (t, y, x) for each track")

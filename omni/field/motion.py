@@ -17,7 +17,7 @@ from numpy.typing import ArrayLike
 from torch import Tensor, nn
 
 from omni.core.records import ArrayRecord
-from omni.core.tracks import check_queries, check_times
+from omni.core.tracks import QueryOrder, check_queries, check_times, convert_queries
 from omni.errors import OmniError
 from omni.field.model.field import Field
 from omni.field.model.rendering import composite
@@ -257,16 +257,20 @@ class MotionField(nn.Module):
         return image[..., :3].clamp(0, 1), image[..., 3]
 
     @torch.no_grad()
-    def track(self, query_points: ArrayLike, times: ArrayLike | None = None) -> FieldTracks:
+    def track(
+        self, query_points: ArrayLike, times: ArrayLike | None = None, order: QueryOrder = "tyx"
+    ) -> FieldTracks:
         """Track queries (N, 3) as (t, y, x) to times (M,), which default to every frame.
 
         At times that the field does not reach, a point stays at its query and is invisible.
+        See `Run.tracks` for `order`.
 
         Raises:
             OmniError: A query or time is outside the video.
         """
         store = self._store
-        queries = check_queries(_to_array(query_points), store.num_frames, store.region)
+        queries = convert_queries(_to_array(query_points), order)
+        queries = check_queries(queries, store.num_frames, store.region)
         times = np.arange(store.num_frames) if times is None else _to_array(times)
         times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
         # The last axis holds x, y, depth, visibility, occluder and error.

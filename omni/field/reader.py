@@ -19,7 +19,7 @@ from omni.field.model.rendering import composite
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.splines import locate_cells
 
-__all__ = ["FieldReader", "Seeds", "WindowTracks"]
+__all__ = ["FieldReader", "Seeds", "WindowTracks", "estimate_noise"]
 
 MISALIGNMENT_PX = 0.5
 """Misalignment whose color error is part of a frame's noise level."""
@@ -106,7 +106,7 @@ class FieldReader(nn.Module):
         self.field, self._scale = field, tolerance_scale(field.size)
         buffers = {
             "frames": torch.from_numpy(frames),
-            "noise": torch.tensor([_estimate_noise(frame) for frame in frames]),
+            "noise": torch.tensor([estimate_noise(frame) for frame in frames]),
             "offsets": torch.tensor([(x, y) for x in (0.0, -1, 1) for y in (0.0, -1, 1)]),
         }
         for name, values in buffers.items():
@@ -212,7 +212,7 @@ class FieldReader(nn.Module):
         return xy + spacing * self._scale * self.offsets.view(-1, *[1] * (xy.dim() - 1), 2)
 
 
-def _estimate_noise(frame: np.ndarray) -> float:
+def estimate_noise(frame: np.ndarray) -> float:
     """Return the unit of the color errors of a uint8 frame, as a fraction of white."""
     lines = [part.astype(np.float32) for part in (frame[::4], frame.swapaxes(0, 1)[::4])]
     steps = [np.abs(np.diff(part, axis=1)).sum() / part.size for part in lines]

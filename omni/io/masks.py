@@ -2,12 +2,14 @@
 
 import io
 import logging
+from collections.abc import Iterable
 from pathlib import Path
 
 import cv2
 import numpy as np
 from PIL import Image
 
+from omni.core.labels import resize_labels
 from omni.errors import OmniError
 from omni.io.images.levels import reduce_to_8bit
 from omni.io.images.numbering import parse_frame_numbers
@@ -19,17 +21,27 @@ from omni.io.images.reading import (
     read_mask,
 )
 from omni.io.images.stacks import read_animation, read_tiff_shape
-from omni.io.video.source import VideoSource, check_size, open_video
+from omni.io.video.source import VideoSource, open_video
 from omni.runtime.files import make_write_error, write_atomic
 from omni.runtime.memory import require_memory
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["is_partial", "list_mask_names", "load_masks", "match_files_to_frames", "write_labels"]
+__all__ = [
+    "check_mask_size",
+    "is_binary",
+    "is_partial",
+    "list_mask_names",
+    "load_masks",
+    "match_files_to_frames",
+    "write_labels",
+]
 
 _MAX_OBJECTS = 254
 """Label 0 is reserved for the background and 255 for unknown pixels."""
 _MIN_BINARY_FOREGROUND_LEVEL = 128
 """Gray masks whose maximum is below this level hold object labels, not a binary mask."""
+_ASPECT_TOLERANCE_RANGE = 0.01, 0.05
+"""Bounds on the relative difference of aspect ratios that is attributed to rounding."""
 _LOSSY_SUFFIXES = {".jpg", ".jpeg", ".webp", ".avif"}
 _COMPRESSION_ERROR_FRACTION = 0.1
 """Error that lossy compression causes in uniform areas, as a fraction of the maximum value."""
@@ -48,6 +60,7 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
 
     Palette images hold labels, with 255 for unknown. So do gray images, unless they have only one
     foreground value apart from soft edges and compression artifacts; that object gets label 1.
+    Masks of another resolution are resized.
 
     Args:
         path: A folder of masks, a single mask, or a video or stack with one mask per frame.
@@ -57,31 +70,45 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
         (H, W) uint8 labels, 0 for the background, keyed by index among the selected frames.
 
     Raises:
-        OmniError: The path is missing or unreadable, the size or length differs from the video's,
-            two masks match the same frame, or no mask matches a selected frame.
+        OmniError: The path is missing or unreadable, the aspect ratio or length differs from the
+            video's, two masks match the same frame, or no mask matches a selected frame.
     """
     path = Path(path)
-    if path.is_dir():
-        files = list_images(path)
-    elif not path.is_file():
+    if not (path.is_dir() or path.is_file()):
         raise OmniError(f"{path} does not exist: give a mask or a folder of masks")
-    elif _has_multiple_frames(path):
+    if path.is_file() and _has_multiple_frames(path):
+        raw = _read_mask_video(path, source)
         lossy = path.suffix.lower() not in _LOSSLESS_STACK_SUFFIXES
-        return _convert_to_labels(
-            path, _read_mask_video(path, source), _COMPRESSION_ERROR_FRACTION * lossy
-        )
     else:
-        files = [path]
-    files_by_index = _select_mask_files(path, files, source)
-    height, width = source.size
-    required_bytes = 3 * len(files_by_index) * height * width  # up to 2 bytes decoded, 1 as labels
-    require_memory(required_bytes, f"reading the masks in {path}", "give masks of fewer frames")
-    raw = {}
-    for index, file in files_by_index.items():
-        raw[index] = read_mask(file)
-        check_size(f"mask {file}", raw[index][0].shape, source.size)
-    lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files_by_index.values())
-    return _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION * lossy)
+        files = _select_mask_files(path, list_images(path) if path.is_dir() else [path], source)
+        raw = {}
+        for index, file in files.items():
+            raw[index] = read_mask(file)
+            check_mask_size(f"mask {file}", raw[index][0].shape, source.size)
+            if len(raw) == 1:
+                _require_mask_memory(path, len(files), raw[index][0].shape, source)
+        lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files.values())
+    masks = _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION * lossy)
+    for height, width in sorted({labels.shape for labels in masks.values()} - {source.size}):
+        _log.info("resizing the %dx%d masks in %s to the video's size", width, height, path)
+    return {index: resize_labels(labels, source.size) for index, labels in masks.items()}
+
+
+def check_mask_size(description: str, shape: tuple[int, ...], size: tuple[int, int]) -> None:
+    """Check that a mask of `shape` can be resized to a video of `size` (H, W).
+
+    Raises:
+        OmniError: It is not two-dimensional, or has another aspect ratio. The message starts with
+            `description`.
+    """
+    if len(shape) != 2 or 0 in shape:
+        raise OmniError(f"{description} must have shape (H, W), not {shape}")
+    tolerance = np.clip(1 / min(*shape, *size), *_ASPECT_TOLERANCE_RANGE)
+    if abs(shape[1] * size[0] / (shape[0] * size[1]) - 1) > tolerance:
+        raise OmniError(
+            f"{description} is {shape[1]}x{shape[0]} pixels, but the video is {size[1]}x{size[0]}: "
+            "use masks with the video's aspect ratio"
+        )
 
 
 def is_partial(labels: np.ndarray) -> bool:
@@ -118,6 +145,15 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
         raise make_write_error(path, error) from None
 
 
+def _require_mask_memory(
+    path: Path, count: int, shape: tuple[int, ...], source: VideoSource
+) -> None:
+    """Raise `OmniError` if `count` masks of `shape` cannot be decoded and resized in memory."""
+    # Each pixel takes up to 2 bytes decoded, and 1 as a label.
+    required_bytes = 3 * count * max(shape[0] * shape[1], source.size[0] * source.size[1])
+    require_memory(required_bytes, f"reading the masks in {path}", "give masks of fewer frames")
+
+
 def _has_multiple_frames(path: Path) -> bool:
     """Return whether a file is a video, an animation or a stack rather than a single image."""
     suffix = path.suffix.lower()
@@ -139,7 +175,8 @@ def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndar
             f"{path} holds {len(mask_video)} masks, but {source.path} has {len(positions)} "
             "frames: give one mask per frame"
         )
-    check_size(f"{path}: a mask", mask_video.size, source.size)
+    check_mask_size(f"{path}: a mask", mask_video.size, source.size)
+    _require_mask_memory(path, len(source), mask_video.size, source)
     if path.suffix.lower() in _ANIMATED_SUFFIXES:
         frames = read_animation(path, mask_video.frames, alpha=True)
     else:
@@ -255,7 +292,7 @@ def _convert_to_labels(
     if (
         gray
         and (max_value := max(int(mask.max()) for mask in gray))
-        and _is_binary(gray, max_value, tolerance)
+        and is_binary(gray, max_value, tolerance)
     ):
         threshold = max_value / 2
         return {
@@ -278,7 +315,7 @@ def _convert_to_labels(
     return {index: table[mask] for index, (mask, _) in masks.items()}
 
 
-def _is_binary(masks: list[np.ndarray], max_value: int, tolerance: float) -> bool:
+def is_binary(masks: Iterable[np.ndarray], max_value: int, tolerance: float = 0) -> bool:
     """Return whether all uniform areas of gray masks are close to either 0 or `max_value`.
 
     Considering only uniform areas ignores soft edges and compression artifacts.

@@ -14,12 +14,13 @@ import torch
 
 from omni.errors import OmniError
 from omni.pipeline.inputs import default_folder
+from omni.pipeline.run import Run
 from omni.runtime.files import atomic_path, make_folder, make_write_error, remove
 
 __all__ = ["Video", "convert_frames", "locate_video"]
 
-Video = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch.Tensor]
-"""A video file, folder of frames or pattern, or frames as `convert_frames` accepts them."""
+Video = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch.Tensor] | Run
+"""A video file, folder of frames or pattern, frames for `convert_frames`, or the video of a run."""
 
 _CHANNEL_COUNTS = (1, 3, 4)
 
@@ -27,7 +28,7 @@ _ROUNDING_TOLERANCE_LEVELS = 1e-3
 
 
 @contextmanager
-def locate_video(video: Video, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+def locate_video(video: Video, run: Run | Path | str | None) -> Iterator[tuple[Path, Path]]:
     """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
 
     Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
@@ -35,6 +36,11 @@ def locate_video(video: Video, run: Path | str | None) -> Iterator[tuple[Path, P
     Raises:
         OmniError: The frames are invalid or cannot be saved.
     """
+    if isinstance(video, Run):
+        video, run = video.video.path, video if run is None else run
+    if isinstance(run, Run):
+        run.reload()  # its files are about to change
+        run = run.folder
     if isinstance(video, str | os.PathLike):
         yield Path(video), default_folder(Path(video), run)
         return

@@ -1,27 +1,43 @@
 """Checks of arguments and settings against an existing run."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
+from pathlib import Path
 
 import numpy as np
 
 from omni.config import Config
+from omni.core.labels import PackedLabels, resize_labels
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError
+from omni.io.masks import check_mask_size, is_binary
+from omni.io.video.source import VideoSource
 from omni.storage.store import Store
 
 __all__ = [
+    "MaskSource",
+    "Masks",
     "check_frames",
     "check_label",
-    "check_masks",
     "check_paint_images",
     "check_stride",
     "check_transforms",
     "keep_preprocessing_settings",
+    "prepare_mask_arrays",
+    "prepare_masks",
 ]
 
+MIN_SOFT_MASK_LEVELS = 16
+"""Number of distinct values from which a mask may be a binary one with soft edges."""
 
-def check_frames(frames: Iterable[float], store: Store) -> None:
+Masks = PackedLabels | Mapping[int, np.ndarray]
+"""Masks by frame index. Naming `PackedLabels` keeps `validate_arguments` from unpacking them."""
+
+MaskSource = Path | str | np.ndarray | Masks | None
+"""A file or folder of masks, or masks as `prepare_mask_arrays` accepts them."""
+
+
+def check_frames(frames: Iterable[float], store: Store | VideoSource) -> None:
     """Raise `OmniError` if a zero-based frame index is outside the video."""
     last = store.num_frames - 1
     for frame in frames:
@@ -41,21 +57,59 @@ def check_label(name: str, value: int | None) -> None:
         raise OmniError(f"{name} must be a label from 0 to 255, not {value}")
 
 
-def check_masks(masks: Mapping[int, np.ndarray], store: Store, labels: bool = False) -> None:
-    """Raise `OmniError` unless `masks` maps frames of the video to finite (H, W) arrays.
+def prepare_masks(masks: Masks, store: Store | VideoSource, labels: bool = True) -> PackedLabels:
+    """Convert masks of any resolution to (H, W) uint8 labels of the video's size.
 
-    With `labels`, the values must also be integers from 0 to 255.
+    Args:
+        masks: Bool masks, masks of 0 and 255 (optionally with soft edges), or labels. The object
+            of the first two gets the label 1.
+        store: Preprocessed or source video.
+        labels: If False, any values are allowed, and the positive ones get the label 1.
+
+    Raises:
+        OmniError: There is no mask, or a frame index, an aspect ratio or a value is invalid.
     """
-    _check_images("mask", masks, store, [store.video_size])
-    for frame, mask in masks.items():
+    size = store.size if isinstance(store, VideoSource) else store.video_size
+    values: set[int] = set()
+    for frame, mask in _check_images("mask", masks, store):
+        check_mask_size(f"the mask of frame {frame}", mask.shape, size)
         if labels and not np.array_equal(mask, mask.astype(np.uint8)):
             raise OmniError(f"the mask of frame {frame} must hold integer labels from 0 to 255")
+        if labels:
+            values.update(np.flatnonzero(np.bincount(mask.astype(np.uint8).ravel())).tolist())
+    threshold = 0 if values <= {0, 255} else None
+    if len(values) >= MIN_SOFT_MASK_LEVELS and is_binary(
+        (mask.astype(np.uint8) for mask in masks.values()), max(values)
+    ):
+        threshold = max(values) // 2
+    converted = ((t, m if threshold is None else m > threshold) for t, m in masks.items())
+    return PackedLabels((t, resize_labels(mask.astype(np.uint8), size)) for t, mask in converted)
+
+
+def prepare_mask_arrays(masks: np.ndarray | Masks, video: Store | VideoSource) -> PackedLabels:
+    """Like `prepare_masks`, but also accept (T, h, w) masks, or one (h, w) of the first frame.
+
+    Axes of length 1, such as a batch axis, are ignored in an array.
+    """
+    if isinstance(masks, np.ndarray):
+        stack = masks.squeeze()
+        if stack.ndim != 2 and stack.shape[:1] != (video.num_frames,):
+            raise OmniError(
+                f"masks must be (H, W) or ({video.num_frames}, H, W), not {masks.shape}"
+            )
+        masks = dict(enumerate(stack[None] if stack.ndim == 2 else stack))
+    return prepare_masks(masks, video)
 
 
 def check_paint_images(images: Mapping[int, np.ndarray], store: Store) -> None:
     """Raise `OmniError` unless `images` maps frames of the video to RGB or RGBA images."""
-    _check_images("paint image", images, store, [(*store.video_size, count) for count in (3, 4)])
-    for frame, image in images.items():
+    shapes = [(*store.video_size, count) for count in (3, 4)]
+    for frame, image in _check_images("paint image", images, store):
+        if image.shape not in shapes:
+            raise OmniError(
+                f"the paint image of frame {frame} must have shape {shapes[0]} or {shapes[1]}, "
+                f"not {image.shape}"
+            )
         if image.dtype.kind != "f" and image.dtype not in (np.uint8, np.uint16):
             raise OmniError(
                 f"the paint image of frame {frame} is {image.dtype}: use uint8, uint16 or float32"
@@ -104,16 +158,13 @@ def keep_preprocessing_settings(
 
 
 def _check_images(
-    kind: str, images: Mapping[int, np.ndarray], store: Store, shapes: list[tuple[int, ...]]
-) -> None:
+    kind: str, images: Mapping[int, np.ndarray], store: Store | VideoSource
+) -> Iterator[tuple[int, np.ndarray]]:
+    """Yield the items of `images`, which must be finite and belong to frames of the video."""
     if not images:
         raise OmniError(f"no {kind} was given: give one for at least one frame")
     check_frames(images, store)
     for frame, image in images.items():
-        if image.shape not in shapes:
-            expected = " or ".join(map(str, shapes))
-            raise OmniError(
-                f"the {kind} of frame {frame} must have shape {expected}, not {image.shape}"
-            )
         if image.dtype.kind == "f" and not np.isfinite(image).all():
             raise OmniError(f"the {kind} of frame {frame} contains NaN or infinity: replace them")
+        yield frame, image

@@ -12,6 +12,7 @@ from omni.core.region import Region
 from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource
+from omni.pipeline.checks import Masks, MaskSource, prepare_mask_arrays
 from omni.pipeline.settings import inference_device, resolve_settings
 from omni.pretrained.sam2 import Sam2
 from omni.pretrained.sam2_image import select_object
@@ -97,7 +98,7 @@ class Click:
 
 
 def resolve_masks(
-    masks: Path | str | None,
+    masks: MaskSource,
     objects: Objects,
     source: VideoSource,
     folder: Path,
@@ -106,7 +107,7 @@ def resolve_masks(
     """Load the masks of `--masks`, or segment the objects of `--object`. Nothing is written.
 
     Args:
-        masks: Mask file, folder or video.
+        masks: Mask file, folder or video, or arrays.
         objects: Clicked objects, which get the labels 1, 2, ... in this order.
         source: Video that the masks or clicks refer to.
         folder: Run folder, which need not exist. It may have cached the masks of these clicks.
@@ -169,13 +170,19 @@ def _name_area(region: Region) -> str:
     return "frame" if region.extent == region.video else "processed region"
 
 
-def _load_object_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
+def _load_object_masks(
+    given: Path | str | np.ndarray | Masks, source: VideoSource
+) -> dict[int, np.ndarray]:
     """Load masks, of which at least one must show an object in the processed region."""
-    masks, region = load_masks(path, source), source.region(0)
+    if isinstance(given, Path | str):
+        masks, name = load_masks(given, source), f"the masks in {given}"
+    else:
+        masks, name = dict(prepare_mask_arrays(given, source)), "the masks"
+    region = source.region(0)
     crops = map(region.crop, masks.values())
     if not any(((labels != 0) & (labels != UNKNOWN_LABEL)).any() for labels in crops):
         raise OmniError(
-            f"the masks in {path} are empty: mark an object inside the {_name_area(region)}, "
+            f"{name} are empty: mark an object inside the {_name_area(region)}, "
             "in white on black or with a label from 1 to 254"
         )
     return masks

@@ -9,6 +9,7 @@ from typing import Any, Literal
 import numpy as np
 
 from omni.config import TrackSource
+from omni.core.tracks import QueryOrder, check_times
 from omni.editing.motion_maps import (
     MapKind,
     compute_dense_maps,
@@ -17,25 +18,26 @@ from omni.editing.motion_maps import (
     compute_smart_vectors,
 )
 from omni.errors import OmniError, reject_options
-from omni.evaluation.truth import load_prediction
 from omni.io.exr_maps import check_exr_pattern, write_maps
+from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
-from omni.pipeline.checks import check_stride
-from omni.pipeline.inputs import Queries
-from omni.pipeline.loading import as_run, load, open_preprocessed, protect_inputs
+from omni.pipeline.checks import MaskSource, check_frames, check_stride
+from omni.pipeline.dense import write_dense
+from omni.pipeline.grid import Frames, select_grid
+from omni.pipeline.loading import as_run, open_preprocessed, protect_inputs
+from omni.pipeline.pixel_flow import compute_flows
 from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.queries import cover_video, label_queries
+from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
-from omni.tracking.dense import write_dense
 
-__all__ = ["convert", "export", "export_maps"]
+__all__ = ["convert", "export", "export_flow", "export_maps"]
 
 
 @validate_arguments
@@ -43,7 +45,7 @@ def export(
     run: Run | Path | str,
     path: Path | str | None,
     queries: Queries = None,
-    frame: int | None = None,
+    frame: Frames = None,
     grid: int | None = None,
     dense: bool = False,
     exact: bool = False,
@@ -54,20 +56,22 @@ def export(
     edits: bool = True,
     source: TrackSource | Literal["auto"] = "auto",
     device: str | None = None,
+    every: int | None = None,
+    masks: MaskSource = None,
+    order: QueryOrder = "tyx",
     **options: Any,
-) -> None:
+) -> Run:
     """Track points and write them in the format that the file extension selects.
 
     Args:
         run: Open run or run folder. A run without a fit tracks with optical flow alone.
         path: Output file. None updates `tracks.npz` in the run folder.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
-        frame: Frame of the grid, numbered as in the source, such as 1001 for `shot.1001.exr`. See
-            `Run.queries` for the default.
+        frame: Index or indices of the frames of the grid. See `Run.queries` for the default.
         grid: Grid spacing in original pixels. Defaults to `output.grid`, or to 1 with `dense`.
-        dense: Whether to track every pixel of the grid. An .npz file is then written with bounded
-            memory, and its tracks have the shape (rows, columns, T, 2).
-        exact: With `dense`, whether to run the full tracker on every pixel; see `Run.dense`.
+        dense: Whether to write the tracks of `Run.dense`. They are streamed to disk, and an
+            interrupted export resumes.
+        exact: With `dense`, whether to track every pixel as a sparse query; see `Run.dense`.
         times: (T,) output times in frames, which may be fractional. Defaults to every frame.
         label: Mask value of the object to which the grid is restricted.
         covering: Whether to add points in other frames to cover newly visible areas.
@@ -76,28 +80,36 @@ def export(
             visible with `dense`), and a split adds a track.
         source: Source of the tracks; see `Run.with_source`.
         device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
+        every: Also place the grid in every k-th frame after `frame`.
+        masks: Masks to which the grid is restricted; see `Run.dense`.
+        order: Convention of an array of queries; see `Run.tracks`.
         **options: Format options for `Tracks.save`.
+
+    Returns:
+        The run.
 
     Raises:
         OmniError: An argument is invalid, the format or its library is unavailable, the run cannot
             be loaded, or the file cannot be written.
     """
+    queries = apply_order(queries, order)
     if path is None:
         path = RunPaths(run.folder if isinstance(run, Run) else Path(run)).tracks
         ProtectedInputs(queries).check_folders([path.parent], [path.name])
     else:
-        protect_inputs(path, run, queries, options.get("images"))
+        protect_inputs(path, run, queries, masks, options.get("images"))
     path = Path(path)
     check_stride(grid)
     check_replaceable(path, options.get("format", ""))
     file_format = find_format(path, options.get("format", ""))
     file_format.writer()  # Fail early if an optional library is missing.
-    streamed = dense and file_format.name == "npz"
     if dense:
-        unsupported = {"queries": queries, "label": label, "cover": covering or None}
-        # Streaming writes chunks directly and bypasses the options of `Tracks.save`.
-        unsupported |= options | {"format": None, "stabilize": stabilize} if streamed else {}
-        reject_options("--dense writes the unmodified track of every pixel", **unsupported)
+        reject_options(
+            "--dense tracks the pixels of a grid",
+            queries=queries,
+            cover=covering,
+            names=options.get("names"),
+        )
     else:
         reject_options("--exact applies only to --dense exports", exact=exact)
     if covering:
@@ -106,33 +118,36 @@ def export(
         reject_options(
             "explicit points replace the grid",
             frame=frame,
+            every=every,
+            masks=masks,
             label=label,
             grid=None if covering else grid,
         )
     file_format.check_options(**options)
     given_names = _check_names(options.get("names"))
-    opened = as_run(run, device)
-    opened = (opened if edits else opened.uncorrected()).with_source(source)
+    loaded = as_run(run, device)
+    opened = (loaded if edits else loaded.uncorrected()).with_source(source)
     output = opened.config.output
     if output.source == "field" and opened.fitted:
         reject_options("--exact has no effect on tracks from the field alone", exact=exact)
-    grid_frame = output.frame if frame is None else opened.store.timeline.index(frame)
+    stride = grid or (1 if dense else output.grid)
+    selected = select_grid(
+        opened.store, lambda: opened.video, stride, frame, output.frame, every, masks, label
+    )
     make_folder(path.parent)
     with record_stage(opened.folder, "export"):
         if dense:
-            points = opened.store.region.grid_queries(grid_frame, grid or 1)
-            predictor = opened.pixel_predictor(grid_frame, len(points), exact)
-            if streamed:
-                return write_dense(predictor, path, grid_frame, grid or 1, times)
-            tracks = predictor.tracks(points, times)
-            return (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(
-                path, **options
-            )
-        stride = grid or output.grid
-        if queries is None and label is None and frame is None:
+            write_dense(opened, selected, path, exact, times, stabilize, **options)
+            return loaded
+        queried = queries is not None
+        if queries is None and all(value is None for value in (frame, every, masks, label)):
             queries = opened.queries(stride=stride)
-        points, names = _select_queries(opened, queries, label, grid_frame, stride)
-        names = given_names or names
+        elif queries is None:
+            queries = np.concatenate([points for _, points in selected])
+        points, file_names = (
+            (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
+        )
+        names = given_names or file_names
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
         corrections = opened.predictor.corrections
@@ -141,6 +156,8 @@ def export(
         active_points = corrections.update_queries(points)
         with progress_bar("export", len(active_points), unit="tracks") as bar:
             tracks = opened.predictor.tracks(active_points, times, bar.update)
+        if queried:
+            opened.predictor.lost.warn(tracks)
         if covering:
             tracks = cover_video(opened, stride, tracks)
         if names and file_format.supports("names"):
@@ -148,17 +165,7 @@ def export(
         # The path was checked above, and may be the tracks.npz that the run itself writes.
         tracks = replace(tracks, output_guard=None)
         (opened.transforms().apply_to_tracks(tracks) if stabilize else tracks).save(path, **options)
-
-
-def _select_queries(
-    run: Run, queries: Queries, label: int | None, frame: int, stride: int
-) -> tuple[np.ndarray, Sequence[str] | None]:
-    """Return the (N, 3) queries of an export, and their names if the query file has any."""
-    if label is not None:
-        return label_queries(run, label, frame, stride), None
-    if queries is None:
-        return run.store.region.grid_queries(frame, stride), None
-    return (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
+    return loaded
 
 
 @validate_arguments
@@ -202,7 +209,7 @@ def convert(
     ProtectedInputs(tracks, options.get("images")).check_output(path)
     find_format(Path(path), options.get("format", "")).writer()
     _check_names(options.get("names"))
-    loaded = load_prediction(tracks, size)
+    loaded = Tracks.load(tracks, size)
     if loaded.size != size:
         reject_options(f"{tracks} already records the frame size {loaded.size}", size=size)
     loaded.save(path, **options)
@@ -210,7 +217,7 @@ def convert(
 
 @validate_arguments
 def export_maps(
-    run: Path | str,
+    run: Run | Path | str,
     pattern: Path | str,
     kind: MapKind,
     reference: int | None = None,
@@ -222,10 +229,10 @@ def export_maps(
     """Write one EXR map per frame for compositing; see `omni.editing.motion_maps`.
 
     Args:
-        run: Run folder.
+        run: Open run or run folder.
         pattern: `NAME.####.exr` or `NAME.%04d.exr`, filled with the source's frame numbers.
         kind: Type of map.
-        reference: Reference frame, numbered as in the source. Defaults to the first frame.
+        reference: Index of the reference frame. Defaults to the first frame.
         grid: Spacing in original pixels of the tracks from which maps are interpolated. Defaults to
             about one pixel at the processing resolution.
         down: Whether the vertical component of smart vectors points down instead of up.
@@ -253,11 +260,12 @@ def export_maps(
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
-        store = open_preprocessed(Path(run)).store
+        store = (run if isinstance(run, Run) else open_preprocessed(Path(run))).store
         return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
-    opened = load(run, device=device).with_source(source)
+    opened = as_run(run, device).with_source(source)
     timeline = opened.store.timeline
-    reference_index = 0 if reference is None else timeline.index(reference)
+    reference_index = reference or 0
+    check_frames([reference_index], opened.store)
     if kind == "stmap_back":
         return write_maps(
             pattern,
@@ -271,3 +279,50 @@ def export_maps(
     tracks = opened.dense(reference_index, stride)
     maps = compute_dense_maps(tracks, stride, kind, opened.store.region)
     return write_maps(pattern, timeline.numbers, maps)
+
+
+@validate_arguments
+def export_flow(
+    run: Run | Path | str,
+    pattern: Path | str,
+    reference: int = 0,
+    times: np.ndarray | None = None,
+    visible_only: bool = False,
+    exact: bool = False,
+) -> list[Path]:
+    """Write the flow from one frame to others as Middlebury files; see `Run.flow`.
+
+    Args:
+        run: Open run or run folder.
+        pattern: `NAME.####.flo`, filled with the source frame number of each target, or a plain
+            file name for a single target.
+        reference: Index of the frame in which the flow starts.
+        times: (T,) indices of the target frames. Defaults to every frame.
+        visible_only: Whether to mark the pixels that are not visible in the target as unknown.
+        exact: Whether to track every pixel as a sparse query; see `Run.dense`.
+
+    Returns:
+        The paths of the written files.
+
+    Raises:
+        OmniError: An argument is invalid, the run cannot be loaded, or a file cannot be written.
+    """
+    protect_inputs(pattern, run)
+    opened, pattern = as_run(run), Path(pattern)
+    store = opened.store
+    check_frames([reference], store)
+    times = check_times(np.arange(store.num_frames) if times is None else times, store.num_frames)
+    numbers = store.timeline.at(times).numbers
+    paths = [format_frame_path(pattern, number) for number in numbers]
+    if len(set(paths)) < len(paths) or (pattern not in paths and (times % 1).any()):
+        raise OmniError(
+            f"{pattern} does not give each target its own file: use NAME.####.flo with distinct "
+            "whole frames, or NAME.flo with a single one of --times"
+        )
+    make_folder(pattern.parent)
+    tracker = opened.pixel_predictor(reference, 1, exact)
+    flows = compute_flows(tracker, store.region, reference, times.tolist())
+    for path, flow in zip(paths, flows, strict=True):
+        flow.save(path, visible_only)
+    warn_about_leftovers(pattern, numbers)
+    return paths

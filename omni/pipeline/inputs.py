@@ -10,11 +10,11 @@ import numpy as np
 from omni.config import Config, load_config
 from omni.core.tracks import check_queries
 from omni.errors import OmniError
-from omni.evaluation.truth import load_prediction
 from omni.io.images.numbering import list_sequence_files
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import Queries, read_queries
 from omni.io.video.source import VideoSource, open_configured_video
+from omni.pipeline.checks import MaskSource
 from omni.pipeline.clicks import Objects, resolve_masks
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.settings import resolve_settings
@@ -24,17 +24,12 @@ from omni.storage.layout import RunPaths
 
 __all__ = [
     "Inputs",
-    "Queries",
     "check_output_frame",
     "default_folder",
     "find_other_video",
-    "load_matches",
     "open_inputs",
     "open_source_video",
 ]
-
-Queries = Path | str | np.ndarray | None
-"""(N, 3) points (t, y, x) in original pixels, a file of such points, or None for a grid."""
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +43,7 @@ class Inputs:
     Attributes:
         video: Source video, or None if it no longer exists but the run is fully preprocessed.
         masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
-        sources: The masks, queries and matches as passed in, for `record_inputs`.
+        sources: The masks and queries as passed in, for `record_inputs`.
         objects: The clicks that the masks were made from, if any.
     """
 
@@ -81,9 +76,9 @@ def open_inputs(
     video: Path | str,
     folder: Path,
     config: Config,
-    masks: Path | str | None = None,
+    masks: MaskSource = None,
     queries: Queries = None,
-    matches: Path | str | None = None,
+    matches: Tracks | Path | str | None = None,
     objects: Objects = (),
 ) -> Inputs:
     """Open a video and its masks, and validate the other inputs against it.
@@ -94,7 +89,7 @@ def open_inputs(
         config: Settings of the run.
         masks: Object masks of some or all frames, or "none" to drop those of the run.
         queries: Points to track.
-        matches: Tracks from another tracker.
+        matches: Tracks from another tracker, whose file is only protected from being overwritten.
         objects: Clicked objects, as an alternative to `masks`.
 
     Raises:
@@ -120,14 +115,12 @@ def open_inputs(
     if queries is not None:
         points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
         check_queries(points, source.num_frames, source.region(config.data.resolution))
-    if matches is not None:
-        load_matches(matches, source.num_frames, source.size)
     labels: dict[int, np.ndarray] | None
     if str(masks) == "none" and not objects:
         masks, labels = None, {}
     else:
         labels = resolve_masks(masks, objects, source, folder, config.device)
-    return Inputs(source, labels, {"masks": masks, "queries": queries, "matches": matches}, objects)
+    return Inputs(source, labels, {"masks": masks, "queries": queries}, objects)
 
 
 def check_output_frame(config: Config, num_frames: int) -> None:
@@ -137,22 +130,6 @@ def check_output_frame(config: Config, num_frames: int) -> None:
             f"output.frame is {config.output.frame}, but the frame indices are 0 to "
             f"{num_frames - 1}: change it with --set output.frame=INDEX"
         )
-
-
-def load_matches(path: Path | str, num_frames: int, size: tuple[int, int]) -> Tracks:
-    """Load another tracker's tracks and rescale them to the frame size (H, W).
-
-    Raises:
-        OmniError: The file is unreadable, or its tracks do not have `num_frames` frames.
-    """
-    tracks = load_prediction(path, size)
-    track_length = tracks.tracks.shape[1]
-    if track_length != num_frames:
-        raise OmniError(
-            f"{path} has tracks over {track_length} frames, but the video has {num_frames}: "
-            "run the other tracker on the same frames"
-        )
-    return tracks.resized(size)
 
 
 def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:

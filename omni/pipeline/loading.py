@@ -30,7 +30,9 @@ log = logging.getLogger(__name__)
 
 @validate_arguments
 def load(
-    run: Path | str, device: torch.device | str | None = None, video: VideoSource | None = None
+    run: Run | Path | str,
+    device: torch.device | str | None = None,
+    video: VideoSource | None = None,
 ) -> Run:
     """Open a preprocessed run without changing its folder.
 
@@ -38,7 +40,7 @@ def load(
     optical flow alone. Settings come from RUN/config.yaml or, if that is missing, from the fit.
 
     Args:
-        run: The run folder.
+        run: The run folder, or an open run to read again.
         device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting, or
             to auto if that device is unavailable.
         video: The source video, if it is already open.
@@ -47,7 +49,7 @@ def load(
         OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
     """
     device = None if device is None else str(device)
-    folder = Path(run)
+    folder = run.folder if isinstance(run, Run) else Path(run)
     paths, store = RunPaths(folder), Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
         state = load_checkpoint(paths.checkpoint)

@@ -8,6 +8,7 @@ import numpy as np
 import torch
 
 from omni.editing.propagation import MaskPropagator
+from omni.errors import OmniError
 from omni.io.video.source import VideoSource
 from omni.runtime.files import load_cached_arrays, read_json, save_cached_arrays
 from omni.runtime.hashing import digest
@@ -63,7 +64,12 @@ def propagate_labels(
 
     Returns:
         An iterator over (H, W) uint8 labels, which are 0 outside the processed region.
+
+    Raises:
+        OmniError: The masks show no object.
     """
+    if len(propagator.values) < 2:
+        raise OmniError("the masks are empty: mark an object inside the processed region")
     region = video.region(0)
     if can_track_masks(propagator, device, run):
         total = len(video) * len(propagator.group_objects())

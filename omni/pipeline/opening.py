@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from omni.config import Config, DataConfig
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.video.source import VideoSource, expand_video_glob, open_configured_video
 from omni.pipeline.inputs import (
@@ -115,8 +115,8 @@ def open_run(
     Args:
         path: The run folder or video that was passed to `locate_run`.
         source: The video that `locate_run` returned.
-        needs: Stage to complete, with its prerequisites. FIT also completes CUTOUTS.
-        device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting.
+        needs: Stage to complete, with its prerequisites.
+        device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting, which is not changed.
 
     Raises:
         OmniError: The device is unavailable, a stage fails, or another process holds the run.
@@ -127,13 +127,17 @@ def open_run(
     if device:
         choose_device(device, "--device cpu")  # the settings would suggest --set instead
     config = resolve_settings(folder, None, [f"device={device}"] if device else [])
+    saved = replace(config, device=resolve_settings(folder).device)
     if needs is RunStage.OBJECTS:
-        config = _require_segmentation(config)
+        if config.objects.provider == "none":
+            # Later commands would drop the labels of a run whose settings ask for none. Cutouts
+            # stay off so that no track changes.
+            saved = replace(saved, objects=replace(saved.objects, provider="auto", cutouts=0))
+        config = replace(config, objects=replace(saved.objects, provider="sam2"))
     run = Run(folder, config, inference_device(config, device), source)
-    targets = [needs]
-    if needs is RunStage.FIT:
-        targets = [RunStage.CUTOUTS] if is_run else [RunStage.CUTOUTS, RunStage.FIT]
-    if pending := run.state.list_pending(*targets):
+    run.saved_config = saved
+    target = RunStage.CUTOUTS if is_run and needs is RunStage.FIT else needs
+    if pending := run.state.list_pending(target):
         ProtectedInputs(source.path).check_run_folders(folder)
         check_output_frame(config, len(source))
         with lock_run(folder):
@@ -146,9 +150,3 @@ def open_run(
         return load(folder, str(run.device), source)
     run.apply_thread_limit()
     return run
-
-
-def _require_segmentation(config: Config) -> Config:
-    """Make segmentation mandatory. If it was off, cutouts stay off so that no track changes."""
-    cutouts = 0 if config.objects.provider == "none" else config.objects.cutouts
-    return replace(config, objects=replace(config.objects, provider="sam2", cutouts=cutouts))

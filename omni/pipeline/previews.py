@@ -1,5 +1,6 @@
 """Render track overlays, videos of the field and track explanations for a run."""
 
+import logging
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -9,7 +10,6 @@ from typing import Literal
 import numpy as np
 
 from omni.errors import OmniError
-from omni.evaluation.truth import load_prediction
 from omni.geometry.coords import inside
 from omni.io.images.encoding import write_png
 from omni.io.tracks.api import Tracks
@@ -18,7 +18,7 @@ from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.exports import export
 from omni.pipeline.inputs import open_source_video
-from omni.pipeline.loading import as_run, load, protect_inputs
+from omni.pipeline.loading import as_run, protect_inputs
 from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
@@ -42,6 +42,11 @@ NUM_OVERLAY_TRACKS = 800
 NUM_LABELED_TRACKS = 80
 """Approximate limit on the tracks drawn per frame if each is labeled with its index."""
 
+MAX_DRAWN_TRACKS = 5000
+"""Limit on the given tracks that are drawn. Dense tracks would hide the video."""
+
+log = logging.getLogger(__name__)
+
 
 @validate_arguments
 def visualize(
@@ -50,8 +55,8 @@ def visualize(
     tracks: Tracks | None = None,
     precomputed: Tracks | None = None,
     device: str | None = None,
-) -> None:
-    """Write `overlay.mp4` and, for a fitted run, color and depth videos and TensorBoard logs.
+) -> Run:
+    """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
 
     Args:
         run: Open run or run folder.
@@ -63,6 +68,9 @@ def visualize(
             default grid.
         device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
 
+    Returns:
+        The run.
+
     Raises:
         OmniError: The run cannot be loaded, is locked, or is not writable.
     """
@@ -72,7 +80,7 @@ def visualize(
         if isinstance(video, Path | str):
             video = open_source_video(folder, video)
         if tracks is not None:
-            tracks = _rescale_to_video(tracks, opened)
+            tracks = _rescale_to_video(_thin(tracks), opened)
         if opened.fitted and not opened.paths.tracks.is_file():
             export(opened, None, edits=False)
         with record_stage(folder, "visualize"):
@@ -86,16 +94,21 @@ def visualize(
                 tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed)
             overlay = draw_tracks(read_display_frames(opened, video), tracks)
             write_preview(opened.paths.overlay, overlay, fps, store.timeline.numbers)
-            if opened.fitted is None:
-                return
-            render_videos(opened.field, store, output.render_side, output.render_frames)
-            with Summaries(opened.paths.tensorboard, opened.config) as summaries:
-                summaries.log_results(opened.fitted[1], store, tracks, opened.report)
+            fitted, report = opened.fitted, opened.report
+            if fitted:
+                render_videos(opened.field, store, output.render_side, output.render_frames)
+            if (quality := report.get("stages", {}).get("quality")) or fitted:
+                with Summaries(opened.paths.tensorboard, opened.config) as summaries:
+                    if fitted:
+                        summaries.log_results(fitted[1], store, tracks, report)
+                    if quality:
+                        summaries.log_quality(fitted[1] if fitted else 0, quality)
+    return opened
 
 
 @validate_arguments
 def draw(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     video: Path | str | None = None,
     color: Coloring = "track",
@@ -109,7 +122,7 @@ def draw(
     """Draw tracks on a run's video and write the result to a file.
 
     Args:
-        run: Run folder.
+        run: Open run or run folder.
         out: Output `.mp4`, `.gif` or `.webp` file, or a sequence such as `NAME.####.png`.
         video: Path of the source video, if it has moved.
         color: Quantity that determines the colors. "track" gives each track its own color.
@@ -128,16 +141,18 @@ def draw(
         raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
     protect_inputs(out, run, video, compare, tracks)
     check_preview_path(Path(out))
-    opened = load(run, device=device)
+    opened = as_run(run, device)
     source = None if video is None else open_source_video(opened.folder, video)
     store, size = opened.store, opened.store.video_size
     track_sets = [
         _compute_overlay_tracks(opened, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS)
         if tracks is None
-        else load_prediction(tracks, size)
+        else Tracks.load(tracks, size)
     ]
     if compare is not None:
-        track_sets.append(load_prediction(compare, size))
+        track_sets.append(Tracks.load(compare, size))
+    if not numbered:  # the numbers are the indices in the file
+        track_sets = list(map(_thin, track_sets))
     panels = []
     for panel_tracks in [_rescale_to_video(track_set, opened) for track_set in track_sets]:
         frames = read_display_frames(opened, source)
@@ -179,6 +194,15 @@ def explain(
         image = draw_key_frames(explanation, read_display_frames(opened))
         write_png(Path(out), image)
     return explanation
+
+
+def _thin(tracks: Tracks) -> Tracks:
+    """Keep at most `MAX_DRAWN_TRACKS`, at random because a fixed step would align on a grid."""
+    count = len(tracks.tracks)
+    if count <= MAX_DRAWN_TRACKS:
+        return tracks
+    log.info("drawing %d of the %d tracks", MAX_DRAWN_TRACKS, count)
+    return tracks.subset(np.sort(np.random.default_rng(0).choice(count, MAX_DRAWN_TRACKS, False)))
 
 
 def _rescale_to_video(tracks: Tracks, run: Run) -> Tracks:

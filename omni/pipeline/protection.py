@@ -18,17 +18,14 @@ from omni.io.images.reading import IMAGE_SUFFIXES
 from omni.io.video.source import open_configured_video
 from omni.runtime.files import read_json, write_atomic
 from omni.storage.layout import RUN_ENTRIES, RunPaths
+from omni.storage.report import read_report
 
 __all__ = ["ProtectedInputs", "record_inputs"]
 
 _RELATIVE_PATHS = RunPaths(Path())
 
-_EARLY_ENTRIES = (_RELATIVE_PATHS.lock.name, _RELATIVE_PATHS.log.name)
-"""Files that are written before anything that identifies a folder as a run."""
-
 _SIGNATURE_KEYS = {
     _RELATIVE_PATHS.manifest: {"format_version", "stages"},
-    _RELATIVE_PATHS.report: {"stages"},
     _RELATIVE_PATHS.outcome: {"key", "token", "state"},
 }
 """JSON files that identify a run folder, and the keys that they hold."""
@@ -105,8 +102,12 @@ class ProtectedInputs:
         for folder in folders:
             if _is_run(folder):
                 continue
+            # These are written before anything that identifies the folder as a run.
+            paths = RunPaths(folder)
+            early = [paths.lock, paths.log]
+            early += [paths.report] if read_report(folder).get("stages") else []
             for path in _list_folder(folder):
-                reserved = _fold(path.name) in RUN_ENTRIES and path.name not in _EARLY_ENTRIES
+                reserved = _fold(path.name) in RUN_ENTRIES and path not in early
                 if reserved and (path.is_file() or _list_folder(path)):
                     raise _conflict(folder, f"would overwrite {path}, which is not part of a run")
 
@@ -138,21 +139,20 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
     for path in _select_paths([video, *_read_mapping(RunPaths(run).inputs).values()]):
         # The two differ if the run is reached through a symbolic link.
         locations = [run / path, Path(os.path.abspath(run / path))]
-        if not any(map(_list_files, locations)):  # moved: recognize it by its name or content
-            locations = [folder / path.name for folder in _resolve(out).parents[:2]]
-            if path in _select_paths([video]):
-                locations += _find_renamed_video(run, path.name, out)
+        if path in _select_paths([video]) and not any(map(_list_files, locations)):
+            yield from _find_moved_video(run, path.name, out)
         yield from filter(_list_files, locations)
     with suppress(OmniError):
         config = load_config(str(RunPaths(run).config))
         yield from _select_paths([config.flow.weights, config.descriptors.weights])
 
 
-def _find_renamed_video(run: Path, name: str, out: Path) -> Iterator[Path]:
+def _find_moved_video(run: Path, name: str, out: Path) -> Iterator[Path]:
     """Yield the videos and sequences at `out` that have the fingerprint of a run's video."""
     fingerprint = _read_mapping(RunPaths(run).manifest)["source"].get("fingerprint")
     candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
-    candidates += [out, out / name, *([_resolve(out).parent] if _is_image(out) else [])]
+    candidates += [out, out / name]
+    candidates += [_resolve(out).parent, out.with_name(name)] if _is_image(out) else []
     for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
         with suppress(OmniError, OSError):
             data = load_config(str(RunPaths(run).config)).data

@@ -1,7 +1,6 @@
 """Select points to track: from text, on a masked object, or covering the whole video."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 
 import numpy as np
 
@@ -9,15 +8,13 @@ from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.io.tracks.api import Tracks
+from omni.pipeline.grid import get_labels
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
-from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
-    "concatenate_tracks",
     "cover_video",
-    "get_labels",
-    "label_queries",
     "lookup_labels",
     "object_queries",
     "parse_points",
@@ -54,16 +51,6 @@ def parse_points(texts: Sequence[str]) -> np.ndarray:
     return points.astype(np.float32)
 
 
-def get_labels(store: Store) -> np.ndarray:
-    """Return the (T, h, w) labels of a run's objects, or raise `OmniError` if it has none."""
-    if store.labels is None:
-        raise OmniError(
-            f"{store.run} has no masks: run `omni segment {store.run} -o FOLDER`, or track the "
-            "video again with --object or --masks"
-        )
-    return store.labels
-
-
 def lookup_labels(run: Run, queries: np.ndarray) -> np.ndarray:
     """Return the (N,) object labels at (N, 3) queries (t, y, x); see `get_labels`."""
     pixels = run.predictor.flow_graph.locate_pixels(run.store.region.query_positions(queries))
@@ -82,31 +69,6 @@ def require_label(masks: Iterable[np.ndarray], label: int | None) -> None:
         f"label {label} is not in any mask (objects: {available}): choose another --label, or "
         "select the object with --object"
     )
-
-
-def label_queries(run: Run, label: int, frame: int, stride: int) -> np.ndarray:
-    """Return the (N, 3) grid queries of one frame that lie on a masked object.
-
-    Args:
-        run: Run with masks or segmented objects.
-        label: Mask value of the object.
-        frame: Frame index of the grid.
-        stride: Grid spacing in original pixels.
-
-    Raises:
-        OmniError: The run has no masks, or no grid point lies on the object.
-    """
-    store = run.store
-    points = store.region.grid_queries(frame, stride)
-    selected = points[lookup_labels(run, points) == label]
-    if not len(selected):
-        available = ", ".join(map(str, np.unique(get_labels(store)[frame])))
-        number = store.timeline.numbers[frame]
-        raise OmniError(
-            f"no grid point of frame {number:g} has label {label} (the mask has {available}): "
-            "choose another --label or --frame, or a smaller --grid"
-        )
-    return selected
 
 
 def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
@@ -135,7 +97,7 @@ def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
             cells = (points[:, :0:-1] // stride).astype(int).tolist()
             is_empty = np.array([tuple(cell) not in occupied for cell in cells])
             if is_empty.any():
-                tracks = concatenate_tracks(tracks, track_points(points[is_empty]))
+                tracks = Tracks.concatenate([tracks, track_points(points[is_empty])])
     return tracks
 
 
@@ -193,12 +155,3 @@ def select_object_masks(
         t: (labels > 0) & (labels < UNKNOWN_LABEL) if label is None else labels == label
         for t, labels in masks.items()
     }
-
-
-def concatenate_tracks(first: Tracks, second: Tracks) -> Tracks:
-    """Concatenate two sets of tracks that have the same timeline."""
-    names = (*first.arrays, "query_points")
-    arrays: dict = {
-        name: np.concatenate([getattr(first, name), getattr(second, name)]) for name in names
-    }
-    return replace(first, **arrays)

@@ -2,21 +2,23 @@
 
 import logging
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from functools import cache
-from tempfile import TemporaryFile
+from functools import lru_cache
 
+import cv2
 import numpy as np
 
+from omni.core.labels import PackedLabels
 from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.inpainting import InpaintedFrame, Inpainter
-from omni.editing.motion_cues import find_static_pixels
+from omni.editing.motion_cues import find_moving_objects, find_static_pixels
 from omni.editing.painting import Painter, composite_over
 from omni.editing.transforms import Transforms
 from omni.io.images.levels import white_level
 from omni.io.video.source import VideoSource
+from omni.pipeline.shadows import keep_other_objects
+from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.predictor import TrackPredictor
 
@@ -27,6 +29,9 @@ MIN_REPORTED_FLOW_FRACTION = 0.2
 
 MIN_REPORTED_UNSEEN_FRACTION = 0.2
 """Fraction of a mask that must be synthesized for its frame to be reported."""
+
+CACHED_BACKGROUNDS = 128
+"""Number of frames whose static pixels are kept. It covers the sources of a frame's borders."""
 
 log = logging.getLogger(__name__)
 
@@ -53,22 +58,36 @@ def render_painted(
 def render_inpainted(
     video: VideoSource,
     predictor: TrackPredictor,
-    shots: np.ndarray,
+    store: Store,
     masks: Mapping[int, np.ndarray],
+    others: Mapping[int, np.ndarray],
     indices: Iterable[int] | None,
 ) -> Iterator[InpaintedFrame]:
     """Inpaint the frames at `indices`, or all frames if it is None; see `Run.inpaint`."""
-    all_indices = range(len(video))
-    holes = [masks[t] > 0 if t in masks else np.zeros(video.size, bool) for t in all_indices]
+    all_indices, empty, region = range(len(video)), np.zeros(video.size, np.uint8), store.region
+    holes = PackedLabels((t, masks.get(t, empty)) for t in all_indices)
     requested = all_indices if indices is None else list(indices)
+
+    def read_given_objects(t: int) -> np.ndarray:
+        labels = others.get(t, empty)
+        return labels * (labels != UNKNOWN_LABEL)
+
+    def read_run_objects(t: int) -> np.ndarray:
+        assert store.labels is not None
+        masked = _resize_nearest(region.crop(holes[t]), store.size) > 0
+        labels = keep_other_objects(store.labels[t], masked)
+        return region.paste(_resize_nearest(labels, region.extent))
+
+    objects = [read_given_objects] * bool(others) + [read_run_objects] * (store.labels is not None)
     by_flow, unseen = {}, {}
-    with _decode_to_memmap(video) as frames:
-        inpainter = Inpainter(frames, holes, predictor, shots)
+    with spool_frames(video.native_frames(), len(video)) as frames:
+        inpainter = Inpainter(frames, holes, predictor, store.shots, objects)
         for t, result in zip(requested, map_in_order(inpainter.inpaint, requested), strict=True):
-            area = max(1, holes[t].sum())
-            if (fraction := result.by_flow[holes[t]].sum() / area) > MIN_REPORTED_FLOW_FRACTION:
+            hole = holes[t] > 0
+            area = max(1, hole.sum())
+            if (fraction := result.by_flow[hole].sum() / area) > MIN_REPORTED_FLOW_FRACTION:
                 by_flow[t] = fraction
-            if (fraction := result.unseen[holes[t]].sum() / area) > MIN_REPORTED_UNSEEN_FRACTION:
+            if (fraction := result.unseen[hole].sum() / area) > MIN_REPORTED_UNSEEN_FRACTION:
                 unseen[t] = fraction
             yield result
     if unseen:
@@ -92,19 +111,23 @@ def render_stabilized(
 
     Args:
         video: Source video.
-        store: Preprocessed data, whose flow keeps moving objects out of the filled borders.
+        store: Preprocessed data, whose flow and labels keep moving objects out of the borders.
         transforms: Stabilizing transforms.
         camera: Background motion with which borders are filled. None leaves them empty.
         alpha: Whether to append the video's alpha channel, if it has one.
     """
-    flow_graph = FlowGraph(store)
+    flow_graph, region, matrices = FlowGraph(store), store.region, (camera or transforms).matrices
 
-    @cache
+    @lru_cache(CACHED_BACKGROUNDS)
     def find_background(t: int) -> np.ndarray:
-        return find_static_pixels(t, flow_graph, store.region, (camera or transforms).matrices)
+        static = find_static_pixels(t, flow_graph, region, matrices)
+        if store.labels is None:
+            return static
+        moving = find_moving_objects(t, store.labels, store.shots, region, matrices)
+        return static & ~region.paste(_resize_nearest(moving, region.extent) > 0)
 
     def render(source: VideoSource) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-        with _decode_to_memmap(source) as frames:
+        with spool_frames(source.native_frames(), len(source)) as frames:
             yield from map_in_order(
                 lambda t: render_stabilized_frame(t, frames, transforms, camera, find_background),
                 range(len(frames)),
@@ -118,15 +141,8 @@ def render_stabilized(
         yield np.dstack([image, matte[..., 0].clip(0, white_level(matte.dtype))]), unfilled
 
 
-@contextmanager
-def _decode_to_memmap(video: VideoSource) -> Iterator[np.ndarray]:
-    """Decode a video into a temporary (T, H, W, 3) file, for random access with little memory."""
-    with TemporaryFile() as file:
-        first = next(video.native_frames())
-        frames = np.memmap(file, first.dtype, "w+", shape=(len(video), *first.shape))
-        for t, frame in enumerate(video.native_frames()):
-            frames[t] = frame
-        yield frames
+def _resize_nearest(labels: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    return cv2.resize(labels.astype(np.uint8), size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
 
 
 def _describe_frames(video: VideoSource, fractions: Mapping[int, float]) -> str:

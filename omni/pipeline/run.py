@@ -4,7 +4,7 @@
 names their files.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
@@ -13,6 +13,8 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackSource, to_yaml
+from omni.core.tracks import QueryOrder, convert_queries
+from omni.editing.consensus import track_anchors
 from omni.editing.inpainting import InpaintedFrame
 from omni.editing.motion_models import MotionModel
 from omni.editing.painting import Painter, PaintLayer, extract_paint_layers
@@ -21,28 +23,26 @@ from omni.editing.transforms import Transforms
 from omni.editing.warper import Warper
 from omni.errors import OmniError
 from omni.field.motion import MotionField
+from omni.io.flo import Flow
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.anchors import (
-    attach_anchors,
-    count_anchors,
-    hash_anchor_inputs,
-    select_anchor_frames,
-)
 from omni.pipeline.checks import (
+    Masks,
+    MaskSource,
     check_frames,
     check_label,
-    check_masks,
     check_paint_images,
     check_stride,
     check_transforms,
+    prepare_masks,
 )
 from omni.pipeline.display import describe_run, render_run_html
 from omni.pipeline.edit_log import EditLog, check_edits
-from omni.pipeline.grid import make_default_queries
-from omni.pipeline.inputs import Queries, open_source_video
+from omni.pipeline.grid import Frames, make_default_queries, select_grid
+from omni.pipeline.inputs import open_source_video
 from omni.pipeline.mask_tracking import make_propagator, propagate_labels
+from omni.pipeline.pixel_flow import compute_flows
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.rendering import render_inpainted, render_painted, render_stabilized
 from omni.pipeline.shadows import add_shadows
@@ -54,6 +54,7 @@ from omni.runtime.files import write_atomic
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.store import Store
+from omni.tracking.dense import DenseTracker
 from omni.tracking.explanation import Explanation
 from omni.tracking.field_tracker import FieldTracker
 from omni.tracking.predictor import SelectionCache, TrackPredictor
@@ -85,6 +86,7 @@ class Run:
     Attributes:
         folder: Run folder.
         config: Settings of the run.
+        saved_config: The settings without those that apply only to this view or command.
         paths: Locations of the run's files.
         state: Status of the run's stages.
         edits: Manual corrections, which apply to everything that is read from the run.
@@ -99,7 +101,7 @@ class Run:
         video: VideoSource | None = None,
     ):
         self.folder, self.config, self.edits = folder, config, EditLog(folder)
-        self.paths = RunPaths(folder)
+        self.paths, self.saved_config = RunPaths(folder), config
         self.state = RunState(self.paths, config, video)
         self._device = config.device if device is None else device
         self._corrected = self._uses_fit = True
@@ -114,6 +116,7 @@ class Run:
     def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
         """Return a restricted view that shares this run's cache."""
         view = Run(self.folder, config, self._device, self.state.video)
+        view.saved_config = self.saved_config
         view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
         view._cache, view._selections = self._cache, self._selections
         return view
@@ -254,7 +257,7 @@ class Run:
 
     @property
     def matches(self) -> Tracks | None:
-        """Tracks imported from another tracker, or None."""
+        """Tracks imported from another tracker, on their own source frames, or None."""
         return self.state.load_matches()
 
     @property
@@ -269,22 +272,25 @@ class Run:
 
     def write_settings(self) -> None:
         """Save the settings to `config.yaml` in the run folder."""
-        write_atomic(self.paths.config, to_yaml(self.config).encode())
+        write_atomic(self.paths.config, to_yaml(self.saved_config).encode())
 
     @validate_arguments
-    def queries(self, points: Queries = None, stride: int | None = None) -> np.ndarray:
+    def queries(
+        self, points: Queries = None, stride: int | None = None, order: QueryOrder = "tyx"
+    ) -> np.ndarray:
         """Load query points, or make the default grid.
 
         Args:
             points: (N, 3) queries or a file of queries. None selects a grid in the frame
                 `output.frame`, plus one in the middle of every other long shot.
             stride: Grid spacing in pixels. Defaults to the setting `output.grid`.
+            order: Convention of the queries; see `tracks`.
 
         Returns:
             (N, 3) queries (t, y, x).
         """
         check_stride(stride)
-        if points is not None:
+        if (points := apply_order(points, order)) is not None:
             return points if isinstance(points, np.ndarray) else read_queries(points)[0]
         output = self.config.output
         return make_default_queries(self.store, output.frame, stride or output.grid)
@@ -295,71 +301,108 @@ class Run:
         query_points: np.ndarray,
         times: np.ndarray | None = None,
         source: TrackSource | Literal["auto"] = "auto",
+        order: QueryOrder = "tyx",
     ) -> Tracks:
         """Track points forward and backward from their query times.
 
+        Logs a warning with the tracks whose appearance contradicts their query.
+
         Args:
-            query_points: (N, 3) queries (t, y, x) in pixels of the original video.
+            query_points: (N, 3) or (1, N, 3) queries in pixels of the original video.
             times: (T,) times in frames, which may be fractional. Defaults to every frame.
             source: Source of the tracks; see `with_source`.
+            order: "tyx" for queries (t, y, x), or "txy" for CoTracker's (t, x, y) with pixel
+                centers at integers. It does not affect the result; see `Tracks.to_torch`.
 
         Raises:
             OmniError: A query or time is outside the video, or the source is unavailable.
         """
-        return self.with_source(source).predictor.tracks(query_points, times)
+        predictor = self.with_source(source).predictor
+        tracks = predictor.tracks(convert_queries(query_points, order), times)
+        predictor.lost.warn(tracks)
+        return tracks
 
     @validate_arguments
-    def dense(self, frame: float = 0, stride: int = 1, exact: bool = False) -> Tracks:
-        """Track the pixels of one frame through the video.
+    def dense(
+        self,
+        frame: Frames = None,
+        stride: int = 1,
+        exact: bool = False,
+        every: int | None = None,
+        masks: MaskSource = None,
+        label: int | None = None,
+    ) -> Tracks:
+        """Track the pixels of one or more frames through the video.
+
+        For results that do not fit in memory, use `omni.export` with `dense=True`.
 
         Args:
-            frame: Index of the frame whose pixels are tracked.
+            frame: Index or indices of the frames whose pixels are tracked. Defaults to the setting
+                `output.frame` or, if that frame has no mask in `masks`, to the first that has.
             stride: Spacing of the tracked pixels.
-            exact: Whether to run the full tracker on every pixel instead of refining a coarse grid
-                of tracks. This is slower.
+            exact: Whether to track every pixel as a sparse query, instead of interpolating where
+                the motion is smooth. This is slower.
+            every: Also track the pixels of every k-th frame after `frame`.
+            masks: Track only the pixels within these masks: a file or folder, a (T, H, W) array, or
+                (H, W) arrays by frame index. One (H, W) array, or one image without a frame number
+                in its name, applies to every frame.
+            label: Track only the pixels with this label in `masks` or, without them, in the run's
+                objects.
 
         Returns:
-            One track per selected pixel, in row-major order.
+            One track per selected pixel, frame by frame in row-major order. `Tracks.to_images`
+            arranges those of one frame as images.
 
         Raises:
-            OmniError: The frame is outside the video, or the stride is not positive.
+            OmniError: A frame is outside the video or has no mask, a step is not positive, no pixel
+                is selected, or the result would not fit in memory.
         """
-        check_frames([frame], self.store)
-        check_stride(stride)
-        points = self.store.region.grid_queries(frame, stride)
-        return self.pixel_predictor(frame, len(points), exact).tracks(points)
+        first = self.config.output.frame
+        grid = select_grid(
+            self.store, lambda: self.video, stride, frame, first, every, masks, label
+        )
+        return Tracks.concatenate(
+            [self.pixel_predictor(t, stride, exact).tracks(points) for t, points in grid]
+        )
 
     @validate_arguments
-    def pixel_predictor(self, frame: float, count: int, exact: bool = False) -> TrackPredictor:
-        """Choose the faster of `predictor` and `dense_predictor` for points of one frame.
+    def flow(self, source: float, target: float, exact: bool = False) -> Flow:
+        """Compute the flow and visibility between any two frames, at the video's resolution.
 
         Args:
-            frame: Time of the queries. `dense_predictor` supports only whole frames.
-            count: Number of points to track.
-            exact: Whether to choose the full tracker, `predictor`, regardless of speed.
-        """
-        if (
-            exact
-            or count <= count_anchors(self.store)
-            or frame != int(frame)
-            or isinstance(self.predictor, FieldTracker)
-        ):
-            return self.predictor
-        return self.dense_predictor(int(frame))
-
-    @validate_arguments
-    def dense_predictor(self, frame: int) -> TrackPredictor:
-        """Build a coarse-to-fine predictor for the pixels of one frame.
-
-        The coarse tracks (anchors) are cached in the run folder if it is writable.
+            source: Index of the frame whose pixels are tracked.
+            target: Index of any other frame, which may be fractional.
+            exact: Whether to track every pixel as a sparse query; see `dense`.
 
         Raises:
-            OmniError: The frame index is outside the video.
+            OmniError: A frame is outside the video.
+
+        Examples:
+            >>> flow, visible = run.flow(0, 20)  # doctest: +SKIP
+            >>> run.flow(20, 0).save("backward.flo")  # doctest: +SKIP
         """
-        check_frames([frame], self.store)
-        checkpoint = self.checkpoint if self._uses_fit else None
-        key = hash_anchor_inputs(self.store, self.config, checkpoint)
-        return attach_anchors(self.predictor, self.store, frame, key)
+        check_frames([source, target], self.store)
+        tracker = self.pixel_predictor(source, 1, exact)
+        (flow,) = compute_flows(tracker, self.store.region, source, [target])
+        return flow
+
+    @validate_arguments
+    def pixel_predictor(
+        self, frame: float, stride: int = 1, exact: bool = False
+    ) -> DenseTracker | TrackPredictor:
+        """Return the fastest tracker for points of `Region.grid_queries(frame, stride)`.
+
+        Args:
+            frame: Time of the grid, in frames.
+            stride: Spacing of the grid in original pixels.
+            exact: Whether to track every point as a sparse query, regardless of speed.
+        """
+        if exact or isinstance(self.predictor, FieldTracker):
+            return self.predictor
+        labels = self.store.labels
+        return DenseTracker(
+            self.predictor, frame, stride, None if labels is None else labels[round(frame)]
+        )
 
     @validate_arguments
     def warper(self, frames: Iterable[int] = ()) -> Warper:
@@ -371,9 +414,7 @@ class Run:
         """
         check_frames(frames, self.store)
         refined = self.fitted or self.predictor.objects
-        anchor_frames = select_anchor_frames(frames, self.store.num_frames) if refined else []
-        grids = (self.dense_predictor(frame).anchors for frame in anchor_frames)
-        return Warper(self.predictor, [anchors for anchors in grids if anchors is not None])
+        return Warper(self.predictor, track_anchors(self.predictor, frames if refined else ()))
 
     @property
     def feature_extractor(self) -> "FeatureExtractor | None":
@@ -450,16 +491,18 @@ class Run:
 
     @validate_arguments
     def inpaint(
-        self, masks: Mapping[int, np.ndarray], frames: Iterable[int] | None = None
+        self, masks: Masks, frames: Iterable[int] | None = None, others: Masks | None = None
     ) -> Iterator[InpaintedFrame]:
         """Remove masked objects by filling them in from other frames, surface by surface.
 
         Logs a warning with the frames in which optical flow had to replace the field.
 
         Args:
-            masks: (H, W) masks by frame index, positive on the object. Frames without a mask are
-                assumed not to show it.
+            masks: Masks by frame index, positive on the object, with the video's aspect ratio.
+                Frames without a mask are assumed not to show the object.
             frames: Indices of the frames to render. Defaults to all frames.
+            others: Labels of objects that stay, by frame index. Like the run's own objects, they
+                are copied only to where their motion shows them to be hidden.
 
         Yields:
             The result for each requested frame.
@@ -467,19 +510,20 @@ class Run:
         Raises:
             OmniError: A mask or frame index is invalid, or the video cannot be read.
         """
-        check_masks(masks, self.store)
+        holes = prepare_masks(masks, self.store, labels=False)
+        kept = prepare_masks(others, self.store) if others else {}
         check_frames(frames or (), self.store)
-        yield from render_inpainted(self.video, self.predictor, self.store.shots, masks, frames)
+        yield from render_inpainted(self.video, self.predictor, self.store, holes, kept, frames)
 
     @validate_arguments
-    def add_shadows(self, masks: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
+    def add_shadows(self, masks: Masks) -> Mapping[int, np.ndarray]:
         """Extend masks to the shadows that their objects cast, for example before `inpaint`.
 
         A shadow is found where other frames of the shot show the same surface lit.
 
         Args:
-            masks: (H, W) bool masks or uint8 labels by frame index, 0 on the background. Frames
-                without a mask are assumed not to show the objects.
+            masks: Masks or labels by frame index, as for `propagate`. Frames without a mask are
+                assumed not to show the objects.
 
         Returns:
             (H, W) uint8 labels of the same frames, in which each shadow has its object's label.
@@ -487,8 +531,7 @@ class Run:
         Raises:
             OmniError: A mask or frame index is invalid.
         """
-        check_masks(masks, self.store, labels=True)
-        return add_shadows(masks, self.store, self.predictor)
+        return add_shadows(prepare_masks(masks, self.store), self.store, self.predictor)
 
     def _track_scene(self) -> dict[int, SceneTracks]:
         """Return the tracks of each shot, from which the camera motion is estimated."""
@@ -500,6 +543,7 @@ class Run:
         frame: int = 0,
         model: MotionModel = "perspective",
         query_points: np.ndarray | None = None,
+        order: QueryOrder = "tyx",
     ) -> Transforms:
         """Estimate the transforms that align the background or a target to a reference frame.
 
@@ -510,6 +554,7 @@ class Run:
             frame: Index of the reference frame.
             model: Motion model to remove.
             query_points: (N, 3) queries (t, y, x) on the target. Defaults to the background.
+            order: Convention of the queries; see `tracks`.
 
         Raises:
             OmniError: A query is outside the video, or too few are visible in the reference frame.
@@ -518,7 +563,7 @@ class Run:
             >>> stabilized = run.transforms().apply_to_tracks(tracks)  # doctest: +SKIP
         """
         check_frames([frame], self.store)
-        target = None if query_points is None else self.tracks(query_points)
+        target = None if query_points is None else self.tracks(query_points, order=order)
         return estimate_transforms(self.store, self._track_scene, target, frame, model)
 
     @validate_arguments
@@ -546,8 +591,7 @@ class Run:
     @validate_arguments
     def propagation(self, masks: Mapping[int, np.ndarray]) -> MaskPropagator:
         """Build a propagator that labels single frames of the processed region; see `propagate`."""
-        check_masks(masks, self.store, labels=True)
-        return make_propagator(masks, self.store, self.predictor)
+        return make_propagator(prepare_masks(masks, self.store), self.store, self.predictor)
 
     @validate_arguments
     def propagate(
@@ -556,7 +600,9 @@ class Run:
         """Propagate object masks from one or more frames to all frames.
 
         Args:
-            masks: (H, W) uint8 labels by frame index. 0 is background and 255 is unknown.
+            masks: Labels by frame index, at any resolution with the video's aspect ratio. 0 is
+                background and 255 is unknown. In bool masks and masks of only 0 and 255, the
+                object gets the label 1.
             unknown: Value for pixels whose label is uncertain. Defaults to the most likely label.
 
         Returns:
@@ -570,37 +616,44 @@ class Run:
         return propagate_labels(propagator, video, self.device, unknown, self.folder)
 
     @validate_arguments
-    def explain(self, query: Sequence[float]) -> Explanation:
-        """Report the source, confidence and visibility of the track of one query (t, y, x).
+    def explain(self, query: np.ndarray, order: QueryOrder = "tyx") -> Explanation:
+        """Report the source, confidence and visibility of the track of one query; see `tracks`.
 
         Examples:
             >>> print(run.explain((0, 120, 200)))  # doctest: +SKIP
         """
-        return self.predictor.explain(query)
+        if query.size != 3:
+            raise OmniError(f"the query must be three numbers, not of shape {query.shape}")
+        return self.predictor.explain(convert_queries(query.reshape(1, 3), order)[0].tolist())
 
     @validate_arguments
-    def velocity(self, query_points: np.ndarray, times: np.ndarray) -> np.ndarray:
+    def velocity(
+        self, query_points: np.ndarray, times: np.ndarray, order: QueryOrder = "tyx"
+    ) -> np.ndarray:
         """Compute the velocities of tracked points.
 
         Args:
             query_points: (N, 3) queries (t, y, x).
             times: (T,) times in frames, which may be fractional.
+            order: Convention of the queries; see `tracks`.
 
         Returns:
             (N, T, 2) velocities (x, y) in pixels per frame.
         """
-        return self.predictor.velocity(query_points, times)
+        return self.predictor.velocity(convert_queries(query_points, order), times)
 
     @validate_arguments
-    def at(self, time: float, query_points: np.ndarray | None = None) -> Tracks:
+    def at(
+        self, time: float, query_points: np.ndarray | None = None, order: QueryOrder = "tyx"
+    ) -> Tracks:
         """Locate points at a single time.
 
         Args:
             time: Time in frames, which may be fractional.
             query_points: (N, 3) queries (t, y, x). Defaults to the grid of `queries`.
+            order: Convention of the queries; see `tracks`.
 
         Returns:
             Tracks of length 1.
         """
-        points = self.queries() if query_points is None else query_points
-        return self.predictor.tracks(points, np.array([time]))
+        return self.predictor.tracks(self.queries(query_points, order=order), np.array([time]))

@@ -94,7 +94,7 @@ def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, np.ndarr
     queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
     with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
         report = fractional_progress(bar.update, len(queries[0]))
-        chains = chain_flows(FlowGraph(store), *queries, None, report)
+        chains = chain_flows(FlowGraph(store), *queries, report)
     return chains.xy.swapaxes(0, 1), chains.level.T == STRICT, chains.sigma.T.clip(CHAIN_NOISE_PX)
 
 

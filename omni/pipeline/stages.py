@@ -14,26 +14,31 @@ import torch
 
 from omni import __version__
 from omni.config import Config
-from omni.errors import reject_options
+from omni.core.tracks import QueryOrder
+from omni.errors import OmniError, reject_options
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
 from omni.field.progress import read_fit_progress, read_held_out_errors
 from omni.geometry.coords import processing_size
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.queries import Queries, apply_order
 from omni.pipeline.arrays import Video, locate_video
-from omni.pipeline.checks import keep_preprocessing_settings
+from omni.pipeline.checks import MaskSource, keep_preprocessing_settings
 from omni.pipeline.clicks import Objects, cache_clicked_masks
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.exports import export
 from omni.pipeline.fitting import make_trainers
-from omni.pipeline.inputs import Inputs, Queries, load_matches, open_inputs
+from omni.pipeline.inputs import Inputs, open_inputs
 from omni.pipeline.loading import create_run, open_locked, open_preprocessed, protect_inputs
+from omni.pipeline.matches import Layout, Matches, MatchesOrder, check_matches, import_matches
 from omni.pipeline.previews import visualize
-from omni.pipeline.protection import ProtectedInputs, record_inputs
+from omni.pipeline.protection import record_inputs
+from omni.pipeline.quality import log_quality, record_quality
 from omni.pipeline.run import Run
 from omni.pipeline.settings import resolve_settings
 from omni.pipeline.state import hash_supervision
 from omni.pipeline.summary import describe_expected_cost
+from omni.pipeline.trackers import Tracker
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
 from omni.runtime.files import reject_folder, remove
@@ -50,7 +55,6 @@ from omni.viz.summaries import Summaries
 
 __all__ = [
     "fit",
-    "import_matches",
     "optimize",
     "preprocess_video",
     "track",
@@ -65,14 +69,20 @@ _FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to cha
 @validate_arguments
 def optimize(
     video: Video,
-    run: Path | str | None = None,
+    run: Run | Path | str | None = None,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
-    masks: Path | str | None = None,
-    matches: Path | str | None = None,
+    masks: MaskSource = None,
+    matches: Matches = None,
     queries: Queries = None,
     refit: bool = False,
     objects: Objects = (),
+    tracker: Tracker | str | None = None,
+    matches_size: tuple[int, int] | None = None,
+    matches_order: MatchesOrder | None = None,
+    matches_frames: str = "",
+    order: QueryOrder = "tyx",
+    previews: bool = True,
 ) -> Run:
     """Run the full pipeline on a video: preprocess, fit, export tracks and visualize.
 
@@ -81,19 +91,34 @@ def optimize(
 
     Args:
         video: Video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
-            (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder.
-        run: Run folder. Defaults to `runs/VIDEO_NAME`.
+            (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder; or a `Run`,
+            which is continued.
+        run: Run folder or open run. Defaults to `runs/VIDEO_NAME`.
         config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
             new run, to the preset `default` with a GPU and `cpu` without.
         overrides: Settings of the form `section.key=value`, applied last.
-        masks: Object masks as a folder, a video or one image. None keeps the run's masks
-            or clicks, and "none" drops them to return to automatic objects.
-        matches: File of another tracker's tracks, used as additional correspondences.
+        masks: Object masks as a folder, a video or one image; or as labels (T, H, W), (H, W) of the
+            first frame, or (H, W) by frame index. None keeps the run's masks or clicks, and "none"
+            drops them to return to automatic objects.
+        matches: Another tracker's `Tracks`, or a file of them, to supervise the fit and correct
+            all tracks. None keeps the run's imported tracks, and "none" drops them.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
             to `tracks.npz`. Defaults to a grid.
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
+        tracker: Function `tracker(video, queries) -> (tracks, visible)` to call for such tracks, on
+            queries that omni chooses; or `module:function`, or an entry point of `omni.trackers`.
+            It receives (T, H, W, 3) uint8 RGB frames and (N, 3) queries (t, y, x) in their pixels,
+            and returns positions (N, T, 2) as (x, y) and their visibility (N, T). The run keeps
+            the result; add `matches="none"` to call the same tracker again.
+        matches_size: (H, W) of the frames that the positions of `matches` refer to, or (1, 1) if
+            they are normalized. Defaults to the size that they state, or else to the video's.
+        matches_order: Order of their axes of points (n) and frames (t), and of their coordinates.
+        matches_frames: Their source frame numbers, as FIRST-LAST or FIRST-LASTxSTEP. Defaults to
+            those that they state, or else to the processed frames.
+        order: Convention of an array of queries; see `Run.tracks`.
+        previews: Whether to write the preview videos and preliminary tracks.
 
     Returns:
         The finished run, which can track any point of any frame.
@@ -101,9 +126,12 @@ def optimize(
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
+    queries = apply_order(queries, order)
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries, matches, objects)
+        layout = Layout(matches_size, matches_order, matches_frames)
+        check_matches(matches, tracker, layout, inputs.video)
     if settings.device == "auto" and has_unusable_gpu():
         log.warning(
             "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
@@ -118,17 +146,19 @@ def optimize(
             )
             log.info("estimated cost after preprocessing: %s", estimate)
         preprocess_video(inputs, opened)
-        if matches is not None:
-            import_matches(opened, matches)
+        import_matches(opened, matches, tracker, layout, inputs.video)
         reusing = opened.with_track_reuse()
-        if settings.output.source == "fused":
+        if previews and settings.output.source == "fused":
             log.info("preliminary tracks from optical flow: %s", _write_flow_tracks(reusing))
         fit(opened)
         export(reusing, None, queries, edits=False)
         log.info("the tracks are ready: %s", opened.paths.tracks)
         if refit:
             fit(opened, refit=True)
-        visualize(opened, inputs.video, precomputed=Tracks.load(opened.paths.tracks))
+        quality = record_quality(opened)
+        if previews:
+            visualize(opened, inputs.video, precomputed=Tracks.load(opened.paths.tracks))
+    log_quality(quality)
     return opened
 
 
@@ -197,7 +227,7 @@ def fit(
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
     refit: bool = False,
-) -> None:
+) -> Run:
     """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
 
     Args:
@@ -207,6 +237,9 @@ def fit(
         overrides: Settings of the form `section.key=value`, with the same restrictions.
         refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
             is used instead of the first fit until one of those pins is undone.
+
+    Returns:
+        The fitted run.
 
     Raises:
         OmniError: The settings are invalid, or the run is not preprocessed, damaged or locked.
@@ -219,6 +252,7 @@ def fit(
         if RunPaths(Path(run)).config.is_file():
             settings = keep_preprocessing_settings(settings, resolve_settings(Path(run)), overrides)
         opened = open_preprocessed(Path(run), settings)
+    _finish_preprocessing(opened)
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
@@ -228,7 +262,7 @@ def fit(
         )
         if not pins:
             log.info("skipping the refit: no track has been corrected with a pin")
-            return
+            return opened
     checkpoint = RunPaths(folder).checkpoint
     step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
@@ -238,7 +272,7 @@ def fit(
                 opened.write_settings()
         if refit:
             EditLog(folder).overwrite(pins)
-        return
+        return opened
     pinned = opened.tracks(np.array([pin.query for pin in pins])) if pins else None
     with (
         lock_run(opened.folder),
@@ -249,7 +283,7 @@ def fit(
     ):
         opened.write_settings()
         remove(RunPaths(opened.paths.refit).edit_log)  # Deactivate the previous refit.
-        record["rollbacks"], record["held_out"] = 0, []
+        record["rollbacks"], record["held_out"], record["diverged"] = 0, [], False
         for trainer in make_trainers(store, settings, checkpoint, device, matches, pins, pinned):
             trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
             # The operations are so small that thread synchronization costs more than it gains,
@@ -262,70 +296,79 @@ def fit(
                 record["held_out"] = read_held_out_errors(checkpoint, trainer.key)
             record["rollbacks"] += trainer.rollbacks
             if trainer.diverged:
+                record["diverged"] = True
                 log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
             del trainer  # free this window before the next one is initialized
     if refit:
         EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
     opened.reload()
+    return opened
 
 
-def import_matches(run: Run | Path | str, path: Path | str) -> None:
-    """Copy another tracker's tracks into a preprocessed run, for use in fitting and tracking.
-
-    Raises:
-        OmniError: The file is unreadable, or its length differs from the video's.
-    """
-    with open_locked(run, open_preprocessed) as opened:
-        store = opened.store
-        ProtectedInputs(path).check_folders([opened.folder], [opened.paths.matches.name])
-        tracks = load_matches(path, store.num_frames, store.video_size)
-        tracks.save(opened.paths.matches)
-        opened.reload()
+def _finish_preprocessing(run: Run) -> None:
+    """Run the stages that other commands left pending, since they would outdate a fit."""
+    if not run.store.pending:
+        return
+    try:
+        video = run.video
+    except OmniError:
+        log.warning("the video of %s has moved or changed: fitting what is stored", run.folder)
+        return
+    with lock_run(run.folder):
+        preprocess_video(Inputs(video, None), run)
 
 
 @validate_arguments
 def track(
     video: Video,
-    run: Path | str | None = None,
+    run: Run | Path | str | None = None,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
-    masks: Path | str | None = None,
+    masks: MaskSource = None,
     queries: Queries = None,
     objects: Objects = (),
-) -> Path:
+    order: QueryOrder = "tyx",
+    previews: bool = True,
+) -> Run:
     """Track points by chaining optical flow, without fitting a motion field.
 
     Args:
         video: Video file, folder of frames, pattern, or array of frames; see `optimize`.
-        run: Run folder. Defaults to `runs/VIDEO_NAME`.
+        run: Run folder or open run. Defaults to `runs/VIDEO_NAME`.
         config: Settings, preset name or YAML file; see `optimize` for the default.
         overrides: Settings of the form `section.key=value`, applied last.
-        masks: Object masks as a folder, a video or one image. None keeps the run's masks
-            or clicks, and "none" drops them to return to automatic objects.
+        masks: Object masks; see `optimize`.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
+        order: Convention of an array of queries; see `Run.tracks`.
+        previews: Whether to write the preview videos.
 
     Returns:
-        The path of the tracks, `chains.npz` in the run folder. `overlay.mp4` is written beside it.
+        The run, which can track any point. The tracks of the queries are in `run.paths.chains`.
 
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
+    queries = apply_order(queries, order)
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries, objects=objects)
     with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
         preprocess_video(inputs, opened)
         path = _write_flow_tracks(opened, queries)
-        tracks = Tracks.load(path)
-        visualize(
-            opened.without_fit(),
-            inputs.video,
-            tracks=None if queries is None else tracks,
-            precomputed=tracks,
-        )
-        return path
+        tracks, quality = Tracks.load(path), record_quality(opened.without_fit())
+        if queries is not None:
+            opened.without_fit().predictor.lost.warn(tracks)
+        if previews:
+            visualize(
+                opened.without_fit(),
+                inputs.video,
+                tracks=None if queries is None else tracks,
+                precomputed=tracks,
+            )
+    log_quality(quality)
+    return opened
 
 
 def _write_flow_tracks(run: Run, queries: Queries = None) -> Path:

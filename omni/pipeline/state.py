@@ -37,8 +37,8 @@ class RunStage(StrEnum):
     """A resumable stage that commands can depend on.
 
     PREPROCESS is all the preprocessing that the settings ask for, except the optical flow of the
-    objects' CUTOUTS, which only tracking needs. OBJECTS requires object labels even if the settings
-    do not.
+    objects' CUTOUTS, which only tracking and the FIT need. OBJECTS requires object labels even if
+    the settings do not.
     """
 
     PREPROCESS = auto()
@@ -189,7 +189,7 @@ _STAGES = {
         (RunStage.PREPROCESS,), lambda paths: paths.manifest, RunState._inspect_cutouts
     ),
     RunStage.FIT: _StageSpec(
-        (RunStage.PREPROCESS,), lambda paths: paths.checkpoint, RunState._inspect_fit
+        (RunStage.CUTOUTS,), lambda paths: paths.checkpoint, RunState._inspect_fit
     ),
 }
 

@@ -1,4 +1,4 @@
-"""One-line summaries of a run's expected cost and of the quality of its result."""
+"""A one-line summary of a run's expected cost."""
 
 import timeit
 
@@ -7,11 +7,9 @@ import torch
 
 from omni.config import Config
 from omni.field.cost import estimate_fit_cost
-from omni.io.tracks.api import Tracks
-from omni.pipeline.run import Run
 from omni.runtime.threads import single_threaded_opencv
 
-__all__ = ["describe_expected_cost", "summarize_quality"]
+__all__ = ["describe_expected_cost"]
 
 _REFERENCE_FLOW_SECONDS = 0.051
 """Result of `_time_reference_flow` on the CPU on which the following times were measured."""
@@ -24,12 +22,6 @@ _TRACK_SECONDS_PER_POSITION = 8.5e-5
 
 _NUM_TRACKING_PASSES = 1.5
 """Points are tracked with flow once, before the fit. The overlay adds about half."""
-
-_MIN_GRADIENT_GRAY_LEVELS = 1.5
-"""Mean difference of adjacent pixels below which a frame is reported as textureless."""
-
-_MIN_RELIABLE_FRACTION = 0.75
-"""Fraction of reliable flow between adjacent frames below which the user is warned."""
 
 
 def describe_expected_cost(
@@ -77,35 +69,3 @@ def _format_duration(seconds: float) -> str:
     if seconds >= 5400:
         return f"{seconds / 3600:.1f} h"
     return f"{max(1, round(seconds))} s" if seconds < 90 else f"{seconds / 60:.0f} min"
-
-
-def summarize_quality(run: Run, tracks: Tracks) -> str:
-    """Summarize the visibility of the tracks, the fit error, the run time and any difficulties."""
-    stages = run.report.get("stages", {})
-    statistics = [f"{100 * tracks.visible.mean():.0f} % of the tracked positions are visible"]
-    if held_out := stages.get("fit", {}).get("held_out"):
-        worst = max(window["median"] for window in held_out)
-        where = " in the worst window" if len(held_out) > 1 else ""
-        statistics.append(f"median error on held-out tracks {worst:.2f} px{where}")
-    seconds = sum(record.get("seconds", 0) for record in stages.values())
-    statistics.append(f"{_format_duration(seconds)} in total")
-    return ", ".join(statistics) + "".join(f"; {note}" for note in _list_difficulties(run))
-
-
-def _list_difficulties(run: Run) -> list[str]:
-    """List the properties of the video that limit tracking, with remedies where there are any."""
-    store, notes = run.store, []
-    if cuts := store.meta("frames")["cuts"]:
-        shot_repeats = len(np.unique(store.shots)) <= len(cuts)
-        suffix = " and resume when their shot returns" if shot_repeats else ""
-        notes.append(f"tracks end at the cuts before frames {', '.join(map(str, cuts))}{suffix}")
-    adjacent_stats = store.meta("evidence").get("gaps", [{}])[0]
-    if adjacent_stats.get("reliable", 1.0) < _MIN_RELIABLE_FRACTION:
-        untried = not store.meta("flow")["provider"].startswith("mixed")
-        remedy = ": try --set flow.provider=mixed" * untried
-        notes.append(f"flow is often unreliable (fast motion, blur or occlusion){remedy}")
-    frame = np.asarray(store.frames[len(store.frames) // 2], np.float32).mean(-1)
-    contrast = np.abs(np.diff(frame, axis=0)).mean(), np.abs(np.diff(frame, axis=1)).mean()
-    if max(contrast) < _MIN_GRADIENT_GRAY_LEVELS:
-        notes.append("much of the frame has too little texture to track")
-    return notes

@@ -15,7 +15,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import Any
 
 import cv2
@@ -26,6 +25,7 @@ from omni.geometry.coords import resize_frame
 from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
 from omni.pretrained.sam2_memory import MEMORY_FRAMES, Memory, Timing, encode_masks, find_objects
 from omni.pretrained.weights import read_weights, wrap_load_errors
+from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import chunk_slices
 
 __all__ = ["Embedding", "Sam2", "propagate_object_masks"]
@@ -230,14 +230,12 @@ def propagate_object_masks(
         masked frame to the end of the video, then backward from it to the start.
 
     Raises:
-        OmniError: The weights are corrupt or belong to another network.
+        OmniError: The weights are corrupt or belong to another network, or the temporary folder
+            has no room for the frames.
     """
     network, horizon = Sam2(weights, device), min(count, MEMORY_FRAMES)
     size = network.side, network.side
-    with TemporaryFile() as file:
-        resized = np.memmap(file, np.uint8, "w+", shape=(count, *size, 3))
-        for t, frame in enumerate(frames):
-            resized[t] = resize_frame(frame, size)
+    with spool_frames((resize_frame(frame, size) for frame in frames), count) as resized:
         given, anchors, recent = {}, {}, dict[int, list[Memory]]()
         for t, object_masks in masks.items():
             scaled = (

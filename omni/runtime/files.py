@@ -7,19 +7,20 @@ import math
 import os
 import shutil
 import stat
+import struct
 import tempfile
 import time
 import zipfile
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.runtime.memory import require_memory
+from omni.runtime.memory import available_memory, require_memory
 
 __all__ = [
     "atomic_path",
@@ -34,11 +35,14 @@ __all__ = [
     "reject_folder",
     "remove",
     "replace",
+    "report_read_errors",
     "require_arrays",
     "save_cached_arrays",
     "sync_folder",
     "write_atomic",
 ]
+
+_Item = TypeVar("_Item")
 
 _DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _MAX_JSON_BYTES = 256 << 20
@@ -168,6 +172,25 @@ def make_write_error(path: Path, error: OSError) -> OmniError:
     return OmniError(f"cannot write {path} ({error.strerror}): {advice}")
 
 
+def report_read_errors(items: Iterable[_Item], *kinds: type[Exception]) -> Iterator[_Item]:
+    """Yield items that are produced lazily, so that their writer is not blamed for their failure.
+
+    Raises:
+        OmniError: Producing an item raised one of `kinds`, or an `OSError` other than a full disk.
+    """
+    caught: tuple[type[Exception], ...] = (OSError, *kinds)
+    try:
+        yield from items
+    except caught as error:
+        if getattr(error, "errno", None) in _DISK_FULL_ERRNOS:
+            raise
+        name = getattr(error, "filename", None) or "an input"
+        reason = getattr(error, "strerror", None) or error
+        raise OmniError(
+            f"cannot read {name} ({reason}): check that it still exists and is readable"
+        ) from None
+
+
 def read_json(path: Path) -> Any:
     """Parse a JSON file; return None if it is missing, invalid, too large or not a regular file."""
     try:
@@ -250,7 +273,7 @@ def open_archive(path: Path) -> zipfile.ZipFile:
 
 
 def read_arrays(
-    path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = ()
+    path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = (), may_map: bool = False
 ) -> dict[str, np.ndarray]:
     """Read the numeric and boolean arrays of an untrusted `.npz` file.
 
@@ -260,6 +283,8 @@ def read_arrays(
         path: File to read.
         required: Names of the arrays that must be present.
         text: Names of the string arrays to include. Other string arrays are skipped.
+        may_map: Whether to return read-only memory maps if the file is uncompressed and would fill
+            more than a quarter of the available memory.
 
     Raises:
         OmniError: The file is missing, invalid or too large, or lacks a required array.
@@ -269,10 +294,11 @@ def read_arrays(
         raise OmniError(f"{path} does not exist: give the path of an .npz file")
     arrays = {}
     try:
-        with open_archive(path) as archive:
+        mapped = may_map and 4 * path.stat().st_size > available_memory() and _is_stored(path)
+        with zipfile.ZipFile(path) if mapped else open_archive(path) as archive:
             for member in archive.infolist():
                 name = member.filename.removesuffix(".npy")
-                array = _read_array(archive, member)
+                array = _read_array(archive, member, path if mapped else None)
                 if array.dtype.kind not in "SU" or name in text:
                     arrays[name] = array
     except OmniError:
@@ -294,18 +320,32 @@ def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Seque
         raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {present})")
 
 
-def _read_array(archive: zipfile.ZipFile, member: zipfile.ZipInfo) -> np.ndarray:
-    """Read one `.npy` member after validating its dtype and declared size."""
+def _is_stored(path: Path) -> bool:
+    """Return whether all members of a zip file are uncompressed."""
+    with zipfile.ZipFile(path) as archive:
+        return all(member.compress_type == zipfile.ZIP_STORED for member in archive.infolist())
+
+
+def _read_array(archive: zipfile.ZipFile, member: zipfile.ZipInfo, path: Path | None) -> np.ndarray:
+    """Validate one `.npy` member and read it, or map it if the archive's `path` is given."""
     with archive.open(member) as file:
         version = np.lib.format.read_magic(file)
         read_header = np.lib.format.read_array_header_1_0
         if version != (1, 0):
             read_header = np.lib.format.read_array_header_2_0
-        shape, _, dtype = read_header(file)
+        shape, fortran, dtype = read_header(file)
         data_bytes = member.file_size - file.tell()
     if dtype.kind not in "SU" and (dtype.kind not in "biuf" or dtype.itemsize > 8):
         raise ValueError(f"{member.filename} holds {dtype}, not numbers")
     if min(shape, default=0) < 0 or math.prod(shape) * dtype.itemsize != data_bytes:
         raise ValueError(f"{member.filename} declares {shape} {dtype} but has {data_bytes} bytes")
     with archive.open(member) as file:
-        return np.lib.format.read_array(file, allow_pickle=False)
+        if path is None or not shape or not data_bytes:
+            return np.lib.format.read_array(file, allow_pickle=False)
+        while file.read(_BLOCK_BYTES):  # reading to the end verifies the checksum
+            pass
+    with open(path, "rb") as raw:
+        # The member follows its local header, which ends with the lengths of two more fields.
+        raw.seek(member.header_offset + 26)
+        end = sum(struct.unpack("<HH", raw.read(4))) + raw.tell() + member.file_size
+    return np.memmap(path, dtype, "r", end - data_bytes, shape, "F" if fortran else "C")

@@ -19,7 +19,6 @@ class RunPaths:
         windows: Folder of the fields of the windows before the one in the checkpoint.
         refit: Folder of a second fit, which is also supervised by manual pins.
         tracks: Tracks exported after the fit.
-        anchors: Folder of the cached tracks that dense tracking starts from.
         plate: Copy of the video for the viewer.
         inputs: Paths of the masks, queries and matches that the run was given.
         report: Timings and statistics of the stages.
@@ -49,7 +48,6 @@ class RunPaths:
         self.windows = folder / "windows"
         self.refit = folder / "refit"
         self.tracks = folder / "tracks.npz"
-        self.anchors = folder / "anchors"
         self.plate = folder / "plate.mp4"
         self.inputs = folder / "inputs.json"
         self.report = folder / "report.json"

@@ -7,10 +7,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import psutil
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from omni.errors import OmniError
 from omni.runtime.files import read_json, write_atomic
@@ -31,6 +31,8 @@ class _Record(BaseModel):
 class _HeldOutErrors(_Record):
     median: float
     within_1px: float
+    within_3px: float = 1
+    window: int = 0
 
 
 class _StageReport(_Record):
@@ -38,6 +40,10 @@ class _StageReport(_Record):
     cpu_seconds: float = 0
     peak_memory_mb: float
     held_out: list[_HeldOutErrors] = []
+    windows: list[Annotated[list[int], Field(min_length=2, max_length=2)]] = []
+    reliable: float = 0
+    frames: dict[str, float] = {}
+    summary: list[str] = []
 
 
 class _Report(_Record):

@@ -34,6 +34,7 @@ import cv2
 import numpy as np
 
 from omni.core.cutout import Cutout
+from omni.core.labels import resize_labels
 from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.errors import DamagedError, OmniError
@@ -420,13 +421,7 @@ class Store:
 
     def labels_to_video_size(self, labels: np.ndarray) -> np.ndarray:
         """Resize (h, w) uint8 labels to the original size, with 0 outside the region."""
-        extent = self.region.extent
-        resized, best = np.zeros(extent, np.uint8), np.zeros(extent, np.float32)
-        for label in np.unique(labels):  # interpolating each object gives smooth outlines
-            coverage = cv2.resize((labels == label).astype(np.float32), extent[::-1])
-            resized[coverage > best] = label
-            np.maximum(best, coverage, out=best)
-        return self.region.paste(resized)
+        return self.region.paste(resize_labels(np.array(labels), self.region.extent))
 
     @property
     def num_frames(self) -> int:

@@ -1,6 +1,6 @@
 """Load and propagate the paint and mask annotations that the editing tasks share."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Literal
 
@@ -10,9 +10,10 @@ from omni.editing.propagation import MaskPropagator
 from omni.errors import OmniError
 from omni.io.video.source import VideoSource
 from omni.pipeline.edit_log import EditLog
+from omni.pipeline.grid import get_labels
 from omni.pipeline.mask_tracking import can_track_masks, propagate_labels
 from omni.pipeline.opening import is_preprocessed, open_run
-from omni.pipeline.queries import get_labels, require_label
+from omni.pipeline.queries import require_label
 from omni.pipeline.run import Run
 from omni.pipeline.settings import inference_device, resolve_settings
 from omni.pipeline.state import RunStage
@@ -24,7 +25,7 @@ __all__ = ["list_viewer_images", "open_labeled_run", "propagate_annotations", "r
 def propagate_annotations(
     folder: Path,
     video: VideoSource,
-    masks: dict[int, np.ndarray],
+    masks: Mapping[int, np.ndarray],
     unknown: int | None = None,
     device: str | None = None,
 ) -> Iterator[np.ndarray]:

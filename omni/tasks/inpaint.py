@@ -11,7 +11,6 @@ from omni.io.video.output import EditOutput, check_output_format
 from omni.pipeline.clicks import Objects
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run
-from omni.pipeline.queries import select_object_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
 from omni.tasks.object_selection import select_objects
@@ -78,10 +77,10 @@ def inpaint_video(
         """Report conversions and encoder errors after input errors, but before the fit."""
         return EditOutput(out, source, "holes" if holes else "edited", codec, crf, still=still)
 
-    opened, labels = select_objects(
+    opened, labels, others = select_objects(
         run, folder, source, masks, objects, label, static_mask, device, on_validated=plan_output
     )
-    object_masks = select_object_masks(opened.add_shadows(labels) if with_shadow else labels, None)
+    object_masks = opened.add_shadows(labels) if with_shadow else labels
     if plate is None and len(object_masks) < len(source):
         num_unmasked = len(source) - len(object_masks)
         log.warning(
@@ -90,7 +89,7 @@ def inpaint_video(
     unseen = UnseenArea(object_masks)
     frames = (
         np.dstack([result.image, ~result.unseen]) if holes else result.image
-        for result in unseen.count(indices, opened.inpaint(object_masks, indices))
+        for result in unseen.count(indices, opened.inpaint(object_masks, indices, others))
     )
     with progress_bar("inpainting", len(indices), unit="frames") as bar:
         plan_output().write(with_progress(frames, bar.update))

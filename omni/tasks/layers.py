@@ -3,9 +3,10 @@
 import json
 import logging
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import combinations
 from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -13,6 +14,7 @@ from typing import IO, Any, Literal
 
 import numpy as np
 
+from omni.editing.depth_order import find_occlusions, order_by_occlusion
 from omni.editing.inpainting import InpaintedFrame, UnseenArea
 from omni.editing.matting import extract_objects, find_bounding_box
 from omni.editing.object_surfaces import (
@@ -32,7 +34,7 @@ from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import make_folder, make_write_error, write_atomic
+from omni.runtime.files import make_folder, make_write_error, report_read_errors, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 from omni.tasks.object_selection import select_objects
 
@@ -49,7 +51,7 @@ log = logging.getLogger(__name__)
 
 @validate_arguments
 def export_layers(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     masks: Path | str | None = None,
     objects: Objects = (),
@@ -63,7 +65,7 @@ def export_layers(
     """Split a video into RGBA objects and a clean background, whose composite reproduces it.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output folder. It receives the layers, their canonical images and `layers.json`.
         masks: A single mask, which is propagated to all frames, or a folder or video of masks. Each
             label becomes a layer. Defaults to the masks drawn in the viewer, or else to the run's
@@ -80,6 +82,8 @@ def export_layers(
 
     Returns:
         The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
+        A layer's `in_front_of` lists the objects that occlusions show to be behind it; the order
+        of other objects is a guess, about which a warning is logged.
         `unseen_fraction` is the fraction of the masked pixels that no frame reveals.
 
     Raises:
@@ -88,6 +92,9 @@ def export_layers(
             folder, or a file cannot be read or written.
     """
     out = Path(out)
+    if isinstance(run, Run):
+        video, device = video or run.video.path, device or str(run.device)
+        run = run.folder
     _check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
     dtype = next(source.native_frames()).dtype
@@ -96,7 +103,7 @@ def export_layers(
     known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
     _reject_stale_layers(out, source, format, known_labels)
     background = EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
-    opened, labels = select_objects(
+    opened, labels, others = select_objects(
         run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
     )
     if num_unmasked := len(source) - len(labels):
@@ -105,11 +112,10 @@ def export_layers(
     surfaces = [] if motion is None else find_object_surfaces(motion, opened.store.region, labels)
     if not surfaces:
         log.warning(
-            "%s has no fitted field, so there are no canonical images and the objects are "
-            "ordered by their height in the frame: `omni fit` fits the field",
-            folder,
+            "%s has no fitted field, so there are no canonical images: run `omni fit`", folder
         )
-    order = sort_by_depth(labels, surfaces)
+    behind = _order_objects(labels, surfaces)
+    order = list(behind)
     stills = [_describe_canonical(opened, surface, format) for surface in surfaces]
     _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
     owners = opened.add_shadows(labels) if with_shadow else labels
@@ -118,17 +124,19 @@ def export_layers(
         k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
         for k in (BACKGROUND, *order)
     }
+    for k, entry in entries.items():
+        entry["in_front_of"] = sorted(behind.get(k, ()))
     make_folder(out)
     try:
         (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
         with TemporaryFile(dir=out) as file:
             spool = _Spool(file, source.size)
-            inpainted = unseen.count(range(len(source)), opened.inpaint(owners))
+            inpainted = unseen.count(range(len(source)), opened.inpaint(owners, None, others))
             frames = _split_frames(
                 source, inpainted, labels, owners, order, surfaces, background, spool
             )
             with progress_bar("separating", len(source), unit="frames") as bar:
-                background.write(with_progress(frames, bar.update))
+                background.write(with_progress(report_read_errors(frames), bar.update))
             with progress_bar(
                 "layers", len(order) * len(source) + len(surfaces), unit="images"
             ) as bar:
@@ -147,6 +155,21 @@ def export_layers(
     }
     write_atomic(out / MANIFEST_NAME, f"{json.dumps(manifest, indent=2)}\n".encode())
     return manifest
+
+
+def _order_objects(
+    labels: Mapping[int, np.ndarray], surfaces: list[ObjectSurface]
+) -> dict[int, set[int]]:
+    """Return the result of `order_by_occlusion`, with a warning if part of it is a guess."""
+    behind = order_by_occlusion(sort_by_depth(labels, surfaces), find_occlusions(labels))
+    if guessed := [f"{a} and {b}" for a, b in combinations(behind, 2) if a not in behind[b]]:
+        log.warning(
+            "no occlusion shows the depth order of the objects %s, so their order in %s is a "
+            "guess: check it before you move a layer or put something between them",
+            ", ".join(guessed[:5]) + ", ..." * (len(guessed) > 5),
+            MANIFEST_NAME,
+        )
+    return behind
 
 
 @dataclass
@@ -180,8 +203,8 @@ class _Spool:
 def _split_frames(
     source: VideoSource,
     inpainted: Iterator[InpaintedFrame],
-    labels: dict[int, np.ndarray],
-    owners: dict[int, np.ndarray],
+    labels: Mapping[int, np.ndarray],
+    owners: Mapping[int, np.ndarray],
     order: list[int],
     surfaces: list[ObjectSurface],
     output: EditOutput,
@@ -209,7 +232,7 @@ def _write_canonical(
     path: Path,
     run: Run,
     surface: ObjectSurface,
-    labels: dict[int, np.ndarray],
+    labels: Mapping[int, np.ndarray],
     spool: _Spool,
     source_dtype: np.dtype,
 ) -> None:

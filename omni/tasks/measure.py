@@ -130,9 +130,8 @@ def measure_points(
     """
     protect_inputs(out, run, queries, None if still == "camera" else still, video)
     out = Path(out)
-    is_table_or_plot = (
-        out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and format_frame_path(out, 0) == out
-    )
+    is_sequence = out.suffix.lower() == ".png" and format_frame_path(out, 0) != out
+    is_table_or_plot = out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and not is_sequence
     if not is_table_or_plot:
         check_preview_path(out)
     if out.suffix.lower() not in TABLE_SUFFIXES:

@@ -1,19 +1,21 @@
 """Turn `--masks`, `--object` and `--label` into per-frame labels for removal and layer export."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import reduce
 from pathlib import Path
 
 import numpy as np
 
+from omni.core.labels import PackedLabels
 from omni.editing.logos import covers_static_logo
 from omni.errors import OmniError
 from omni.io.video.source import VideoSource
 from omni.pipeline.clicks import Objects, resolve_masks
 from omni.pipeline.edit_log import EditLog
+from omni.pipeline.grid import get_labels
 from omni.pipeline.opening import open_run
-from omni.pipeline.queries import get_labels, require_label, select_object_masks
+from omni.pipeline.queries import require_label
 from omni.pipeline.run import Run
 from omni.pipeline.state import RunStage
 from omni.storage.store import UNKNOWN_LABEL
@@ -38,7 +40,7 @@ def select_objects(
     device: str | None,
     default_to_all: bool = False,
     on_validated: Callable[[], object] = lambda: None,
-) -> tuple[Run, dict[int, np.ndarray]]:
+) -> tuple[Run, PackedLabels, PackedLabels | None]:
     """Validate a selection of objects, then complete the run and track the masks if necessary.
 
     `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
@@ -46,11 +48,13 @@ def select_objects(
     See `inpaint_video` for the other arguments.
 
     Returns:
-        The run, and (H, W) uint8 labels by frame index, which are 0 outside the selected objects.
+        The run; (H, W) uint8 labels by frame index, which are 0 outside the selected objects; and
+        the labels of the objects that `label` leaves out, unless the run has them itself.
 
     Raises:
         OmniError: The masks are missing, empty or nearly full, or the label does not exist.
     """
+    label_maps: Mapping[int, np.ndarray] | None
     label_maps = resolve_masks(masks, objects, source, folder, device)
     is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
     is_unmasked = label_maps is None and not EditLog(folder).image_paths("mask")
@@ -60,7 +64,7 @@ def select_objects(
     require_label(label_maps.values(), label)
     selected = _keep_selected(label_maps, label)
     if static_mask:  # the union is what must leave some background
-        selected = {0: reduce(np.maximum, selected.values())}
+        selected = PackedLabels([(0, reduce(np.maximum, selected.values()))])
     masked_fraction = float(np.mean([(labels > 0).mean() for labels in selected.values()]))
     if not 0 < masked_fraction < MAX_MASKED_FRACTION:
         problem = "cover nearly everything" if masked_fraction else "are empty"
@@ -69,27 +73,32 @@ def select_objects(
     on_validated()
     opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
-        selected = dict.fromkeys(range(len(source)), next(iter(selected.values())))
+        mask = next(iter(selected.values()))
+        selected = PackedLabels((t, mask) for t in range(len(source)))
     elif static_mask is False or is_sparse:
         video = source.contrast_enhanced()
         tracked = propagate_annotations(folder, video, label_maps, device=device)
-        selected = _keep_selected(dict(enumerate(tracked)), label)
-    return opened, selected
+        label_maps = PackedLabels(enumerate(tracked))
+        selected = _keep_selected(label_maps, label)
+    if label is None or (is_unmasked and not is_sparse):
+        return opened, selected, None
+    others = ((t, k * ((k != label) & (k != UNKNOWN_LABEL))) for t, k in label_maps.items())
+    return opened, selected, PackedLabels(others)
 
 
 def _read_run_objects(
     run: Path | str, source: VideoSource, label: int | None, device: str | None
-) -> tuple[dict[int, np.ndarray], bool]:
+) -> tuple[PackedLabels, bool]:
     """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
     if label is not None:
         store = open_labeled_run(run, source, label, device).store
     elif (store := open_run(run, source, RunStage.PREPROCESS, device).store).labels is None:
         store = open_run(run, source, RunStage.OBJECTS, device).store
-    label_maps = {
-        t: store.labels_to_video_size(labels)
+    label_maps = PackedLabels(
+        (t, store.labels_to_video_size(labels))
         for t, labels in enumerate(get_labels(store))
         if (labels != UNKNOWN_LABEL).any()
-    }
+    )
     if not any(labels.any() for labels in label_maps.values()):
         raise OmniError(
             f"no moving objects were found in {source.path}: select one with --object or --masks"
@@ -97,12 +106,15 @@ def _read_run_objects(
     return label_maps, len(label_maps) < len(source)
 
 
-def _keep_selected(label_maps: dict[int, np.ndarray], label: int | None) -> dict[int, np.ndarray]:
+def _keep_selected(label_maps: Mapping[int, np.ndarray], label: int | None) -> PackedLabels:
     """Set the unknown pixels to 0 and, if `label` is given, the other objects too."""
-    return {t: label_maps[t] * mask for t, mask in select_object_masks(label_maps, label).items()}
+    return PackedLabels(
+        (t, labels * (labels != UNKNOWN_LABEL if label is None else labels == label))
+        for t, labels in label_maps.items()
+    )
 
 
-def _is_logo_mask(masks: dict[int, np.ndarray], source: VideoSource) -> bool:
+def _is_logo_mask(masks: Mapping[int, np.ndarray], source: VideoSource) -> bool:
     """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
     if len(masks) != 1:
         return False

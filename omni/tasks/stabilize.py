@@ -12,10 +12,10 @@ from omni.errors import OmniError, reject_options
 from omni.geometry.coords import transform_points
 from omni.io.tables import write_table
 from omni.io.tracks.cornerpin import format_corner_pin
+from omni.io.tracks.queries import Queries
 from omni.io.video.output import EditOutput, check_output_format
 from omni.io.video.source import VideoSource
 from omni.pipeline.clicks import Objects, resolve_masks
-from omni.pipeline.inputs import Queries
 from omni.pipeline.loading import protect_inputs
 from omni.pipeline.opening import locate_run, open_run
 from omni.pipeline.queries import object_queries, require_label

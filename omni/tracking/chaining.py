@@ -21,7 +21,6 @@ from omni.geometry.coords import inside, length
 from omni.runtime.progress import no_progress
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.flow_graph import FlowGraph, FlowLinks
-from omni.tracking.imported import ImportedTracks
 
 __all__ = ["Chains", "fuse_estimates", "chain_flows"]
 
@@ -116,7 +115,6 @@ def chain_flows(
     flow_graph: FlowGraph,
     frames: np.ndarray,
     xy: np.ndarray,
-    imported: ImportedTracks | None = None,
     report_fraction: Callable[[float], None] = no_progress,
 ) -> Chains:
     """Chain flows from the queries through the whole video.
@@ -125,7 +123,6 @@ def chain_flows(
         flow_graph: The stored flows.
         frames: (N,) query frames.
         xy: (N, 2) query positions in processing pixels.
-        imported: Another tracker's tracks, which add one candidate per frame.
         report_fraction: Called with the fraction of the work finished since the previous call.
 
     Returns:
@@ -133,9 +130,7 @@ def chain_flows(
     """
     chains = Chains.start(flow_graph.num_frames, frames, xy)
     labels, outside = flow_graph.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
-    builder = _ChainBuilder(
-        chains, flow_graph, imported, frames, labels, np.zeros(len(xy), bool), outside
-    )
+    builder = _ChainBuilder(chains, flow_graph, frames, labels, np.zeros(len(xy), bool), outside)
     schedule = [
         (side, step, t) for side, step in SWEEPS for t in range(flow_graph.num_frames)[::step]
     ]
@@ -156,7 +151,6 @@ class _ChainBuilder:
     Attributes:
         chains: States of the points, updated in place.
         flow_graph: The stored flows.
-        imported: Another tracker's tracks, or None.
         frames: (N,) query frames.
         labels: (N,) mask label of each query, which its track must keep.
         was_occluded: (N,) mask of the points that most links found occluded in some frame.
@@ -166,7 +160,6 @@ class _ChainBuilder:
 
     chains: Chains
     flow_graph: FlowGraph
-    imported: ImportedTracks | None
     frames: np.ndarray
     labels: np.ndarray
     was_occluded: np.ndarray
@@ -181,16 +174,9 @@ class _ChainBuilder:
         chains.occluded[target, rows] = 0
         sources = [target - step * gap for gap in flow_graph.gaps]
         sources = [source for source in sources if flow_graph.has_pair(source, target)]
-        if not len(rows) or not (sources or self.imported):
+        if not len(rows) or not sources:
             return
-        candidates = [self._extend_chains(sources, target, rows)] if sources else []
-        if self.imported is not None:
-            frames = self.frames[rows]
-            estimate = self.imported.advect(frames, chains.xy[frames, rows], target)
-            xy, sigma, visible = (array[None] for array in estimate)
-            level = np.where(np.isfinite(sigma), np.where(visible, STRICT, LOOSE), LOST)
-            candidates.append((xy, sigma, level, sigma, np.ones_like(sigma)))
-        xy, sigma, level, error, stretch = map(np.concatenate, zip(*candidates, strict=True))
+        xy, sigma, level, error, stretch = self._extend_chains(sources, target, rows)
         # Discard links that end on another masked object or outside the frame.
         label, expected = flow_graph.lookup_labels(target, xy), self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)

@@ -6,7 +6,8 @@ structures, textureless planes and occluded points, but only of surfaces that it
 - Where both agree, they are averaged. The better the rendering, the more the visibility is that
   of the field.
 - Where they disagree, the field wins if it renders the track well and confident flow does not
-  contradict it, or if both find the point occluded and the rendering is at least fair.
+  contradict it, or if both find the point occluded and the rendering is at least fair. It never
+  replaces a confident position of another tracker.
 
 Shapes: N points, T frames. Positions are in processing pixels.
 """
@@ -17,7 +18,7 @@ from omni.core.region import Region
 from omni.field.motion import WELL_RENDERED_ERROR, FieldTracks
 from omni.geometry.coords import length, tolerance_scale
 from omni.tracking.objects import AGREEMENT_RADIUS_PX
-from omni.tracking.selection.candidates import FIELD
+from omni.tracking.selection.candidates import FIELD, IMPORTED
 from omni.tracking.selection.network import Selection
 from omni.tracking.uncertainty import MIN_SIGMA_PX, estimate_inlier_probability
 
@@ -36,12 +37,14 @@ def combine_with_field(flow: Selection, field: FieldTracks, region: Region) -> N
         region: Processed region of the video.
     """
     xy, sigma = region.to_processing(field.xy), field.sigma * region.scale + MIN_SIGMA_PX
-    close = length(xy - flow.xy) < AGREEMENT_RADIUS_PX * tolerance_scale(region.size)
+    distance, radius = length(xy - flow.xy), AGREEMENT_RADIUS_PX * tolerance_scale(region.size)
+    close = distance < radius
     # The high power leaves only the frames in which flow is nearly certain.
     contradiction = (~close * flow.confidence**4).sum(1) / (flow.confidence.sum(1) + 1e-6)
     trusted = field.error + contradiction[:, None] < WELL_RENDERED_ERROR
     occluded = np.maximum(flow.visibility, field.visibility) < 0.5
     wins = trusted | (occluded & (field.error < FAIRLY_RENDERED_ERROR))
+    wins &= (flow.source[..., 0] != IMPORTED) | (flow.confidence < 0.5)
     position_weight = np.where(close, flow.sigma / (flow.sigma + sigma), 1)
     weight = np.where(close, 1 / (1 + (field.error / WELL_RENDERED_ERROR) ** 2), 1)
     # The field has learned its motion from flow, so it inherits the uncertainty of flow.
@@ -54,3 +57,5 @@ def combine_with_field(flow: Selection, field: FieldTracks, region: Region) -> N
         source=np.dstack([np.full_like(flow.source[..., 0], FIELD), flow.source[..., 0]]),
     )
     flow.update(np.arange(len(xy)), (close | wins) & np.isfinite(field.depth), combined)
+    # Beyond the radius, one of them has failed, which says no more about the other.
+    flow.disagreement[:] = np.fmin(distance, radius) * np.isfinite(field.depth)

@@ -1,167 +1,191 @@
-"""Track all pixels of a frame: cache its anchors on disk and stream the tracks to a file.
+"""Track all pixels of a frame by adaptive subdivision.
 
-An anchor is a grid point that the full tracker has tracked, and from which nearby pixels are
-interpolated.
+The frame is divided into square cells, whose four corners and center are tracked as ordinary
+queries. If one affine motion explains all five tracks, the pixels of the cell are interpolated
+bilinearly. Otherwise the cell is split into four, down to single pixels. A
+pixel's track is therefore either that of a sparse query or close to it.
 
-Shapes: R x C anchors, H' x W' grid points, T frames or times.
+Shapes: N pixels, C cells, M times. A lattice index (x, y) counts the spacings of the finest grid.
 """
 
-import shutil
-import zipfile
-from contextlib import ExitStack, suppress
-from pathlib import Path
-from tempfile import TemporaryFile
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
-from omni.core.tracks import ARRAY_DTYPES, check_times
-from omni.errors import OmniError
-from omni.geometry.coords import pixel_centers
-from omni.runtime.files import atomic_path, make_write_error
-from omni.runtime.progress import Progress, no_progress, progress_bar
-from omni.storage.lock import lock_run
-from omni.storage.stage import Stage
-from omni.tracking.anchors import Anchors
+from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
+from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers, tolerance_scale
+from omni.io.tracks.api import Tracks
+from omni.runtime.memory import require_memory
+from omni.runtime.progress import Progress, no_progress
+from omni.runtime.threads import chunk_slices
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.network import Selection
-from omni.tracking.selection.nodes import make_node_grid
 
-__all__ = ["open_anchor_stage", "track_anchors", "write_dense"]
+__all__ = ["DenseTracker"]
 
-ANCHORS_PER_BATCH = 4096
-"""Number of anchors tracked between two saves."""
+LARGEST_CELL_PX = 8.0
+"""Approximate side of the first cells in processing pixels, at a 256 px short side. An object that
+passes between their corners and centers is found only if it has a label."""
 
-BYTES_PER_POSITION = sum(
-    np.dtype(kind).itemsize for kind in (ARRAY_DTYPES["tracks"], *ARRAY_DTYPES.values())
-)
-"""File size of one point at one time; `tracks` counts twice, for x and y."""
+FINEST_SPACING_PX = 0.5
+"""Approximate spacing in processing pixels below which pixels share a track. It bounds the cost of
+videos that are much larger than their flow."""
 
+TOLERANCE_PX = 0.4
+"""Mean error of a center's visible positions up to which its cell is interpolated, in processing
+pixels at a 256 px short side."""
 
-def open_anchor_stage(folder: Path, key: str, size: tuple[int, int], num_frames: int) -> Stage:
-    """Open or create the resumable cache of one frame's anchors.
+_CELL_POINTS = np.array([(0, 0), (2, 0), (0, 2), (2, 2), (1, 1)])
+"""The corners and the center (x, y) of a cell, in half sides."""
 
-    Its (R, C, T, 7) array is filled row by row with the fields of `Selection`: x, y, confidence,
-    visibility, sigma and two sources.
-
-    Args:
-        folder: Folder for this frame's anchors.
-        key: Hash of the inputs and settings. Rows saved under another key are discarded.
-        size: Processing size (h, w).
-        num_frames: Number of frames in the video.
-
-    Raises:
-        OSError: The folder is not writable.
-    """
-    rows, columns = make_node_grid(size)[0].shape[:2]
-    return Stage(folder, key, {"anchors": ((rows, columns, num_frames, 7), np.float32)}, rows)
+_Arrays = dict[str, np.ndarray]
+"""The arrays of `Tracks` by name, with displacements from the query in place of positions."""
 
 
-def track_anchors(
-    predictor: TrackPredictor, frame: int, stage: Stage, progress: Progress = no_progress
-) -> Anchors:
-    """Track the anchors of a frame, skipping the rows that are already cached.
+class DenseTracker:
+    """Tracks the points of a pixel grid, at a fraction of the cost of a query for each.
+
+    A result does not depend on the other points of a call. Consecutive calls on adjacent bands of
+    rows share their work. An instance is not thread-safe.
 
     Args:
-        predictor: Track predictor without anchors.
-        frame: Index of the query frame.
-        stage: Cache returned by `open_anchor_stage`.
-        progress: Called with the number of newly finished anchors.
+        predictor: Tracker of sparse queries.
+        frame: Time of the grid, in frames.
+        stride: Spacing of the grid in original pixels; see `Region.grid_queries`.
+        labels: (h, w) object labels of that frame. A pixel is interpolated only within its object.
     """
-    grid, _ = make_node_grid(predictor.size)
-    columns, values = grid.shape[1], stage.arrays["anchors"]
-    # A crafted file can have valid checksums, so check the values too.
-    stage.done &= np.isfinite(values).all((1, 2, 3))
-    progress(columns * int(stage.done.sum()))
-    try:
-        missing = np.flatnonzero(~stage.done)
-        for start in range(0, len(missing), max(1, ANCHORS_PER_BATCH // columns)):
-            rows = missing[start : start + max(1, ANCHORS_PER_BATCH // columns)]
-            queries = predictor.region.make_queries(frame, grid[rows].reshape(-1, 2))
-            batch = predictor.select(queries, progress)
-            packed = np.dstack([batch.xy, *batch.quality, batch.source])
-            values[rows] = packed.reshape(values[rows].shape)
-            for row in rows.tolist():
-                stage.mark_done(row)
-    finally:
-        stage.release()
-    flat = np.array(values).reshape(-1, *values.shape[2:])
-    confidence, visibility, sigma = np.moveaxis(flat[..., 2:5], -1, 0)
-    selected = Selection(
-        flat[..., :2], confidence, visibility, sigma, flat[..., 5:].astype(np.uint8)
-    )
-    return Anchors(frame, selected)
 
+    def __init__(
+        self,
+        predictor: TrackPredictor,
+        frame: float,
+        stride: int = 1,
+        labels: np.ndarray | None = None,
+    ):
+        region = predictor.region
+        self._predictor, self._frame, self._labels = predictor, frame, labels
+        self._uncorrected = predictor.with_corrections(())
+        self._spacing = stride * max(1, round(FINEST_SPACING_PX / (stride * region.scale)))
+        grid = pixel_centers(region.extent, stride) + region.corner
+        self._origin = grid[0, 0]
+        self._last = ((grid[-1, -1] - self._origin) // self._spacing).astype(int)
+        largest = LARGEST_CELL_PX * min(region.extent) / REFERENCE_SIDE_PX / self._spacing
+        self._sides = 2 ** np.arange(round(np.log2(largest)), 0, -1)
+        self._times = np.empty(0)
+        self._tracked: dict[tuple[int, int], _Arrays] = {}
+        self._previous: dict[tuple[int, int], _Arrays] = {}
 
-def write_dense(
-    predictor: TrackPredictor,
-    path: Path,
-    frame: float,
-    stride: int,
-    times: np.ndarray | None = None,
-) -> None:
-    """Write the tracks of a pixel grid to an `.npz` file of (H', W', T, ...) arrays.
+    def tracks(
+        self,
+        query_points: np.ndarray,
+        times: np.ndarray | None = None,
+        progress: Progress = no_progress,
+    ) -> Tracks:
+        """Track points (N, 3) of the grid; see `TrackPredictor.tracks`."""
+        predictor, frames = self._predictor, np.arange(self._predictor.num_frames)
+        points = check_queries(query_points, len(frames), predictor.region)
+        assert (points[:, 0] == np.float32(self._frame)).all()
+        times = frames if times is None else check_times(times, len(frames))
+        if not predictor.corrections.edits:
+            return self._track_uncorrected(points, times, progress)
+        all_times = np.union1d(frames, times)
+        tracks = predictor.apply_corrections(self._track_uncorrected(points, all_times, progress))
+        return tracks.select_times(np.searchsorted(all_times, times))
 
-    Bands of rows are appended to temporary files in `.NAME.partial` next to `path` and then packed.
-    A memory map is avoided because its pages count as used memory and a full disk would kill the
-    process.
-
-    Args:
-        predictor: Track predictor.
-        path: Output file, replaced only once it is complete.
-        frame: Query time of the grid, in frames.
-        stride: Grid spacing in original pixels.
-        times: (T,) times in frames. Defaults to every frame.
-
-    Raises:
-        OmniError: The file cannot be written, the disk is full, or another process is writing it.
-    """
-    rows = len(pixel_centers(predictor.region.extent, stride))
-    points = predictor.region.grid_queries(frame, stride).reshape(rows, -1, 3)
-    count = predictor.num_frames if times is None else len(check_times(times, predictor.num_frames))
-    folder = path.with_name(f".{path.name}.partial")
-    try:
-        with lock_run(folder):
-            _require_space(path, points[..., 0].size * count)
-            with atomic_path(path, folder) as temporary:
-                _write_bands(predictor, points, times, temporary)
-    except OSError as error:
-        raise make_write_error(path, error) from None
-    finally:
-        with suppress(OSError):  # not empty if another export is using it
-            folder.rmdir()
-
-
-def _require_space(path: Path, num_positions: int) -> None:
-    """Raise `OmniError` if the disk has no room for an export of `num_positions` positions."""
-    # The temporary arrays and the packed archive exist at the same time.
-    needed, free = 2 * BYTES_PER_POSITION * num_positions, shutil.disk_usage(path.parent).free
-    if free < needed:
-        raise OmniError(
-            f"{path} needs {needed / 1e9:.1f} GB while it is written, but only {free / 1e9:.1f} GB "
-            "are free there: free disk space, increase --grid, or choose another folder with -o"
+    def _track_uncorrected(
+        self, points: np.ndarray, times: np.ndarray, progress: Progress
+    ) -> Tracks:
+        require_memory(
+            60 * len(points) * len(times),
+            f"tracking {len(points)} pixels at {len(times)} times",
+            "use a larger stride, or export them with --dense, which needs little memory",
         )
+        if not np.array_equal(times, self._times):
+            self._times, self._tracked = times, {}
+        empty = self._uncorrected.tracks(points[:0], times)
+        arrays: dict[str, Any] = {
+            name: np.empty((len(points), *values.shape[1:]), values.dtype)
+            for name, values in empty.arrays.items()
+        }
+        for rows in chunk_slices(len(points), self._predictor.chunk):
+            self._previous, self._tracked = self._tracked, {}
+            self._subdivide(points[rows, :0:-1], {name: a[rows] for name, a in arrays.items()})
+            progress(len(points[rows]))
+        return replace(empty, query_points=points, **arrays)
+
+    def _subdivide(self, xy: np.ndarray, result: _Arrays) -> None:
+        """Fill `result` with the tracks of pixels (N, 2), from the largest cells that fit them."""
+        position = (xy - self._origin) / self._spacing
+        pending, labels = np.arange(len(xy)), self._lookup_labels(xy)
+        for side in self._sides:
+            cells, index = np.unique(position[pending] // side, axis=0, return_inverse=True)
+            lattice = (cells[:, None] * side + _CELL_POINTS * side // 2).clip(0, self._last)
+            tracked, index = self._track_lattice(lattice.astype(int)), index.reshape(-1)
+            cell_labels = self._lookup_labels(self._origin + lattice * self._spacing)
+            fits = self._is_affine(tracked, lattice)[index]
+            fits &= (cell_labels[index] == labels[pending, None]).all(1)
+            rows, index, pending = pending[fits], index[fits], pending[~fits]
+            corners = {name: values[index, :4] for name, values in tracked.items()}
+            weight = _compute_bilinear_weights(position[rows], lattice[index])
+            for name, values in _interpolate(corners, weight).items():
+                result[name][rows] = values
+        nearest = np.rint(position[pending]).astype(int).clip(0, self._last)
+        for name, values in self._track_lattice(nearest).items():
+            result[name][pending] = values
+        result["tracks"] += xy[:, None]
+        observable = self._predictor.region.contains(result["tracks"])
+        for name in ("visible", "visibility", "confidence"):
+            result[name] *= observable
+
+    def _is_affine(self, tracked: _Arrays, lattice: np.ndarray) -> np.ndarray:
+        """Test whether the corners of each cell (C, 5, 2) predict its center where it is seen."""
+        motion, seen = tracked["tracks"], tracked["visible"].mean(1)
+        weight = _compute_bilinear_weights(lattice[:, 4], lattice)
+        error = length(np.einsum("ck,cktd->ctd", weight, motion[:, :4]) - motion[:, 4])
+        twist = length(motion[:, 0] + motion[:, 3] - motion[:, 1] - motion[:, 2]) / 4
+        region = self._predictor.region
+        tolerance = TOLERANCE_PX * tolerance_scale(region.size) / region.scale
+        return (np.hypot(error, twist) * seen).sum(1) <= tolerance * seen.sum(1)
+
+    def _track_lattice(self, lattice: np.ndarray) -> _Arrays:
+        """Track lattice points (..., 2) as sparse queries, except those that were just tracked."""
+        keys = list(map(tuple, lattice.reshape(-1, 2).tolist()))
+        self._tracked |= {key: self._previous[key] for key in keys if key in self._previous}
+        missing = sorted(set(keys) - self._tracked.keys())
+        xy = self._origin + np.reshape(missing, (-1, 2)) * self._spacing
+        queries = np.insert(xy[:, ::-1], 0, self._frame, axis=1)
+        arrays = self._uncorrected.tracks(queries, self._times).arrays
+        arrays["tracks"] = (arrays["tracks"] - xy[:, None]).astype(np.float32)
+        for row, key in enumerate(missing):
+            self._tracked[key] = {name: values[row] for name, values in arrays.items()}
+        return {
+            name: np.array([self._tracked[key][name] for key in keys], dtype).reshape(
+                *lattice.shape[:-1], *arrays[name].shape[1:]
+            )
+            for name, dtype in ARRAY_DTYPES.items()
+        }
+
+    def _lookup_labels(self, xy: np.ndarray) -> np.ndarray:
+        """Return the labels (...) at positions (..., 2) in original pixels; 0 without labels."""
+        if self._labels is None:
+            return np.zeros(xy.shape[:-1], np.uint8)
+        processing = self._predictor.region.to_processing(xy)
+        return self._labels[self._predictor.flow_graph.locate_pixels(processing)]
 
 
-def _write_bands(
-    predictor: TrackPredictor, points: np.ndarray, times: np.ndarray | None, path: Path
-) -> None:
-    """Track a grid of queries (H', W', 3) band by band and write an uncompressed `.npz`."""
-    with ExitStack() as stack, zipfile.ZipFile(path, "w") as archive:
-        files = {name: stack.enter_context(TemporaryFile(dir=path.parent)) for name in ARRAY_DTYPES}
-        band_rows = max(1, predictor.chunk // points.shape[1])
-        with progress_bar("export", len(points), unit="rows") as bar:
-            for band in np.split(points, range(band_rows, len(points), band_rows)):
-                arrays = predictor.tracks(band.reshape(-1, 3), times).to_arrays()
-                for name, file in files.items():
-                    file.write(arrays[name].tobytes())
-                bar.update(len(band))
-        for name, values in (arrays | {"query_points": points}).items():
-            with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
-                if name in files:
-                    shape = (*points.shape[:2], *values.shape[1:])
-                    header = {"descr": ARRAY_DTYPES[name], "fortran_order": False, "shape": shape}
-                    np.lib.format.write_array_header_1_0(member, header)
-                    files[name].seek(0)
-                    shutil.copyfileobj(files[name], member)
-                else:
-                    np.lib.format.write_array(member, values, allow_pickle=False)
+def _compute_bilinear_weights(position: np.ndarray, lattice: np.ndarray) -> np.ndarray:
+    """Return the weights (N, 4) of the corners of cells (N, 5, 2) at positions (N, 2)."""
+    low, high = lattice[:, 0], lattice[:, 3]
+    x, y = ((position - low) / np.maximum(high - low, 1)).clip(0, 1).T
+    return np.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1).astype(np.float32)
+
+
+def _interpolate(corners: _Arrays, weight: np.ndarray) -> _Arrays:
+    """Blend the tracks (N, 4, M, ...) of the corners around N pixels by weights (N, 4)."""
+    result = {"tracks": np.einsum("nk,nktd->ntd", weight, corners["tracks"])}
+    # A corner that has left the frame says nothing about the visibility of a pixel within it.
+    informative = (corners["visibility"] > 0) + np.float32(1e-6)
+    weight = (weight[..., None] + np.float32(1e-4)) * informative
+    for name in corners.keys() - result.keys():
+        result[name] = (weight * corners[name]).sum(1) / weight.sum(1)
+    return result | {"visible": result["visible"] > 0.5}

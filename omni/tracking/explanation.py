@@ -16,7 +16,7 @@ from omni.tracking.selection.candidates import SOURCES
 
 __all__ = ["TRACK_SOURCES", "PINNED_NEIGHBOR", "Explanation"]
 
-TRACK_SOURCES = (*SOURCES, "re-detected", "object cutout", "field")
+TRACK_SOURCES = (*SOURCES, "re-detected", "object cutout", "field", "imported tracks")
 """Names of the values of `Selection.source`."""
 
 PINNED_NEIGHBOR = "pinned neighbor"

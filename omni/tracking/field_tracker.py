@@ -36,6 +36,8 @@ class FieldTracker(TrackPredictor):
         return {
             "tracks": estimate.xy,
             "visible": visibility > 0.5,
+            # A point that no surface covers is invisible only because of its appearance.
+            "unverified": (visibility > 0.5) | ((visibility > 0) & np.isnan(estimate.occluder)),
             "visibility": visibility,
             "confidence": visibility * estimate_inlier_probability(sigma, self.size),
             "sigma": sigma / self.region.scale,

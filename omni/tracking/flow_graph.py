@@ -113,6 +113,22 @@ class FlowGraph:
         cycle = motion + sample_flow(backward, target_xy, self._get_spacing(backward))
         return target_xy, length(cycle)
 
+    def advect_to_nearest_frame(self, times: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Move points (N, 2) at fractional times (N,) to their nearest frames, at constant speed.
+
+        Points between two frames without flow, as at a cut, stay in place.
+        """
+        nearest, moved = np.rint(times).astype(int), xy.copy()
+        pairs = np.column_stack([nearest, nearest + np.sign(times - nearest).astype(int)])
+        for source, target in np.unique(pairs, axis=0).tolist():
+            if self.has_pair(source, target):
+                rows = np.flatnonzero((pairs == (source, target)).all(1))
+                fraction = np.abs(times - nearest)[rows, None]
+                for _ in range(3):  # the flow is stored at the position that is sought
+                    motion = self.advect(source, target, moved[rows])[0] - moved[rows]
+                    moved[rows] = xy[rows] - fraction * motion
+        return moved
+
     def compose(
         self, source: int, target: int, xy: np.ndarray, longest: int | None = None
     ) -> tuple[np.ndarray, np.ndarray]:

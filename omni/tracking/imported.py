@@ -1,153 +1,248 @@
-"""Use another tracker's tracks to predict the motion of nearby points.
+"""Combine the tracks from optical flow with those of another tracker.
 
-A point moves with the imported tracks around it, provided that they agree on one affine motion.
+The imported tracks around a query give it a second track; see `omni.tracking.transfer`. Where the
+two agree, they are averaged by inverse variance, so a noisy tracker leaves accurate flow as it is.
+Elsewhere the more probable one wins, judged by its own confidence and by the query's appearance.
 
 Shapes: N points, M imported tracks, K neighbors, T frames. Positions are in processing pixels.
+`_PX` constants apply at a 256 px short side.
 """
+
+from functools import lru_cache
 
 import numpy as np
 from scipy.spatial import cKDTree
+from scipy.special import expit, logit
 
-from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, tolerance_scale
 from omni.io.tracks.api import Tracks
+from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
+from omni.tracking.selection.candidates import IMPORTED
+from omni.tracking.selection.network import Selection
+from omni.tracking.transfer import Neighborhood, Transfer, measure_agreement, transfer_motion
+from omni.tracking.uncertainty import CONFIDENCE_RADIUS_PX, estimate_inlier_probability
+from omni.tracking.verification import compare_patches, sample_patches, verify_tracks
 
-__all__ = ["ImportedTracks", "transfer_motion"]
+__all__ = ["ImportedTracks"]
 
-NUM_NEIGHBORS = 6
-"""Number of nearest tracks to which a local motion is fitted."""
+NUM_NEIGHBORS = 12
+"""Number of nearest tracks from which a point's motion is estimated."""
 
-SEARCH_RADIUS_PX = 24.0
-"""Distance beyond which a track is ignored, at a 256 px short side."""
+NEIGHBOR_SCALE_PX = 4.0
+"""Distance at which a neighbor has a weight of about 1. Weights fall with its square."""
 
-VISIBILITY_RADIUS_PX = 3.0
-"""Distance within which a point takes on the visibility of the nearest track."""
+COLOR_SCALE = 20.0
+"""Color difference, in gray levels, at which two patches are as likely as not to be one surface."""
 
-MIN_INLIERS = 3
-"""Minimum number of inliers of a local motion."""
+OTHER_OBJECT_WEIGHT = 0.1
+"""Factor on the weight of a neighbor with another object label. Masks can be wrong."""
 
-INLIER_THRESHOLD_PX = 1.5
-"""Residual in pixels up to which a track is an inlier of the local motion."""
+GATE_SIGMAS = 3.0
+"""Distance, in joint standard deviations, within which two positions are the same hypothesis."""
 
-MIN_INLIER_FRACTION = 0.6
-"""Minimum fraction of inliers among the nearby tracks. Fewer indicate a motion boundary."""
+OWN_VISIBILITY_WEIGHT = 0.25
+"""Weight of the visibility from flow, relative to that of an imported track at the query itself."""
 
-MAX_MOTION_GRADIENT = 0.7
-"""Maximum norm of the displacement gradient. Larger values indicate tracks on two surfaces."""
+MIN_PROBABILITY = 0.02
+"""No source is taken to be more certain than one minus this."""
 
-NUM_ITERATIONS = 3
-"""Rounds of fitting and outlier rejection."""
+MAX_BATCH_POSITIONS = 2**13
+"""Points times frames that are estimated at once, at about 3 kB each."""
+
+_REFERENCE_SIZE = REFERENCE_SIDE_PX, REFERENCE_SIDE_PX
 
 
 class ImportedTracks:
-    """Another tracker's tracks, converted to processing pixels.
+    """Another tracker's tracks, as a correction of the tracks from optical flow.
 
     Args:
-        tracks: Tracks on the run's frames. A missing sigma defaults to one original pixel.
-        store: Preprocessed video, which defines the coordinate conversion.
+        tracks: Tracks in original pixels, of which those that pass `verify_tracks` are used.
+        store: Preprocessed video, or a window of it.
 
     Attributes:
-        xy: (M, T, 2) finite float32 positions.
-        sigma: (M, T) float32 standard deviations.
-        visible: (M, T) mask of the visible positions.
+        tracks: The verified tracks on the frames of the store.
     """
 
     def __init__(self, tracks: Tracks, store: Store):
-        self._radius = SEARCH_RADIUS_PX * min(store.size) / REFERENCE_SIDE_PX
-        self.xy = np.nan_to_num(store.region.to_processing(tracks.tracks)).astype(np.float32)
-        self.visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
-        sigma = np.where(np.isfinite(tracks.sigma), tracks.sigma, 1.0) * store.region.scale
-        self.sigma = sigma.astype(np.float32)
+        self.tracks = tracks = verify_tracks(tracks, store).tracks
+        self._frames, self._labels, self._size = store.frames, store.labels, store.size
+        self._unit = tolerance_scale(store.size)
+        xy, sigma = store.region.to_processing(tracks.tracks), tracks.sigma
+        self._tracked, self._point = np.isfinite(sigma), np.isinf(sigma).cumsum(1, np.int32)
+        self._located = self._tracked & np.isfinite(xy).all(-1)
+        self._visible = self._located & tracks.visible
+        self._xy = np.where(self._located[..., None], xy, 0).astype(np.float32)
+        self._sigma = np.where(self._tracked, sigma * store.region.scale, 1).astype(np.float32)
+        self._index_frame = lru_cache(64)(self._build_index)
 
-    def advect(
-        self, frames: np.ndarray, xy: np.ndarray, target: int
-    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Move points `xy` (N, 2) from their `frames` (N,) to frame `target`.
+    def choose_points(self, limit: int, rng: np.random.Generator) -> tuple[np.ndarray, np.ndarray]:
+        """Return the frames (N,) and positions (N, 2) of one point on each of up to `limit` tracks.
 
-        Returns:
-            (N, 2) positions, (N,) standard deviations that are inf where there is no estimate, and
-            an (N,) mask of the points that a very close track confirms to be visible.
+        Each is the visible position that is nearest to the middle of the video.
         """
-        target_xy, sigma = xy.astype(np.float32).copy(), np.full(len(xy), np.inf, np.float32)
-        visible = np.zeros(len(xy), bool)
+        usable = self._visible & inside(self._xy, self._size)
+        rows = rng.permutation(np.flatnonzero(usable.any(1)))[:limit]
+        distance = np.abs(np.arange(usable.shape[1]) - usable.shape[1] // 2)
+        frames = np.where(usable[rows], distance, np.inf).argmin(1)
+        return frames, self._xy[rows, frames]
+
+    def correct(self, selected: Selection, frames: np.ndarray, xy: np.ndarray) -> None:
+        """Update in place the tracks of the points `xy` (N, 2) in `frames` (N,).
+
+        Each result depends on its own point alone.
+        """
+        rows, times = np.arange(len(xy)), np.arange(len(self._frames))
+        pending = times != frames[:, None]
+        self._correct_pending(selected, rows, frames, xy, pending)
+        # Where the tracker was run on several spans, a point continues with the next one's tracks.
+        for step in (1, -1) if self._point.any() else ():
+            active, start = rows, frames
+            while len(active):
+                ahead = (times - start[:, None]) * step
+                reached = ahead * (~pending[active] & (selected.confidence[active] > 0.5))
+                moved = (reached.max(1) > 0) & (pending[active] & (ahead > 0)).any(1)
+                active, start = active[moved], reached.argmax(1)[moved]
+                self._correct_pending(selected, active, start, selected.xy[active, start], pending)
+
+    def _correct_pending(
+        self,
+        selected: Selection,
+        rows: np.ndarray,
+        frames: np.ndarray,
+        xy: np.ndarray,
+        pending: np.ndarray,
+    ) -> None:
+        """Correct the tracks `rows` from their positions in `frames`, and clear `pending` there."""
         for frame in np.unique(frames).tolist():
-            rows, in_source = np.flatnonzero(frames == frame), self.visible[:, frame]
-            if not in_source.any():
+            group, (_, candidates, times) = (
+                np.flatnonzero(frames == frame),
+                self._index_frame(frame),
+            )
+            if not len(candidates):
                 continue
-            in_both = in_source & self.visible[:, target]
-            ends = self.xy[in_both, frame], self.xy[in_both, target]
-            deviation = np.hypot(self.sigma[in_both, frame], self.sigma[in_both, target])
-            target_xy[rows], sigma[rows] = transfer_motion(xy[rows], *ends, deviation, self._radius)
-            distance, nearest = cKDTree(self.xy[in_source, frame]).query(xy[rows])
-            is_close, nearest_visible = distance < VISIBILITY_RADIUS_PX, in_both[in_source][nearest]
-            visible[rows] = is_close & nearest_visible
-            sigma[rows[is_close & ~nearest_visible]] = np.inf
-        return target_xy, sigma, visible
+            for batch in chunk_slices(len(group), max(1, MAX_BATCH_POSITIONS // len(times))):
+                index = np.ix_(rows[group[batch]], times)
+                flow = Selection(*(values[index] for values in vars(selected).values()))
+                combined, covered = self._combine(flow, frame, xy[group[batch]])
+                flow.update(np.arange(len(covered)), covered & pending[index], combined)
+                for name, values in vars(selected).items():
+                    values[index] = getattr(flow, name)
+                pending[index] &= ~covered
+
+    def _build_index(self, frame: int) -> tuple[cKDTree, np.ndarray, np.ndarray]:
+        """Return a tree of the tracks visible in a frame, their rows, and the frames they cover."""
+        rows = np.flatnonzero(self._visible[:, frame])
+        covered = self._tracked[rows] & (self._point[rows] == self._point[rows, frame, None])
+        return cKDTree(self._xy[rows, frame]), rows, np.flatnonzero(covered.any(0))
+
+    def _find_neighbors(self, frame: int, xy: np.ndarray) -> tuple[Neighborhood, np.ndarray]:
+        """Return the tracks around points (N, 2), and weights (N, K) from that frame alone."""
+        tree, candidates, times = self._index_frame(frame)
+        nearest = tree.query(xy, range(1, min(NUM_NEIGHBORS, len(candidates)) + 1))[1]
+        rows = candidates[nearest]
+        index, start = (rows[..., None], times), self._xy[rows, frame]
+        same = self._point[index] == self._point[rows, frame, None]
+        variance = self._sigma[index] ** 2 + self._sigma[rows, frame, None] ** 2
+        neighbors = Neighborhood(
+            offset=(start - xy[:, None]) / self._unit,
+            motion=(self._xy[index] - start[:, :, None]) / self._unit,
+            variance=variance / self._unit**2,
+            tracked=self._tracked[index] & same,
+            located=self._located[index] & same,
+            visible=self._visible[index] & same,
+            elapsed=np.abs(times - frame),
+        )
+        points = np.concatenate([xy[:, None], start], 1)
+        patches = sample_patches(self._frames[frame], points)
+        # A noisy track that seems to be at the point may not be, so it must not outweigh the rest.
+        distance = np.hypot(length(neighbors.offset), 2 * self._sigma[rows, frame] / self._unit)
+        weight = 1 / (0.1 + (distance / NEIGHBOR_SCALE_PX) ** 2)
+        weight *= _match_probability(compare_patches(patches[:, 1:], patches[:, :1]))
+        if self._labels is not None:
+            pixels = points.clip(0, np.subtract(self._size[::-1], 1)).astype(int)
+            labels = self._labels[frame, pixels[..., 1], pixels[..., 0]]
+            weight *= np.where(labels[:, 1:] == labels[:, :1], 1, OTHER_OBJECT_WEIGHT)
+        return neighbors, weight
+
+    def _combine(self, flow: Selection, frame: int, xy: np.ndarray) -> tuple[Selection, np.ndarray]:
+        """Return the combined tracks of points (N, 2) in a frame, and where (N, T) they apply."""
+        times, query = self._index_frame(frame)[2], sample_patches(self._frames[frame], xy)
+
+        def match_query(path: np.ndarray) -> np.ndarray:
+            patches = [sample_patches(self._frames[t], path[:, k]) for k, t in enumerate(times)]
+            return _match_probability(compare_patches(np.stack(patches, 1), query[:, None]))
+
+        neighbors, weight = self._find_neighbors(frame, xy)
+        flow_match = match_query(flow.xy)
+        weight *= measure_agreement(
+            neighbors,
+            (flow.xy - xy[:, None]) / self._unit,
+            flow.sigma / self._unit,
+            flow.confidence * flow_match,
+        )
+        transfer = transfer_motion(neighbors, weight)
+        position = (xy[:, None] + transfer.motion * self._unit).astype(np.float32)
+        ratio = match_query(position) / flow_match
+        combined = _combine_estimates(flow, transfer, position, ratio, self._size)
+        return combined, np.asarray(neighbors.tracked.any(1))
 
 
-def transfer_motion(
+def _combine_estimates(
+    flow: Selection,
+    transfer: Transfer,
     xy: np.ndarray,
-    source: np.ndarray,
-    target: np.ndarray,
-    sigma: np.ndarray,
-    radius: float,
-) -> tuple[np.ndarray, np.ndarray]:
-    """Move each point by a robust, regularized affine fit to the tracks around it.
+    match_ratio: np.ndarray,
+    size: tuple[int, int],
+) -> Selection:
+    """Average two estimates where they agree, and take the more probable one elsewhere.
 
     Args:
-        xy: (N, 2) positions of the points in the source frame.
-        source: (M, 2) positions of the tracks in the source frame.
-        target: (M, 2) positions of the tracks in the target frame.
-        sigma: (M,) standard deviations of the tracks, in pixels.
-        radius: Distance in pixels beyond which a track is ignored.
-
-    Returns:
-        (N, 2) float32 positions and (N,) float32 standard deviations. The latter grow with the
-        fit's residual and the distance to the nearest inlier, and are inf where the fit fails.
+        flow: Tracks from optical flow.
+        transfer: Estimate from the imported tracks.
+        xy: (N, T, 2) positions of that estimate.
+        match_ratio: (N, T) how much better the query's colors match `xy` than the flow's positions.
+        size: Processing size (h, w).
     """
-    target_xy, deviation = xy.astype(np.float32), np.full(len(xy), np.inf, np.float32)
-    if len(source) < MIN_INLIERS or len(xy) == 0:
-        return target_xy, deviation
-    nearest = cKDTree(source).query(xy, min(NUM_NEIGHBORS, len(source)))
-    distance, index = (np.asarray(value) for value in nearest)
-    near = distance < radius
-    offset, motion = source[index] - xy[:, None], target[index] - source[index]
-    weight = near.astype(np.float64)
-    for _ in range(NUM_ITERATIONS):
-        _, _, residual = _fit_local_motion(offset / radius, motion, weight)
-        weight = near * (
-            residual < np.maximum(INLIER_THRESHOLD_PX, np.median(residual, 1)[:, None])
-        )
-    inlier = near & (residual < INLIER_THRESHOLD_PX)
-    # The weight falls off quickly, so that a track at the point itself dominates.
-    weight = inlier / (0.01 + (distance / radius) ** 2)
-    shift, gradient, residual = _fit_local_motion(offset / radius, motion, weight)
-    count = inlier.sum(1)
-    valid = (count >= MIN_INLIERS) & (count >= MIN_INLIER_FRACTION * near.sum(1))
-    valid &= gradient < MAX_MOTION_GRADIENT * radius
-    scatter = np.sqrt((inlier * residual**2).sum(1) / np.maximum(count, 1))
-    closest = np.where(inlier, distance, np.inf).min(1)
-    # Neighbors are sorted by distance: the first inlier is the nearest.
-    nearest_sigma = sigma[index[np.arange(len(xy)), inlier.argmax(1)]]
-    total = scatter + nearest_sigma * (1 + np.where(valid, closest, 0) / radius)
-    return target_xy + shift.astype(np.float32), np.where(valid, total, deviation).astype(
-        np.float32
+    unit = tolerance_scale(size)
+    sigma = transfer.sigma * unit
+    correct = transfer.support * estimate_inlier_probability(transfer.sigma, _REFERENCE_SIZE)
+    flow_correct = flow.confidence / np.maximum(flow.visibility, MIN_PROBABILITY)
+    # Flow that has lost a point reports it as occluded, and then says nothing about its position.
+    flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - transfer.visibility))
+    appearance = np.log(match_ratio) * transfer.visibility
+    preference = expit(_log_odds(correct) - _log_odds(flow_correct) + appearance)
+    gate = np.minimum(GATE_SIGMAS * np.hypot(sigma, flow.sigma), CONFIDENCE_RADIUS_PX * unit)
+    agree = (length(xy - flow.xy) < gate) & (correct > MIN_PROBABILITY)
+    wins = ~agree & (preference > 0.5) & (correct > MIN_PROBABILITY)
+    weight = np.where(agree, flow.sigma**2 / (flow.sigma**2 + sigma**2), wins)
+    # The flow's visibility counts only as far as it was judged at the right position.
+    vote = transfer.proximity * correct
+    own = OWN_VISIBILITY_WEIGHT * np.select([agree, wins], [1, 1 - vote], 1 - preference)
+    prior = np.where(wins, 0.5, flow.visibility)
+    visibility = prior + vote / (vote + own + 1e-9) * (transfer.visibility - prior)
+    confidence = np.where(
+        agree | wins,
+        visibility * np.maximum(correct, agree * flow_correct),
+        np.minimum(flow.confidence, visibility) * (1 - preference * vote),
+    )
+    replaced = weight > 0.5
+    return Selection(
+        xy=flow.xy + weight[..., None] * (xy - flow.xy),
+        confidence=confidence,
+        visibility=visibility,
+        sigma=np.where(agree, flow.sigma * np.sqrt(1 - weight), np.where(wins, sigma, flow.sigma)),
+        source=np.where(
+            replaced[..., None],
+            np.dstack([np.full_like(flow.source[..., 0], IMPORTED), flow.source[..., 0]]),
+            flow.source,
+        ),
     )
 
 
-def _fit_local_motion(
-    offset: np.ndarray, motion: np.ndarray, weight: np.ndarray
-) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Fit weighted affine models to the displacements (N, K, 2) of tracks at offsets (N, K, 2).
+def _match_probability(color_error: np.ndarray) -> np.ndarray:
+    return 1 / (1 + (color_error / COLOR_SCALE) ** 2)
 
-    Returns:
-        The (N, 2) displacement at offset zero, (N,) norm of the linear part, and (N, K) residuals.
-    """
-    design = np.concatenate([np.ones((*offset.shape[:2], 1)), offset], axis=-1)
-    weighted = (weight[..., None] * design).swapaxes(1, 2)
-    # A weak prior towards a translation keeps the fit defined for tracks on a line.
-    normal = weighted @ design + np.diag([1e-6, 0.05, 0.05])
-    solution = np.linalg.solve(normal, weighted @ motion)
-    fitted = design @ solution
-    gradient = np.linalg.norm(solution[:, 1:], axis=(1, 2))
-    return solution[:, 0], gradient, np.linalg.norm(fitted - motion, axis=-1)
+
+def _log_odds(probability: np.ndarray) -> np.ndarray:
+    return logit(np.clip(probability, MIN_PROBABILITY, 1 - MIN_PROBABILITY))

@@ -28,6 +28,7 @@ from omni.io.tracks.api import Tracks
 from omni.tracking.appearance import compute_color_contrast
 from omni.tracking.reconstruction import Reconstruction
 from omni.tracking.selection.candidates import CAMERA, SOURCES
+from omni.tracking.uncertainty import is_lost
 
 __all__ = [
     "PIN_INFLUENCE_FRAMES",
@@ -366,6 +367,10 @@ def propagate_pin(tracks: Tracks, pinned: PinnedTrack, region: Region, frames: n
     )
     moved &= length(xy - offset - corrected) > MIN_CORRECTION_FRACTION * short_side
     tracks.tracks[rows] = np.where(moved[..., None], corrected + offset, xy)
+    # A lost position was judged where it no longer is.
+    point, time = np.nonzero(moved & is_lost(tracks.subset(rows)))
+    for name in ("visible", "visibility", "confidence", "sigma"):
+        tracks.arrays[name][rows[point], time] = pinned.corrected.arrays[name][0, time]
 
 
 @dataclass(frozen=True)

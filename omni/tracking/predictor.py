@@ -6,6 +6,7 @@ Shapes: N points, T frames, M requested times, K candidates, F features, S keypo
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -18,13 +19,12 @@ from omni.core.records import ArrayRecord
 from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
 from omni.field.motion import MotionField
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices, run_in_slices
 from omni.storage.store import Store
-from omni.tracking.anchors import Anchors, interpolate_anchors
 from omni.tracking.chaining import chain_flows
 from omni.tracking.chunking import AdaptiveChunker
 from omni.tracking.combination import combine_with_field
@@ -32,6 +32,7 @@ from omni.tracking.corrections import Corrections, Edit, match_query
 from omni.tracking.explanation import PINNED_NEIGHBOR, TRACK_SOURCES, Explanation
 from omni.tracking.fusion import smooth_positions
 from omni.tracking.imported import ImportedTracks
+from omni.tracking.lost import LostPoints
 from omni.tracking.objects import ObjectTracker, assign_objects
 from omni.tracking.pins import (
     ControlPoints,
@@ -42,10 +43,9 @@ from omni.tracking.pins import (
 )
 from omni.tracking.scene import SceneAnalysis
 from omni.tracking.selection.candidates import (
-    ANCHOR,
     CUTOUT,
     FIELD,
-    NODE,
+    IMPORTED,
     SOURCES,
     Candidates,
     SourceTracks,
@@ -55,7 +55,13 @@ from omni.tracking.selection.features import compute_candidate_features
 from omni.tracking.selection.network import Selection, SelectionNetwork, load_default_network
 from omni.tracking.selection.nodes import NUM_NEIGHBORS, find_neighbors, make_node_grid
 from omni.tracking.smoothing import Trajectories
-from omni.tracking.uncertainty import MIN_SIGMA_PX, compute_error_features
+from omni.tracking.uncertainty import (
+    LOST_SIGMA_FRACTION,
+    MIN_SIGMA_PX,
+    add_disagreement,
+    compute_error_features,
+    is_lost,
+)
 
 __all__ = ["SelectionCache", "TrackPredictor"]
 
@@ -75,31 +81,23 @@ THREAD_BYTES = 40 * MAX_CHAIN_STATES + 400 * MAX_CANDIDATE_POSITIONS
 VELOCITY_STEP_FRAMES = 0.05
 """Half-width of the central difference used for velocities."""
 
-LOST_SIGMA_FRACTION = 0.15
-"""Standard deviation of a point in a frame that no reliable flow reaches, as a fraction of the
-short side, per square root of the number of frames since the query."""
-
 SelectionCache = dict[bytes, Selection]
 """Tracks from flow alone, keyed by the frames and positions of a chunk of queries."""
 
 _CandidateBatch = tuple[Candidates, torch.Tensor]
 """Candidates of a batch of points and their (N, T, K, F) features."""
 
-_Prediction = tuple[Trajectories, Selection, np.ndarray]
-"""Smoothed trajectories, per-frame selection and (N, T, 3) error ellipses."""
-
 
 class TrackPredictor:
     """Tracks query points using a run's optical flow and, if there is one, its fitted field.
 
-    Treat a predictor as immutable: `with_anchors` and `with_corrections` return views that share
-    its caches.
+    Treat a predictor as immutable: `with_corrections` returns a view that shares its caches.
 
     Args:
         store: Preprocessed frames and flows.
         field: Fitted field, whose device is used for inference. None tracks with flow alone.
         chunk: Number of points to process at once.
-        matches: Another tracker's tracks on the same frames, used as additional correspondences.
+        matches: Another tracker's tracks, which correct those from flow; see `ImportedTracks`.
         settings: Tracking settings. Defaults to `TrackingConfig()`.
         device: Device of the networks if there is no field. Defaults to the CPU.
         network: Selection network, on the field's device. Defaults to the shipped one.
@@ -109,7 +107,7 @@ class TrackPredictor:
         field: The fitted field, or None.
         scene: Cached query-independent properties of the video.
         objects: Trackers of the objects that have a cutout.
-        anchors: Anchors set by `with_anchors`, or None.
+        lost: Finds the positions that their appearance contradicts.
         corrections: Manual corrections set by `with_corrections`; initially empty.
     """
 
@@ -134,10 +132,10 @@ class TrackPredictor:
         self._chunker = AdaptiveChunker(chunk, self.device)
         self.scene = SceneAnalysis(store, self.settings, self.device)
         self.flow_graph = self.scene.flow_graph
-        self.anchors: Anchors | None = None
+        self._imported = None if matches is None else ImportedTracks(matches, store)
+        self.lost = LostPoints(store, self._imported.tracks if self._imported else None)
         self.corrections = Corrections()
         self._selections: SelectionCache | None = None
-        self._imported = None if matches is None else ImportedTracks(matches, store)
         self._store, self._network, self._output_guard = store, network, output_guard
         self.objects = [self._open_object(*cutout) for cutout in store.open_cutouts()]
 
@@ -148,18 +146,6 @@ class TrackPredictor:
             store, None, self.chunk, settings=self.settings, device=self.device
         )
         return ObjectTracker(cutout, self._store.objects, predictor.flow_graph, predictor.select)
-
-    def with_anchors(self, anchors: Anchors) -> Self:
-        """Return a view that tracks queries in the anchors' frame by interpolating the anchors.
-
-        Each such query moves with the processing pixel that contains it, which is less accurate
-        but much faster. Queries in other frames are unaffected.
-        """
-        view = copy(self)
-        view.anchors = anchors
-        # Pinned tracks depend on the anchors, so their cache cannot be shared.
-        view.corrections = Corrections(self.corrections.edits)
-        return view
 
     def with_selection_cache(self, cache: SelectionCache) -> Self:
         """Return a view that keeps its tracks from flow in `cache`, and reuses those it finds.
@@ -227,9 +213,16 @@ class TrackPredictor:
         return self.corrections.apply(tracks, self._track_through_pins, self.region, self.frames)
 
     def _track_uncorrected(
-        self, points: np.ndarray, times: np.ndarray, progress: Progress = no_progress
+        self,
+        points: np.ndarray,
+        times: np.ndarray,
+        progress: Progress = no_progress,
+        verify: bool = True,
     ) -> Tracks:
-        """Track validated queries (N, 3) at times (M,), ignoring manual corrections."""
+        """Track validated queries (N, 3) at times (M,), ignoring manual corrections.
+
+        With `verify`, positions that their appearance contradicts are marked as lost.
+        """
         shape = (len(points), len(times))
         require_memory(
             60 * len(points) * len(times),
@@ -240,11 +233,10 @@ class TrackPredictor:
         arrays["tracks"] = np.empty((*shape, 2), np.float32)
 
         def track_chunk(rows: slice) -> None:
-            anchored = points[rows, 0] == (self.anchors.frame if self.anchors else -1)
-            for group in np.unique(anchored):
-                index = rows.start + np.flatnonzero(anchored == group)
-                for name, values in self._track_at(points[index], times, progress).items():
-                    arrays[name][index] = values
+            predict = partial(self._track_at, points[rows], progress=progress)
+            result = self.lost.track(points[rows], times, predict) if verify else predict(times)
+            for name, values in arrays.items():
+                values[rows] = result[name]
 
         self._chunker.run(len(points), track_chunk)
         timeline = self.timeline.at(times)
@@ -291,6 +283,7 @@ class TrackPredictor:
         reasons["no reliable flow"] = (
             self.scene.components != self.scene.components[round(points[0, 0])]
         )
+        reasons["appearance contradicts the query"] = is_lost(base)[0]
         occlusion = occlusions[start_index, frames]
         reasons |= {name: occlusion == name for name in np.unique(occlusion).tolist() if name}
         reasons["low confidence"] = ~visible
@@ -324,12 +317,16 @@ class TrackPredictor:
     def _track_through_pins(self, keypoints: np.ndarray, times: np.ndarray) -> PinnedTrack:
         """Compute the track through keypoints (S, 3), at times that include every frame."""
         tracks = track_with_supporters(
-            keypoints, lambda points: self._track_uncorrected(points, times), self.region
+            keypoints,
+            lambda points: self._track_uncorrected(points, times, verify=False),
+            self.region,
         )
         reconstruction = self.scene.reconstructions.get(round(keypoints[0, 0]))
-        return snap_to_static_scene(
+        pinned = snap_to_static_scene(
             join_at_pins(tracks, len(keypoints), self.region), reconstruction, self.region
         )
+        self.lost.check_pinned(pinned)  # only now, because pins move the positions between them
+        return pinned
 
     def velocity(self, query_points: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Compute velocities by central differences, one-sided at the ends of the video.
@@ -382,17 +379,10 @@ class TrackPredictor:
     def _track_at(
         self, queries: np.ndarray, times: np.ndarray, progress: Progress
     ) -> dict[str, np.ndarray]:
-        """Predict the (N, M, ...) arrays of `Tracks`, by name, for queries (N, 3) at times (M,).
-
-        Either all of the queries or none must lie in the anchors' frame.
-        """
+        """Predict the (N, M, ...) arrays of `LostPoints.track` for queries (N, 3) at times (M,)."""
         query_frames = np.rint(queries[:, :1]).astype(int)
-        if self.anchors is not None and queries[0, 0] == self.anchors.frame:
-            path, selected, ellipses = self._predict_from_anchors(queries, self.anchors)
-            progress(len(queries))
-        else:
-            path, selected = self.predict_trajectories(queries, progress)
-            ellipses = self._predict_ellipses(path, selected, query_frames[:, 0])
+        path, selected = self.predict_trajectories(queries, progress)
+        ellipses = self._predict_ellipses(path, selected, query_frames[:, 0])
         # Smoothing shifts the track slightly off its query, so shift it back near that time.
         query_weight = np.clip(1 - np.abs(times - queries[:, :1]), 0, 1)[..., None]
         correction = self.region.query_positions(queries) - path.at_per_point(queries[:, 0])
@@ -408,7 +398,7 @@ class TrackPredictor:
             list(self._find_unobservable(queries, positions, nearest).values()), axis=0
         )
         lost = self.scene.components[nearest] != self.scene.components[query_frames]
-        lost &= selected.source[:, nearest, 0] != CUTOUT
+        lost &= ~np.isin(selected.source[:, nearest, 0], (CUTOUT, IMPORTED))
         at_query = query_weight[..., 0] > 0.999
         drift = (
             lost * LOST_SIGMA_FRACTION * min(self.size) * np.sqrt(np.abs(nearest - query_frames))
@@ -417,9 +407,11 @@ class TrackPredictor:
         visibility = np.where(at_query, 1, interpolate(selected.visibility)) * observable
         confidence = np.where(at_query, 1, interpolate(selected.confidence)) * observable * ~lost
         flags = interpolate(selected.is_visible(self.settings).astype(np.float32)) > 0.5
+        visible = (at_query | (flags & ~lost)) & observable
         return {
             "tracks": self.region.to_original(positions.astype(np.float32)),
-            "visible": (at_query | (flags & ~lost)) & observable,
+            "visible": visible,
+            "unverified": visible & (selected.source[:, nearest, 0] != IMPORTED),
             "visibility": np.where(lost, np.minimum(visibility, 0.5), visibility),
             "confidence": confidence,
             "sigma": np.where(at_query, MIN_SIGMA_PX, np.hypot(sigma, drift)) / self.region.scale,
@@ -460,7 +452,7 @@ class TrackPredictor:
         arguments and errors.
         """
         points = self._prepare_points(self._check_queries(queries))
-        if self._selections is None or self.anchors is not None:
+        if self._selections is None:
             selected = self._track_with_flow(points, progress)
         else:
             key = points.frames.tobytes() + points.xy.tobytes()
@@ -473,7 +465,7 @@ class TrackPredictor:
         return self._smooth(points, selected), selected
 
     def _track_with_flow(self, points: "_Points", progress: Progress) -> Selection:
-        """Select among the candidates, re-detect lost points, and refine those on objects."""
+        """Select among the candidates, re-detect lost points, and apply cutouts and matches."""
         # Fill the cache before the threads start, or each of them would reconstruct the scene.
         self.scene.reconstructions.get_for_frames(np.unique(points.frames))
 
@@ -489,6 +481,8 @@ class TrackPredictor:
         for tracker, rows in assign_objects(self.objects, points.frames, points.xy):
             refined = tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
             selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
+        if self._imported is not None:
+            self._imported.correct(selected, points.frames, points.xy)
         return selected
 
     def _combine_with_field(self, points: "_Points", selected: Selection) -> None:
@@ -499,48 +493,6 @@ class TrackPredictor:
             corner = np.array(self.region.corner[::-1])  # rounding can leave the region
             queries[:, 1:] = queries[:, 1:].clip(corner, corner + self.region.extent)
             combine_with_field(selected, self.field.track(queries), self.region)
-
-    def _predict_from_anchors(self, queries: np.ndarray, anchors: Anchors) -> _Prediction:
-        """Track queries (N, 3) in the anchors' frame, once per processing pixel that contains any.
-
-        The selection network runs only for pixels whose surrounding anchors disagree.
-        """
-        xy = self.region.query_positions(queries)
-        row, column = self.flow_graph.locate_pixels(xy)
-        unique, inverse = np.unique(row * self.size[1] + column, return_inverse=True)
-        pixels = pixel_centers(self.size).reshape(-1, 2)[unique]
-        labels = self.objects[0].labels[anchors.frame] if self.objects else None
-
-        def predict_batch(rows: slice) -> _Prediction:
-            points = _Points(np.full(len(pixels[rows]), anchors.frame), pixels[rows])
-            selected, resolved = interpolate_anchors(
-                anchors, points.xy, self.camera, self.flow_graph, labels
-            )
-            unresolved = np.flatnonzero(~resolved.all(1))
-            if len(unresolved):
-                refined = self._select(points.subset(unresolved))
-                selected.update(unresolved, ~resolved[unresolved], refined)
-            self._combine_with_field(points, selected)
-            path = self._smooth(points, selected)
-            return path, selected, self._predict_ellipses(path, selected, points.frames)
-
-        parts = run_in_slices(
-            predict_batch,
-            len(pixels),
-            self._compute_batch_size(MAX_CANDIDATE_POSITIONS, 4),
-            THREAD_BYTES,
-        )
-        paths, selected, ellipses = map(list, zip(*parts, strict=True))
-        control = np.concatenate([part.control for part in paths])[inverse]
-        # Each query keeps its offset from the pixel center, in stabilized coordinates.
-        positions = np.stack([pixels[inverse], xy])[:, :, None]
-        pixel, point = (self.camera.stabilize(position, anchors.frame) for position in positions)
-        path = Trajectories(control + point - pixel, self.camera)
-        return (
-            path,
-            Selection.concatenate(selected).subset(inverse),
-            np.concatenate(ellipses)[inverse],
-        )
 
     def _predict_ellipses(
         self, path: Trajectories, selected: Selection, query_frames: np.ndarray
@@ -554,7 +506,7 @@ class TrackPredictor:
             )
             ellipses[rows] = self.network.error_model(features.to(self.device)).cpu().numpy()
         ellipses[..., 0] *= min(self.size) / REFERENCE_SIDE_PX
-        return ellipses
+        return add_disagreement(ellipses, selected.disagreement)
 
     def _smooth(self, points: "_Points", selected: Selection) -> Trajectories:
         """Fit a smooth trajectory to each point's selected positions."""
@@ -590,18 +542,13 @@ class TrackPredictor:
         # Nearby points share nodes, so each (frame, node) pair is tracked only once.
         nodes, index = np.unique(frames[:, None] * len(grid) + neighbors.index, return_inverse=True)
         neighbors = replace(neighbors, index=index.reshape(count, -1))
-        anchors = self.anchors if self.anchors and (frames == self.anchors.frame).all() else None
-        chained_nodes = nodes if anchors is None else nodes[:0]
-        start_frames = np.concatenate([frames, chained_nodes // len(grid)])
-        start_xy = np.concatenate([xy, grid[chained_nodes % len(grid)]])
+        start_frames = np.concatenate([frames, nodes // len(grid)])
+        start_xy = np.concatenate([xy, grid[nodes % len(grid)]])
         own_chains, node_chains = chain_flows(
-            self.flow_graph, start_frames, start_xy, self._imported, report_chaining
+            self.flow_graph, start_frames, start_xy, report_chaining
         ).split(count)
         own_tracks = SourceTracks.from_chains(own_chains, self.camera)
-        if anchors is None:
-            node_tracks, source = SourceTracks.from_chains(node_chains, self.camera), NODE
-        else:
-            node_tracks, source = anchors.to_source_tracks(nodes % len(grid), self.size), ANCHOR
+        node_tracks = SourceTracks.from_chains(node_chains, self.camera)
         for rows in chunk_slices(
             count, self._compute_batch_size(MAX_CANDIDATE_POSITIONS, len(SOURCES) + NUM_NEIGHBORS)
         ):
@@ -609,7 +556,6 @@ class TrackPredictor:
             candidates = gather_candidates(
                 own_tracks.subset(rows),
                 node_tracks,
-                source,
                 neighbors.subset(rows),
                 batch.frames,
                 self.scene.reconstructions,
@@ -618,14 +564,15 @@ class TrackPredictor:
             report_scoring(len(batch.xy) / count)
 
     def _prepare_points(self, queries: np.ndarray) -> "_Points":
-        """Move queries (N, 3) to their nearest frames, along the field if there is one."""
+        """Move queries (N, 3) to their nearest frames, along the field or else the flow."""
         frames, xy = np.rint(queries[:, 0]).astype(int), self.region.query_positions(queries)
-        if self.field is not None and (fractional := queries[:, 0] != frames).any():
-            between = queries[fractional]
+        between = np.flatnonzero(queries[:, 0] != frames)
+        xy[between] = self.flow_graph.advect_to_nearest_frame(queries[between, 0], xy[between])
+        if self.field is not None and len(between):
             with torch.no_grad():
-                moved = self.field(between[:, :0:-1], between[:, 0], frames[fractional]).cpu()
-            moved_xy = self.region.to_processing(moved.numpy())
-            xy[fractional] = np.where(np.isfinite(moved_xy), moved_xy, xy[fractional])
+                moved = self.field(queries[between, :0:-1], queries[between, 0], frames[between])
+            moved_xy = self.region.to_processing(moved.cpu().numpy())
+            xy[between] = np.where(np.isfinite(moved_xy), moved_xy, xy[between])
         return _Points(frames, xy)
 
     def _compute_batch_size(self, max_positions: int, per_frame: int) -> int:

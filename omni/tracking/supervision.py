@@ -3,6 +3,8 @@
 A pin is a position that the user has set manually for one track in one frame.
 """
 
+import hashlib
+
 import cv2
 import numpy as np
 import torch
@@ -17,8 +19,11 @@ from omni.tracking.chain_tracks import track_chains
 from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.imported import ImportedTracks
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.selection.candidates import IMPORTED
+from omni.tracking.selection.network import Selection
+from omni.tracking.verification import COLOR_NOISE, compare_patches, sample_patches
 
-__all__ = ["build_supervision", "convert_to_long_tracks"]
+__all__ = ["build_supervision", "sample_queries"]
 
 PINNED_FRACTION = 0.25
 """Fraction of the supervision made up of pinned tracks, which would otherwise rarely be sampled."""
@@ -39,6 +44,9 @@ MAX_CACHED_VALUE_PX = 1e6
 OBJECT_SAMPLING_WEIGHT = 0.5
 """Number of additional tracks on segmented objects, relative to the uniform ones."""
 
+IMPORTED_FRACTION = 0.5
+"""Number of additional tracks that start on imported ones, relative to the sampled ones."""
+
 MAX_PARALLAX_PX = 2.0
 """Deviation from the dominant motion beyond which a pixel is not sampled more often."""
 
@@ -52,7 +60,8 @@ def build_supervision(
 ) -> Supervision:
     """Collect the tracks that supervise the fit of a video or of one window.
 
-    Only the tracker's own tracks are held out, never imported or pinned ones.
+    Imported tracks take part through the tracker, which weighs them against optical flow. Pinned
+    tracks are never held out.
 
     Args:
         store: Preprocessed frames and flows, in which the tracker's result is cached.
@@ -61,25 +70,25 @@ def build_supervision(
         matches: Tracks of the whole video imported from another tracker, if any.
         pinned: Manually pinned tracks, if any. They are repeated to make up `PINNED_FRACTION`.
     """
-    settings = config.sampling.num_tracks, config.sampling.tracker, config.seed
+    settings: list[object] = [config.sampling.num_tracks, config.sampling.tracker, config.seed]
+    if matches is not None:
+        settings.append(hashlib.sha256(matches.to_bytes()).hexdigest())
     shapes = {"tracks": (-1, store.num_frames, 4)}
     (packed,) = store.load_or_compute(
         "supervision",
         settings,
         shapes,
-        lambda: [_track_samples(store, config, device)],
+        lambda: [_track_samples(store, config, device, matches)],
         _is_plausible,
     )
     values = torch.from_numpy(packed).float()
     tracks = LongTracks(values[..., :2], values[..., 2], values[..., 3].clamp(0, 1))
     split = tracks.hold_out(config.sampling.held_out, config.seed)
     parts = [split.training]
-    if matches is not None:
-        parts.append(convert_to_long_tracks(matches, store))
     if pinned is not None:
         count = round(PINNED_FRACTION / (1 - PINNED_FRACTION) * sum(len(part.xy) for part in parts))
         repeated = np.arange(max(len(pinned.tracks), count)) % len(pinned.tracks)
-        parts.append(convert_to_long_tracks(pinned, store).subset(repeated))
+        parts.append(_convert_to_long_tracks(pinned, store).subset(repeated))
     return Supervision(LongTracks.concatenate(parts), split.held_out)
 
 
@@ -94,64 +103,115 @@ def _is_plausible(packed: np.ndarray) -> bool:
     )
 
 
-def _track_samples(store: Store, config: Config, device: torch.device) -> np.ndarray:
-    """Run `sampling.tracker` on random points; return x, y, sigma and confidence (N, T, 4)."""
+def sample_queries(
+    store: Store, config: Config, where_flow_fails: bool = False
+) -> tuple[np.ndarray, np.ndarray]:
+    """Sample up to about `sampling.num_tracks` points, more of them on moving regions and objects.
+
+    Args:
+        store: Preprocessed video, or a window of it.
+        config: Settings of the run.
+        where_flow_fails: Whether to also prefer pixels whose flow is inconsistent or changes their
+            color, which is where another tracker is needed.
+
+    Returns:
+        The (N,) frames and the (N, 2) positions in processing pixels.
+    """
     frames, (height, width) = range(1, store.num_frames, QUERY_INTERVAL_FRAMES), store.size
     count = -(-config.sampling.num_tracks // len(frames))
     count = min(count, MAX_QUERIES_PER_FRAME, -(-height * width // MIN_PIXELS_PER_QUERY))
     rng = np.random.default_rng(config.seed % 2**32)
     objects = store.objects if config.objects.cutouts else None
-    graph = FlowGraph(store)
-    points = {t: _sample_points(graph, objects, t, count, rng) for t in frames}
-    starts = np.repeat(frames, count)
+    graph, video = FlowGraph(store), store.frames if where_flow_fails else None
+    points = [_sample_points(graph, objects, t, count, rng, video) for t in frames]
+    return np.repeat(frames, count), np.vstack(points)
+
+
+def _track_samples(
+    store: Store, config: Config, device: torch.device, matches: Tracks | None
+) -> np.ndarray:
+    """Run `sampling.tracker` on random points; return x, y, sigma and confidence (N, T, 4)."""
+    starts, points = sample_queries(store, config)
+    imported = None if matches is None else ImportedTracks(matches, store)
+    if imported is not None:
+        rng = np.random.default_rng(config.seed % 2**32)
+        frames, more = imported.choose_points(round(IMPORTED_FRACTION * len(starts)), rng)
+        starts, points = np.concatenate([starts, frames]), np.vstack([points, more])
     with progress_bar("long tracks", len(starts), unit="tracks") as bar:
         if config.sampling.tracker == "chains":
-            queries, similarity = np.vstack([*points.values()]), config.flow.appearance_threshold
-            xy, sigma, confidence = track_chains(store, starts, queries, similarity, bar.update)
+            similarity = config.flow.appearance_threshold
+            xy, sigma, confidence = track_chains(store, starts, points, similarity, bar.update)
+            if imported is not None:
+                source = np.zeros(xy.shape, np.uint8)
+                chains = Selection(xy, confidence, confidence.copy(), sigma, source)
+                imported.correct(chains, starts, points)
         else:
-            queries = np.vstack([store.region.make_queries(t, xy) for t, xy in points.items()])
-            xy, sigma, confidence = _track_fully(store, queries, config, device, bar.update)
+            queries = store.region.make_queries(0, points)
+            queries[:, 0] = starts
+            xy, sigma, confidence = _track_fully(
+                store, queries, config, device, matches, bar.update
+            )
     sigma, at_query = np.maximum(sigma, MIN_SUPERVISION_SIGMA_PX), (np.arange(len(xy)), starts)
     sigma[at_query], confidence[at_query] = MIN_SUPERVISION_SIGMA_PX, 1
     return np.dstack([xy, sigma, confidence]).astype(np.float32)
 
 
 def _track_fully(
-    store: Store, queries: np.ndarray, config: Config, device: torch.device, progress: Progress
+    store: Store,
+    queries: np.ndarray,
+    config: Config,
+    device: torch.device,
+    matches: Tracks | None,
+    progress: Progress,
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Run the complete tracker on queries (N, 3); return what `track_chains` does."""
     # The default tracking settings are used, so that changing them does not invalidate the fit.
-    predictor = TrackPredictor(store, None, config.output.chunk, device=device)
+    predictor = TrackPredictor(store, None, config.output.chunk, matches, device=device)
     selected = predictor.select(queries, progress)
     components = predictor.scene.components  # no flow links different ones, such as two shots
     connected = components == components[queries[:, :1].astype(int)]
+    connected |= selected.source[..., 0] == IMPORTED
     confidence = selected.confidence * inside(selected.xy, store.size) * connected
     return selected.xy, selected.sigma, confidence
 
 
 def _sample_points(
-    graph: FlowGraph, objects: np.ndarray | None, t: int, count: int, rng: np.random.Generator
+    graph: FlowGraph,
+    objects: np.ndarray | None,
+    t: int,
+    count: int,
+    rng: np.random.Generator,
+    video: np.ndarray | None,
 ) -> np.ndarray:
-    """Sample pixels (count, 2): uniformly, where flow departs from a homography, and on objects."""
+    """Sample pixels (count, 2): uniformly, where flow departs from a homography, and on objects.
+
+    With the frames `video`, pixels at which the flow fails are sampled more often too.
+    """
     xy = pixel_centers(graph.size).reshape(-1, 2)
     xy = xy[rng.permutation(len(xy))[: 2 * MIN_PIXELS_PER_QUERY * count]]
-    previous, weight = graph.compose(t, t - 1, xy)[0], np.full(len(xy), 1e-9)
+    (previous, confidence), weight = graph.compose(t, t - 1, xy), np.full(len(xy), 1e-9)
     homography, _ = cv2.findHomography(xy[:1000], previous[:1000], cv2.RANSAC, 1.0)
     if homography is not None:
         weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
     probability = 1 / len(xy) + weight / weight.sum()
+    if video is not None:
+        error = compare_patches(
+            sample_patches(video[t], xy), sample_patches(video[t - 1], previous)
+        )
+        failure = 1 - confidence / (1 + (error / (np.median(error) + COLOR_NOISE) / 4) ** 4)
+        probability += failure**2 / max(1, (failure**2).sum())
     if objects is not None:
         on_object = objects[t][xy[:, 1].astype(int), xy[:, 0].astype(int)] > 0
         probability += OBJECT_SAMPLING_WEIGHT * on_object / max(1, on_object.sum())
     return xy[rng.choice(len(xy), count, False, probability / probability.sum())]
 
 
-def convert_to_long_tracks(tracks: Tracks, store: Store) -> LongTracks:
+def _convert_to_long_tracks(tracks: Tracks, store: Store) -> LongTracks:
     """Convert tracks in original pixels to supervision in processing pixels."""
-    imported = ImportedTracks(tracks.select_times(np.array(store.span)), store)
+    tracks = tracks.select_times(np.array(store.span))
     arrays = (
-        imported.xy,
-        np.maximum(imported.sigma, MIN_SUPERVISION_SIGMA_PX),
-        imported.visible.astype(np.float32),
+        np.nan_to_num(store.region.to_processing(tracks.tracks)).astype(np.float32),
+        np.fmax(tracks.sigma * store.region.scale, MIN_SUPERVISION_SIGMA_PX).astype(np.float32),
+        (tracks.visible & np.isfinite(tracks.tracks).all(-1)).astype(np.float32),
     )
     return LongTracks(*map(torch.from_numpy, arrays))

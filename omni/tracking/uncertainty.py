@@ -17,12 +17,31 @@ from scipy.ndimage import uniform_filter1d
 from torch import Tensor, nn
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, as_complex
+from omni.geometry.covariance import covariance, decompose_covariance
+from omni.io.tracks.api import Tracks
 from omni.tracking.appearance import measure_alignment
 
-__all__ = ["MIN_SIGMA_PX", "ErrorModel", "compute_error_features", "estimate_inlier_probability"]
+__all__ = [
+    "CONFIDENCE_RADIUS_PX",
+    "LOST_SIGMA_FRACTION",
+    "MIN_SIGMA_PX",
+    "ErrorModel",
+    "add_disagreement",
+    "compute_error_features",
+    "estimate_inlier_probability",
+    "is_lost",
+]
 
 MIN_SIGMA_PX = 0.002
 """Smallest standard deviation, reached at the query and for static points in noise-free video."""
+
+LOST_SIGMA_FRACTION = 0.15
+"""Standard deviation of a lost point, as a fraction of the short side, per square root of the
+number of frames since the query."""
+
+DISAGREEMENT_WEIGHT = 0.5
+"""Standard deviation that is added per pixel between the positions from flow and from the field.
+With it, 90% of the errors on the clips of `scripts/calibrate_field.py` are within two sigma."""
 
 NUM_SCALARS = 33
 """Number of rotation-invariant features."""
@@ -55,6 +74,21 @@ def estimate_inlier_probability(sigma: np.ndarray, size: tuple[int, int]) -> np.
     """
     radius = CONFIDENCE_RADIUS_PX * min(size) / REFERENCE_SIDE_PX
     return 1 / (1 + 2 * (sigma / 1.32 / radius) ** 2)
+
+
+def is_lost(tracks: Tracks) -> np.ndarray:
+    """Return an (N, T) mask of the positions that are lost, rather than occluded or unseen."""
+    return ~tracks.visible & (tracks.confidence == 0) & (tracks.visibility > 0)
+
+
+def add_disagreement(ellipses: np.ndarray, distance: np.ndarray) -> np.ndarray:
+    """Widen ellipses (..., 3) by the distance (...) between two estimates, in the unit of sigma."""
+    if not distance.any():
+        return ellipses
+    added = np.square(DISAGREEMENT_WEIGHT * distance)[..., None, None] * np.eye(2, dtype=np.float32)
+    return np.moveaxis(
+        decompose_covariance(covariance(*np.moveaxis(ellipses, -1, 0)) + added), 0, -1
+    )
 
 
 def compute_error_features(

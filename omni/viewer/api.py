@@ -11,6 +11,7 @@ from typing import Any, Literal
 import numpy as np
 from PIL import Image
 
+from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
 from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
@@ -25,6 +26,7 @@ from omni.pipeline.run import Run
 from omni.storage.layout import RunPaths
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.corrections import compute_review_priority
+from omni.tracking.verification import align_frames
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.layers import MaskRenderer, PaintRenderer
 from omni.viewer.selection import ObjectSelector
@@ -35,8 +37,9 @@ __all__ = ["LayerKind", "RunApi"]
 LayerKind = Literal["paint", "mask"]
 
 _MAX_QUERIES = 256
+_MAX_STORED_TRACKS = 4096
+_NO_TRACKS = b"[] \n"  # in the format of `RunApi._encode_tracks`
 _PREVIEW_STRIDE_PX = 4
-_TRACK_FILES = {"fit": "tracks.npz", "flow": "chains.npz", "imported": "matches.npz"}
 _SAVE_COMMANDS = {
     "paint": ("paint", "painted.mp4"),
     "inpaint": ("inpaint", "clean.mp4"),
@@ -49,7 +52,9 @@ class RunApi:
     """A run that is open in the viewer.
 
     Queries use the latest checkpoint, even while a fit is running, or optical flow alone if there
-    is no checkpoint yet. Methods raise `OmniError` for invalid frames, queries and edits.
+    is no checkpoint yet. A `source` is `fused`, `field`, `flow` (without the fit), `auto` for the
+    run's default, or `uncorrected` for the default without corrections and refit. Methods raise
+    `OmniError` for invalid frames, queries, sources and edits.
 
     Args:
         folder: Run folder.
@@ -61,6 +66,7 @@ class RunApi:
         self.frames = DisplayFrames(folder, self.store)
         self._run: Run | None = None
         self._fit_mtimes: tuple[float, ...] = ()
+        self._retracked: dict[str, Tracks] = {}
         self._paint = PaintRenderer()
         self._masks = MaskRenderer(self.frames)
         self._selector = ObjectSelector(self.frames)
@@ -74,25 +80,30 @@ class RunApi:
         mtimes = tuple(file.stat().st_mtime if file.is_file() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
             self._fit_mtimes, self._run = mtimes, load(self.folder)
+            self._retracked.clear()
         return self._run
 
     def info(self) -> dict[str, Any]:
         """Return the run's metadata.
 
-        `numbers` holds the source frame numbers, and `camera` one flattened 2 x 3 affine transform
-        from each frame to the first.
+        `numbers` holds the source frame numbers, `region` the x, y, width and height of the
+        processed region, `sources` the available sources with the default first, and `camera` one
+        flattened 2 x 3 affine transform from each frame to the first.
         """
         store, masks = self.store, self.store.labels
         height, width = store.video_size
         camera = self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
         return {
+            "name": self.folder.name,
             "draft": store.meta("flow").get("provider") == "search",
             "height": height,
             "width": width,
+            "region": [*map(int, (*store.region.corner, *store.region.extent[::-1]))],
             "frames": store.num_frames,
             "fps": store.timeline.playback_fps,
             "numbers": store.timeline.numbers.tolist(),
             "sources": self._list_sources(),
+            "imported": self.run.matches is not None,
             "labels": [] if masks is None else np.unique(masks[:, ::4, ::4]).tolist(),
             "formats": [track_format.name for track_format in FORMATS],
             "camera": camera.reshape(-1, 6).tolist(),
@@ -100,25 +111,45 @@ class RunApi:
         }
 
     def load_tracks(self, source: str) -> bytes:
-        """Return the encoded tracks stored for a source: `fit`, `flow` or `imported`."""
-        if source not in (sources := self._list_sources()):
-            raise OmniError(f"unknown track source {source!r:.40}: this run has {sources}")
-        tracks = Tracks.load(self.folder / _TRACK_FILES[source])
-        if source != "imported":
-            predictor = self.run.predictor
-            tracks = predictor.apply_corrections(tracks)
-            tracks = tracks.subset(~predictor.corrections.is_rejected(tracks.query_points))
-        return self._encode_tracks(tracks)
+        """Return the encoded tracks of the run's stored queries, or of a subset if they are many.
 
-    def track_points(self, points: list[list[float]]) -> bytes:
+        They are read from the file that this source wrote, or else tracked again.
+        """
+        run, paths = self._select_source(source), RunPaths(self.folder)
+        default = self._list_sources()[0]
+        source = default if source in ("auto", "uncorrected") else source
+        candidates = (("flow", paths.chains), (default, paths.tracks))
+        files = {name: path for name, path in candidates if path.is_file()}
+        if not files:
+            return _NO_TRACKS
+        tracks = _limit_tracks(Tracks.load(files.get(source) or files.get(default) or paths.chains))
+        if source not in files:
+            cached = self._retracked.get(source)
+            if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
+                self._retracked[source] = run.predictor.with_corrections(()).tracks(
+                    tracks.query_points
+                )
+            tracks = self._retracked[source]
+        tracks = run.predictor.apply_corrections(tracks)
+        rejected = run.predictor.corrections.is_rejected(tracks.query_points)
+        return self._encode_tracks(tracks.subset(~rejected))
+
+    def load_imported_tracks(self) -> bytes:
+        """Return the encoded tracks that were imported from another tracker, if there are any."""
+        matches = self.run.matches
+        if matches is None:
+            return _NO_TRACKS
+        return self._encode_tracks(align_frames(_limit_tracks(matches), self.store.timeline))
+
+    def track_points(self, points: list[list[float]], source: str) -> bytes:
         """Return the encoded tracks of (t, y, x) queries, omitting rejected tracks."""
-        queries = _to_queries(points)
-        rejected = self.run.predictor.corrections.is_rejected(queries)
-        return self._encode_tracks(self.run.tracks(queries[~rejected]))
+        run, queries = self._select_source(source), _to_queries(points)
+        rejected = run.predictor.corrections.is_rejected(queries)
+        return self._encode_tracks(run.tracks(queries[~rejected]))
 
-    def explain(self, point: list[float]) -> dict[str, Any]:
+    def explain(self, point: list[float], source: str) -> dict[str, Any]:
         """Report for each frame how the position of a (t, y, x) query was chosen."""
-        explanation = self.run.explain(point)
+        explanation = self._select_source(source).explain(np.array(point))
         return {
             "source": explanation.source.tolist(),
             "runnerUp": explanation.runner_up.tolist(),
@@ -126,12 +157,15 @@ class RunApi:
             "pinned": explanation.pins.tolist(),
         }
 
-    def render_key_frames(self, point: list[float]) -> bytes:
+    def render_key_frames(self, point: list[float], source: str) -> bytes:
         """Return a JPEG of crops around the track of a (t, y, x) query in its key frames."""
         frames = map(self.frames.get_array, range(self.store.num_frames))
-        return encode_jpeg(draw_key_frames(self.run.explain(point), frames))
+        explanation = self._select_source(source).explain(np.array(point))
+        return encode_jpeg(draw_key_frames(explanation, frames))
 
-    def export_tracks(self, points: list[list[float]], format: str) -> tuple[str, bytes]:
+    def export_tracks(
+        self, points: list[list[float]], format: str, source: str
+    ) -> tuple[str, bytes]:
         """Export the tracks of (t, y, x) queries, and return the file's name and content."""
         suffixes = find_format(Path("tracks"), format).suffixes
         name = f"tracks{suffixes[0] if suffixes else '.txt'}"
@@ -139,7 +173,7 @@ class RunApi:
             raise OmniError("Zarr output is a folder and cannot be downloaded: use `omni export`")
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
-            export(self.run, path, _to_queries(points), format=format)
+            export(self._select_source(source), path, _to_queries(points), format=format)
             return name, path.read_bytes()
 
     def apply_change(self, change: Any) -> dict[str, Any]:
@@ -246,7 +280,24 @@ class RunApi:
         return {"done": True, "text": f"Saved {self.folder.name}/{name}"}
 
     def _list_sources(self) -> list[str]:
-        return [source for source, name in _TRACK_FILES.items() if (self.folder / name).is_file()]
+        run = self.run
+        if run.fitted is None:
+            return ["flow", "uncorrected"]
+        return list(
+            dict.fromkeys([run.config.output.source, "fused", "field", "flow", "uncorrected"])
+        )
+
+    def _select_source(self, source: str) -> Run:
+        """Return the view of the run whose tracks come from a source."""
+        if source == "auto":
+            return self.run
+        if source not in (sources := self._list_sources()):
+            raise OmniError(f"unknown track source {source!r:.40}: use {', '.join(sources)}")
+        if source == "uncorrected":
+            return self.run.uncorrected()
+        if source == "flow":
+            return self.run.without_fit()
+        return self.run.with_source("field" if source == "field" else "fused")
 
     def _list_edits(self) -> list[dict[str, Any]]:
         return [vars(edit) for edit in self.run.edits.active]
@@ -278,6 +329,10 @@ class RunApi:
         if self.store.labels is None:
             return [0] * len(queries)
         return lookup_labels(self.run, queries).tolist()
+
+
+def _limit_tracks(tracks: Tracks) -> Tracks:
+    return tracks.subset(evenly_spaced_indices(len(tracks.tracks), _MAX_STORED_TRACKS))
 
 
 def _to_queries(points: list[list[float]]) -> np.ndarray:

@@ -4,6 +4,7 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,11 +15,12 @@ from werkzeug.wrappers import Request, Response
 
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
+from omni.viewer.discovery import find_runs
 
 if TYPE_CHECKING:
     from omni.viewer.api import LayerKind, RunApi
 
-__all__ = ["ROUTES", "Application", "find_runs", "trusted_hosts"]
+__all__ = ["ROUTES", "Application", "trusted_hosts"]
 
 # Not taken from `mimetypes`, which can report JavaScript as plain text on Windows.
 _MIME_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
@@ -31,6 +33,7 @@ _READ_ROUTES = (
     "info",
     "frame",
     "tracks",
+    "imported",
     "query",
     "explain",
     "key_frames",
@@ -41,49 +44,10 @@ _READ_ROUTES = (
 _WRITE_ROUTES = ("edit", "draw", "select", "save")
 ROUTES = (*_STATIC_FILES, "markup", "runs", *_READ_ROUTES, *_WRITE_ROUTES)
 
-_MAX_SEARCH_DEPTH = 4
-_MAX_RUNS = 1000
 _MAX_REQUEST_BYTES = 64 * 2**20
 
-
-def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
-    """Find run folders by breadth-first search.
-
-    Args:
-        folder: A run folder, its `tensorboard` subfolder, or a folder that contains runs.
-        limit: Maximum number of runs to return.
-
-    Returns:
-        Absolute run folders by display name, which is their path relative to `folder`.
-    """
-    root = folder.resolve()
-    if root.name == "tensorboard" and _is_run(root.parent):
-        root = root.parent
-    if _is_run(root):
-        return {root.name: root}
-    runs, level = {}, [root]
-    for _ in range(_MAX_SEARCH_DEPTH):
-        next_level = []
-        for path in level:
-            if not _is_run(path):
-                next_level += _list_subfolders(path)
-                continue
-            runs[path.relative_to(root).as_posix()] = path
-            if len(runs) == limit:
-                return runs
-        level = next_level[:_MAX_RUNS]
-    return runs
-
-
-def _is_run(folder: Path) -> bool:
-    return RunPaths(folder).manifest.is_file()
-
-
-def _list_subfolders(folder: Path) -> list[Path]:
-    try:
-        return sorted(path for path in folder.iterdir() if path.is_dir() and not path.is_symlink())
-    except OSError:
-        return []
+_MAX_OPEN_RUNS = 2
+"""Enough for a comparison. An open run can take gigabytes of memory."""
 
 
 def trusted_hosts(host: str) -> set[str] | None:
@@ -102,19 +66,23 @@ class Application:
     """WSGI application that serves the viewer.
 
     Args:
-        folder: A run folder, or a folder that contains runs.
+        runs: A run folder, a folder that contains runs, or a function that returns the current run
+            folders by name. No other run is served.
         hosts: Accepted host names, without ports. None accepts any name.
         read_anywhere: Apply `hosts` only to writes, so that a proxy can display the viewer.
     """
 
     def __init__(
-        self, folder: Path, hosts: Collection[str] | None = None, read_anywhere: bool = False
+        self,
+        runs: Path | Callable[[], dict[str, Path]],
+        hosts: Collection[str] | None = None,
+        read_anywhere: bool = False,
     ):
-        self._folder = folder
+        self._list_runs = partial(find_runs, runs) if isinstance(runs, Path) else runs
         self._hosts = hosts
         self._read_anywhere = read_anywhere
-        self._lock = threading.Lock()
-        self._open_runs: dict[tuple, RunApi] = {}
+        self._compute_lock, self._open_lock = threading.Lock(), threading.Lock()
+        self._open_runs: dict[Path, tuple[list[int], RunApi]] = {}  # least recently used first
 
     def __call__(self, environ: dict, start_response: Callable) -> Iterable[bytes]:
         """Handle a request, reporting errors as JSON."""
@@ -145,27 +113,34 @@ class Application:
             return Response(_STATIC_FILES["index.html"].read_bytes(), mimetype="text/plain")
         if path := _STATIC_FILES.get(route):
             return Response(path.read_bytes(), mimetype=_MIME_TYPES[path.suffix])
-        runs = find_runs(self._folder)
+        runs = self._list_runs()
         if route == "runs":
             return _json_response({"runs": list(runs)})
         if (name := request.args["run"]) not in runs:
-            raise OmniError(f"unknown run {name!r:.100}: reload the viewer to update the run list")
+            raise OmniError(f"unknown run {name!r:.100}: choose one from the list of runs")
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
-        with self._lock:  # a single request already uses all cores
+        with self._open_lock:
+            api = self._open_run(runs[name])
+        if route == "frame":  # frames must not wait for tracking
+            return Response(api.frames.get_jpeg(int(request.args["frame"])), mimetype="image/jpeg")
+        with self._compute_lock:  # a single request already uses all cores
             handle = _handle_write if route in _WRITE_ROUTES else _handle_read
-            return handle(route, request, self._open_run(runs[name]))
+            return handle(route, request, api)
 
     def _open_run(self, folder: Path) -> "RunApi":
         """Return the cached run, reopening it if preprocessing has replaced its frames."""
         from omni.viewer.api import RunApi  # imports torch, which would slow TensorBoard's start
 
         files = RunPaths(folder).manifest, RunPaths(folder).plate
-        key = folder, *(file.stat().st_mtime_ns if file.is_file() else 0 for file in files)
-        if key not in self._open_runs:
-            self._open_runs.clear()  # an open run can take gigabytes of memory
-            self._open_runs[key] = RunApi(folder)
-        return self._open_runs[key]
+        mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
+        opened_mtimes, api = self._open_runs.pop(folder, (None, None))
+        if api is None or mtimes != opened_mtimes:
+            api = RunApi(folder)
+        self._open_runs[folder] = mtimes, api
+        if len(self._open_runs) > _MAX_OPEN_RUNS:
+            del self._open_runs[next(iter(self._open_runs))]
+        return api
 
 
 def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
@@ -183,12 +158,13 @@ def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
 
 def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
     args = request.args
+    source = args.get("source", "auto")
     if route == "info":
         return _json_response(api.info())
-    if route == "frame":
-        return Response(api.frames.get_jpeg(int(args["frame"])), mimetype="image/jpeg")
     if route == "tracks":
-        return _binary_response(api.load_tracks(args["source"]))
+        return _binary_response(api.load_tracks(source))
+    if route == "imported":
+        return _binary_response(api.load_imported_tracks())
     if route == "save_status":
         return _json_response(api.poll_save(args["kind"]))
     if route == "layer":
@@ -197,12 +173,12 @@ def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
         return Response(png, mimetype="image/png", headers={"X-Provisional": str(int(provisional))})
     points = [[float(value) for value in point.split(",")] for point in args["points"].split(";")]
     if route == "query":
-        return _binary_response(api.track_points(points))
+        return _binary_response(api.track_points(points, source))
     if route == "explain":
-        return _json_response(api.explain(points[0]))
+        return _json_response(api.explain(points[0], source))
     if route == "key_frames":
-        return Response(api.render_key_frames(points[0]), mimetype="image/jpeg")
-    name, content = api.export_tracks(points, args["format"])
+        return Response(api.render_key_frames(points[0], source), mimetype="image/jpeg")
+    name, content = api.export_tracks(points, args["format"], source)
     response = _binary_response(content)
     response.headers["Content-Disposition"] = f'attachment; filename="{name}"'
     return response

@@ -4,7 +4,7 @@ TensorBoard imports this module wherever omni is installed, so an import error h
 The module therefore imports only the standard library and creates the plugin class on first use.
 """
 
-from pathlib import Path
+from functools import partial
 
 __all__ = ["TracksPlugin"]  # noqa: F822 - created by __getattr__
 
@@ -16,13 +16,15 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from tensorboard.plugins import base_plugin
 
+    from omni.viewer.discovery import find_tensorboard_runs
+
     class TracksPlugin(base_plugin.TBPlugin):
-        """Plugin that shows the runs in TensorBoard's log folder."""
+        """Plugin that shows the omni runs among those that TensorBoard lists."""
 
         plugin_name = PLUGIN_NAME
 
         def __init__(self, context: base_plugin.TBContext):
-            self._folder = Path(context.logdir or ".")
+            self._list_runs = partial(find_tensorboard_runs, context)
             flags = getattr(context, "flags", None)
             default = "0.0.0.0" if getattr(flags, "bind_all", False) else "localhost"
             self._host = getattr(flags, "host", None) or default
@@ -31,14 +33,13 @@ def __getattr__(name: str) -> object:
             """Map every route to the viewer application."""
             from omni.viewer.app import ROUTES, Application, trusted_hosts
 
-            application = Application(self._folder, trusted_hosts(self._host), read_anywhere=True)
+            hosts = trusted_hosts(self._host)
+            application = Application(self._list_runs, hosts, read_anywhere=True)
             return {f"/{route}": application for route in ROUTES}
 
         def is_active(self) -> bool:
-            """Check whether the log folder contains at least one run."""
-            from omni.viewer.app import find_runs
-
-            return bool(find_runs(self._folder, limit=1))
+            """Check whether TensorBoard lists at least one omni run."""
+            return bool(self._list_runs())
 
         def frontend_metadata(self) -> base_plugin.FrontendMetadata:
             """Name the tab and its entry module."""

@@ -8,7 +8,8 @@ from pathlib import Path
 from werkzeug.serving import BaseWSGIServer, make_server
 
 from omni.errors import OmniError
-from omni.viewer.app import Application, find_runs, trusted_hosts
+from omni.viewer.app import Application, trusted_hosts
+from omni.viewer.discovery import find_runs
 
 __all__ = ["serve"]
 

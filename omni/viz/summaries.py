@@ -96,6 +96,15 @@ class Summaries:
         self.writer.add_text("run/config", format_yaml_block(to_yaml(self.config)), step)
         self.writer.add_text("run/summary", format_summary_table(report), step)
 
+    def log_quality(self, step: int, quality: dict[str, Any]) -> None:
+        """Log the summary and the reliable fractions in a report's stage `quality`."""
+        lines = [f"- {line}" for line in quality.get("summary", [])]
+        self.writer.add_text("quality/summary", "\n".join(lines), step)
+        rows = [f"| {frame} | {value:.0%} |" for frame, value in quality.get("frames", {}).items()]
+        table = ["| frame | tracked reliably |", "|---|---|", *rows]
+        self.writer.add_text("quality/frames", "\n".join(table), step)
+        self.writer.add_scalars({"quality/reliable": quality.get("reliable", 0)}, step)
+
 
 def format_summary_table(report: dict[str, Any]) -> str:
     """Format a run report as a Markdown table of stages, followed by the held-out error."""

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import io
 import logging
+import os
 import socket
 import time
 from pathlib import Path
@@ -11,11 +12,8 @@ from pathlib import Path
 from tensorboard import program
 
 from omni.errors import OmniError
-from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked
-from omni.viz.tensorboard_log import (
-    has_event_files,
-)
+from omni.viz.tensorboard_log import has_event_files
 
 __all__ = ["serve_tensorboard"]
 
@@ -31,7 +29,8 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
     Raises:
         OmniError: The folder is missing or has no event files, or the address is unavailable.
     """
-    folder = _find_log_folder(Path(run))
+    folder = Path(run)
+    _wait_for_event_files(folder)
     _check_address(host, port)
     # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
@@ -74,20 +73,25 @@ def _check_address(host: str, port: int) -> None:
         ) from None
 
 
-def _find_log_folder(run: Path) -> Path:
-    """Return the folder with the event files, waiting for them while the run is being processed."""
+def _wait_for_event_files(run: Path) -> None:
+    """Check that a folder has event files, waiting for them while the run is being processed."""
     if not run.is_dir():
         raise OmniError(f"run folder {run} does not exist: create it with `omni optimize VIDEO`")
-    folder = RunPaths(run).tensorboard
-    folder = folder if folder.is_dir() else run
-    if not has_event_files(folder) and is_locked(run):
+    if is_locked(run) and not has_event_files(run):
         print(f"{run} is being preprocessed: waiting for its fit to begin", flush=True)
         while not has_event_files(run) and is_locked(run):
             time.sleep(1)
-        return _find_log_folder(run)
-    if not has_event_files(folder):
+    if not _has_linked_event_files(run):
         raise OmniError(
             f"{run} contains no TensorBoard files: run `omni fit` to create them, or view "
             f"the tracks with `omni view {run}`"
         )
-    return folder
+
+
+def _has_linked_event_files(folder: Path) -> bool:
+    """Search like `has_event_files`, but through symbolic links too, as TensorBoard does."""
+    return any(
+        name.startswith("events.out.tfevents.")
+        for _, _, names in os.walk(folder, followlinks=True)
+        for name in names
+    )

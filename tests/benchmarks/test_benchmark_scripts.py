@@ -61,6 +61,13 @@ def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
         assert rows[variant]["psnr"] != rows["full"]["psnr"], f"{variant} changes the fit"
 
 
+def test_trained_tracker_scores_each_stand_in(run_script):
+    rows = run_script("trained_tracker.py --scenes shake")
+    scores = {(row["tracker"], row["source"]): row.get("AJ") for row in rows}
+    assert 0 < scores["none", "fused"] != scores["noisy", "fused"]
+    assert any(tracker == "random" for tracker, _ in scores)
+
+
 def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, monkeypatch):
     (clip,) = load_clips([Path("tiny.npz")], tmp_path)
     preprocess_video(clip.frames, tmp_path / "runs" / "tiny", "cpu", ["data.resolution=0"])

@@ -91,9 +91,9 @@ class PredictionReader(TracksReader):
         return [cotracker, encode_npz(**tracks)]
 
     def read(self):
-        from omni.evaluation.truth import load_prediction
+        from omni.io.tracks.api import Tracks
 
-        load_prediction(self.path)
+        Tracks.load(self.path)
 
 
 class PickleReader(Reader):

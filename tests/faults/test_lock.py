@@ -17,12 +17,11 @@ from fits import make_trainer
 from omni.cli.main import main
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
+from omni.pipeline.exports import export
 from omni.runtime.files import atomic_path, read_arrays, write_atomic
 from omni.storage import lock
 from omni.storage.lock import lock_run, require_lock
 from omni.storage.store import Store
-from omni.tracking.dense import write_dense
-from omni.tracking.predictor import TrackPredictor
 
 
 def test_second_process_is_rejected(tmp_path, capsys):
@@ -273,14 +272,14 @@ def test_named_pipes_do_not_block(small_store, tmp_path, monkeypatch):
 
 
 def test_concurrent_dense_export_is_rejected(small_store, tmp_path):
-    predictor, path = TrackPredictor(small_store, None, 4096), tmp_path / "dense.npz"
+    run, path = shutil.copytree(small_store.run, tmp_path / "run"), tmp_path / "dense.npz"
     folder = tmp_path / ".dense.npz.partial"
     lock_as_other_process(folder)
     partial_file = folder / f".dense.npz.{DEAD_PID}.tmp.npz"
     partial_file.write_bytes(b"rows")
     with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"):
-        write_dense(predictor, path, 0, 8)
+        export(run, path, dense=True, grid=8)
     assert partial_file.read_bytes() == b"rows" and not path.exists()
     write_lock(folder, pid=DEAD_PID)  # the first exporter was killed
-    write_dense(predictor, path, 0, 8)
-    assert not folder.exists() and read_arrays(path, ("tracks",))["tracks"].ndim == 4
+    export(run, path, dense=True, grid=8)
+    assert not folder.exists() and read_arrays(path, ("tracks",))["tracks"].shape == (48, 6, 2)

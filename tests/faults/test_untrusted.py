@@ -23,7 +23,7 @@ from PIL import Image
 from omni.cli import main
 from omni.config import load_config
 from omni.errors import DamagedError, OmniError
-from omni.evaluation.truth import load_prediction, load_truth
+from omni.evaluation.truth import load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
 from omni.io.images.reading import list_images, read_image
 from omni.io.masks import load_masks
@@ -240,7 +240,7 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
     with pytest.raises(OmniError, match="reading the masks in"):
         load_masks(masks, source)
     monkeypatch.setattr(memory, "available_memory", lambda: 10_000_000)
-    for read in (Tracks.load, load_truth, load_prediction):
+    for read in (Tracks.load, load_truth):
         with pytest.raises(OmniError, match=r"unpacking .*t\.npz needs 0\.0 GB"):
             read(tmp_path / "t.npz")
 

@@ -6,9 +6,9 @@ final colors are fetched at full resolution.
 Shapes: H x W pixels and h x w cells of a frame, R x C cells around one hole.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import cache, cached_property, lru_cache
 
 import cv2
 import numpy as np
@@ -19,7 +19,7 @@ from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 
 __all__ = ["CACHED_FRAMES", "Alignment", "Footage", "Hole", "Images"]
 
-Images = Sequence[np.ndarray] | np.ndarray
+Images = Sequence[np.ndarray] | Mapping[int, np.ndarray] | np.ndarray
 
 MASK_MARGIN_PX = 4
 """Mask dilation that covers the soft edge of the object, at a frame height of 480 px."""
@@ -46,7 +46,7 @@ class Alignment:
 
 
 class Footage:
-    """Frames (H, W, 3) and bool masks (H, W) of a video whose `region` has been processed.
+    """Frames (H, W, 3) and binary masks (H, W) of a video whose `region` has been processed.
 
     Attributes:
         cell_px: Side length of a cell.
@@ -54,7 +54,6 @@ class Footage:
         size: Number of cells (h, w).
         grid: (h, w, 2) centers of the cells.
         get_colors: Function that returns the mean colors (h, w, 3) of a frame's cells.
-        get_masked: Function that marks the cells (h, w) that a frame's dilated mask touches.
     """
 
     def __init__(self, frames: Images, masks: Images, region: Region):
@@ -65,9 +64,13 @@ class Footage:
         self.size = -(-height // self.cell_px), -(-width // self.cell_px)
         self.grid = pixel_centers(self.size)
         self.get_colors = lru_cache(CACHED_FRAMES)(lambda t: self.to_cells(frames[t]))
-        self.get_masked = lru_cache(CACHED_FRAMES)(
-            lambda t: self.to_cells(dilate(masks[t], self.margin_px)) > 0
+        self._get_masked_bits = cache(
+            lambda t: np.packbits(self.to_cells(dilate(masks[t], self.margin_px)) > 0, axis=1)
         )
+
+    def get_masked(self, t: int) -> np.ndarray:
+        """Mark the cells (h, w) that the dilated mask of frame `t` touches."""
+        return np.unpackbits(self._get_masked_bits(t), axis=1, count=self.size[1]).view(bool)
 
     def to_cells(self, image: np.ndarray) -> np.ndarray:
         """Average an image (H, W, ...) to finite float32 cells (h, w, ...)."""
@@ -121,7 +124,7 @@ class Hole:
     def pixel_grid(self) -> np.ndarray:
         """Centers of the pixels in `pixel_box`, in pixels of the frame."""
         corner = self.footage.cell_px * (self.grid[0, 0] - 0.5)
-        return corner + pixel_centers(self.footage.masks[self.t][self.pixel_box].shape)
+        return corner + pixel_centers(self.footage.frames[self.t][self.pixel_box].shape[:2])
 
     def to_pixels(self, values: np.ndarray, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
         """Enlarge a mask or float32 values (R, C, ...) to the pixels in `pixel_box`."""

@@ -6,13 +6,14 @@ its position and illumination, and what remains of it estimates its error inside
 Shapes: K candidates, R x C cells around a hole.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 import cv2
 import numpy as np
 
 from omni.editing.inpainting.footage import Alignment, Hole
+from omni.editing.inpainting.known_objects import KnownObjects
 from omni.editing.inpainting.spatial import dilate, spread
 from omni.geometry.coords import inside, length, remap_image
 
@@ -61,8 +62,8 @@ class Fusion:
         covered: (R, C) mask of the cells that have a candidate.
     """
 
-    def __init__(self, hole: Hole):
-        self.hole, self.footage = hole, hole.footage
+    def __init__(self, hole: Hole, objects: Sequence[KnownObjects] = ()):
+        self.hole, self.footage, self._objects = hole, hole.footage, objects
         self.covered = np.zeros_like(hole.cells)
         self._candidates: list[_Candidate] = []
         self._skipped: list[tuple[Alignment, np.ndarray]] = []
@@ -82,6 +83,7 @@ class Fusion:
         min_gain = MIN_GAIN_FRACTION * wanted.sum()
         for alignment in alignments:
             valid = alignment.visible & self.footage.is_unmasked(alignment.source, alignment.xy)
+            valid = self._drop_misplaced(alignment, valid)
             if (valid & wanted).sum() > min_gain:
                 self._add_source(alignment, valid)
                 wanted = wanted & ~valid
@@ -102,6 +104,7 @@ class Fusion:
     def add_completed(self, alignment: Alignment, frame: np.ndarray, wanted: np.ndarray) -> None:
         """Offer an inpainted frame (H, W, 3) for the cells `wanted` (R, C)."""
         valid = alignment.visible & inside(alignment.xy, self.footage.size)
+        valid = self._drop_misplaced(alignment, valid)
         if (valid & wanted).any():
             colors = self.footage.to_cells(frame)
             xy = self._refine(colors, alignment.xy, valid)
@@ -124,6 +127,12 @@ class Fusion:
                 cv2.accumulateProduct(self._fetch(candidate), cv2.merge([weight] * 3), image)
                 total += weight
         return image / np.maximum(total, 1e-9)[..., None], total > 0, hole.to_pixels(by_flow > 0.5)
+
+    def _drop_misplaced(self, alignment: Alignment, valid: np.ndarray) -> np.ndarray:
+        """Remove from a mask (R, C) the cells that would show an object where it is not."""
+        for objects in self._objects:
+            valid = valid & ~objects.find_misplaced(self.hole, alignment)
+        return valid
 
     def _compute_weights(self) -> np.ndarray:
         """Return weights (K, R, C) that add up to 1 in the covered cells of the hole."""

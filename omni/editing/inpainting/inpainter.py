@@ -1,6 +1,6 @@
 """Choose the sources of each frame, and fill its holes from them."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -12,8 +12,10 @@ from omni.editing.inpainting.blur import match_blur
 from omni.editing.inpainting.flow_alignment import FlowAligner
 from omni.editing.inpainting.footage import Footage, Hole, Images
 from omni.editing.inpainting.fusion import Fusion
+from omni.editing.inpainting.known_objects import KnownObjects
 from omni.editing.inpainting.seam import blend_seam
 from omni.editing.inpainting.spatial import dilate, find_box, synthesize_texture
+from omni.geometry.coords import remap_image
 from omni.io.images.levels import saturate_cast
 from omni.tracking.predictor import TrackPredictor
 
@@ -76,13 +78,26 @@ class Inpainter:
 
     Args:
         frames: T video frames (H, W, 3).
-        masks: T bool masks (H, W) of the objects to remove.
+        masks: T binary masks (H, W) of the objects to remove.
         predictor: Source of the flows and, if it has one, of the field.
         shots: (T,) shot of each frame.
+        objects: Sources of labels of the objects that stay. Each returns the uint8 labels (H, W) of
+            a frame, which are 0 elsewhere.
     """
 
-    def __init__(self, frames: Images, masks: Images, predictor: TrackPredictor, shots: np.ndarray):
+    def __init__(
+        self,
+        frames: Images,
+        masks: Images,
+        predictor: TrackPredictor,
+        shots: np.ndarray,
+        objects: Sequence[Callable[[int], np.ndarray]] = (),
+    ):
         self._footage, self._shots = Footage(frames, masks, predictor.region), shots
+        self._objects = [
+            KnownObjects(self._footage, predictor.flow_graph, partial(self._sample_labels, read))
+            for read in objects
+        ]
         self._flow = FlowAligner(self._footage, predictor.flow_graph)
         self._views = None if predictor.field is None else BandViews(self._footage, predictor.field)
         self._get_frame = lru_cache(4 * len(frames).bit_length())(self._render_frame)
@@ -92,11 +107,16 @@ class Inpainter:
         result, _ = self._get_frame(int(t))
         return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
 
+    def _sample_labels(self, read: Callable[[int], np.ndarray], t: int) -> np.ndarray:
+        """Return the labels (h, w) at the centers of the cells of frame `t`."""
+        centers = self._footage.cell_px * self._footage.grid
+        return remap_image(read(t), centers, None, cv2.INTER_NEAREST)
+
     def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
         """Return the result, and the depth bands (h, w) with which the masked cells were filled."""
-        footage, frame = self._footage, self._footage.frames[t]
+        footage, frame, mask = self._footage, self._footage.frames[t], self._footage.masks[t] > 0
         result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
-        dilated = dilate(footage.masks[t], footage.margin_px)
+        dilated = dilate(mask, footage.margin_px)
         labels = np.zeros(footage.size, np.uint8)
         for hole in self._find_holes(t):
             fusion, unseen = self._collect_candidates(hole, labels[hole.box])
@@ -106,10 +126,13 @@ class Inpainter:
             fill = np.where(rendered[..., None], fill, original)
             if (missing := region & ~rendered).any():
                 image = np.where(region[..., None], fill, original)
-                fill[missing] = synthesize_texture(image, missing, dilated[box] & ~region)[missing]
+                excluded = dilated[box] & ~region
+                for objects in self._objects:
+                    excluded |= hole.to_pixels(objects.find_foreign(hole))
+                fill[missing] = synthesize_texture(image, missing, excluded)[missing]
             context = rendered & ~dilated[box]
             fill = match_blur(fill, original, ~dilate(~context, 2))
-            fill = blend_seam(fill, original, footage.masks[t][box], context, footage.margin_px)
+            fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)
             result.by_flow[box] |= region & by_flow & ~result.unseen[box]
@@ -129,7 +152,7 @@ class Inpainter:
 
         The frontmost depth band of each cell is written to `labels` (R, C).
         """
-        t, fusion = hole.t, Fusion(hole)
+        t, fusion = hole.t, Fusion(hole, self._objects)
         shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
         position = shot.index(t)
         sides = [
@@ -148,8 +171,8 @@ class Inpainter:
                 fusion.add_sources(align(side), hole.cells)
         fusion.add_skipped()
         if fusion.missing.any():
-            masks = [self._footage.masks[s][hole.pixel_box] for s in shot]
-            extra = find_extra_sources(masks, hole.to_pixels(fusion.missing), {position})
+            masks = (self._footage.get_masked(s)[hole.box] for s in shot)
+            extra = find_extra_sources(masks, fusion.missing, {position})
             sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
             fusion.add_sources(self._flow.align_by_plane(hole, sources), fusion.missing)
             fusion.add_skipped()
@@ -191,7 +214,9 @@ def find_parents(t: int, count: int) -> list[int]:
     return [first, last]
 
 
-def find_extra_sources(masks: Images, missing: np.ndarray, tried: set[int]) -> set[int]:
+def find_extra_sources(
+    masks: Iterable[np.ndarray], missing: np.ndarray, tried: set[int]
+) -> set[int]:
     """Choose frames from the whole video that may show pixels that the usual sources do not.
 
     Aligning every pair of frames would take quadratic time. Evenly spaced frames serve a moving
@@ -202,9 +227,9 @@ def find_extra_sources(masks: Images, missing: np.ndarray, tried: set[int]) -> s
         missing: (H, W) bool, the pixels to fill.
         tried: Indices of the frames to exclude.
     """
-    chosen = set(np.linspace(0, len(masks) - 1, NUM_EXTRA_SOURCES).astype(int).tolist())
     rows, columns = np.argwhere(missing)[:: 1 + int(missing.sum()) // NUM_PROBE_PIXELS].T
     free = np.array([~mask[rows, columns] for mask in masks])
+    chosen = set(np.linspace(0, len(free) - 1, NUM_EXTRA_SOURCES).astype(int).tolist())
     free[list(tried)] = False
     weight = np.ones(len(rows))
     for _ in range(NUM_EXTRA_SOURCES // 2):

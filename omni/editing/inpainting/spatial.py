@@ -1,5 +1,7 @@
 """Fill parts of a single image from their surroundings."""
 
+from collections.abc import Callable
+
 import cv2
 import numpy as np
 import patchmatch
@@ -14,6 +16,9 @@ MAX_SYNTHESIS_PIXELS = 40_000
 
 COARSE_WEIGHT = 0.05
 """Weight of each pyramid level of `spread` relative to the next finer one."""
+
+OUTLIER_PERCENT = 0.5
+"""Percentage of the darkest and of the brightest values that quantization clips."""
 
 
 def dilate(mask: np.ndarray, radius: int) -> np.ndarray:
@@ -69,12 +74,12 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
         cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
         for values in (crop, missing, excluded[box])
     )
-    quantized, low, step = _quantize(small)
+    quantized, restore = _quantize(small, hole > 0, ignored > 0)
     filled = patchmatch.inpaint(
         quantized, hole > 0, global_mask=(ignored > 0) & (hole == 0), patch_size=PATCH_RADIUS_PX
     )
     filled = cv2.resize(filled, missing.shape[::-1], interpolation=cv2.INTER_CUBIC)
-    crop[missing] = low + step * filled[missing]
+    crop[missing] = restore(filled[missing])
     return image
 
 
@@ -89,13 +94,27 @@ def inpaint_spatial(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
     Returns:
         The filled (H, W, 3) image.
     """
-    quantized, low, step = _quantize(image)
-    unknown = missing | excluded if not excluded.all() else missing
+    quantized, restore = _quantize(image, missing, excluded)
+    unknown = missing if (missing | excluded).all() else missing | excluded
     filled = cv2.inpaint(quantized, unknown.astype(np.uint8), 5, cv2.INPAINT_TELEA)
-    return np.where(missing[..., None], low + step * filled.astype(np.float32), image)
+    return np.where(missing[..., None], restore(filled), image)
 
 
-def _quantize(image: np.ndarray) -> tuple[np.ndarray, float, float]:
-    """Return an image as uint8, with the value of level 0 and the step between levels."""
-    low, step = float(image.min()), max(float(np.ptp(image)), 1e-6) / 255
-    return np.rint((image - low) / step).astype(np.uint8), low, step
+def _quantize(
+    image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
+) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Return an image as uint8, and the function that converts such levels back to float32.
+
+    In linear footage, a highlight can be a thousand times as bright as the surroundings of the
+    missing pixels. The levels are therefore logarithmic above the brightness of those surroundings.
+    """
+    usable = ~missing if (missing | excluded).all() else ~(missing | excluded)
+    known = image[usable] if usable.any() else image
+    rim = image[usable & dilate(missing, PATCH_RADIUS_PX)]
+    darkest, dark, brightest = np.percentile(rim if rim.size else known, [5, 25, 95])
+    low, high = np.percentile(known, [OUTLIER_PERCENT, 100 - OUTLIER_PERCENT])
+    low, high = float(min(low, darkest)), float(max(high, brightest))
+    knee = max(2 * float(max(abs(dark), dark - low)), 1e-4 * (high - low), 1e-12)
+    step = max(float(np.log1p((high - low) / knee)), 1e-12) / 255
+    quantized = np.rint(np.log1p((image.clip(low, high) - low) / knee) / step).astype(np.uint8)
+    return quantized, lambda levels: low + knee * np.expm1(step * levels.astype(np.float32))

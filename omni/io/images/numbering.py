@@ -32,7 +32,9 @@ _TIMESTAMP = re.compile(
     re.ASCII,
 )
 _MAX_FRAME_NUMBER = (1 << 31) - 1
-_WILDCARD = re.compile(r"(#+|%0?\d*d|\*|\?)")
+# Only the last placeholder stands for the frame number, as in `take#1.####.png`.
+_PLACEHOLDER = r"(?:#+|%0?\d*d)(?!.*(?:#|%0?\d*d))"
+_WILDCARD = re.compile(rf"({_PLACEHOLDER}|\*|\?)")
 
 
 def _tokenize(stem: str) -> list[str | int | Decimal]:
@@ -124,7 +126,7 @@ def format_frame_path(pattern: Path, number: float) -> Path:
         width = len(part[0]) if part[0][0] == "#" else int(part[0][1:-1] or 1)
         return f"{round(number):0{width}d}"
 
-    name = re.sub(r"#+|%0?\d*d", format_number, pattern.name, count=1)
+    name = re.sub(_PLACEHOLDER, format_number, pattern.name)
     return pattern.with_name(name)
 
 

@@ -35,10 +35,10 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         )
     header = {"Units Per Second": f"{rate:.7g}", "Source Width": width, "Source Height": height}
     header |= {"Source Pixel Aspect Ratio": 1, "Comp Pixel Aspect Ratio": 1}
-    order, visible = list(range(len(names))), tracks.visible
+    order, visible = list(range(len(tracks.tracks))), tracks.visible
     tracker = "Motion Trackers\tTracker #1"
     blocks = [f"{tracker}\tTrack Point #{index + 1}\tFeature Center" for index in order]
-    if len(names) == 4:
+    if len(order) == 4:
         order, _ = order_corners(tracks)
         blocks = [f"Effects\tCorner Pin #1\t{corner}" for corner in _CORNER_PARAMETERS]
         visible = np.ones_like(visible)

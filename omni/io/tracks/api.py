@@ -1,17 +1,59 @@
-"""The public `Tracks` class, which adds file export and conversions to `TrackData`."""
+"""The public `Tracks` class, which adds files and conversions to `TrackData`."""
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Self
+
+import numpy as np
 
 from omni.core.tracks import TrackData
+from omni.errors import OmniError
+from omni.io.tracks.cotracker import to_cotracker
 from omni.io.tracks.metadata import iter_table_chunks
+from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.io.tracks.registry import default_track_names, save_tracks
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import require_arrays
+
+if TYPE_CHECKING:
+    import torch
 
 __all__ = ["Tracks"]
 
 
 class Tracks(TrackData):
     """Point trajectories with visibility and uncertainty; see `TrackData` for the attributes."""
+
+    @classmethod
+    @validate_arguments
+    def load(cls, path: Path | str, size: tuple[int, int] | None = None) -> Self:
+        """Load sparse or dense tracks from an `.npz` file of omni, CoTracker or TAPIR.
+
+        CoTracker's arrays are `pred_tracks` (T, N, 2), `pred_visibility` (T, N) and `queries`
+        (N, 3) as (t, x, y). Its pixel centers are at integers, so 0.5 is added. Other files hold
+        `tracks` (N, T, 2), one of `visible`, `visibles` and `occluded` (N, T), and `query_points`
+        (N, 3) as (t, y, x). All may have a batch axis of length 1. `sigma` defaults to NaN, and the
+        queries to the first visible positions.
+
+        A file that would fill more than a quarter of the available memory is memory-mapped, and its
+        arrays are read-only.
+
+        Args:
+            path: File to read.
+            size: Frame size (H, W), used if the file has no `size` array.
+
+        Raises:
+            OmniError: The file is unreadable or has another format version, its arrays are missing
+                or malformed, or the size is unknown.
+        """
+        data = read_track_arrays(path)
+        require_arrays(path, data, ("tracks", "visible"))
+        if size is not None:
+            data.setdefault("size", np.asarray(size))
+        if "size" not in data:
+            raise OmniError(f"{path} does not contain the frame size: pass --size HEIGHT WIDTH")
+        if "query_points" not in data:
+            data["query_points"] = first_visible_queries(data["tracks"], data["visible"])
+        return cls.from_arrays(path, data)
 
     def save(self, path: Path | str, **options: Any) -> None:
         """Export the tracks atomically, in the format given by the file extension.
@@ -26,6 +68,19 @@ class Tracks(TrackData):
                 it is an input or internal file of the run that the tracks came from.
         """
         save_tracks(self, path, **options)
+
+    def to_torch(self, device: "torch.device | str" = "cpu") -> "tuple[torch.Tensor, torch.Tensor]":
+        """Return the tracks as CoTracker does, and as the format `cotracker` stores them.
+
+        Returns:
+            Positions (1, T, N, 2) as float32 (x, y), and bool visibility (1, T, N). Pixel centers
+            are at integers, so the positions are 0.5 less than in `tracks`, and a query given with
+            `order="txy"` comes back unchanged in its frame.
+        """
+        import torch
+
+        positions, visible = to_cotracker(self)
+        return torch.as_tensor(positions, device=device), torch.as_tensor(visible, device=device)
 
     def to_pandas(self) -> Any:
         """Return a pandas DataFrame with one row per track and frame, as in the CSV export."""

@@ -7,7 +7,13 @@ import numpy as np
 
 from omni.core.tracks import TrackData
 
-__all__ = ["write"]
+__all__ = ["to_cotracker", "write"]
+
+
+def to_cotracker(tracks: TrackData) -> tuple[np.ndarray, np.ndarray]:
+    """Return copies of the positions as (1, T, N, 2) and of the visibility flags as (1, T, N)."""
+    xy = np.subtract(tracks.tracks.transpose(1, 0, 2), np.float32(0.5), order="C")
+    return xy[None], tracks.visible.T.copy()[None]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
@@ -16,12 +22,13 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     These are `pred_tracks` (1, T, N, 2), `pred_visibility` (1, T, N) and `queries` (1, N, 3) as (t,
     x, y).
     """
+    positions, visible = to_cotracker(tracks)
     queries = tracks.query_points[:, [0, 2, 1]] - np.array([0, 0.5, 0.5], np.float32)
     with open(path, "wb") as file:
         np.savez(
             file,
-            pred_tracks=(tracks.tracks.transpose(1, 0, 2) - np.float32(0.5))[None],
-            pred_visibility=tracks.visible.T[None],
+            pred_tracks=positions,
+            pred_visibility=visible,
             queries=queries[None],
             size=np.asarray(tracks.size),
             fps=np.float64(tracks.fps),

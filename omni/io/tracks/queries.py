@@ -5,10 +5,15 @@ from pathlib import Path
 
 import numpy as np
 
+from omni.core.tracks import QueryOrder, convert_queries
 from omni.errors import OmniError
-from omni.runtime.files import read_arrays
+from omni.io.tracks.reading import first_visible_queries, read_track_arrays
+from omni.runtime.files import require_arrays
 
-__all__ = ["read_queries"]
+__all__ = ["Queries", "apply_order", "read_queries"]
+
+Queries = Path | str | np.ndarray | None
+"""(N, 3) or (1, N, 3) points in original pixels, a file of points, or None for a grid."""
 
 _TABLE_SUFFIXES = (".csv", ".tsv", ".txt")
 _COLUMN_LAYOUTS = {
@@ -21,13 +26,26 @@ _COLUMN_LAYOUTS = {
 """Column names of (t, y, x) in each supported layout, and the offsets to omni's convention."""
 
 
+def apply_order(queries: Queries, order: QueryOrder) -> Queries:
+    """Convert an array of queries to (N, 3) as (t, y, x); return a path or None unchanged.
+
+    Raises:
+        OmniError: The array is invalid, or another order is given for a file.
+    """
+    if isinstance(queries, np.ndarray):
+        return convert_queries(queries, order)
+    if queries is not None and order != "tyx":
+        raise OmniError(f"the file {queries} defines the order of its queries: leave out `order`")
+    return queries
+
+
 def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
     """Read query points and their optional names.
 
     Args:
-        path: An `.npz` file with `query_points` (N, 3), a table with the columns `t`, `y`, `x` and
-            optionally `name`, or a point table saved by napari or ImageJ. Tables may use commas,
-            tabs or semicolons as separators, and decimal commas.
+        path: An `.npz` file with `query_points` (N, 3) or with tracks, a table with the columns
+            `t`, `y`, `x` and optionally `name`, or a point table saved by napari or ImageJ. Tables
+            may use commas, tabs or semicolons as separators, and decimal commas.
 
     Returns:
         (N, 3) float32 queries (t, y, x), and their names, or None unless every query has one.
@@ -43,7 +61,11 @@ def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
 
 
 def _read_npz(path: Path) -> tuple[np.ndarray, None]:
-    points = read_arrays(path, ("query_points",))["query_points"]
+    data = read_track_arrays(path)
+    if "query_points" not in data and {"tracks", "visible"} <= data.keys():
+        data["query_points"] = first_visible_queries(data["tracks"], data["visible"])
+    require_arrays(path, data, ("query_points",))
+    points = data["query_points"]
     if points.ndim != 2 or points.shape[1] != 3:
         raise OmniError(
             f"{path}: query_points must be of shape (N, 3) with columns t, y, x; got {points.shape}"

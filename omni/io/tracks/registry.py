@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 from pydantic import AliasPath, BaseModel, Field, ValidationError
@@ -59,6 +59,8 @@ class Format:
         is_long_table: Whether each position has its own row, so occluded ones can be omitted.
         first: Number that the target program gives the first frame; None keeps the source number.
         counts_decoded_frames: Whether frames are numbered without gaps for dropped frames.
+        read_as: What omni itself reads the files as: tracks wherever it accepts any, only ground
+            truth, or nothing.
     """
 
     name: str
@@ -69,6 +71,7 @@ class Format:
     is_long_table: bool = False
     first: int | None = None
     counts_decoded_frames: bool = False
+    read_as: Literal["tracks", "truth", ""] = ""
 
     def supports(self, option: str) -> bool:
         """Check whether an option of `save_tracks` affects files of this format."""
@@ -108,7 +111,7 @@ class Format:
 
 
 FORMATS = (
-    Format("npz", (".npz",), "numpy, omni"),
+    Format("npz", (".npz",), "numpy, omni", read_as="tracks"),
     Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", is_long_table=True),
     Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", is_long_table=True),
     Format("nuke", (".nk",), "Nuke: Tracker4"),
@@ -128,8 +131,8 @@ FORMATS = (
         first=0,
         counts_decoded_frames=True,
     ),
-    Format("tapvid", (".pkl",), "TAP-Vid's evaluation"),
-    Format("cotracker", (), "code written for CoTracker's output"),
+    Format("tapvid", (".pkl",), "TAP-Vid's evaluation", read_as="truth"),
+    Format("cotracker", (), "code written for CoTracker's output", read_as="tracks"),
     Format("rerun", (".rrd",), "rerun", extra="vfx"),
     Format("usd", (".usdc", ".usda"), "Houdini, Maya, usdview", extra="vfx"),
     Format("zarr", (".zarr",), "xarray, dask, napari", extra="science"),
@@ -269,11 +272,10 @@ def save_tracks(
         images=images,
         visible_only=visible_only,
     )
-    write, names = (
-        file_format.writer(),
-        default_track_names(tracks) if names is None else list(names),
-    )
-    if len(names) != len(tracks.tracks):
+    write = file_format.writer()
+    if names is None:  # naming millions of dense tracks is slow
+        names = default_track_names(tracks) if file_format.supports("names") else []
+    elif len(names) != len(tracks.tracks):
         raise OmniError(
             f"--names has {len(names)} names for {len(tracks.tracks)} tracks: give one name per "
             "track"

@@ -12,8 +12,9 @@ __all__ = ["write"]
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Write normalized positions, occlusion flags and queries, without the video frames."""
+    """Write normalized positions, occlusion flags, queries and the frame size, but no frames."""
     height, width = tracks.size
     points = (tracks.tracks / np.array([width, height])).astype(np.float32)
     clip = {"points": points, "occluded": ~tracks.visible, "query_points": tracks.query_points}
+    clip["size"] = np.array(tracks.size)
     path.write_bytes(pickle.dumps({"omni": clip}, protocol=4))

@@ -95,7 +95,7 @@ class EditOutput:
         codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`; the default follows source and extension.
         crf: Constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
         adds_color: Whether the edit adds color, so that a grayscale source cannot stay grayscale.
-        still: Index of the only frame, which is written to the image `path`.
+        still: Index of the only frame, which is written to the image `path` under that very name.
 
     Raises:
         OmniError: The format or options are invalid, or the encoder rejects the frame size.
@@ -116,6 +116,7 @@ class EditOutput:
         if still is not None:
             source = replace(source, frames=source.frames[still : still + 1])
         self._path, self._source, self._content, self._suffix = path, source, content, suffix
+        self._is_still = still is not None
         self._dtype = next(source.native_frames()).dtype
         first = source.files[0]
         self._premultiplied = first is not None and is_premultiplied(first)
@@ -155,12 +156,13 @@ class EditOutput:
         ):
             image = image[..., 0] if self._pixels.layout == "gray" else image
             write_image(
-                format_frame_path(self._path, number),
+                self._path if self._is_still else format_frame_path(self._path, number),
                 image,
                 source_file,
                 premultiplied=self._premultiply,
             )
-        warn_about_leftovers(self._path, source.timeline.numbers)
+        if not self._is_still:
+            warn_about_leftovers(self._path, source.timeline.numbers)
 
     def to_output_colors(self, frame: np.ndarray) -> np.ndarray:
         """Convert a source frame (H, W, 3 or 4) to straight float32 output colors (H, W, 3).

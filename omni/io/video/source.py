@@ -48,7 +48,14 @@ from omni.io.images.stacks import (
 )
 from omni.io.video.decoding import VideoInfo, decode_images, probe_video
 
-__all__ = ["VideoSource", "check_size", "expand_video_glob", "open_configured_video", "open_video"]
+__all__ = [
+    "VideoSource",
+    "check_size",
+    "expand_video_glob",
+    "open_configured_video",
+    "open_video",
+    "parse_frame_range",
+]
 
 _ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
 _LINEAR_SUFFIXES = {".exr", ".hdr"}
@@ -354,7 +361,9 @@ def expand_video_glob(video: Path) -> list[Path]:
     A pattern that matches only images denotes one sequence and is returned unexpanded, as is a path
     that exists or matches nothing.
     """
-    matches = [] if video.exists() else [Path(name) for name in sorted(glob.glob(str(video)))]
+    folder = glob.escape(str(video.parent)) if video.parent.is_dir() else video.parent
+    names = [] if video.exists() else glob.glob(str(Path(folder, video.name)))
+    matches = [Path(name) for name in sorted(names)]
     if all(path.suffix.lower() in IMAGE_SUFFIXES and path.is_file() for path in matches):
         return [video]
     return matches
@@ -438,15 +447,25 @@ def _open_animation(path: Path, seconds: np.ndarray) -> _Media:
     return _Media(path, size, timeline, lambda frames: read_animation(path, frames), [path])
 
 
-def _select_by_number(media: _Media, text: str) -> range:
-    """Return the positions of the frames whose numbers are in a range such as `1001-1096x2`."""
+def parse_frame_range(text: str, reversible: bool = False) -> range:
+    """Parse frame numbers such as `1001-1096x2`, which may count down if `reversible` is set.
+
+    Raises:
+        OmniError: The text has another form.
+    """
     match = _FRAME_RANGE.fullmatch(text.strip())
     if match is None:
         raise OmniError(
             f"invalid frame range {text!r}: use FIRST-LAST or FIRST-LASTxSTEP, such as 1001-1096x2"
         )
     first, last, step = int(match[1]), int(match[2]), int(match[3] or 1)
-    wanted = range(first, last + 1, step)
+    sign = -1 if reversible and last < first else 1
+    return range(first, last + sign, sign * step)
+
+
+def _select_by_number(media: _Media, text: str) -> range:
+    """Return the positions of the frames whose numbers are in a range such as `1001-1096x2`."""
+    wanted = parse_frame_range(text)
     numbers = media.timeline.numbers
     positions = [p for p, number in enumerate(numbers) if number in wanted]
     if len(positions) < 2:

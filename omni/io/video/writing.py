@@ -21,7 +21,7 @@ from omni.io.video.audio import AudioTrack
 from omni.io.video.encoders import build_encoder_settings
 from omni.io.video.properties import StreamProperties
 from omni.io.video.source import check_size, open_video
-from omni.runtime.files import atomic_path, make_folder
+from omni.runtime.files import atomic_path, make_folder, report_read_errors
 
 __all__ = ["VideoWriter", "check_codecs", "write_video"]
 
@@ -70,9 +70,9 @@ class VideoWriter:
         """Write the file atomically, from the planes of each frame in `target.pixels`.
 
         Raises:
-            OmniError: The file cannot be written.
+            OmniError: An input cannot be read, or the file cannot be written.
         """
-        path = self.path
+        path, frames = self.path, report_read_errors(frames, av.FFmpegError)
         make_folder(path.parent)
         if path.is_dir() or not os.access(path.parent, os.W_OK):
             raise OmniError(f"cannot write {path}: give a file name in a writable folder")
@@ -87,7 +87,7 @@ class VideoWriter:
             ):
                 output.metadata.update(self.target.metadata)
                 video = self._encode(self._add_stream(output), frames)
-                audio = [track.add_to(output) for track in self.audio]
+                audio = [report_read_errors(track.add_to(output)) for track in self.audio]
                 output.start_encoding()
                 for packet in heapq.merge(video, *audio, key=lambda p: (p.dts or 0) * p.time_base):
                     output.mux(packet)
@@ -182,7 +182,7 @@ def write_video(
     Raises:
         OmniError: There are no frames, their sizes differ, or the file cannot be written.
     """
-    frames = iter(frames)
+    frames = report_read_errors(frames, av.FFmpegError)
     first = next(frames, None)
     if first is None:
         raise OmniError(f"cannot write {path}: there are no frames")

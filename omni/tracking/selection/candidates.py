@@ -4,9 +4,8 @@ The first candidate is always the point's own flow chain. The others come from t
 the tracks of nearby grid nodes. `omni.tracking.selection.network` selects among them.
 
 A candidate is one hypothesis for a point's whole track. A flow chain is a track made by composing
-optical flows from frame to frame. A node is a point of a coarse regular grid in the query frame. An
-anchor is a node whose final track has already been selected. A frame weight measures how much
-motion a frame adds, so that pauses count little.
+optical flows from frame to frame. A node is a point of a coarse regular grid in the query frame. A
+frame weight measures how much motion a frame adds, so that pauses count little.
 
 Shapes: N points, T frames, K candidates, C neighbors, U source tracks, E track features. Positions
 are in processing pixels. `_PX` constants apply at a 256 px short side.
@@ -30,9 +29,9 @@ from omni.tracking.selection.nodes import Neighbors
 __all__ = [
     "CUTOUT",
     "REDETECTED",
-    "ANCHOR",
     "CAMERA",
     "FIELD",
+    "IMPORTED",
     "TRACK_FEATURES",
     "NODE",
     "OWN",
@@ -42,11 +41,11 @@ __all__ = [
     "gather_candidates",
 ]
 
-SOURCES = ("flow chain", "camera motion", "static", "neighbor", "anchor")
+SOURCES = ("flow chain", "camera motion", "static", "neighbor")
 """Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed
-image position, as for logos or lens dirt; a nearby node's chain; a nearby anchor."""
+image position, as for logos or lens dirt; a nearby node's chain."""
 
-OWN, CAMERA, STATIC, NODE, ANCHOR = range(len(SOURCES))
+OWN, CAMERA, STATIC, NODE = range(len(SOURCES))
 
 REDETECTED = len(SOURCES)
 """Source of a position that re-detection replaced after the selection."""
@@ -56,6 +55,9 @@ CUTOUT = len(SOURCES) + 1
 
 FIELD = len(SOURCES) + 2
 """Source of a position that comes from the fitted field."""
+
+IMPORTED = len(SOURCES) + 3
+"""Source of a position that comes from the tracks of another tracker."""
 
 TRACK_FEATURES = (
     "reliable",  # the point is visible and accurately located
@@ -130,24 +132,6 @@ class SourceTracks(ArrayRecord):
         )
         return cls(complete_chains(chains, camera), features)
 
-    @classmethod
-    def from_selection(cls, xy: np.ndarray, quality: np.ndarray, size: tuple[int, int]) -> Self:
-        """Create source tracks from the `xy` and `quality` of a `Selection` at `size` (h, w)."""
-        confidence, visibility, sigma = quality
-        error = _log_length(sigma * (REFERENCE_SIDE_PX / min(size)))
-        values = (
-            confidence,  # reliable
-            visibility,
-            1,  # reached
-            error,  # log_sigma
-            error,  # log_error
-            _log_gap(confidence > 0.5),
-            1 - visibility,  # occluded
-            0,  # log_stretch
-            0,  # num_fused
-        )
-        return cls(xy, np.stack(np.broadcast_arrays(*values), -1, dtype=np.float32))
-
 
 @dataclass
 class Candidates:
@@ -183,7 +167,6 @@ class Candidates:
 def gather_candidates(
     own: SourceTracks,
     nodes: SourceTracks,
-    source: int,
     neighbors: Neighbors,
     frames: np.ndarray,
     reconstructions: ReconstructionCache,
@@ -192,9 +175,7 @@ def gather_candidates(
 
     Args:
         own: The points' own flow chains.
-        nodes: Tracks of the grid nodes that `neighbors.index` refers to.
-        source: `NODE` if these are flow chains, or `ANCHOR` if they are final tracks. Anchors
-            already incorporate the static scene, so its candidates are omitted.
+        nodes: Flow chains of the grid nodes that `neighbors.index` refers to.
         neighbors: Nodes around each point.
         frames: (N,) query frames.
         reconstructions: Static scene and global motion of the video.
@@ -202,15 +183,14 @@ def gather_candidates(
     camera, shots = reconstructions.motion, reconstructions.shots
     count, scale = len(frames), min(camera.size) / REFERENCE_SIDE_PX
     direct = [(OWN, own.xy, own.features)]
-    if source == NODE:
-        unknown = np.zeros_like(own.features)
-        unknown[..., [LOG_SIGMA, LOG_ERROR]] = np.log(MAX_DISTANCE_PX + LOG_OFFSET_PX)
-        reliable, sigma = own.features[..., RELIABLE] > 0, np.exp(own.features[..., LOG_SIGMA])
-        reprojected = np.moveaxis(
-            reconstructions.static_hypotheses(own.xy, reliable, sigma, frames), 2, 0
-        )
-        fixed = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
-        direct += [(STATIC, fixed, unknown), *((CAMERA, path, unknown) for path in reprojected)]
+    unknown = np.zeros_like(own.features)
+    unknown[..., [LOG_SIGMA, LOG_ERROR]] = np.log(MAX_DISTANCE_PX + LOG_OFFSET_PX)
+    reliable, sigma = own.features[..., RELIABLE] > 0, np.exp(own.features[..., LOG_SIGMA])
+    reprojected = np.moveaxis(
+        reconstructions.static_hypotheses(own.xy, reliable, sigma, frames), 2, 0
+    )
+    fixed = np.broadcast_to(own.xy[np.arange(count), frames, None], own.xy.shape)
+    direct += [(STATIC, fixed, unknown), *((CAMERA, path, unknown) for path in reprojected)]
     sources, xy, features = zip(*direct, strict=True)
     node_xy, node_features = (
         values[neighbors.index].swapaxes(1, 2) for values in (nodes.xy, nodes.features)
@@ -226,7 +206,7 @@ def gather_candidates(
     return Candidates(
         xy=all_xy,
         features=np.concatenate([np.stack(features, 2), node_features], 2),
-        source=np.array(sources + (source,) * node_xy.shape[2]),
+        source=np.array(sources + (NODE,) * node_xy.shape[2]),
         valid=np.concatenate([np.ones((count, len(direct)), bool), neighbors.valid], 1),
         offset=np.concatenate([zeros, neighbors.offset], 1),
         contrast=np.concatenate([zeros, neighbors.contrast], 1),

@@ -17,7 +17,7 @@ Shapes: N points, T frames, K candidates, F features, C message channels, R pool
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Self
@@ -79,7 +79,9 @@ class Selection(ArrayRecord):
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 indices into `SOURCES` of the best and second-best candidates.
-            `REDETECTED`, `CUTOUT` and `FIELD` mark positions that were replaced afterward.
+            `REDETECTED`, `CUTOUT`, `IMPORTED` and `FIELD` mark positions that were replaced later.
+        disagreement: (N, T) distance between the positions from flow and from the field, up to the
+            radius within which they agree. It is 0 without a field.
     """
 
     xy: np.ndarray
@@ -87,6 +89,11 @@ class Selection(ArrayRecord):
     visibility: np.ndarray
     sigma: np.ndarray
     source: np.ndarray
+    disagreement: np.ndarray = field(default_factory=lambda: np.zeros(()))
+
+    def __post_init__(self) -> None:
+        if not self.disagreement.ndim:
+            self.disagreement = np.zeros_like(self.sigma)
 
     @property
     def quality(self) -> np.ndarray:

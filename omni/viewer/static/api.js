@@ -3,16 +3,20 @@
 import { withStatus } from "./dom.js";
 import { state } from "./state.js";
 
-async function request(route, parameters, options) {
-  const search = new URLSearchParams({ run: state.run, ...parameters });
-  const response = await fetch(`./${route}?${search}`, options);
-  if (!response.ok) throw new Error((await response.json()).error);
-  return response;
+async function request(route, parameters, { run, source }, options) {
+  const search = new URLSearchParams({ run, source, ...parameters });
+  const response = await fetch(`./${route}?${search}`, options).catch(() => {
+    throw new Error("The server does not respond: check that it is still running");
+  });
+  if (response.ok) return response;
+  const reply = await response.json().catch(() => null);
+  throw new Error(reply?.error ?? `The server failed with status ${response.status}: see its log`);
 }
 
-export const get = (route, parameters) => request(route, parameters);
+/** Request a route for a pane's run and source. */
+export const get = (route, parameters, pane = state) => request(route, parameters, pane);
 
-export const getJson = async (route, parameters) => (await get(route, parameters)).json();
+export const getJson = async (...args) => (await get(...args)).json();
 
 /** Send a Blob or a JSON value. Return the server's reply, or undefined after showing an error. */
 export function post(route, payload, parameters, status = "Saving…") {
@@ -21,7 +25,7 @@ export function post(route, payload, parameters, status = "Saving…") {
     : new Blob([JSON.stringify(payload)], { type: "application/json" });
   const { info } = state;
   return withStatus(status, async () => {
-    const reply = await (await request(route, parameters, { method: "POST", body })).json();
+    const reply = await (await request(route, parameters, state, { method: "POST", body })).json();
     if (reply.edits) info.edits = reply.edits;
     return reply;
   });

@@ -5,7 +5,7 @@ import { byId, hasCommandKey } from "./dom.js";
 import { clampToFrame } from "./geometry.js";
 import { saveOutput } from "./layer_editor.js";
 import { seek, setPlaybackRate, shuttle } from "./playback.js";
-import { exportTracks, listTracks, queryAt, trackQueries } from "./queries.js";
+import { exportTracks, listTracks, trackPoints } from "./queries.js";
 import { requestRedraw, state } from "./state.js";
 import { fitToWindow, zoom } from "./viewport.js";
 
@@ -18,15 +18,15 @@ const COMMANDS = [
   { keys: ["j"], run: () => shuttle(-1) },
   { keys: ["k"], run: () => setPlaybackRate(0) },
   { keys: ["l"], run: () => shuttle(1) },
-  { keys: ["arrowleft"], run: () => seek(state.frame - 1) },
-  { keys: ["arrowright"], run: () => seek(state.frame + 1) },
+  { keys: ["arrowleft"], run: () => seek(state.step - 1) },
+  { keys: ["arrowright"], run: () => seek(state.step + 1) },
   { keys: ["home"], run: () => seek(0) },
-  { keys: ["end"], run: () => seek(state.info.frames - 1) },
+  { keys: ["end"], run: () => seek(state.timeline.length - 1) },
   { keys: ["+"], run: () => zoom(ZOOM_STEP) },
   { keys: ["-"], run: () => zoom(1 / ZOOM_STEP) },
   { keys: ["0"], run: fitToWindow },
   { keys: ["m"], run: toggleMarkers },
-  { keys: ["enter"], run: () => state.cursor && trackQueries([queryAt(state.cursor)]) },
+  { keys: ["enter"], run: () => state.cursor && trackPoints([state.cursor]) },
   { keys: ["escape"], button: "clear", run: clearList },
   { keys: ["p"], run: () => state.cursor && corrections.pinSelected(state.cursor) },
   { keys: ["n"], button: "review", run: corrections.reviewNext },

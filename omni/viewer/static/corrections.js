@@ -1,13 +1,15 @@
 // Manual corrections. The edit objects are those of omni/tracking/corrections.py.
 
 import { post } from "./api.js";
+import { reloadComparedTracks } from "./comparison.js";
 import { setStatus } from "./dom.js";
 import { isInFrame } from "./geometry.js";
 import { layerEditor } from "./layer_editor.js";
-import { seek, setPlaybackRate } from "./playback.js";
-import { listTracks, loadStoredTracks, trackQueries } from "./queries.js";
+import { seekFrame, setPlaybackRate } from "./playback.js";
+import { listTracks, reloadTracks, trackQueries } from "./queries.js";
 import { select } from "./selection.js";
 import { state } from "./state.js";
+import { coversCurrentTime } from "./timeline.js";
 import { formatQuery } from "./track.js";
 
 const REVIEW_SEGMENT_FRAMES = 8;
@@ -16,17 +18,15 @@ const REVIEW_SEGMENT_FRAMES = 8;
 export async function applyChange(change) {
   const reply = await post("edit", change);
   if (!reply) return;
-  // Edits can remove or restore tracks, so the selection is restored by query.
-  const selectedQueries = state.selected.map((track) => track.query);
-  await loadStoredTracks();
-  if (state.queries.length) await trackQueries(state.queries);
-  select(state.userTracks.filter((track) => selectedQueries.some((query) => track.hasQuery(query))));
+  if (state.comparison?.info?.name === state.info.name) reloadComparedTracks();
+  await reloadTracks();
   layerEditor.reload();
   setStatus(`Corrections: ${reply.edits.length}`);
 }
 
 export async function editSelected(kind, fields = {}) {
   if (!state.selected.length) return setStatus("Select a track first");
+  if ("first" in fields && !coversCurrentTime(state)) return setStatus("This run lacks this frame");
   await applyChange(state.selected.map(({ query }) => ({ kind, query, ...fields })));
 }
 
@@ -43,6 +43,7 @@ export async function pinSelected(point) {
 /** End the selected track at the current frame, and start a new one at its position. */
 export async function splitSelected() {
   if (state.selected.length !== 1) return setStatus("Select exactly one track to split");
+  if (!coversCurrentTime(state)) return setStatus("This run lacks this frame");
   const { frame, x, y } = state.selected[0].at(state.frame);
   await editSelected("split", { first: frame, x, y });
   await trackQueries([[frame, y, x]], { append: true });
@@ -64,5 +65,5 @@ export function reviewNext() {
   if (!state.userTracks.includes(best.track)) listTracks([best.track], { append: true });
   select([best.track]);
   setPlaybackRate(0);
-  seek(best.frame);
+  seekFrame(best.frame);
 }

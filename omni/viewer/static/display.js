@@ -15,31 +15,31 @@ const hueColor = (degrees) => `hsl(${degrees % 360} 85% 60%)`;
 const hashText = (text) => [...text].reduce((hash, char) => (31 * hash + char.charCodeAt()) % 360, 7);
 
 const COLOR_SCHEMES = {
-  position: ({ query: [, y, x] }) => hueColor(240 * y / state.info.height + 60 * x / state.info.width),
+  position: ({ query: [, y, x] }, _, info) => hueColor(240 * y / info.height + 60 * x / info.width),
   group: (track) => hueColor(hashText(track.group)),
   label: (track) => hueColor(track.label * GOLDEN_ANGLE_DEGREES),
-  sigma: (_, sample) => greenToRed(sample.sigma / (0.01 * state.info.height)),
+  sigma: (_, sample, info) => greenToRed(sample.sigma / (0.01 * info.height)),
   visibility: (_, sample) => greenToRed(1 - sample.visibility),
   priority: (_, sample) => greenToRed(5 * sample.priority),
-  speed: (track, sample) => {
+  speed: (track, sample, info) => {
     const previous = track.at(Math.max(0, sample.frame - 1));
-    return greenToRed(distance(sample, previous) / (0.02 * state.info.width));
+    return greenToRed(distance(sample, previous) / (0.02 * info.width));
   },
 };
 
-export function trackColor(track) {
-  return track.color || COLOR_SCHEMES[byId("color-by").value](track, track.at(state.frame));
+export function trackColor(track, { frame, info } = state) {
+  return track.color || COLOR_SCHEMES[byId("color-by").value](track, track.at(frame), info);
 }
 
 /** Return the tracks that pass the toolbar's filters in the current frame. */
-export function filterTracks(tracks) {
+export function filterTracks(tracks, { frame, info } = state) {
   const slider = byId("max-sigma");
   const maxSigma = slider.value === slider.max ? Infinity : slider.valueAsNumber;
   const minVisibleFraction = byId("min-visible").valueAsNumber / 100;
   const label = byId("object-filter").value;
   return tracks.filter((track) => {
-    const sample = track.at(state.frame);
-    return hasPosition(sample, state.info)
+    const sample = track.at(frame);
+    return hasPosition(sample, info)
       && sample.sigma <= maxSigma
       && track.visibleFraction >= minVisibleFraction
       && (label === "all" || track.label === Number(label));

@@ -4,8 +4,18 @@ export const byId = (id) => document.getElementById(id);
 
 export const hasCommandKey = (event) => event.ctrlKey || event.metaKey;
 
-export function setOptions(id, values) {
-  byId(id).replaceChildren(...values.map((value) => new Option(value, value)));
+/** Replace the options of a select element. Keep its value if that is still among them. */
+export function setOptions(id, values, labels = {}) {
+  const element = byId(id);
+  const { value } = element;
+  if (String([...element.options].map((option) => option.value)) === String(values)) return;
+  element.replaceChildren(...values.map((option) => new Option(labels[option] ?? option, option)));
+  chooseOption(id, value);
+}
+
+/** Select an option if it exists. */
+export function chooseOption(id, value) {
+  if ([...byId(id).options].some((option) => option.value === value)) byId(id).value = value;
 }
 
 export function setStatus(text) {
@@ -22,12 +32,17 @@ export async function reportErrors(task) {
   }
 }
 
+const runningTasks = new Set();
+
 /** Await a task like reportErrors, and show a message while it runs. */
 export function withStatus(text, task) {
+  const entry = { text };
   setStatus(text);
+  runningTasks.add(entry);
   return reportErrors(async () => {
-    const result = await task();
-    setStatus("");
+    const result = await task().finally(() => runningTasks.delete(entry));
+    // Leave the message of another task, which may be an error.
+    if (byId("status").textContent === text) setStatus([...runningTasks].at(-1)?.text ?? "");
     return result;
   });
 }

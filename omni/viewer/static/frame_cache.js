@@ -11,14 +11,23 @@ export class FrameCache {
   #bitmaps = new Map(); // least recently used first
   #decoding = new Set();
   #canceled = false;
+  #run;
+
+  constructor(run) {
+    this.#run = run;
+  }
 
   /** Download all frames, starting at firstFrame and wrapping around. */
   async download(firstFrame, count) {
     for (let offset = 0; offset < count && !this.#canceled; offset++) {
       const frame = (firstFrame + offset) % count;
-      this.#jpegs.set(frame, await (await get("frame", { frame })).blob());
+      this.#jpegs.set(frame, await (await get("frame", { frame, run: this.#run })).blob());
       requestRedraw();
     }
+  }
+
+  isDownloaded(frame) {
+    return this.#jpegs.has(frame);
   }
 
   cancel() {

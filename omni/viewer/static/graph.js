@@ -2,59 +2,93 @@
 
 import { greenToRed } from "./display.js";
 import { byId, resizeCanvas, traceCircle, tracePolyline } from "./dom.js";
-import { clamp } from "./geometry.js";
-import { state } from "./state.js";
+import { clamp, distance } from "./geometry.js";
+import { openPanes, state } from "./state.js";
+import { coversCurrentTime, mapPoint } from "./timeline.js";
 import { hasPosition } from "./track.js";
 
 const MAX_PLOTTED_TRACKS = 20;
 const AXIS_COLORS = { x: "#39f", y: "#e5a" };
-const LAYOUT = { curveBottom: 0.84, curveHeight: 0.8, barTop: 0.92 }; // fractions of the height
+const LAYOUT = { curveBottom: 0.84, curveHeight: 0.8, barHeight: 0.06 }; // fractions of the height
 
 export function drawGraph() {
   const canvas = byId("graph");
   resizeCanvas(canvas);
   const context = canvas.getContext("2d");
-  const frameWidth = canvas.width / Math.max(1, state.info.frames - 1);
-  const tracks = state.selected.slice(0, MAX_PLOTTED_TRACKS);
+  const stepWidth = canvas.width / Math.max(1, state.timeline.length - 1);
+  const steps = new Map(state.timeline.map((time, step) => [time, step]));
+  const toX = (pane, frame) => steps.get(pane.times[frame]) * stepWidth;
   for (const [axis, color] of Object.entries(AXIS_COLORS)) {
-    const { min, span } = valueRange(tracks, axis);
-    const toCanvas = (sample) => ({
-      x: sample.frame * frameWidth,
-      y: canvas.height * (LAYOUT.curveBottom - LAYOUT.curveHeight * (sample[axis] - min) / span),
-    });
-    for (const track of tracks) {
-      drawCurve(context, track, toCanvas, color);
-      drawPins(context, track, toCanvas);
+    const { min, span } = valueRange(axis);
+    for (const pane of openPanes()) {
+      const toCanvas = (sample) => {
+        const fraction = (mapPoint(sample, pane, state)[axis] - min) / span;
+        const y = canvas.height * (LAYOUT.curveBottom - LAYOUT.curveHeight * fraction);
+        return { x: toX(pane, sample.frame), y };
+      };
+      for (const track of plottedTracks(pane)) {
+        drawCurve(context, pane, track, toCanvas, color);
+        if (pane === state) drawPins(context, track, toCanvas);
+      }
     }
   }
-  const barTop = LAYOUT.barTop * canvas.height;
-  for (const { frame, visibility } of tracks[0]?.samples() ?? []) {
-    context.fillStyle = greenToRed(1 - visibility);
-    context.fillRect((frame - 0.5) * frameWidth, barTop, frameWidth + 1, canvas.height - barTop);
+  const barHeight = LAYOUT.barHeight * canvas.height;
+  for (const [row, pane] of openPanes().reverse().entries()) {
+    for (const { frame, visibility } of pane.selected[0]?.samples() ?? []) {
+      const left = toX(pane, frame) - stepWidth / 2;
+      const width = toX(pane, frame + 1) - toX(pane, frame) || stepWidth;
+      context.fillStyle = greenToRed(1 - visibility);
+      context.fillRect(left, canvas.height - (row + 1) * barHeight + 1, width + 1, barHeight - 1);
+    }
   }
   context.fillStyle = "#8888";
-  context.fillRect(state.frame * frameWidth - 1, 0, 2, canvas.height);
+  context.fillRect(state.step * stepWidth - 1, 0, 2, canvas.height);
+  showDifference();
 }
 
-function valueRange(tracks, axis) {
+const plottedTracks = (pane) => pane.selected.slice(0, MAX_PLOTTED_TRACKS);
+
+function valueRange(axis) {
   let min = Infinity;
   let max = -Infinity;
-  for (const sample of tracks.flatMap((track) => track.samples())) {
-    if (!hasPosition(sample, state.info)) continue;
-    min = Math.min(min, sample[axis]);
-    max = Math.max(max, sample[axis]);
+  for (const pane of openPanes()) {
+    for (const sample of plottedTracks(pane).flatMap((track) => track.samples())) {
+      if (!hasPosition(sample, pane.info)) continue;
+      const value = mapPoint(sample, pane, state)[axis];
+      min = Math.min(min, value);
+      max = Math.max(max, value);
+    }
   }
   return { min, span: max - min || 1 };
 }
 
-function drawCurve(context, track, toCanvas, color) {
+function drawCurve(context, pane, track, toCanvas, color) {
   context.strokeStyle = color;
+  context.setLineDash(pane === state ? [] : [3 * devicePixelRatio]);
+  context.lineDashOffset = 0;
   for (const sample of track.samples().slice(1)) {
-    if (!hasPosition(sample, state.info)) continue;
+    if (!hasPosition(sample, pane.info)) continue;
+    const segment = [track.at(sample.frame - 1), sample].map(toCanvas);
     context.lineWidth = (sample.visible ? 1.8 : 0.5) * devicePixelRatio;
-    tracePolyline(context, [track.at(sample.frame - 1), sample].map(toCanvas));
+    tracePolyline(context, segment);
     context.stroke();
+    context.lineDashOffset += distance(...segment);
   }
+  context.setLineDash([]);
+}
+
+/** Show how far apart the two panes put the selected point, in pixels of the main pane. */
+function showDifference() {
+  const { comparison: other, selected } = state;
+  let text = "Dashed: right side.";
+  const isSameTime = other?.info && coversCurrentTime(other) && coversCurrentTime(state)
+    && other.times[other.frame] === state.times[state.frame];
+  if (isSameTime && selected.length === 1 && other.selected.length === 1) {
+    const point = mapPoint(other.selected[0].at(other.frame), other, state);
+    text += ` Distance: ${distance(selected[0].at(state.frame), point).toFixed(1)} px.`;
+  }
+  byId("difference").textContent = text;
+  byId("difference").hidden = !other;
 }
 
 function drawPins(context, track, toCanvas) {
@@ -69,9 +103,10 @@ function drawPins(context, track, toCanvas) {
   }
 }
 
-/** Return the frame under a mouse event on the graph. */
-export function frameAtEvent(event) {
-  return Math.round(clamp(event.offsetX / event.target.clientWidth, 0, 1) * (state.info.frames - 1));
+/** Return the step of the timeline under a mouse event on the graph. */
+export function stepAtEvent(event) {
+  const fraction = clamp(event.offsetX / event.target.clientWidth, 0, 1);
+  return Math.round(fraction * (state.timeline.length - 1));
 }
 
 export function showValues({ frame, x, y, visibility, sigma }) {

@@ -2,10 +2,11 @@
 
 import { byId } from "./dom.js";
 import { showExplanation } from "./explanation.js";
-import { clamp, isInFrame } from "./geometry.js";
+import { isInFrame } from "./geometry.js";
 import { drawGraph } from "./graph.js";
 import { layerEditor } from "./layer_editor.js";
 import { requestRedraw, state } from "./state.js";
+import { coversCurrentTime, setStep } from "./timeline.js";
 import { formatQuery } from "./track.js";
 import { updateUrl } from "./url.js";
 
@@ -13,9 +14,14 @@ const MAX_LAG_MS = 100; // playback does not try to catch up on longer stalls
 
 let nextFrameDueMs = 0;
 
-export function seek(frame) {
-  state.frame = clamp(frame, 0, state.info.frames - 1);
-  byId("time").value = state.frame;
+/** Show a frame of the main pane's run. */
+export const seekFrame = (frame) => seek(state.timeline.indexOf(state.times[frame]));
+
+/** Move all panes to a step of the timeline. */
+export function seek(step) {
+  setStep(step);
+  byId("time").max = state.timeline.length - 1;
+  byId("time").value = state.step;
   showPosition();
   requestRedraw();
   layerEditor.showCurrentFrame();
@@ -28,8 +34,9 @@ export function seek(frame) {
 /** Show the source frame number, and the mouse position in the format of --points. */
 export function showPosition() {
   const { frame, pointer, info } = state;
-  let text = `Frame ${info.numbers[frame]}`;
-  if (pointer && isInFrame(pointer, info)) {
+  const pane = coversCurrentTime(state) ? state : state.comparison;
+  let text = `Frame ${pane.info.numbers[pane.frame]}`;
+  if (pane === state && pointer && isInFrame(pointer, info)) {
     text += `, t,y,x ${formatQuery([frame, pointer.y, pointer.x])}`;
   }
   byId("number").textContent = text;
@@ -39,7 +46,7 @@ export function setPlaybackRate(rate) {
   state.playbackRate = rate;
   nextFrameDueMs = performance.now();
   byId("play").textContent = rate ? "❚❚" : "▶";
-  if (!rate) seek(state.frame);
+  if (!rate) seek(state.step);
 }
 
 /** Play forward (1) or in reverse (-1), doubling the speed if already playing that way. */
@@ -49,9 +56,9 @@ export function shuttle(direction) {
 
 /** Step to the next frame if it is due, looping at either end. */
 export function advancePlayback(nowMs) {
-  const { playbackRate, frame, info } = state;
+  const { playbackRate, step, timeline, info } = state;
   if (!playbackRate || nowMs < nextFrameDueMs) return;
   const intervalMs = 1000 / (info.fps * Math.abs(playbackRate));
   nextFrameDueMs = Math.max(nextFrameDueMs + intervalMs, nowMs - MAX_LAG_MS);
-  seek((frame + Math.sign(playbackRate) + info.frames) % info.frames);
+  seek((step + Math.sign(playbackRate) + timeline.length) % timeline.length);
 }

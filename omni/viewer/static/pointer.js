@@ -1,17 +1,21 @@
 // Mouse, pen and touch gestures on the video.
 //
 // state.drag.kind is "pan", "stroke", "pin", "select" or "object". The last three gain an `end`
-// point once the pointer has moved; without one, the gesture is a click.
+// point once the pointer has moved; without one, the gesture is a click. Its points are in the main
+// pane's coordinates, whichever pane it started in.
 
+import { findComparedTrack } from "./comparison.js";
 import { pinSelected } from "./corrections.js";
 import { filterTracks } from "./display.js";
 import { byId, hasCommandKey } from "./dom.js";
 import { boxBetween, clampToFrame, distance, isInFrame } from "./geometry.js";
 import { layerEditor } from "./layer_editor.js";
+import { paneAtEvent } from "./panes.js";
 import { showPosition } from "./playback.js";
-import { listTracks, queryAt, trackQueries } from "./queries.js";
+import { listTracks, trackPoints } from "./queries.js";
 import { select } from "./selection.js";
 import { requestRedraw, state } from "./state.js";
+import { mapPoint } from "./timeline.js";
 import { pan, toVideoLength, toVideoPoint, zoom } from "./viewport.js";
 
 const PICK_RADIUS_PX = 9;
@@ -21,12 +25,15 @@ const MIN_GRID_SPACING_PX = 2;
 const ZOOM_PER_WHEEL_PX = 0.002;
 
 export function bindPointer() {
-  const canvas = byId("view");
+  for (const id of ["view", "compare-view"]) bindCanvas(byId(id));
+}
+
+function bindCanvas(canvas) {
   canvas.addEventListener("pointerdown", onPointerDown);
   canvas.addEventListener("pointermove", onPointerMove);
   canvas.addEventListener("pointerup", onPointerUp);
   canvas.addEventListener("wheel", (event) => {
-    zoom(Math.exp(-event.deltaY * ZOOM_PER_WHEEL_PX), toVideoPoint(event));
+    if (state.info) zoom(Math.exp(-event.deltaY * ZOOM_PER_WHEEL_PX), toVideoPoint(event));
   });
   canvas.addEventListener("drop", (event) => {
     const [file] = event.dataTransfer.files;
@@ -50,8 +57,11 @@ function onPointerDown(event) {
     layerEditor.beginStroke(start);
   } else {
     const append = hasCommandKey(event);
-    const track = pickTrack(state.userTracks, start);
-    state.drag = { kind: track ? "pin" : "select", start, append };
+    const pane = paneAtEvent(event);
+    const track = pickUserTrack(pane, start);
+    // Corrections apply to the main pane's run, so the other pane cannot pin.
+    if (!track) state.drag = { kind: "select", start, append, pane };
+    else if (pane === state) state.drag = { kind: "pin", start };
     if (track) select(append ? [...state.selected, track] : [track]);
   }
 }
@@ -70,7 +80,7 @@ function onPointerMove(event) {
 }
 
 function onPointerUp() {
-  const { kind, start, end, append, remove } = state.drag ?? {};
+  const { kind, start, end, append, remove, pane } = state.drag ?? {};
   state.drag = null;
   requestRedraw();
   if (kind === "stroke") {
@@ -83,19 +93,27 @@ function onPointerUp() {
   } else if (kind === "pin" && end) {
     pinSelected(end);
   } else if (kind === "select") {
-    if (!end) selectOrTrack(start, append);
+    if (!end) selectOrTrack(start, append, pane);
     else if (append) selectInBox(boxBetween(start, end));
-    else trackGrid(boxBetween(clampToFrame(start, state.info), clampToFrame(end, state.info)));
+    else trackGrid(boxBetween(clampToFrame(start, state.info), clampToFrame(end, state.info)), pane);
   }
 }
 
+/** Return the listed track that a pane displays at a point, if there is one. */
+function pickUserTrack(pane, point) {
+  const picked = pickTrack(pane, pane.userTracks, point);
+  if (!picked || pane === state) return picked;
+  return state.userTracks.find((track) => findComparedTrack(track) === picked);
+}
+
 /** Return the displayed track nearest to a point, or null if none is within reach. */
-function pickTrack(tracks, point) {
+function pickTrack(pane, tracks, mainPoint) {
   if (!state.showMarkers) return null;
+  const point = mapPoint(mainPoint, state, pane);
   let nearest = null;
-  let minDistance = toVideoLength(PICK_RADIUS_PX);
-  for (const track of filterTracks(tracks)) {
-    const sample = track.at(state.frame);
+  let minDistance = toVideoLength(PICK_RADIUS_PX, pane);
+  for (const track of filterTracks(tracks, pane)) {
+    const sample = track.at(pane.frame);
     if (distance(sample, point) < minDistance && (sample.visible || byId("show-occluded").checked)) {
       nearest = track;
       minDistance = distance(sample, point);
@@ -104,11 +122,11 @@ function pickTrack(tracks, point) {
   return nearest;
 }
 
-function selectOrTrack(point, append) {
+function selectOrTrack(point, append, pane) {
   if (!isInFrame(point, state.info)) return;
-  const track = pickTrack(state.storedTracks, point);
+  const track = pane === state && pickTrack(state, state.storedTracks, point);
   if (track) listTracks([track], { append });
-  else trackQueries([queryAt(point)], { append });
+  else trackPoints([point], { pane, append });
 }
 
 function selectInBox({ left, right, top, bottom }) {
@@ -121,12 +139,12 @@ function selectInBox({ left, right, top, bottom }) {
   listTracks(inBox(state.storedTracks).filter(isUnlisted), { append: true });
 }
 
-function trackGrid({ left, right, top, bottom }) {
+function trackGrid({ left, right, top, bottom }, pane) {
   const area = (right - left) * (bottom - top);
   const spacing = Math.max(MIN_GRID_SPACING_PX, Math.sqrt(area / GRID_POINTS));
-  const queries = [];
+  const points = [];
   for (let y = top + spacing / 2; y < bottom; y += spacing) {
-    for (let x = left + spacing / 2; x < right; x += spacing) queries.push(queryAt({ x, y }));
+    for (let x = left + spacing / 2; x < right; x += spacing) points.push({ x, y });
   }
-  if (queries.length) trackQueries(queries);
+  if (points.length) trackPoints(points, { pane });
 }

@@ -1,31 +1,49 @@
 // Loading, querying and exporting tracks.
 
 import { get } from "./api.js";
+import { updateComparedTracks } from "./comparison.js";
 import { byId, setStatus, withStatus } from "./dom.js";
 import { select } from "./selection.js";
 import { requestRedraw, state } from "./state.js";
-import { decodeTracks, formatQueries } from "./track.js";
+import { coversCurrentTime, mapFrame } from "./timeline.js";
+import { fetchStoredTracks, fetchTracks, formatQueries } from "./track.js";
 import { updateUrl } from "./url.js";
 
 export function loadStoredTracks() {
-  const { info } = state;
-  const source = byId("source").value;
+  const { info, source } = state;
+  const kind = byId("stored").value;
   return withStatus("Loading tracks…", async () => {
-    const tracks = source === "none" ? [] : await decodeTracks(await get("tracks", { source }));
-    if (info !== state.info) return; // another run was opened meanwhile
+    const tracks = await fetchStoredTracks(kind, state);
+    if (!isStillOpen(info, source) || kind !== byId("stored").value) return;
     state.storedTracks = tracks;
     requestRedraw();
   });
 }
 
-export const queryAt = ({ x, y }) => [state.frame, y, x];
+const isStillOpen = (info, source) => info === state.info && source === state.source;
+
+/** Compute all tracks again after the edits or the source have changed. */
+export async function reloadTracks() {
+  // Edits can remove or restore tracks, so the selection is restored by query.
+  const selectedQueries = state.selected.map((track) => track.query);
+  if (state.queries.length) await trackQueries(state.queries);
+  select(state.userTracks.filter((track) => selectedQueries.some((query) => track.hasQuery(query))));
+  await loadStoredTracks();
+}
+
+/** Track points, in the main pane's coordinates, from the frame that a pane displays. */
+export function trackPoints(points, { pane = state, append = false } = {}) {
+  const time = coversCurrentTime(pane) ? mapFrame(pane.frame, pane, state) : null;
+  if (time === null) return setStatus("Points must start in a frame of the run on the left");
+  return trackQueries(points.map(({ x, y }) => [time, y, x]), { append });
+}
 
 /** Track queries on the server, then list and select the results. */
 export function trackQueries(queries, { append = false } = {}) {
-  const { info } = state;
+  const { info, source } = state;
   return withStatus("Tracking…", async () => {
-    const tracks = await decodeTracks(await get("query", { points: formatQueries(queries) }));
-    if (info === state.info) listTracks(tracks, { append, queries });
+    const tracks = await fetchTracks(queries, { ...state });
+    if (isStillOpen(info, source)) listTracks(tracks, { append, queries });
   });
 }
 
@@ -35,6 +53,7 @@ export function listTracks(tracks, { append = false, queries = tracks.map((t) =>
   state.userTracks = append ? [...state.userTracks, ...tracks] : tracks;
   updateUrl();
   select(append ? [...state.selected, ...tracks] : tracks);
+  updateComparedTracks();
 }
 
 export async function exportTracks() {

@@ -1,43 +1,84 @@
-// Drawing of the video canvas.
+// Drawing of the panes: the video with its tracks, a caption, and any notice.
 
-import { byId, traceCircle, tracePolyline } from "./dom.js";
+import { traceCircle, tracePolyline } from "./dom.js";
 import { boxBetween } from "./geometry.js";
 import { layerEditor } from "./layer_editor.js";
 import { drawMarkers } from "./markers.js";
+import { paneElement, SOURCE_LABELS } from "./panes.js";
 import { state } from "./state.js";
-import { toVideoLength, viewport } from "./viewport.js";
+import { coversCurrentTime, mapPoint } from "./timeline.js";
+import { paneTransform } from "./viewport.js";
 
 const DECODE_AHEAD_FRAMES = 7;
 const PIN_RADIUS_PX = 7;
 const CURSOR_RADIUS_PX = 9;
 
 export function drawScene() {
-  const canvas = byId("view");
+  for (const pane of [state, state.comparison].filter(Boolean)) {
+    showCaption(pane);
+    const notice = pane.notice ?? findFrameNotice(pane);
+    showNotice(pane, notice);
+    if (!notice) drawPane(pane);
+  }
+}
+
+function findFrameNotice(pane) {
+  if (!coversCurrentTime(pane)) {
+    const { numbers } = pane.info;
+    return { kind: "empty", text: `This run has only frames ${numbers[0]} to ${numbers.at(-1)}.` };
+  }
+  return pane.images.isDownloaded(pane.frame) ? null : { kind: "loading", text: "Loading frames…" };
+}
+
+function showNotice(pane, notice) {
+  const element = paneElement(pane, ".notice");
+  element.hidden = !notice;
+  if (!notice) return;
+  element.dataset.kind = notice.kind;
+  const paragraph = element.querySelector("p");
+  if (paragraph.textContent !== notice.text) paragraph.textContent = notice.text;
+}
+
+function showCaption(pane) {
+  const { info, source, frame, remark } = pane;
+  // TensorBoard names a run after its log folder, which can leave just "tensorboard" or ".".
+  const name = pane.run.replace(/(^|[\\/])(tensorboard|\.)$/, "") || info?.name;
+  paneElement(pane, ".title").textContent = info ? `${name} · ${SOURCE_LABELS[source]}` : "";
+  paneElement(pane, ".draft").hidden = !info?.draft;
+  const position = info && coversCurrentTime(pane) && `Frame ${info.numbers[frame]}`;
+  const detail = paneElement(pane, ".detail");
+  detail.title = detail.textContent = [remark, position].filter(Boolean).join(" · ");
+}
+
+function drawPane(pane) {
+  const { images, frame, info } = pane;
+  const bitmap = images.bitmap(frame);
+  if (state.playbackRate) {
+    for (let i = 1; i <= DECODE_AHEAD_FRAMES; i++) images.bitmap((frame + i) % info.frames);
+  }
+  if (!bitmap) return; // the previous frame stays until this one is decoded
+  const canvas = paneElement(pane, "canvas");
   const context = canvas.getContext("2d");
+  const { scale, x, y } = paneTransform(pane);
   context.resetTransform();
   context.clearRect(0, 0, canvas.width, canvas.height);
-  context.setTransform(viewport.scale, 0, 0, viewport.scale, viewport.x, viewport.y);
-  drawFrame(context);
+  context.setTransform(scale, 0, 0, scale, x, y);
+  context.drawImage(bitmap, 0, 0, info.width, info.height);
   if (state.mode !== "tracks") layerEditor.draw(context);
-  else if (state.showMarkers) drawMarkers(context);
+  else if (state.showMarkers) drawMarkers(context, pane);
 
-  context.lineWidth = toVideoLength(1);
+  const pixel = devicePixelRatio / scale;
+  const toPane = (point) => mapPoint(point, state, pane);
+  const { drag, cursor } = state;
+  context.lineWidth = pixel;
   context.strokeStyle = "white";
-  if (state.drag?.end) drawDrag(context, state.drag);
-  if (state.cursor) drawCursor(context, state.cursor);
+  if (drag?.end) drawDrag(context, drag.kind, toPane(drag.start), toPane(drag.end), pixel);
+  if (cursor) drawCursor(context, toPane(cursor), CURSOR_RADIUS_PX * pixel);
 }
 
-function drawFrame(context) {
-  const { images, frame, info } = state;
-  const bitmap = images.bitmap(frame);
-  if (bitmap) context.drawImage(bitmap, 0, 0, info.width, info.height);
-  if (!state.playbackRate) return;
-  for (let i = 1; i <= DECODE_AHEAD_FRAMES; i++) images.bitmap((frame + i) % info.frames);
-}
-
-function drawDrag(context, { kind, start, end }) {
+function drawDrag(context, kind, start, end, pixel) {
   if (kind === "pin") {
-    traceCircle(context, end, toVideoLength(PIN_RADIUS_PX));
+    traceCircle(context, end, PIN_RADIUS_PX * pixel);
     context.stroke();
   } else {
     const { x, y, width, height } = boxBetween(start, end);
@@ -45,8 +86,7 @@ function drawDrag(context, { kind, start, end }) {
   }
 }
 
-function drawCursor(context, { x, y }) {
-  const radius = toVideoLength(CURSOR_RADIUS_PX);
+function drawCursor(context, { x, y }, radius) {
   tracePolyline(context, [{ x: x - radius, y }, { x: x + radius, y }]);
   context.stroke();
   tracePolyline(context, [{ x, y: y - radius }, { x, y: y + radius }]);

@@ -1,5 +1,6 @@
 // The selection and the sidebar's track list.
 
+import { updateComparedSelection } from "./comparison.js";
 import { trackColor } from "./display.js";
 import { byId, hasCommandKey } from "./dom.js";
 import { showExplanation } from "./explanation.js";
@@ -19,6 +20,7 @@ export function select(tracks) {
   byId("key-frames").hidden = !isSingle;
   const byPriority = [...state.userTracks].sort((a, b) => b.maxPriority - a.maxPriority);
   byId("list").replaceChildren(...byPriority.map(createRow));
+  updateComparedSelection();
   drawGraph();
   showExplanation();
   requestRedraw();

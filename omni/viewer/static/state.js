@@ -2,24 +2,38 @@
 //
 // Points are { x, y } in video pixels, with pixel centers at half-integers. Queries are [t, y, x].
 
+/** Return the state of a pane, which shows one source of one run. */
+export function initialPaneState() {
+  return {
+    run: "", // name of the open run
+    source: "auto", // one of info.sources
+    info: null, // run metadata; see RunApi.info in api.py
+    images: null, // FrameCache of the run
+    notice: null, // { kind: "loading", "empty" or "error", text }, shown instead of the video
+    times: [], // time of each frame on the timeline; see timeline.js
+    frame: 0, // index of the displayed frame
+    storedTracks: [], // tracks of the queries that were saved with the run
+    userTracks: [], // tracks of the user's queries
+    selected: [], // subset of userTracks
+  };
+}
+
 /** Return the part of the state that is reset when another run is opened. */
 export function initialRunState() {
   return {
-    run: "", // name of the open run
-    info: null, // run metadata; see RunApi.info in api.py
-    images: null, // FrameCache of the run
-    frame: 0,
+    ...initialPaneState(),
+    timeline: [], // times of the frames of all panes, in order
+    step: 0, // index into timeline
     playbackRate: 0, // 0 is paused; negative rates play in reverse
-    storedTracks: [], // tracks that were saved with the run
     queries: [], // the user's queries, including rejected ones, which undo can restore
-    userTracks: [], // tracks of those queries, listed in the sidebar
-    selected: [], // subset of userTracks
     reviewed: new Set(), // track segments that "Review next" has already shown
   };
 }
 
+/** The state is also the main pane, which the sidebar describes and all edits apply to. */
 export const state = {
   ...initialRunState(),
+  comparison: null, // second pane; see comparison.js
   mode: "tracks", // "tracks", "paint" or "mask"
   showMarkers: true,
   pointer: null, // position of the mouse
@@ -27,6 +41,9 @@ export const state = {
   drag: null, // mouse gesture in progress; see pointer.js
   needsRedraw: true,
 };
+
+/** Return the panes whose run is open. */
+export const openPanes = () => [state, state.comparison].filter((pane) => pane?.info);
 
 export function requestRedraw() {
   state.needsRedraw = true;

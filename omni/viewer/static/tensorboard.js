@@ -4,9 +4,24 @@ import { start } from "./main.js";
 
 /** Copy the standalone page into the iframe and start the viewer. */
 export async function render() {
+  followTheme();
   const html = await (await fetch("./markup")).text();
   const page = new DOMParser().parseFromString(html, "text/html");
-  document.head.append(page.querySelector("link[rel=stylesheet]"));
+  const stylesheet = document.adoptNode(page.querySelector("link[rel=stylesheet]"));
+  await new Promise((resolve) => {
+    stylesheet.onload = stylesheet.onerror = resolve;
+    document.head.append(stylesheet);
+  });
   document.body.replaceChildren(...page.body.children);
   await start();
+}
+
+/** Use TensorBoard's theme, which can differ from the system's and change at any time. */
+function followTheme() {
+  const { body } = parent.document;
+  const update = () => {
+    document.documentElement.style.colorScheme = body.classList.contains("dark-mode") ? "dark" : "light";
+  };
+  new MutationObserver(update).observe(body, { attributeFilter: ["class"] });
+  update();
 }

@@ -1,7 +1,10 @@
 // Tracks, queries and their wire formats.
 
+import { get } from "./api.js";
+
 const VALUES_PER_SAMPLE = 8;
 const NEWLINE = 10;
+const MAX_QUERIES = 256; // the server's limit per request
 
 /** The trajectory of one query through all frames. */
 class Track {
@@ -35,13 +38,29 @@ class Track {
 }
 
 /** Decode a response that holds one line of JSON followed by float32 samples. */
-export async function decodeTracks(response) {
+async function decodeTracks(response) {
   const buffer = await response.arrayBuffer();
   const headerLength = new Uint8Array(buffer).indexOf(NEWLINE);
   const headers = JSON.parse(new TextDecoder().decode(buffer.slice(0, headerLength)));
   const values = new Float32Array(buffer, headerLength + 1);
   const stride = values.length / headers.length;
   return headers.map((header, i) => new Track(header, values.subarray(i * stride, (i + 1) * stride)));
+}
+
+/** Fetch a pane's tracks of the given kind: "stored", "imported" or "clicked only". */
+export async function fetchStoredTracks(kind, pane) {
+  const route = { stored: "tracks", imported: "imported" }[kind];
+  return route ? decodeTracks(await get(route, {}, pane)) : [];
+}
+
+/** Track queries with a pane's run and source. Rejected tracks are omitted. */
+export async function fetchTracks(queries, pane) {
+  const tracks = [];
+  for (let first = 0; first < queries.length; first += MAX_QUERIES) {
+    const points = formatQueries(queries.slice(first, first + MAX_QUERIES));
+    tracks.push(...await decodeTracks(await get("query", { points }, pane)));
+  }
+  return tracks;
 }
 
 /** Check whether a sample's position is meaningful. It is not after a cut, where sigma is huge. */

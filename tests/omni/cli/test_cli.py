@@ -100,7 +100,7 @@ def test_repeated_list_options_accumulate(monkeypatch, line, expected):
         ("config --config cpu --config draft", "--config cannot be repeated"),
         ("export run -o a.csv --points", "--points has no value"),
         ("export run -o a.#.exr --map stmap --no-edits", "leave out --no-edits"),
-        ("export run -o a.#.exr --map stmap --times 0 --stabilize", "--times, --stabilize"),
+        ("export run -o a.#.exr --map stmap --times 0 --stabilize", "--stabilize, --times"),
         ("export run -o a.####.exr --map stmap --v-down", "leave out --v-down"),
         ("export run -o a.####.exr --map stmap --grid 0", "stride is 0"),
         ("export run -o a.####.exr --map motion --reference 0", "leave out --reference"),

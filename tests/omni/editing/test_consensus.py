@@ -6,9 +6,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from omni.editing.consensus import MotionConsensus
+from omni.editing.consensus import Anchors, MotionConsensus
 from omni.geometry.coords import length, pixel_centers
-from omni.tracking.anchors import Anchors
 from omni.tracking.selection.network import Selection
 from omni.tracking.selection.nodes import make_node_grid
 

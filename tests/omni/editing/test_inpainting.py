@@ -1,7 +1,9 @@
 """Object removal. In `plate_run`, a 30 px square moves by (3, 1) per frame over a pan."""
 
+import shutil
 from copy import copy
 from dataclasses import replace
+from types import SimpleNamespace
 
 import cv2
 import numpy as np
@@ -13,8 +15,9 @@ from omni.editing.inpainting import Inpainter
 from omni.editing.inpainting.blur import match_blur
 from omni.editing.inpainting.inpainter import find_extra_sources
 from omni.editing.inpainting.seam import blend_seam
-from omni.editing.inpainting.spatial import dilate
+from omni.editing.inpainting.spatial import dilate, inpaint_spatial, synthesize_texture
 from omni.field.model.plane_coupling import PlaneCoupling
+from omni.pipeline.stages import preprocess_video
 from omni.storage.store import Store
 from omni.tasks.inpaint import inpaint_video
 from tests.footage import pan
@@ -54,6 +57,53 @@ def test_a_moving_object_behind_the_mask_is_completed(plate_run, truth, dtype, s
     assert result.by_flow[masks[3]].mean() < 0.5
     outside = ~dilate(masks[3], 1)
     np.testing.assert_array_equal(result.image[outside], frames[3][outside])
+
+
+@pytest.mark.parametrize("box", [np.s_[40:64, 66:92], np.s_[20:57, 46:86]], ids=["part", "whole"])
+def test_a_known_object_behind_the_mask_is_completed(plate_run, truth, box):
+    mask = make_masks([3], box)[3]
+    (result,) = plate_run.inpaint({3: mask}, [3])
+    square = mask & (plate_run.store.labels[3] > 0)
+    assert measure_error(result.image, truth[3], square) < 4
+
+
+@pytest.mark.parametrize("known_to", ["run", "command"])
+def test_an_object_that_passes_is_not_copied_into_the_hole(known_to, tmp_path):
+    frames, labels = pan(8)[..., None].repeat(3, -1), np.zeros((8, 96, 128), np.uint8)
+    texture = frames[0, :24, :24].copy()
+    for t in range(8):
+        for label, y, x, tint in (2, 40, 88 - 9 * t, (0, 0, 1)), (1, 32, 16 + 9 * t, (1, 0, 0)):
+            labels[t, y : y + 24, x : x + 24] = label
+            frames[t, y : y + 24, x : x + 24] = (128 + texture / 2) * tint
+    clip, masks = tmp_path / "clip.npy", tmp_path / "masks.npy"
+    np.save(clip, frames.astype(np.uint8))
+    np.save(masks, labels)
+    stored, given = (masks, None) if known_to == "run" else (None, masks)
+    settings = ["data.resolution=0", "flow.resolution=0", "flow.workers=1", "threads=1"]
+    preprocess_video(clip, tmp_path / "run", "draft", settings, masks=stored)
+    inpaint_video(tmp_path / "run", tmp_path / "out" / "#.png", given, label=2)
+    result = np.array([cv2.imread(str(tmp_path / "out" / f"{t}.png")) for t in range(8)], int)
+    is_red = result[..., 2] - result[..., 1] > 60
+    assert is_red[labels == 1].mean() > 0.97
+    for t in range(8):
+        assert not is_red[t][~dilate(labels[t] == 1, 4)].any(), t
+
+
+@pytest.mark.parametrize("fill", [inpaint_spatial, synthesize_texture])
+@pytest.mark.parametrize("side", [2, 12])
+def test_a_highlight_does_not_flatten_the_fill_of_linear_footage(fill, side):
+    image = np.random.default_rng(0).uniform(0.088, 0.148, (64, 64, 3)).astype(np.float32)
+    image[8 : 8 + side, 8 : 8 + side] = 60
+    missing = np.zeros((64, 64), bool)
+    missing[30:46, 30:46] = True
+    filled = fill(image, missing, np.zeros_like(missing))[missing]
+    assert np.median(filled) == pytest.approx(0.118, abs=0.006) and len(np.unique(filled)) > 4
+
+
+def test_a_full_temporary_folder_is_reported(plate_run, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
+    with pytest.raises(omni.OmniError, match="TMPDIR"):
+        next(plate_run.inpaint({0: np.eye(96, 128)}))
 
 
 def test_flow_replaces_a_missing_fit(plate_run, truth):

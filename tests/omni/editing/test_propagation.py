@@ -1,5 +1,7 @@
 """Mask propagation and refinement. In `plate_run`, a square moves by (3, 1) px per frame."""
 
+from itertools import islice
+
 import cv2
 import numpy as np
 import pytest
@@ -106,3 +108,16 @@ def test_matte_recovers_fractional_coverage(monkeypatch):
     image = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
     predicted = estimate_matte(image.astype(np.uint8), covered > 0.5)
     assert np.abs(predicted - covered).max() < 0.03
+
+
+@pytest.mark.parametrize(("scale", "blur"), [(1, 1), (2, 1), (2, 9)])
+def test_a_run_takes_masks_of_0_and_255_at_any_resolution(plate_run, scale, blur):
+    labels = plate_run.store.labels
+    mask = cv2.blur(255 * labels[0].repeat(scale, 0).repeat(scale, 1), (blur, blur))
+    first, second = islice(plate_run.propagate({0: mask}), 2)
+    assert (first != labels[0]).sum() <= 12 and (second != labels[1]).sum() < 150
+
+
+def test_a_run_rejects_empty_masks(plate_run):
+    with pytest.raises(OmniError, match="empty"):
+        plate_run.propagate({0: np.zeros((96, 128), bool)})

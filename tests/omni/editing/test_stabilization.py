@@ -11,9 +11,11 @@ from footage import SIZE
 from PIL import Image
 
 from omni.cli.main import main
+from omni.core.region import Region
 from omni.core.timeline import Timeline
 from omni.editing.border_fill import render_stabilized_frame
 from omni.editing.dominant_motion import weigh_dominant_motion
+from omni.editing.motion_cues import find_moving_objects
 from omni.editing.stabilization import estimate_stabilization
 from omni.editing.transforms import Transforms
 from omni.errors import OmniError
@@ -418,3 +420,13 @@ def test_transformed_covariances_match_monte_carlo_samples():
     np.testing.assert_allclose(
         transforms.apply_to_tracks(tracks).covariance[0], expected, rtol=0.03
     )
+
+
+def test_labeled_objects_fill_borders_only_if_they_stay_in_place():
+    labels, camera = np.zeros((5, 40, 60), np.uint8), np.tile(np.eye(3), (5, 1, 1))
+    for t in range(5):
+        camera[t, 0, 2] = 3 * t
+        labels[t, 2:14, 30 - 3 * t : 42 - 3 * t], labels[t, 24:36, 30:42] = 1, 2
+    region = Region((40, 60), (0, 0), (40, 60), (40, 60))
+    moving = find_moving_objects(2, labels, np.zeros(5), region, camera)
+    assert moving[labels[2] == 2].all() and not moving[:20].any()

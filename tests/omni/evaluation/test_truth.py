@@ -9,7 +9,7 @@ import pytest
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
-from omni.evaluation.truth import load_prediction, load_truth
+from omni.evaluation.truth import load_truth
 from omni.io.tracks.api import Tracks
 
 
@@ -190,7 +190,7 @@ def test_cotracker_arrays_move_by_half_a_pixel_and_change_their_axes(tmp_path):
         "size": np.array([30, 40]),
     }
     np.savez(tmp_path / "a.npz", **arrays)
-    tracks = load_prediction(tmp_path / "a.npz")
+    tracks = Tracks.load(tmp_path / "a.npz")
     assert tracks.size == (30, 40) and tracks.query_points[0].tolist() == [2, 20.5, 10.5]
     expected = arrays["pred_tracks"][0].swapaxes(0, 1) + 0.5
     np.testing.assert_allclose(tracks.tracks, expected, rtol=1e-6)
@@ -198,7 +198,7 @@ def test_cotracker_arrays_move_by_half_a_pixel_and_change_their_axes(tmp_path):
     assert np.isnan(tracks.sigma).all()
     arrays |= {"pred_tracks": arrays["pred_tracks"][0], "pred_visibility": tracks.visible.T}
     np.savez(tmp_path / "b.npz", **arrays)
-    again = load_prediction(tmp_path / "b.npz")
+    again = Tracks.load(tmp_path / "b.npz")
     np.testing.assert_array_equal(again.tracks, tracks.tracks)
     np.testing.assert_array_equal(again.visible, tracks.visible)
 
@@ -207,14 +207,14 @@ def test_incomplete_cotracker_arrays_say_what_to_add(tmp_path):
     arrays = {"pred_tracks": np.zeros((1, 5, 3, 2)), "pred_visibility": np.ones((1, 5, 3), bool)}
     np.savez(tmp_path / "a.npz", **arrays)
     with pytest.raises(OmniError, match="does not contain the frame size: pass --size"):
-        load_prediction(tmp_path / "a.npz")
+        Tracks.load(tmp_path / "a.npz")
     np.savez(tmp_path / "b.npz", **arrays, queries=np.zeros((1, 4, 3)), size=[3, 4])
     with pytest.raises(OmniError, match="queries must be"):
-        load_prediction(tmp_path / "b.npz")
+        Tracks.load(tmp_path / "b.npz")
     arrays["pred_tracks"] = np.zeros((2, 5, 3, 2))
     np.savez(tmp_path / "c.npz", **arrays, queries=np.zeros((1, 3, 3)), size=[3, 4])
     with pytest.raises(OmniError, match="pred_tracks must be"):
-        load_prediction(tmp_path / "c.npz")
+        Tracks.load(tmp_path / "c.npz")
 
 
 def test_raw_cotracker_and_tapir_outputs_are_loaded(tmp_path):
@@ -228,7 +228,7 @@ def test_raw_cotracker_and_tapir_outputs_are_loaded(tmp_path):
     }
     np.savez(tmp_path / "cotracker.npz", **cotracker)
     for name in ("tapir", "cotracker"):
-        tracks = load_prediction(tmp_path / f"{name}.npz", (30, 40))
+        tracks = Tracks.load(tmp_path / f"{name}.npz", (30, 40))
         np.testing.assert_allclose(tracks.tracks, positions, atol=1e-5)
         assert (tracks.visible == visible).all() and tracks.size == (30, 40), name
         expected = [
@@ -246,7 +246,7 @@ def test_omni_tracks_are_loaded_as_predictions(tmp_path):
         ones[..., None] * ones[0, :2], ones > 0, ones, ones, ones, points, (4, 5), timeline
     )
     tracks.save(tmp_path / "tracks.npz")
-    assert load_prediction(tmp_path / "tracks.npz").size == (4, 5)
+    assert Tracks.load(tmp_path / "tracks.npz").size == (4, 5)
 
 
 def test_annotated_occlusions_without_a_position_are_scored(tmp_path):

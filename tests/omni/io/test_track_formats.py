@@ -16,8 +16,10 @@ from PIL import Image
 
 from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.evaluation.truth import load_prediction
+from omni.evaluation.truth import load_truth
+from omni.geometry.coords import grid_queries
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.queries import read_queries
 from omni.io.tracks.registry import FORMATS, find_format, save_tracks
 
 TOLERANCE_PX = 1e-3
@@ -224,7 +226,7 @@ def read_npz(path, tracks):
 
 
 def read_prediction(path, tracks):
-    prediction = load_prediction(path)
+    prediction = Tracks.load(path)
     return read_arrays(prediction.tracks, prediction.visible, tracks)
 
 
@@ -295,6 +297,59 @@ def test_round_trip_preserves_positions_frames_and_visibility(tmp_path, name):
     truth = visible_positions(tracks, FIRST_FRAME_NUMBER.get(name))
     assert_same_positions(globals()[f"read_{name}"](path, tracks), truth)
     assert [file.name for file in tmp_path.iterdir()] == [path.name], "temporary files remain"
+
+
+@pytest.mark.parametrize("dense", [False, True], ids=["sparse", "dense"])
+@pytest.mark.parametrize("entry", [f for f in FORMATS if f.read_as], ids=lambda entry: entry.name)
+def test_omni_reads_back_what_it_writes(tmp_path, entry, dense):
+    queries = np.concatenate([grid_queries((6, 10), t, 1) for t in (1, 4)])
+    queries = queries if dense else queries[::17] + np.float32([0, 0.25, -0.125])
+    tracks = replace(make_tracks(len(queries), 5, size=(6, 10)), query_points=queries)
+    tracks.visible[0] = False
+    path = tmp_path / f"tracks{SUFFIX[entry.name]}"
+    tracks.save(path, format=entry.name)
+    results = [load_truth(path)]
+    if entry.read_as == "tracks":
+        results.append(Tracks.load(path))
+        assert results[-1].fps == tracks.fps
+        np.testing.assert_array_equal(read_queries(path)[0], queries)
+    for result in results:
+        assert result.size == tracks.size
+        np.testing.assert_allclose(result.tracks, tracks.tracks, rtol=0, atol=1e-5)
+        np.testing.assert_array_equal(result.visible, tracks.visible)
+        np.testing.assert_array_equal(result.query_points, queries)
+
+
+@pytest.mark.parametrize("entry", [f for f in FORMATS if f.suffixes and f.read_as != "tracks"])
+def test_other_formats_are_refused_as_tracks(entry):
+    with pytest.raises(OmniError, match=r"as an \.npz"):
+        Tracks.load(f"tracks{entry.suffixes[0]}")
+
+
+@pytest.mark.parametrize("batched", [False, True])
+def test_every_reader_accepts_occluded_in_place_of_visible(tmp_path, batched):
+    tracks, path = make_tracks(), tmp_path / "other.npz"
+    tracks.visible[:, 0] = True
+    arrays = {"tracks": tracks.tracks, "occluded": ~tracks.visible}
+    np.savez(path, size=tracks.size, **{k: v[None] if batched else v for k, v in arrays.items()})
+    for result in Tracks.load(path), load_truth(path):
+        np.testing.assert_array_equal(result.visible, tracks.visible)
+        np.testing.assert_array_equal(result.tracks, tracks.tracks)
+    np.testing.assert_array_equal(read_queries(path)[0], tracks.query_points)
+
+
+def test_file_larger_than_the_memory_is_mapped_and_verified(tmp_path, monkeypatch):
+    tracks, path = make_tracks(300), tmp_path / "tracks.npz"
+    tracks.save(path)
+    content = bytearray(path.read_bytes())
+    for module in ("memory", "files"):
+        monkeypatch.setattr(f"omni.runtime.{module}.available_memory", lambda: len(content) // 2)
+    Tracks.load(path).save(tmp_path / "copy.npz")
+    assert (tmp_path / "copy.npz").read_bytes() == content
+    content[15000] ^= 1
+    (tmp_path / "damaged.npz").write_bytes(content)
+    with pytest.raises(OmniError, match="CRC"):
+        Tracks.load(tmp_path / "damaged.npz")
 
 
 @pytest.mark.slow

@@ -18,7 +18,9 @@ def track(video, folder, xy, **settings):
     queries = np.column_stack([np.zeros(len(xy)), np.asarray(xy, float)[:, ::-1]])
     np.savez(folder / "queries.npz", query_points=queries.astype(np.float32))
     overrides = [*SETTINGS, *(f"{name}={value}" for name, value in settings.items())]
-    path = omni.track(video, folder / "run", "cpu", overrides, queries=folder / "queries.npz")
+    path = omni.track(
+        video, folder / "run", "cpu", overrides, queries=folder / "queries.npz"
+    ).paths.chains
     return Tracks.load(path)
 
 

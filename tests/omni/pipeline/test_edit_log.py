@@ -109,7 +109,7 @@ def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_p
     x, y = (position + [20, 15]).tolist()
     run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
     _, pinned_layers, pinned_subframe_xy = compute_outputs()
-    dense = Tracks.load(tmp_path / "sparse.npz"), np.load(tmp_path / "dense.npz")
+    dense = Tracks.load(tmp_path / "sparse.npz"), Tracks.load(tmp_path / "dense.npz").to_images()
     np.testing.assert_allclose(position_at(dense[0], 0, 6), [x, y], atol=0.5)
     np.testing.assert_allclose(dense[1]["tracks"][17, 27, 6], [x, y], atol=1)
     assert length(pinned_subframe_xy[0, 0] - subframe_xy[0, 0]) > 5

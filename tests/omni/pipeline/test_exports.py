@@ -42,7 +42,7 @@ def mean_difference(first, second, where):
 @pytest.mark.slow
 def test_stmap_warps_between_a_frame_and_the_reference(plate_run, tmp_path, kind):
     written = export_maps(
-        plate_run.folder, tmp_path / "st.####.exr", kind, 1003, 2 if kind == "stmap" else None
+        plate_run.folder, tmp_path / "st.####.exr", kind, 2, 2 if kind == "stmap" else None
     )
     assert [path.name for path in written] == [f"st.{1001 + t}.exr" for t in range(8)]
     frames = read_source_frames(plate_run)
@@ -73,11 +73,11 @@ def test_motion_vectors_point_to_the_adjacent_frames(plate_run, tmp_path):
 
 def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
     for kind in ("sigma", "visibility"):
-        written = export_maps(plate_run.folder, tmp_path / f"{kind}.#.exr", kind, grid=8)
+        written = export_maps(plate_run, tmp_path / f"{kind}.#.exr", kind, grid=8)
         (values,) = read_exr(written[4]).values()
         assert values.shape == SIZE and values.min() >= 0
-    with pytest.raises(OmniError, match="no frame 5: the video has frames 1001 to 1008"):
-        export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=5)
+    with pytest.raises(OmniError, match="no frame 1003: the video has frames 0 to 7"):
+        export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=1003)
     with pytest.raises(OmniError, match="not an EXR sequence pattern"):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")
 
@@ -91,7 +91,7 @@ def test_queries_from_text_table_mask_and_cover(plate_run, tmp_path):
     np.testing.assert_array_equal(parse_points(["0,30,40", "3,50,60.5"]), from_table)
     with pytest.raises(OmniError, match="invalid points"):
         parse_points(["0,30"])
-    export(plate_run.folder, tmp_path / "object.npz", label=1, grid=6, frame=1003)
+    export(plate_run.folder, tmp_path / "object.npz", label=1, grid=6, frame=2)
     on_object = Tracks.load(tmp_path / "object.npz")
     motion = on_object.tracks[:, 7] - on_object.tracks[:, 0]
     assert len(on_object.tracks) == 25 and np.abs(np.median(motion, 0) - [21, 7]).max() < 1
@@ -122,11 +122,17 @@ def test_stabilized_export_removes_the_camera_motion(plate_run, tmp_path):
         assert np.abs(motions[case] - motion).max() < 0.15, (case, motions[case])
 
 
-def test_grid_frame_uses_source_frame_numbers(plate_run, tmp_path):
-    export(plate_run.folder, tmp_path / "t.npz", frame=1004, grid=40)
-    assert (Tracks.load(tmp_path / "t.npz").query_points[:, 0] == 3).all()
-    with pytest.raises(OmniError, match="there is no frame 3: the video has frames 1001 to 1008"):
-        export(plate_run.folder, tmp_path / "t.npz", frame=3, grid=40)
+def test_frames_are_indices_in_python_and_source_numbers_in_commands(plate_run, tmp_path, capsys):
+    path = tmp_path / "t.npz"
+    assert export(plate_run, path, frame=3, grid=40) is plate_run
+    expected = path.read_bytes()
+    assert (Tracks.load(path).query_points[:, 0] == 3).all()
+    assert run_cli("export", plate_run.folder, "-o", path, "--frame", 1004, "--grid", 40) == 0
+    assert path.read_bytes() == expected
+    assert run_cli("export", plate_run.folder, "-o", path, "--frame", 3) == 2
+    assert "1001 to 1008" in capsys.readouterr().err
+    with pytest.raises(OmniError, match="0 to 7"):
+        export(plate_run, path, frame=1004)
 
 
 def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
@@ -200,7 +206,7 @@ def test_unknown_extension_and_unwritable_path_give_one_line(plate_run, tmp_path
     ("name", "arguments", "named"),
     [
         ("a.npz", {"dense": True, "queries": np.zeros((1, 3))}, "queries"),
-        ("a.npz", {"dense": True, "label": 1, "max_sigma": 0.0}, "label, --max-sigma"),
+        ("a.npz", {"queries": np.zeros((1, 3)), "label": 1, "every": 2}, "every, --label"),
         ("a.csv", {"dense": True, "covering": True, "max_sigma": 0.0}, "cover"),
         ("a.npz", {"covering": True, "times": np.array([0, 1])}, "times"),
     ],

@@ -86,7 +86,7 @@ def template(scene, tmp_path_factory):
     for name in ("points.csv", "first.csv"):
         (root / name).write_text("t,y,x\n0,10,10\n")
     inputs = {"masks": root / "masks", "queries": root / "first.csv"}
-    tracks = omni.track(root / "frames", root / "run", "draft", **inputs)
+    tracks = omni.track(root / "frames", root / "run", "draft", **inputs).paths.chains
     for name in ("other.npz", "truth.npz"):
         shutil.copy(tracks, root / name)
     return root
@@ -176,6 +176,23 @@ def test_harmless_outputs_are_accepted():
 def test_video_of_a_moved_run_is_protected(tmp_path):
     with pytest.raises(OmniError, match="the input"):
         ProtectedInputs(run=Path("run").rename(tmp_path / "moved")).check_output("frames/####.png")
+
+
+def test_a_deleted_input_does_not_protect_other_files_of_its_name():
+    Path("first.csv").rename("keys/first.csv").write_text("an earlier output")
+    ProtectedInputs(run=Path("run")).check_output("keys/first.csv")
+
+
+def test_a_report_does_not_make_a_folder_a_run():
+    shutil.copy("run/report.json", "report.json")
+    ProtectedInputs().check_run_folders(Path())  # as a run that failed at once leaves it
+    Path("config.yaml").write_text("seed: 1\n")
+    with pytest.raises(OmniError, match="config.yaml"):
+        ProtectedInputs().check_run_folders(Path())
+    Path("config.yaml").unlink()
+    Path("report.json").write_text('{"stages": ["build", "test"]}')
+    with pytest.raises(OmniError, match="report.json"):
+        ProtectedInputs().check_run_folders(Path())
 
 
 @pytest.mark.parametrize("name", ["config.yaml", "plate.mp4", "manifest.json", "store/notes.txt"])

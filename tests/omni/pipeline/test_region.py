@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+import omni
 from omni.core.region import Region
 from omni.errors import OmniError
 from omni.evaluation.synthetic.clip import make_clip
-from omni.geometry.coords import grid_queries
 from omni.io.video.writing import write_video
 from omni.pipeline.exports import export
 from omni.pipeline.loading import load
@@ -85,10 +85,11 @@ def test_a_region_that_does_not_fit_is_refused(run, tmp_path, rectangle):
 
 def test_dense_export_covers_only_the_region(run, tmp_path):
     export(run, tmp_path / "dense.npz", dense=True, grid=4)
-    with np.load(tmp_path / "dense.npz") as data:
-        assert data["tracks"].shape[:2] == (12, 16) and data["size"].tolist() == list(SIZE)
-    whole = grid_queries(SIZE, 0, 4)
-    assert len(whole) == 24 * 32
+    images = omni.Tracks.load(tmp_path / "dense.npz").to_images()
+    assert images["mask"].shape == (24, 32) and images["mask"].sum() == 12 * 16
+    flow, visible = run.flow(0, 1)
+    assert flow.shape == (*SIZE, 2) and np.isfinite(flow).sum() == 2 * 48 * 64
+    assert not visible[np.isnan(flow[..., 0])].any()
 
 
 def test_region_contains_its_corners_at_any_size():

@@ -24,7 +24,8 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.exports import export
 from omni.pipeline.loading import load, open_preprocessed
-from omni.pipeline.stages import fit, import_matches, track, track_baseline
+from omni.pipeline.matches import import_matches
+from omni.pipeline.stages import fit, track, track_baseline
 from omni.storage import lock
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
@@ -81,11 +82,12 @@ def test_matches_are_rescaled_to_the_video(run, scene, tmp_path):
         np.testing.assert_allclose(actual, getattr(expected, name), rtol=1e-5, atol=1e-4)
 
 
-def test_matches_of_another_length_are_rejected(run, scene, tmp_path):
-    exact_tracks(scene, frames=5).save(tmp_path / "other.npz")
-    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames, .* 6: .* same frames") as error:
+def test_matches_of_another_length_without_frame_numbers_are_rejected(run, scene, tmp_path):
+    tracks = exact_tracks(scene, frames=5)
+    np.savez(tmp_path / "other.npz", tracks=tracks.tracks, visible=tracks.visible)
+    with pytest.raises(OmniError, match=r"other\.npz .* 5 frames, .* 6 .* --matches-frames"):
         import_matches(run, tmp_path / "other.npz")
-    assert "\n" not in str(error.value) and not (run / "matches.npz").exists()
+    assert not (run / "matches.npz").exists()
 
 
 def test_unreadable_matches_are_rejected(run, tmp_path):
@@ -197,17 +199,6 @@ def test_optimize_takes_matches_from_the_command_line(clip, scene, tmp_path):
     assert Tracks.load(tmp_path / "run" / "tracks.npz").tracks.shape[1:] == (6, 2)
 
 
-def test_optimize_refuses_matches_of_other_frames_before_the_fit(clip, scene, tmp_path, capsys):
-    exact_tracks(scene, frames=4).save(tmp_path / "other.npz")
-    settings = [f"--set={setting}" for setting in TINY_SETTINGS]
-    matches = ["--matches", str(tmp_path / "other.npz")]
-    with pytest.raises(SystemExit) as stopped:
-        main(["optimize", str(clip), "-o", str(tmp_path / "run"), *settings, *matches])
-    assert stopped.value.code == 2
-    assert "omni: " in capsys.readouterr().err
-    assert not (tmp_path / "run" / "checkpoint.pt").exists()
-
-
 def count_calls(monkeypatch, owner, name, calls):
     """Wrap a function so that each call increments `calls[name]`."""
     function = getattr(owner, name)
@@ -295,12 +286,16 @@ def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
 
 
 def test_flow_tracks_are_recomputed_only_when_outdated(clip, tmp_path):
-    path = track(clip, tmp_path / "run", "cpu", TINY_SETTINGS)
+    path = track(clip, tmp_path / "run", "cpu", TINY_SETTINGS).paths.chains
     first, written = path.read_bytes(), path.stat().st_mtime_ns
-    assert track(clip, path.parent, None, ["optim.steps=7"]).stat().st_mtime_ns == written
+    assert (
+        track(clip, path.parent, None, ["optim.steps=7"]).paths.chains.stat().st_mtime_ns == written
+    )
     path.write_bytes(first[:-9])
-    assert track(clip, path.parent).read_bytes() == first
-    assert Tracks.load(track(clip, path.parent, None, ["data.fps=7"])).timeline.fps == 7
+    assert track(clip, path.parent).paths.chains.read_bytes() == first
+    assert (
+        Tracks.load(track(clip, path.parent, None, ["data.fps=7"]).paths.chains).timeline.fps == 7
+    )
 
 
 def snapshot_files(folder):
@@ -420,45 +415,3 @@ def test_warper_uses_the_field_after_a_fit(run, small_config):
     warper = opened.warper([1])
     assert warper.predictor.field is not None
     assert [anchors.frame for anchors in warper.anchors] == [1]
-
-
-def test_anchors_are_cached_until_their_inputs_change(fitted_run, scene, tmp_path, monkeypatch):
-    computed_frames, select = [], TrackPredictor.select
-    monkeypatch.setattr(
-        TrackPredictor,
-        "select",
-        lambda self, queries, *rest: (
-            computed_frames.append(queries[0, 0]) or select(self, queries, *rest)
-        ),
-    )
-    first = fitted_run.dense(0)
-    assert first.tracks.shape == (48 * 64, 6, 2)
-    again = load(fitted_run.folder, "cpu").dense(0)
-    np.testing.assert_array_equal(again.tracks, first.tracks)
-    assert computed_frames == [0]
-    fitted_run.dense(3)
-    assert computed_frames == [0, 3]
-    exact_tracks(scene).save(tmp_path / "matches.npz")
-    import_matches(fitted_run, tmp_path / "matches.npz")
-    fitted_run.dense(0)
-    assert computed_frames == [0, 3, 0]
-    fitted_run.store.update_manifest(video=fitted_run.store.manifest["video"] | {"fps": 50.0})
-    fitted_run.dense(0)
-    assert computed_frames == [0, 3, 0], "the frame rate does not affect the anchors"
-    (tmp_path / "network").write_bytes(b"another training")
-    monkeypatch.setattr("omni.pipeline.anchors.SELECTOR_WEIGHTS_PATH", tmp_path / "network")
-    fitted_run.dense(0)
-    assert computed_frames == [0, 3, 0, 0]
-
-
-def test_dense_tracking_works_without_a_writable_cache(fitted_run, caplog):
-    (fitted_run.folder / "anchors").write_text("in the way")
-    assert fitted_run.dense(0).tracks.shape == (48 * 64, 6, 2)
-    assert "anchors" in caplog.text
-
-
-def test_coarse_to_fine_tracking_is_used_only_when_faster(fitted_run):
-    assert fitted_run.pixel_predictor(0, 10**6) is not fitted_run.predictor
-    assert fitted_run.pixel_predictor(0, 10**6, exact=True) is fitted_run.predictor
-    assert fitted_run.pixel_predictor(0, 20) is fitted_run.predictor, "fewer than anchors"
-    assert fitted_run.pixel_predictor(0.5, 10**6) is fitted_run.predictor, "between frames"

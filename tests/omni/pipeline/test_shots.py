@@ -17,7 +17,7 @@ def test_each_long_shot_gets_its_own_grid(tmp_path):
     shots = [make_clip(scene, count, size, 1).video for scene, count in scenes]
     write_video(tmp_path / "clip.mp4", np.concatenate(shots), 24.0, 10)
     settings = [*SETTINGS.split(), "descriptors.provider=none"]
-    path = track(tmp_path / "clip.mp4", tmp_path / "run", "cpu", settings)
+    path = track(tmp_path / "clip.mp4", tmp_path / "run", "cpu", settings).paths.chains
     tracks = Tracks.load(path)
     first, other = np.unique(tracks.query_points[:, 0]).astype(int)
     assert first == 0 and other == counts[0] + counts[1] // 2

@@ -187,6 +187,25 @@ def test_run_folder_resumes_the_preprocessing_of_another_command(stage):
     assert read_status() == ("complete", "missing")
 
 
+def test_a_fit_first_computes_the_pending_cutouts():
+    Path("masks").mkdir()
+    for t in range(3):
+        shutil.copy("mask.png", f"masks/{t:04d}.png")
+    assert preprocess_video("clip", RUN, masks="masks", cutouts=False).store.pending == {"cutouts"}
+    omni.fit(RUN)
+    assert not omni.load(RUN).store.pending
+    open_run(*locate_run(RUN, None))
+    assert read_status() == ("complete", "complete")
+
+
+def test_options_of_one_command_or_view_are_not_saved():
+    saved = resolve_settings(RUN)
+    run = open_run("clip", open_video("clip"), device="cpu")
+    assert run.fitted and saved.device == "auto" and resolve_settings(RUN) == saved
+    run.with_source("field").write_settings()
+    assert resolve_settings(RUN) == saved
+
+
 def test_pattern_picks_up_new_frames_and_masks():
     preprocess_video("clip/####.png", RUN)
     save_frames(FRAMES)
@@ -236,8 +255,8 @@ def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
 
 
 def test_array_gives_the_tracks_of_the_same_frames_on_disk():
-    expected = omni.Tracks.load(omni.track("clip")).tracks
-    path = omni.track(FRAMES[:3], None, "cpu", SETTINGS)
+    expected = omni.Tracks.load(omni.track("clip").paths.chains).tracks
+    path = omni.track(FRAMES[:3], None, "cpu", SETTINGS).paths.chains
     np.testing.assert_array_equal(omni.Tracks.load(path).tracks, expected)
     run = omni.optimize(torch.tensor(FRAMES[:3]).permute(0, 3, 1, 2) / 255)
     assert run.folder == path.parent and run.fitted[1] == 3

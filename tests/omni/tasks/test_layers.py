@@ -79,7 +79,7 @@ def assert_psnr(images, expected, decibels, peak=255):
 
 def test_ffmpeg_composites_sequences_and_prores_into_the_source(run, exported, tmp_path):
     assert_psnr(composite_with_ffmpeg(exported, "-start_number", 1001), FRAMES, 44)
-    omni.export_layers(run.folder, tmp_path, format="prores")
+    omni.export_layers(run, tmp_path, format="prores")
     assert_psnr(composite_with_ffmpeg(tmp_path), FRAMES, 38)
     assert all(b"ap4h" in path.read_bytes() for path in tmp_path.glob("*.mov"))
 
@@ -164,7 +164,8 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
     run = make_run(tmp_path, frames, LABELS[:3], suffix, kind, ["data.region=4,4,120,88"])
     manifest = omni.export_layers(run.folder, tmp_path / "out", format=format, with_shadow=True)
     assert [layer["label"] for layer in manifest["layers"]] == [0, 5, 2]
-    assert "no canonical images" in caplog.text
+    assert "no canonical images" in caplog.text and "objects 5 and 2" in caplog.text
+    assert not any(layer["in_front_of"] for layer in manifest["layers"])
     result, config = 0, oiio.ImageSpec()
     config["oiio:UnassociatedAlpha"] = 1
     for layer in manifest["layers"]:

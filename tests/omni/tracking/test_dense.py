@@ -1,98 +1,44 @@
-"""Anchor caching and dense tracking."""
-
-import gc
+"""Dense tracks: interpolated where the motion is smooth, and sparse queries elsewhere."""
 
 import numpy as np
 import pytest
 
-from omni.geometry.coords import grid_queries
-from omni.runtime.threads import torch_threads
-from omni.tracking.dense import open_anchor_stage, track_anchors
+from omni.geometry.coords import grid_queries, length
+from omni.tracking.corrections import Edit
+from omni.tracking.dense import DenseTracker
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.nodes import make_node_grid
 
 TIMES = np.arange(6)
 FRAME = 2
 
 
-@pytest.fixture
-def predictor(fitted, monkeypatch):
-    """Track anchors row by row on one thread, because thread counts change the rounding."""
-    monkeypatch.setattr("omni.tracking.dense.ANCHORS_PER_BATCH", 1)
-    gc.collect()  # generators left by earlier tests could otherwise reset the thread count
-    with torch_threads(1):
-        yield TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
+@pytest.fixture(scope="module")
+def predictor(fitted):
+    return TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
 
 
-def test_anchors_resume_after_interruption_and_are_cached(predictor, tmp_path, monkeypatch):
-    def open_stage(key="key", folder=tmp_path):
-        return open_anchor_stage(folder, key, predictor.size, predictor.num_frames)
-
-    (tmp_path / "whole").mkdir()
-    whole = track_anchors(predictor, 1, open_stage(folder=tmp_path / "whole"))
-    rows, calls, select = len(make_node_grid(predictor.size)[0]), [], predictor.select
-    assert rows >= 4
-
-    def interrupted(queries, progress):
-        calls.append(queries)
-        if len(calls) == 3:
-            raise KeyboardInterrupt
-        return select(queries, progress)
-
-    monkeypatch.setattr(predictor, "select", interrupted)
-    with pytest.raises(KeyboardInterrupt):
-        track_anchors(predictor, 1, open_stage())
-    assert open_stage().done.tolist() == [True] * 2 + [False] * (rows - 2)
-    finished = []
-    resumed = track_anchors(predictor, 1, open_stage(), finished.append)
-    assert len(calls) == 3 + rows - 2 and sum(finished) == len(whole.selected.xy)
-    cached = track_anchors(predictor, 1, open_stage())
-    assert len(calls) == 3 + rows - 2, "all anchors are cached"
-    for anchors in (resumed, cached):
-        for name, value in vars(whole.selected).items():
-            np.testing.assert_array_equal(getattr(anchors.selected, name), value)
-    assert not open_stage("another key").done.any()
-
-
-def test_corrupted_anchors_are_recomputed(predictor, tmp_path):
-    def open_stage():
-        return open_anchor_stage(tmp_path, "key", predictor.size, predictor.num_frames)
-
-    first = track_anchors(predictor, 1, open_stage())
-    (file,) = tmp_path.glob("*.npy")
-    data = bytearray(file.read_bytes())
-    data[-3] ^= 255
-    file.write_bytes(data)
-    assert open_stage().done.tolist() == [True] * (len(open_stage().done) - 1) + [False]
-    second = track_anchors(predictor, 1, open_stage())
-    np.testing.assert_array_equal(second.selected.source, first.selected.source)
+@pytest.fixture(scope="module", autouse=True)
+def cells_of_eight_pixels():
+    """Give the small test video the cells of a 256 px one."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("omni.tracking.dense.LARGEST_CELL_PX", 40.0)
+        yield
 
 
 @pytest.fixture(scope="module")
-def dense(fitted, tmp_path_factory):
-    """Return a predictor with anchors in FRAME."""
-    store, field = fitted.trainer.store, fitted.field
-    stage = open_anchor_stage(
-        tmp_path_factory.mktemp("anchors"), "key", store.size, store.num_frames
-    )
-    anchors = track_anchors(TrackPredictor(store, field, chunk=4096), FRAME, stage)
-    return TrackPredictor(store, field, 4096).with_anchors(anchors)
-
-
-@pytest.fixture(scope="module")
-def pixels(dense):
+def pixels(predictor):
     """Track all pixels of the original video, which is twice the processing size."""
-    return dense.tracks(grid_queries(dense.video_size, FRAME, 1))
+    return DenseTracker(predictor, FRAME).tracks(grid_queries(predictor.video_size, FRAME, 1))
 
 
-def test_pixels_move_with_their_layer(dense, pixels, scene):
+def test_pixels_move_with_their_layer(pixels, scene):
     xy = pixels.query_points[:, :0:-1] / 2
     expected = 2 * np.stack([scene.track(xy, FRAME, t) for t in TIMES], 1)
     square = scene.on_square(xy, FRAME)
     occluded = ~square[:, None] & np.stack(
         [scene.on_square(expected[:, t] / 2, t) for t in TIMES], 1
     )
-    height, width = dense.video_size
+    height, width = pixels.size
     visible = ~occluded & ((expected >= 0) & (expected <= (width, height))).all(-1)
     error = np.linalg.norm(pixels.tracks - expected, axis=-1)
     for layer in (square, ~square):
@@ -107,38 +53,43 @@ def test_tracks_pass_through_their_queries(pixels):
     assert pixels.visible[:, FRAME].all() and (pixels.visibility[:, FRAME] == 1).all()
 
 
-def test_queries_in_one_processing_pixel_move_together(dense, pixels):
-    height, width = dense.video_size
-    moved = (pixels.tracks - pixels.tracks[:, [FRAME]]).reshape(height, width, 6, 2)
-    blocks = moved.reshape(height // 2, 2, width // 2, 2, 6, 2)
-    assert np.abs(blocks - blocks[:, :1, :, :1]).max() < 0.15, "up to the camera's rotation"
-    assert np.abs(np.diff(moved, axis=1)).max() > 3, "motion boundaries stay sharp"
+def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
+    dense = pixels.subset(slice(None, None, 3))
+    sparse = predictor.tracks(dense.query_points)
+    square = scene.on_square(dense.query_points[:, :0:-1] / 2, FRAME)
+    close = length(dense.tracks - sparse.tracks) < 1
+    for surface in (square, ~square):
+        assert close[sparse.visible & surface[:, None]].mean() > 0.97
+    assert (dense.visible == sparse.visible).mean() > 0.97
+    assert 0.5 < dense.sigma.mean() / sparse.sigma.mean() < 2
 
 
-@pytest.mark.parametrize("time", [0.0, 3.5, 5.0])
-def test_result_is_independent_of_other_requested_times(dense, pixels, time):
-    queries = pixels.query_points[::3]
-    one = dense.tracks(queries, np.array([time]))
-    all_times = dense.tracks(queries, np.sort(np.append(TIMES, time)))
-    column = int(np.searchsorted(TIMES, time))
-    np.testing.assert_allclose(one.tracks[:, 0], all_times.tracks[:, column], atol=1e-3)
-    np.testing.assert_array_equal(one.visible[:, 0], all_times.visible[:, column])
+def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
+    asked, tracks = [], predictor.tracks
+    monkeypatch.setattr(predictor, "tracks", lambda q, t: asked.append(len(q)) or tracks(q, t))
+    tracker = DenseTracker(predictor, FRAME)
+    bands = [tracker.tracks(band) for band in np.array_split(pixels.query_points, 5)]
+    np.testing.assert_allclose(np.vstack([b.tracks for b in bands]), pixels.tracks, atol=1e-3)
+    assert sum(asked) < len(pixels.tracks) / 2
 
 
-def test_chunks_and_threads_do_not_change_results(dense, pixels, fitted, monkeypatch):
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 600)
-    chunked = TrackPredictor(fitted.trainer.store, fitted.field, 700)
-    monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
-    with torch_threads(3):
-        parts = chunked.with_anchors(dense.anchors).tracks(pixels.query_points)
-    np.testing.assert_allclose(parts.tracks, pixels.tracks, atol=1e-3)
-    np.testing.assert_allclose(parts.visibility, pixels.visibility, atol=1e-4)
+@pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
+def test_any_grid_and_time_is_supported(predictor, frame, stride):
+    queries, times = grid_queries(predictor.video_size, frame, stride), np.array([3.5])
+    dense = DenseTracker(predictor, frame, stride).tracks(queries, times)
+    sparse = predictor.tracks(queries, times)
+    assert np.quantile(length(dense.tracks - sparse.tracks), 0.95) < 1
 
 
-def test_queries_in_other_frames_ignore_anchors(dense, fitted, pixels):
-    others = np.array([[3, 10.5, 20.5], [FRAME + 0.5, 30, 40], [0, 40, 9]], np.float32)
-    mixed = np.concatenate([pixels.query_points[:2], others, pixels.query_points[2:3]])
-    result = dense.tracks(mixed)
-    alone = TrackPredictor(fitted.trainer.store, fitted.field, 4096).tracks(others)
-    np.testing.assert_allclose(result.tracks[2:5], alone.tracks, atol=1e-3)
-    np.testing.assert_allclose(result.tracks[[0, 1, 5]], pixels.tracks[:3], atol=1e-3)
+def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor):
+    labels, query = np.zeros(predictor.size, np.uint8), np.array([[FRAME, 3.5, 3.5]])
+    labels[1, 1] = 1
+    dense = DenseTracker(predictor, FRAME, labels=labels).tracks(query)
+    np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
+
+
+def test_corrections_apply_to_interpolated_pixels(predictor):
+    query = (float(FRAME), 21.5, 45.5)
+    corrected = predictor.with_corrections([Edit("hide", query, 3, 4)])
+    visible = DenseTracker(corrected, FRAME).tracks(np.array([query]), np.array([1, 3])).visible
+    assert visible.tolist() == [[True, False]]

@@ -81,7 +81,7 @@ def test_track_does_not_depend_on_other_queries(run):
 
 
 def test_dense_tracks_and_explanations_use_the_cutout(run):
-    assert np.median(error_after_occlusion(run.dense_predictor(1).tracks(QUERIES))) < 1
+    assert np.median(error_after_occlusion(run.pixel_predictor(1).tracks(QUERIES))) < 1
     assert run.explain(QUERIES[0].tolist()).source[-1] == "object cutout"
 
 

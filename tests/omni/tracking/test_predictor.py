@@ -6,10 +6,8 @@ import torch
 
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
-from omni.tracking.anchors import Anchors
 from omni.tracking.corrections import Edit
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.nodes import make_node_grid
 
 TIMES = np.arange(6)
 
@@ -167,15 +165,23 @@ def test_query_order_is_preserved(predictor, scene):
     np.testing.assert_array_equal(result.query_points, mixed.astype(np.float32))
 
 
+@pytest.mark.parametrize("time", [1.45, 3.6])
+def test_flow_alone_moves_a_query_between_frames_along_its_path(small_store, scene, time):
+    xy = make_queries(scene, 0, True)[:, :0:-1] / 2
+    queries = small_store.region.make_queries(time, scene.track(xy, 0, time))
+    result = TrackPredictor(small_store, None, chunk=4096).tracks(queries)
+    expected = 2 * np.stack([scene.track(xy, 0, t) for t in TIMES], 1)
+    assert np.median(np.linalg.norm(result.tracks - expected, axis=-1)) < 0.2
+    assert np.linalg.norm(expected[:, 2] - expected[:, 1], axis=-1).min() > 2, "there is motion"
+
+
 def test_views_share_the_scene_and_leave_the_predictor_unchanged(predictor):
     query = (0.0, 20.0, 44.0)
-    nodes = predictor.region.make_queries(0, make_node_grid(predictor.size)[0].reshape(-1, 2))
-    anchors = Anchors(0, predictor.select(nodes))
-    view = predictor.with_corrections([Edit("hide", query, 2, 3)]).with_anchors(anchors)
+    view = predictor.with_corrections([Edit("hide", query, 2, 3)])
     assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
     assert view.explain(query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()
-    assert predictor.tracks([query]).visible.all() and predictor.anchors is None
+    assert predictor.tracks([query]).visible.all()
     assert view.camera is predictor.camera
 
 

@@ -11,7 +11,7 @@ from omni.core.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 from omni.tracking.chain_tracks import track_chains
-from omni.tracking.supervision import build_supervision, convert_to_long_tracks
+from omni.tracking.supervision import build_supervision
 
 CPU = torch.device("cpu")
 
@@ -94,23 +94,13 @@ def make_tracks(store, positions, visible, sigma):
     )
 
 
-def test_occluded_and_non_finite_imported_positions_are_invisible(small_store):
-    rng = np.random.default_rng(0)
-    positions, visible = rng.uniform(2, 20, (5, 6, 2)), rng.uniform(size=(5, 6)) < 0.7
-    visible[:, 0] = True
-    positions[1, 0, 1], positions[2, 0] = np.nan, np.inf
-    sigma = np.full((5, 6), np.nan)
-    sigma[3] = 3.0
-    tracks = convert_to_long_tracks(
-        make_tracks(small_store, positions, visible, sigma), small_store
-    )
-    expected = visible.copy()
-    expected[1, 0] = expected[2, 0] = False
-    assert np.array_equal(tracks.confidence.numpy(), expected.astype(np.float32))
-    assert torch.isfinite(tracks.xy).all()
-    np.testing.assert_allclose(tracks.xy.numpy()[expected], positions[expected], rtol=1e-6)
-    np.testing.assert_allclose(tracks.sigma[3], 1.5, rtol=1e-6)
-    np.testing.assert_allclose(tracks.sigma[[0, 1, 2, 4]], 0.5, rtol=1e-6)
+def test_imported_tracks_renew_the_cached_long_tracks(small_store, scene):
+    config = Config(sampling=SamplingConfig(num_tracks=20, held_out=0))
+    path = np.stack([scene.track(np.array([[8.0, 18.0]]), 0, t) for t in range(6)], 1)
+    matches = make_tracks(small_store, path, np.ones((1, 6), bool), np.full((1, 6), np.nan))
+    plain, guided = (build_supervision(small_store, config, CPU, m) for m in (None, matches))
+    assert len(guided.training.xy) == len(plain.training.xy) + 1
+    assert np.abs(guided.training.xy.numpy() - path).max((1, 2)).min() < 0.3
 
 
 def test_pinned_tracks_are_oversampled_and_never_held_out(small_store):

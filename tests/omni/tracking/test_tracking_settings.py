@@ -61,10 +61,10 @@ def test_disabled_reconstruction_uses_global_affine_motion(store):
     assert list(store.folder.glob("structure-*"))
 
 
-def test_settings_invalidate_anchors_but_not_the_fit(store):
+def test_settings_change_the_tracks_but_not_the_fit(store):
     configs = Config(device="cpu"), Config(device="cpu", tracking=TrackingConfig(smoothing=100.0))
-    before, after = (Run(store.run, config).dense_predictor(0).anchors for config in configs)
-    assert np.abs(before.selected.xy - after.selected.xy).max() > 0.01
+    before, after = (Run(store.run, config).dense(0, 8) for config in configs)
+    assert np.abs(before.tracks - after.tracks).max() > 0.01
     assert fit_key(store, configs[0]) == fit_key(store, configs[1])
 
 

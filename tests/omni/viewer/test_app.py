@@ -22,9 +22,10 @@ from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.edit_log import EditLog
 from omni.pipeline.stages import preprocess_video
+from omni.storage.store import Store
 from omni.viewer import server
-from omni.viewer.app import Application, find_runs
-from omni.viewer.plugin import TracksPlugin
+from omni.viewer.app import Application
+from omni.viewer.frames import DisplayFrames
 
 SAME_ORIGIN_HEADERS = {"Origin": "http://localhost", "Content-Type": "application/json"}
 
@@ -59,13 +60,39 @@ def test_query_matches_python_api(client, plate_run):
 
 
 def test_serves_stored_tracks_frames_and_exports(client):
-    header, samples = decode_tracks(client.get("/tracks?run=a/run&source=fit"))
+    header, samples = decode_tracks(client.get("/tracks?run=a/run&source=fused"))
     exported = Tracks.load(client.folder / "tracks.npz")
     assert len(header) == len(exported.tracks)
     np.testing.assert_allclose(samples[..., :2], exported.tracks)
     assert client.get("/frame?run=a/run&frame=7").data.startswith(b"\xff\xd8")
     response = client.get("/export?run=a/run&points=0,35,55&format=nuke")
     assert b"Tracker4" in response.data and "tracks.nk" in response.headers["Content-Disposition"]
+
+
+@pytest.mark.parametrize("source", ["field", "flow"])
+def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, plate_run, source):
+    run = omni.load(plate_run.folder, "cpu")
+    view = run.without_fit() if source == "flow" else run.with_source("field")
+    fused = Tracks.load(client.folder / "tracks.npz")
+    expected, query = view.tracks(fused.query_points).tracks, fused.query_points[7]
+    assert np.abs(expected[7] - fused.tracks[7]).max() > 2e-3, "the sources must differ"
+    parameters = f"run=a/run&source={source}&points={','.join(map(str, query))}"
+    _, stored = decode_tracks(client.get(f"/tracks?{parameters}"))
+    _, clicked = decode_tracks(client.get(f"/query?{parameters}"))
+    exported = np.load(io.BytesIO(client.get(f"/export?{parameters}&format=npz").data))["tracks"]
+    for tracks in (stored[7:8, :, :2], clicked[..., :2], exported):
+        np.testing.assert_allclose(tracks, expected[7:8], atol=1e-3)
+    assert len(client.get(f"/explain?{parameters}").json["source"]) == 8
+
+
+def test_two_runs_stay_open_for_a_comparison(client, monkeypatch):
+    opened = []
+    monkeypatch.setattr(Store, "open", lambda folder: opened.append(folder.name))
+    monkeypatch.setattr(DisplayFrames, "get_jpeg", lambda *_: b"")
+    viewer = Client(Application(lambda: {name: client.folder / name for name in "abc"}))
+    for name in "ababacab":
+        assert viewer.get(f"/frame?run={name}&frame=0").status_code == 200
+    assert opened == list("abcb")
 
 
 @pytest.mark.slow
@@ -113,6 +140,8 @@ def test_edits_are_saved_applied_and_undone(client):
     assert len(response.json["edits"]) == 1
     _, samples = decode_tracks(client.get("/query?run=a/run&points=0,35,55"))
     assert np.abs(samples[0, 6, :2] - [80, 60]).max() < 0.5
+    _, samples = decode_tracks(client.get("/query?run=a/run&points=0,35,55&source=uncorrected"))
+    assert np.abs(samples[0, 6, :2] - [73, 41]).max() < 1
     for change, count in (("undo", 0), ("redo", 1), ("undo", 0)):
         response = client.post(url, headers=SAME_ORIGIN_HEADERS, data=json.dumps(change))
         assert len(response.json["edits"]) == count
@@ -158,29 +187,6 @@ def test_local_server_accepts_only_local_host_names(client, monkeypatch, host, n
     server.serve(client.folder, 6007, host, browser=False)
     response = Client(applications[0]).get(f"/{route}", headers={"Host": name})
     assert response.status_code == status
-
-
-@pytest.mark.parametrize("route", ["/edit", "/draw", "/save"])
-@pytest.mark.parametrize(
-    ("flags", "name", "refused"),
-    [
-        ({}, "evil.example:6006", True),
-        ({"host": "127.0.0.1"}, "evil.example", True),
-        ({}, "localhost:6006", False),
-        ({"host": "0.0.0.0"}, "workstation", False),
-        ({"bind_all": True}, "workstation", False),
-    ],
-)
-def test_tab_checks_the_host_of_edits(tmp_path, route, flags, name, refused):
-    plugin = TracksPlugin(SimpleNamespace(logdir=tmp_path, flags=SimpleNamespace(**flags)))
-    headers = SAME_ORIGIN_HEADERS | {"Host": name, "Origin": f"http://{name}"}
-    response = Client(plugin.get_plugin_apps()[route]).post(f"{route}?run=x", headers=headers)
-    assert ("as localhost" if refused else "unknown run") in response.json["error"]
-
-
-def test_tab_is_readable_through_a_proxy(client):
-    application = TracksPlugin(SimpleNamespace(logdir=client.folder)).get_plugin_apps()["/runs"]
-    assert Client(application).get("/runs", headers={"Host": "proxy.example"}).json["runs"]
 
 
 @pytest.mark.parametrize(
@@ -251,12 +257,6 @@ def test_server_exits_cleanly_with_a_busy_thread(client, command):
             assert response.read()
         process.terminate()
         assert process.communicate() == ("", "")
-
-
-def test_find_runs_from_parent_and_tensorboard_folders(client):
-    run, top = client.folder, client.folder.parent.parent
-    assert find_runs(top) == {"a/run": run.resolve()}
-    assert find_runs(run) == find_runs(run / "tensorboard") == {"run": run.resolve()}
 
 
 def test_plugin_imports_only_the_standard_library():

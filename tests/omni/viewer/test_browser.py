@@ -16,6 +16,7 @@ from PIL import Image
 import omni
 from omni.io.video.writing import write_video
 from omni.pipeline.edit_log import EditLog
+from omni.pipeline.stages import preprocess_video
 
 pytestmark = pytest.mark.slow
 
@@ -24,9 +25,9 @@ BROWSER = next(
 )
 
 
-ATTACK = """async ([base, method, mode, kind]) => {
+ATTACK = """async ([base, run, method, mode, kind]) => {
     const body = method == "POST" ? '[{"kind": "reject", "query": [0, 35, 55]}]' : undefined;
-    const url = base + (body ? "edit?run=run" : "info?run=run");
+    const url = base + (body ? "edit?run=" : "info?run=") + run;
     const headers = kind ? {"Content-Type": kind} : {};
     try {
         const response = await fetch(url, {method, mode, body, headers});
@@ -65,7 +66,7 @@ def page(request, browser, plate_run, tmp_path):
     folder = shutil.copytree(plate_run.folder, tmp_path / "run")
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
     server = getattr(request, "param", "view")
-    command = [sys.executable, "-m", "omni.cli", server, str(folder), "--port", "0"]
+    command = [sys.executable, "-m", "omni.cli", server, str(tmp_path), "--port", "0"]
     command += ["--no-browser"] * (server == "view")
     process = subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env=dict(os.environ)
@@ -78,10 +79,12 @@ def page(request, browser, plate_run, tmp_path):
         tab.goto(url)
         frame = tab
     else:
+        while not tab.request.get(url + "data/runs").json():
+            tab.wait_for_timeout(100)
         tab.goto(url + "#omni_tracks")
         element = tab.wait_for_selector("iframe", timeout=60000)
         frame = element.content_frame()
-    frame.wait_for_selector("#status", timeout=60000)
+    frame.wait_for_selector("#main-pane .notice[hidden]", state="attached", timeout=60000)
     wait_until_idle(frame)
     frame.run, frame.tab = folder, tab
     yield frame
@@ -95,9 +98,9 @@ def wait_until_idle(frame):
     frame.wait_for_function("document.getElementById('status').textContent === ''", timeout=60000)
 
 
-def to_screen(frame, x, y):
+def to_screen(frame, x, y, canvas="#view"):
     """Convert video coordinates to screen coordinates."""
-    box = frame.locator("#view").bounding_box()
+    box = frame.locator(canvas).bounding_box()
     scale = min(box["width"] / 128, box["height"] / 96)
     left, top = (box["width"] - 128 * scale) / 2, (box["height"] - 96 * scale) / 2
     return box["x"] + left + x * scale, box["y"] + top + y * scale
@@ -391,16 +394,130 @@ def test_other_origins_cannot_read_or_change_a_run(browser, page, tmp_path):
         evil = browser.new_page()
         evil.goto(f"http://127.0.0.1:{server.server_port}/")
         base = page.evaluate("new URL('.', location.href).href")
-        assert page.evaluate(ATTACK, [base, "GET", "cors", ""]) == "read", "same-origin reads work"
+        run = page.input_value("#run")
+        assert page.evaluate(ATTACK, [base, run, "GET", "cors", ""]) == "read", (
+            "same-origin reads work"
+        )
         for method, mode, kind in (
             ("GET", "cors", ""),
             ("POST", "no-cors", "text/plain"),
             ("POST", "cors", "application/json"),
         ):
-            assert evil.evaluate(ATTACK, [base, method, mode, kind]) != "read", (method, mode)
+            assert evil.evaluate(ATTACK, [base, run, method, mode, kind]) != "read", (method, mode)
         evil.close()
         server.shutdown()
     assert not (page.run / "edits.json").exists()
+
+
+def wait_for_text(page, selector, pattern):
+    """Wait until an element's text matches a regular expression, and return the match."""
+    element = page.locator(selector).filter(has_text=re.compile(pattern))
+    return re.search(pattern, element.text_content(timeout=60000))
+
+
+def wait_for_marker(page, canvas, x, y):
+    """Wait for the white ring of a selected track around a position in the 128 x 96 plate."""
+    box, (x, y) = page.locator(canvas).bounding_box(), to_screen(page, x, y, canvas)
+    page.wait_for_function(
+        """([canvas, x, y]) => new Uint32Array(document.querySelector(canvas).getContext("2d")
+            .getImageData(x - 12, y - 12, 24, 24).data.buffer).includes(0xffffffff)""",
+        arg=[canvas, x - box["x"], y - box["y"]],
+    )
+
+
+@pytest.mark.parametrize("page", ["board"], indirect=True)
+def test_tab_follows_the_theme_and_fits_a_laptop(page):
+    page.tab.set_viewport_size({"width": 1366, "height": 768})
+    for theme, system, color in (("Dark", "light", 48), ("Light", "dark", 255)):
+        page.tab.emulate_media(color_scheme=system)
+        page.tab.click("app-header-dark-mode-toggle button")
+        page.tab.get_by_role("menuitem", name=theme).click()
+        page.wait_for_function(
+            "color => getComputedStyle(document.body).backgroundColor === color",
+            arg=f"rgb({color}, {color}, {color})",
+        )
+    assert (
+        page.locator("header :is(input, select, button):not(fieldset:has(legend) *)").count() == 0
+    )
+    assert page.locator("#view").bounding_box()["height"] > 450
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_empty_loading_and_error_states(page):
+    def wait_for_notice(kind):
+        return page.wait_for_selector(f"#main-pane .notice[data-kind={kind}]").text_content()
+
+    hidden = page.run.rename(page.run.with_name("hidden"))
+    (hidden / "manifest.json").rename(hidden / "manifest")
+    page.reload()
+    assert "omni optimize" in wait_for_notice("empty")
+
+    held = []
+    page.route(re.compile("/info"), lambda route: held.append(route))
+    with page.expect_request(re.compile("/info")):  # a new run is opened without a reload
+        (hidden / "manifest").rename(hidden / "manifest.json")
+    wait_for_notice("loading")
+    while not held:
+        page.wait_for_timeout(50)
+    held[0].fulfill(status=400, json={"error": "the store is damaged"})
+    assert "the store is damaged" in wait_for_notice("error")
+    page.unroute(re.compile("/info"))
+    page.click("#main-pane .notice button")
+    page.wait_for_selector("#main-pane .notice", state="hidden")
+    assert page.text_content("#main-pane .title") == "hidden · fused"
+
+
+@standalone_and_in_tensorboard
+def test_two_sources_side_by_side(page):
+    page.select_option("#compare-run", page.input_value("#run"))
+    wait_for_text(page, "#compare-pane .title", "run · field")
+    page.wait_for_selector("#compare-pane .notice", state="hidden")
+    page.tab.mouse.click(*to_screen(page, 48, 28, "#compare-view"))
+    wait_until_idle(page)
+    ((t, y, x),) = url_queries(page)
+    assert t == 0 and abs(x - 48) < 0.5 and abs(y - 28) < 0.5
+    page.tab.keyboard.press("End")
+    for canvas in ("#view", "#compare-view"):
+        wait_for_marker(page, canvas, 48 + 21, 28 + 7)
+
+    page.select_option("#compare-source", "uncorrected")
+    page.tab.mouse.move(*to_screen(page, 69, 35))
+    page.tab.mouse.down()
+    page.tab.mouse.move(*to_screen(page, 99, 75), steps=2)
+    page.tab.mouse.up()
+    wait_for_status(page, "Corrections: 1")
+    wait_for_text(page, "#difference", r"Distance: (48|49|50|51)\.")
+    wait_for_marker(page, "#compare-view", 69, 35)
+    page.select_option("#compare-source", "flow")
+    wait_for_text(page, "#difference", r"Distance: 0\.")
+    page.select_option("#compare-run", "")
+    assert page.locator("#compare-pane").is_hidden()
+
+
+def test_runs_of_different_length_and_size_share_a_timeline(page, tmp_path):
+    """The second run has half the size, lacks the first three frames and has two more."""
+    (tmp_path / "half").mkdir()
+    for number in range(1004, 1011):
+        image = Image.open(tmp_path / "plate" / f"shot.{min(number, 1008)}.png")
+        image.resize((64, 48)).save(tmp_path / "half" / f"shot.{number}.png")
+    preprocess_video(tmp_path / "half", tmp_path / "small", "draft", ["flow.workers=1"])
+    page.select_option("#compare-run", "small")  # waits until the list of runs is updated
+    wait_for_text(page, "#compare-pane .notice", "1004 to 1010")
+    assert page.get_attribute("#time", "max") == "9"
+    page.tab.mouse.click(*to_screen(page, 55, 35))
+    wait_for_text(page, "#compare-pane .detail", "not in this run: 1")
+
+    page.fill("#time", "3")
+    page.tab.mouse.click(*to_screen(page, 55, 30))
+    wait_for_text(page, "#difference", r"Distance: 0\.0")
+    page.fill("#time", "7")
+    wait_for_text(page, "#compare-pane .detail", "^Frame 1008")
+    wait_for_marker(page, "#compare-view", 55 + 12, 30 + 4)
+    assert float(wait_for_text(page, "#difference", r"Distance: ([\d.]+)")[1]) < 3
+    page.fill("#time", "9")
+    page.reload()  # the URL restores the comparison
+    wait_for_text(page, "#main-pane .notice", "1001 to 1008")
+    wait_for_text(page, "#compare-pane .detail", "^Frame 1010")
 
 
 def test_display_options_playback_export_and_text(page):

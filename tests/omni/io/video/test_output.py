@@ -15,7 +15,8 @@ from omni.cli import main
 from omni.errors import OmniError
 from omni.io.video.output import EditOutput
 from omni.io.video.properties import shift_timecode
-from omni.io.video.source import open_video
+from omni.io.video.source import expand_video_glob, open_video
+from omni.io.video.writing import write_video
 from omni.tasks.inpaint import inpaint_video
 from omni.tasks.paint import paint_video
 from omni.tasks.stabilize import stabilize_video
@@ -351,3 +352,39 @@ def test_leftover_frames_are_reported_and_kept(tmp_path, caplog):
     rewrite("in.mp4", "####.png", "0-5")
     assert "6 older file(s), starting with 0006.png" in caplog.text
     assert len(list(tmp_path.glob("*.png"))) == 12
+
+
+@pytest.mark.parametrize("name", ["plate#1.png", "100%done.png"])
+def test_the_name_of_a_still_is_no_pattern(name, tmp_path):
+    np.save("in.npy", frames := np.arange(3, dtype=np.uint8).repeat(64).reshape(3, 8, 8))
+    source = open_video("in.npy")
+    EditOutput(tmp_path / name, source, still=2).write([np.dstack([frames[2]] * 3)])
+    assert [path.name for path in tmp_path.glob("*.png")] == [name]
+    assert (np.array(Image.open(name)) == 2).all()
+
+
+def test_only_the_last_placeholder_is_the_frame_number(tmp_path):
+    np.save("in.npy", np.zeros((2, 8, 8), np.uint8))
+    rewrite("in.npy", "take#1.##.png")
+    assert sorted(path.name for path in tmp_path.glob("*.png")) == [
+        "take#1.00.png",
+        "take#1.01.png",
+    ]
+    assert len(open_video("take#1.##.png")) == 2
+
+
+def test_brackets_in_a_folder_name_are_no_pattern(tmp_path):
+    (folder := tmp_path / "shot[1]").mkdir()
+    (folder / "a.mp4").touch()
+    assert expand_video_glob(folder / "*.mp4") == [folder / "a.mp4"]
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_a_missing_input_is_not_blamed_on_the_output(count, tmp_path):
+    def read_frames():
+        yield from np.zeros((count, 16, 16, 3), np.uint8)
+        (tmp_path / "gone.png").read_bytes()
+
+    with pytest.raises(OmniError, match="cannot read .*gone.png"):
+        write_video("out.mp4", read_frames(), 25)
+    assert not list(tmp_path.iterdir())

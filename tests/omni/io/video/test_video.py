@@ -408,6 +408,19 @@ def test_gray_masks_with_small_values_are_labels(tmp_path):
     np.testing.assert_array_equal(load_masks(tmp_path / "0.png", source)[0], make_labels(3))
 
 
+@pytest.mark.parametrize("name", ["0.png", "stack.npy"])
+@pytest.mark.parametrize(("size", "unit"), [((32, 48), 1), ((192, 289), 6)])
+def test_masks_of_another_resolution_are_resized(name, size, unit, tmp_path):
+    source = open_video(write_folder(tmp_path / "f", ["0.png", "1.png"]))
+    given, expected = np.zeros(size, np.uint8), np.zeros(SIZE, np.uint8)
+    for labels, k in (given, unit), (expected, 2):
+        labels[4 * k : 20 * k, : 12 * k], labels[4 * k : 20 * k, 12 * k : 24 * k] = 3, 9
+    Image.fromarray(given).save(tmp_path / "0.png")
+    np.save(tmp_path / "stack.npy", [given, given])
+    loaded = load_masks(tmp_path / name, source)[0]
+    assert set(np.unique(loaded)) == {0, 3, 9} and (loaded != expected).sum() <= 6  # the corners
+
+
 def test_invalid_masks_raise_clear_errors(tmp_path):
     source = open_video(write_folder(tmp_path / "f", ["0.png", "1.png"]))
     masks = tmp_path / "m"
@@ -416,8 +429,8 @@ def test_invalid_masks_raise_clear_errors(tmp_path):
     check_error(lambda: load_masks(masks, source), "m holds no")
     save_indexed(masks / "9.png", make_labels(0))
     check_error(lambda: load_masks(masks, source), "no mask in .*m belongs")
-    save_indexed(masks / "1.png", make_labels(0)[:20, :30])
-    check_error(lambda: load_masks(masks, source), "1.png", "30x20", "96x64")
+    save_indexed(masks / "1.png", make_labels(0)[:20, :40])
+    check_error(lambda: load_masks(masks, source), "1.png", "40x20", "96x64")
     Image.fromarray(make_numbered_frame(1)).save(masks / "1.png")
     check_error(lambda: load_masks(masks, source), "1.png is a color image")
     (masks / "1.png").write_bytes(b"x")

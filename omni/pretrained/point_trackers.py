@@ -1,0 +1,92 @@
+"""Adapters that turn a loaded TAPIR or CoTracker3 model into a tracker for `omni.optimize`.
+
+They follow the conventions in the authors' code, and are tested with stand-ins that assert those
+conventions. They have never been run with the published weights.
+
+Shapes: N queries, T frames.
+"""
+
+import hashlib
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+
+from omni.errors import OmniError
+from omni.geometry.coords import rescale, resize_frame
+
+__all__ = ["CoTrackerAdapter", "TapirAdapter"]
+
+
+@dataclass(frozen=True)
+class _Adapter:
+    """A model, which runs on the device of its parameters."""
+
+    model: Any
+
+    @property
+    def cache_key(self) -> str:
+        """Hash of the weights, so that a run does not reuse the tracks of another checkpoint."""
+        checksum = hashlib.sha256(repr({**vars(self), "model": None}).encode())
+        for parameter in self._parameters:
+            checksum.update(parameter.detach().float().cpu().numpy().tobytes())
+        return checksum.hexdigest()
+
+    @property
+    def _parameters(self) -> list[torch.Tensor]:
+        return list(self.model.parameters()) if isinstance(self.model, torch.nn.Module) else []
+
+    def _to_batch(self, values: np.ndarray) -> torch.Tensor:
+        device = next((parameter.device for parameter in self._parameters), "cpu")
+        return torch.tensor(values, device=device)[None].float()
+
+
+@dataclass(frozen=True)
+class TapirAdapter(_Adapter):
+    """Calls the PyTorch version of TAPIR or BootsTAPIR.
+
+    Args:
+        model: A `tapnet.torch.tapir_model.TAPIR` with its weights, in evaluation mode.
+        size: (H, W) to which the frames are resized for the model.
+
+    Raises:
+        OmniError: The sides of `size` are not positive multiples of 8.
+    """
+
+    size: tuple[int, int] = (256, 256)
+
+    def __post_init__(self) -> None:
+        if any(side < 8 or side % 8 for side in self.size):
+            raise OmniError(f"the sides of size must be multiples of 8, not {self.size}")
+
+    @torch.no_grad()
+    def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Track queries (N, 3) in a video (T, H, W, 3); return positions and visibility."""
+        frames = np.stack([resize_frame(frame, self.size) for frame in video])
+        points, original = queries.copy(), video.shape[1:3]
+        points[:, :0:-1] = rescale(queries[:, :0:-1], original, self.size)
+        output = self.model(self._to_batch(frames) / 127.5 - 1, self._to_batch(points))
+        tracks, occlusion, distance = (
+            output[name][0].float().cpu() for name in ("tracks", "occlusion", "expected_dist")
+        )
+        visible = (1 - occlusion.sigmoid()) * (1 - distance.sigmoid()) > 0.5
+        return rescale(tracks.numpy(), self.size, original), visible.numpy()
+
+
+@dataclass(frozen=True)
+class CoTrackerAdapter(_Adapter):
+    """Calls the offline predictor of CoTracker3, which resizes the frames itself.
+
+    Args:
+        model: The result of `torch.hub.load("facebookresearch/co-tracker", "cotracker3_offline")`.
+    """
+
+    @torch.no_grad()
+    def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Track queries (N, 3) in a video (T, H, W, 3); return positions and visibility."""
+        # CoTracker takes (t, x, y), and its pixel centers are at integers.
+        points = self._to_batch(queries[:, [0, 2, 1]] - [0, 0.5, 0.5])
+        frames = self._to_batch(video).permute(0, 1, 4, 2, 3).contiguous()
+        tracks, visible = self.model(frames, queries=points, backward_tracking=True)
+        return tracks[0].float().cpu().numpy().swapaxes(0, 1) + 0.5, visible[0].cpu().numpy().T

@@ -1,0 +1,113 @@
+// The second pane, which tracks the user's points with another run or source.
+
+import { byId, setOptions } from "./dom.js";
+import { drawGraph } from "./graph.js";
+import { downloadFrames, openPane, showSources } from "./panes.js";
+import { seek, seekFrame } from "./playback.js";
+import { initialPaneState, requestRedraw, state } from "./state.js";
+import { buildTimeline, mapFrame, mapPoint } from "./timeline.js";
+import { fetchStoredTracks, fetchTracks, formatQuery } from "./track.js";
+import { updateUrl } from "./url.js";
+
+/** Open the run selected under "Compare with", or close the pane if there is none. */
+export async function openComparison(source, step) {
+  const run = state.info && state.mode === "tracks" ? byId("compare-run").value : "";
+  const pane = run ? { ...initialPaneState(), run, remark: "", tracksByQuery: new Map() } : null;
+  state.comparison?.images?.cancel();
+  state.comparison = pane;
+  byId("compare-pane").hidden = !pane;
+  byId("compare-source").disabled = !pane;
+  setOptions("compare-source", []);
+  if (state.info) realign();
+  if (!pane || !await openPane(pane, source)) return;
+  if (!source && run === state.run) {
+    showSources(pane, pane.info.sources.find((other) => other !== state.source));
+  }
+  realign();
+  if (step !== undefined) seek(step);
+  downloadFrames(pane);
+  await reloadComparedTracks();
+}
+
+/** Rebuild the timeline, keeping the main pane's frame. */
+function realign() {
+  buildTimeline();
+  seekFrame(state.frame);
+}
+
+export function setComparedSource(source) {
+  Object.assign(state.comparison, { source, storedTracks: [] });
+  updateUrl();
+  reloadComparedTracks();
+}
+
+/** Compute all tracks of the second pane again. */
+export async function reloadComparedTracks() {
+  const pane = state.comparison;
+  if (!pane?.info) return;
+  const tracksByQuery = new Map();
+  pane.tracksByQuery = tracksByQuery;
+  updateComparedTracks();
+  await enqueue(pane, async () => {
+    const tracks = await fetchStoredTracks(byId("stored").value, pane);
+    if (tracksByQuery === pane.tracksByQuery) pane.storedTracks = tracks;
+  });
+}
+
+/** Track those of the listed points that the second pane does not have yet. */
+export function updateComparedTracks() {
+  const pane = state.comparison;
+  if (!pane?.info) return;
+  showTracks(pane);
+  enqueue(pane, async () => {
+    const { tracksByQuery } = pane;
+    const missing = state.userTracks.map(({ query }) => mapQuery(query))
+      .filter((query) => query && !tracksByQuery.has(formatQuery(query)));
+    const tracks = await fetchTracks(missing, { ...pane });
+    for (const query of missing) tracksByQuery.set(formatQuery(query), null); // if rejected
+    for (const track of tracks) tracksByQuery.set(formatQuery(track.query), track);
+  });
+}
+
+/** Run a pane's requests one after another, with their progress or error in its caption. */
+function enqueue(pane, task) {
+  Object.assign(pane, { remark: "Tracking…", error: null });
+  const done = Promise.resolve(pane.lastTask).then(async () => {
+    if (pane !== state.comparison) return;
+    await task().catch(({ message }) => { pane.error = message; });
+    if (pane !== state.comparison) return;
+    showTracks(pane);
+    const absent = state.userTracks.length - pane.userTracks.length;
+    const summary = absent ? `Points not in this run: ${absent}` : "";
+    if (done === pane.lastTask) pane.remark = pane.error ?? summary;
+  });
+  pane.lastTask = done;
+  return done;
+}
+
+function showTracks(pane) {
+  pane.userTracks = state.userTracks.map(findComparedTrack).filter(Boolean);
+  updateComparedSelection();
+  drawGraph();
+  requestRedraw();
+}
+
+export function updateComparedSelection() {
+  const pane = state.comparison;
+  if (pane?.info) pane.selected = state.selected.map(findComparedTrack).filter(Boolean);
+}
+
+/** Return the second pane's track of the same point as a track of the main pane, if it has one. */
+export function findComparedTrack(track) {
+  const query = mapQuery(track.query);
+  return query && state.comparison.tracksByQuery.get(formatQuery(query));
+}
+
+/** Map a query to the second pane. Return null if it is outside that run's frames or region. */
+function mapQuery([frame, mainY, mainX]) {
+  const pane = state.comparison;
+  const time = mapFrame(frame, state, pane);
+  const { x, y } = mapPoint({ x: mainX, y: mainY }, state, pane);
+  const { left, right, top, bottom } = new DOMRect(...pane.info.region);
+  return time !== null && left <= x && x <= right && top <= y && y <= bottom ? [time, y, x] : null;
+}

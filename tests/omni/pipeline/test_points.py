@@ -1,0 +1,87 @@
+"""The plain Python API, and CoTracker's conventions for queries and results."""
+
+import ast
+import inspect
+import shutil
+import tempfile
+
+import numpy as np
+import pytest
+import torch
+from footage import pan
+
+import omni
+
+SETTINGS = ["data.resolution=32", "threads=1", "flow.workers=1", "flow.max_gap=1"]
+SETTINGS += ["optim.steps=2", "optim.warm_start_steps=2"]
+VIDEO = np.stack([np.dstack([frame] * 3) for frame in pan(3)]).astype(np.uint8)
+"""Moves by (-2, -1) pixels per frame."""
+QUERIES = torch.tensor([[[0, 40, 30], [2, 20.25, 12]]])
+"""(1, N, 3) as (t, x, y)."""
+
+
+@pytest.mark.parametrize("fit", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_cotracker_tensors_give_cotracker_results_and_leave_no_files(tmp_path, monkeypatch, fit):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    video = 0.9 * torch.tensor(VIDEO).permute(0, 3, 1, 2)[None].float()  # not 8-bit levels
+    tracks = omni.track_points(video, QUERIES, "txy", fit, config="draft", overrides=SETTINGS)
+    assert not list(tmp_path.glob("omni-*")) and not (tmp_path / "runs").exists()
+    positions, visible = tracks.to_torch()
+    assert positions.shape == (1, 3, 2, 2) and visible.shape == (1, 3, 2) and visible.all()
+    torch.testing.assert_close(positions[0, [0, 2], [0, 1]], QUERIES[0, :, 1:], atol=1e-4, rtol=0)
+    np.testing.assert_allclose(positions[0, 2, 0], [36, 28], atol=1)
+    tracks.save("c.npz", format="cotracker")
+    with np.load("c.npz") as saved:
+        np.testing.assert_array_equal(saved["pred_tracks"], positions)
+        np.testing.assert_array_equal(saved["queries"], QUERIES)
+
+
+def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, tmp_path):
+    run = omni.load(shutil.copytree(small_store.run, tmp_path / "run"), "cpu")
+    native = [[0, 30.5, 40.5], [2, 12.5, 20.75]]
+    omni.export(run, tmp_path / "t.npz", QUERIES, order="txy")
+    for tracks in (
+        omni.Tracks.load(tmp_path / "t.npz"),
+        run.tracks([native]),
+        run.tracks(QUERIES, order="txy"),
+        run.at(1, QUERIES, order="txy"),
+    ):
+        assert tracks.query_points.tolist() == native
+    np.testing.assert_array_equal(run.velocity(QUERIES, [1], "txy"), run.velocity(native, [1]))
+    assert str(run.explain(QUERIES[0, 0], "txy")) == str(run.explain(native[0]))
+    with pytest.raises(omni.OmniError, match=r"\(2, 2, 3\)"):
+        run.tracks([native, native])
+    with pytest.raises(omni.OmniError, match="order"):
+        run.queries(tmp_path / "t.npz", order="txy")
+
+
+@pytest.mark.slow
+def test_stages_accept_and_return_runs(tmp_path):
+    mask = np.zeros(VIDEO.shape[:3], bool)
+    mask[:, 24:48, 32:64] = True
+    run = omni.track(VIDEO, tmp_path / "run", "draft", SETTINGS, masks=mask, previews=False)
+    assert run.fitted is None and run.store.labels.max() == 1
+    assert omni.fit(run) is run and run.fitted and omni.fit(run.folder).fitted
+    assert omni.optimize(run, previews=False).folder == omni.load(run).folder == run.folder
+    assert omni.visualize(run) is run and run.paths.overlay.is_file()
+
+
+def test_track_points_refuses_options_that_it_cannot_honor():
+    with pytest.raises(omni.OmniError, match="matches"):
+        omni.track_points(VIDEO, fit=False, matches="other.npz")
+
+
+def test_dir_and_type_checkers_see_the_public_names():
+    tree = ast.parse(inspect.getsource(omni))
+    imported = {
+        alias.name: node.module
+        for block in tree.body
+        if isinstance(block, ast.If)
+        for node in block.body
+        if isinstance(node, ast.ImportFrom)
+        for alias in node.names
+    }
+    assert set(dir(omni)) == {*imported, "__version__"}
+    for name, module in imported.items():
+        assert getattr(omni, name).__module__.startswith(module)
