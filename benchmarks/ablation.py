@@ -38,7 +38,7 @@ from omni.field.long_tracks import LongTracks
 from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.windows import plan_windows
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
@@ -97,9 +97,10 @@ class Ablation:
         for span in plan_windows(store, config):  # cache the long tracks before the clock starts
             build_supervision(select_window(store, span), config, device)
         start = time.process_time()
-        with torch_threads(config.threads or 1):
-            for trainer in make_trainers(store, config, checkpoint, device):
-                trainer.run()
+        with torch_threads(1):
+            fit = Fit.plan(store, config, checkpoint)
+            for index in range(len(fit.windows)):
+                fit.make_trainer(store, device, index).run()
         seconds = round(time.process_time() - start, 1)
         return load_windows(checkpoint, load_checkpoint(checkpoint), store, device)[0], seconds
 

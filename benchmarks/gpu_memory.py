@@ -29,7 +29,6 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from torchvision.models import optical_flow
 
 from omni.config import Config, FlowConfig, load_config
-from omni.field.cost import TYPICAL_KNOTS, TYPICAL_VOXELS_PER_PIXEL
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
@@ -50,6 +49,10 @@ from omni.storage.codec import PairMaps
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
 import devices
+
+TYPICAL_KNOTS = 14
+TYPICAL_VOXELS_PER_PIXEL = 10
+"""Size of a field, which is not known before its initialization."""
 
 PRESETS = ("draft", "cpu", "default", "omnimotion-cpu", "omnimotion")
 

@@ -36,7 +36,7 @@ STAGES = {
     "descriptors": (_PreprocessingJob, "write_descriptors"),
     "flow": (_PreprocessingJob, "write_flow"),
     "segmentation": (_PreprocessingJob, "write_objects"),
-    "flow tracks": (stages, "_write_flow_tracks"),
+    "flow tracks": (stages, "write_flow_tracks"),
     "fit": (stages, "fit"),
     "export": (stages, "export"),
     "previews": (stages, "visualize"),

@@ -31,7 +31,7 @@ from omni.field.initialization.fusion import MAX_VOXELS_PER_PIXEL
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
-from omni.field.progress import archive_path
+from omni.field.progress import window_path
 from omni.field.windows import plan_windows
 from omni.geometry.coords import processing_size
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -90,7 +90,7 @@ def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config)
     state["windows"] = [[span.start, span.stop] for span in spans]
     for index, span in enumerate(spans):
         weights = make_field(len(span), small, settings).state_dict()
-        path = paths.checkpoint if span == spans[-1] else archive_path(paths.checkpoint, index)
+        path = window_path(paths.checkpoint, index)
         save_checkpoint(path, state | {"window": index, "num_frames": len(span), "field": weights})
     write_atomic(folder / "report.json", b"{}")
 

@@ -1,3 +1,6 @@
-# Default without a GPU: a lower processing resolution.
+# Default without a GPU: a lower processing resolution, features of fewer frames and a shorter fit.
 data: {resolution: 256}
 flow: {raft_resolution: 256}
+descriptors: {stride: 3}
+sampling: {color_rays: 448}
+optim: {warm_start_steps: 100}

@@ -19,6 +19,7 @@ __version__ = "0.1.0"
 register_sibling_packages()
 
 if TYPE_CHECKING:
+    from omni.batch.cluster import Cluster
     from omni.config import Config, load_config
     from omni.errors import OmniError
     from omni.field.motion import MotionField
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from omni.tasks.layers import export_layers
 
 _DEFINING_MODULES = {
+    "Cluster": "batch.cluster",
     "CoTrackerAdapter": "pretrained.point_trackers",
     "Config": "config",
     "Flow": "io.flo",
@@ -55,6 +57,7 @@ _DEFINING_MODULES = {
 }
 
 __all__ = [
+    "Cluster",
     "CoTrackerAdapter",
     "Config",
     "Flow",

@@ -1,28 +1,23 @@
-"""Estimate the time, memory and disk space that preprocessing needs before it starts."""
+"""Describe the work that preprocessing has left, and check that it fits in memory and on disk."""
 
 import io
 import logging
 import math
 import shutil
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.preprocess.descriptors import FeatureExtractor
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.parallel import worker_count
 from omni.runtime.memory import available_memory
-from omni.runtime.threads import single_threaded_opencv
 
 __all__ = [
     "ArraySpecs",
-    "CostEstimate",
-    "estimate_cost",
+    "Workload",
     "file_bytes",
+    "format_bytes",
     "max_workers_for_memory",
     "limit_workers",
     "require_space",
@@ -39,88 +34,43 @@ ArraySpecs = dict[str, tuple]
 
 
 @dataclass(frozen=True)
-class CostEstimate:
-    """Resources that preprocessing needs.
+class Workload:
+    """The preprocessing that remains to be done. Cuts, which remove pairs, are not known yet.
 
     Attributes:
-        disk: Exact disk space in bytes.
-        memory: Approximate peak memory in bytes.
-        seconds: Approximate wall-clock time.
+        pending: Unfinished fraction of each stage that will run, by name.
+        num_frames: Number of frames.
+        num_pairs: Number of frame pairs with flow.
+        video_size: (H, W) of the source video.
+        size: Processing size (h, w).
+        flow_size: (h, w) at which flow is computed.
+        provider: Name of the flow provider; empty if the flow is finished.
+        workers: Number of flow threads.
+        device: Device of the networks.
+        disk: Size in bytes of the arrays of the pending stages, without cutouts.
     """
 
+    pending: dict[str, float]
+    num_frames: int
+    num_pairs: int
+    video_size: tuple[int, int]
+    size: tuple[int, int]
+    flow_size: tuple[int, int]
+    provider: str
+    workers: int
+    device: str
     disk: int
-    memory: int
-    seconds: float
-
-    def __str__(self) -> str:
-        disk, memory = _format_bytes(self.disk), _format_bytes(self.memory)
-        return f"{disk} on disk, {memory} of memory, {self.duration}"
 
     @property
-    def duration(self) -> str:
-        """Human-readable duration, such as `about 11 min`."""
-        if self.seconds < 90:
-            return f"about {max(1, math.ceil(self.seconds))} s"
-        if self.seconds < 5400:
-            return f"about {self.seconds / 60:.0f} min"
-        return f"about {self.seconds / 3600:.1f} h"
+    def segments(self) -> bool:
+        """Whether objects remain to be segmented or cut out."""
+        return "objects" in self.pending or "cutouts" in self.pending
 
-
-@single_threaded_opencv()
-def estimate_cost(
-    images: tuple[np.ndarray, np.ndarray],
-    video_size: tuple[int, int],
-    pairs: np.ndarray,
-    arrays: ArraySpecs,
-    provider: FlowProvider,
-    extractor: FeatureExtractor | None = None,
-) -> CostEstimate:
-    """Estimate the cost of preprocessing by timing a few flows on this machine.
-
-    Args:
-        images: Two adjacent `(h, w, 3)` uint8 frames at the flow resolution.
-        video_size: (H, W) of the source video.
-        pairs: `(K, 2)` frame pairs that need flow.
-        arrays: Arrays that remain to be written.
-        provider: Flow method to time.
-        extractor: Feature extractor to time, if descriptors will be computed.
-    """
-    num_far_pairs = np.count_nonzero(np.abs(pairs[:, 1] - pairs[:, 0]) > 1)
-    # Warm up, because a network's first call also loads its kernels. Flipped images keep the timed
-    # calls from hitting the provider's cache.
-    provider.estimate(*(np.ascontiguousarray(image[::-1]) for image in images))
-    wall_start, cpu_start = time.perf_counter(), time.process_time()
-    network_start = _read_network_seconds(provider)
-    # Time both directions, because the second can reuse the features of the first.
-    flow, _ = provider.estimate(*images), provider.estimate(*images[::-1])
-    near_seconds = (time.perf_counter() - wall_start) / 2
-    if num_far_pairs:
-        # Mirror the images to bypass the provider's cache.
-        first, second = (np.ascontiguousarray(image[:, ::-1]) for image in images)
-        flow = np.ascontiguousarray(flow[:, ::-1] * np.array([-1, 1], np.float32))
-        provider.estimate(first, second, flow)
-        provider.estimate(second, first, -flow)
-    far_seconds = (time.perf_counter() - wall_start) / 2 - near_seconds
-    elapsed = 2 * (near_seconds + far_seconds)
-    # A network on a CPU already uses several cores, which leaves fewer for other workers.
-    busy_cores = (time.process_time() - cpu_start) / elapsed
-    # The workers take turns in the network.
-    serial = (_read_network_seconds(provider) - network_start) / elapsed
-    threads = min(provider.workers, worker_count(0) / max(1.0, busy_cores), 1 / max(serial, 1e-9))
-    seconds = ((len(pairs) - num_far_pairs) * near_seconds + num_far_pairs * far_seconds) / threads
-    if extractor:
-        extractor.extract(images[0])
-        wall_start = time.perf_counter()
-        extractor.extract(images[0])
-        seconds += arrays["descriptors"][0][0] * (time.perf_counter() - wall_start)
-    pixels = math.prod(images[0].shape[:2])
-    flow_bytes = _FLOW_BYTES_PER_PIXEL * pixels * provider.workers
-    memory = _BASE_BYTES + flow_bytes + _DECODER_BYTES_PER_PIXEL * math.prod(video_size)
-    return CostEstimate(file_bytes(arrays), memory, seconds)
-
-
-def _read_network_seconds(provider: FlowProvider) -> float:
-    return provider.network.busy_seconds if isinstance(provider, RaftFlow) else 0.0
+    @property
+    def memory(self) -> int:
+        """Approximate peak memory of the flow computation in bytes."""
+        flow_bytes = _FLOW_BYTES_PER_PIXEL * math.prod(self.flow_size) * self.workers
+        return _BASE_BYTES + flow_bytes + _DECODER_BYTES_PER_PIXEL * math.prod(self.video_size)
 
 
 def max_workers_for_memory(
@@ -177,11 +127,12 @@ def require_space(folder: Path, arrays: ArraySpecs) -> None:
     free = shutil.disk_usage(existing).free
     if free < needed:
         raise OmniError(
-            f"not enough disk space: {folder} needs {_format_bytes(needed)} more, but only "
-            f"{_format_bytes(free)} are free. Free up space, choose another run folder, or lower "
+            f"not enough disk space: {folder} needs {format_bytes(needed)} more, but only "
+            f"{format_bytes(free)} are free. Free up space, choose another run folder, or lower "
             "data.resolution or flow.max_gap"
         )
 
 
-def _format_bytes(count: int) -> str:
+def format_bytes(count: int) -> str:
+    """Format a size in MB or GB."""
     return f"{count / 1e9:.1f} GB" if count >= 1e8 else f"{count / 1e6:.1f} MB"

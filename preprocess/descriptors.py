@@ -1,4 +1,4 @@
-"""Select and load the feature extractor of a run."""
+"""Select and load the feature extractor of a run, and choose the frames that it describes."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -15,7 +15,7 @@ from omni.pretrained.weights import (
     published_name,
 )
 
-__all__ = ["FeatureExtractor", "descriptor_weights", "load_feature_extractor"]
+__all__ = ["FeatureExtractor", "descriptor_weights", "group_frames", "load_feature_extractor"]
 
 
 class FeatureExtractor(Protocol):
@@ -74,6 +74,17 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
     if config.provider != "auto":
         return find_weights(network)
     return optional_weights(network) if finished is None else cached_weights(network)
+
+
+def group_frames(num_frames: int, cuts: Sequence[int], stride: int) -> dict[int, list[int]]:
+    """Split each shot into groups of up to `stride` frames, keyed by the frame that describes them.
+
+    >>> group_frames(7, [5], 3)
+    {1: [0, 1, 2], 4: [3, 4], 6: [5, 6]}
+    """
+    shots = filter(len, np.split(np.arange(num_frames), cuts))
+    groups = (group for shot in shots for group in np.array_split(shot, -(-len(shot) // stride)))
+    return {int(group[len(group) // 2]): group.tolist() for group in groups}
 
 
 def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:

@@ -3,15 +3,18 @@
 import os
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import numpy as np
 from tqdm import tqdm
 
-from omni.runtime.threads import single_threaded_opencv
+from omni.runtime.threads import count_threads, run_tasks, torch_threads
 from omni.storage.stage import Stage
 
-__all__ = ["run_items", "worker_count"]
+__all__ = ["NETWORK_THREAD_BYTES", "run_items", "worker_count"]
+
+NETWORK_THREAD_BYTES = 256 << 20
+"""Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
 
 _FLUSH_INTERVAL_S = 10.0
 
@@ -47,22 +50,25 @@ def run_items(
         batch: Number of items per call of `work`.
     """
     _raise_mmap_threshold()
-    pool = ThreadPoolExecutor(workers)
-    last_flush = time.monotonic()
-    try:
-        with single_threaded_opencv():
-            for level in levels:
-                groups = [level[first : first + batch] for first in range(0, len(level), batch)]
-                pending = [group for group in groups if not stage.done[group].all()]
-                for group, _ in zip(pending, pool.map(work, pending), strict=True):
-                    for item in group:
-                        bar.update(not stage.done[item])
-                        stage.mark_done(item)
-                    if time.monotonic() - last_flush > _FLUSH_INTERVAL_S:
-                        stage.flush()
-                        last_flush = time.monotonic()
-    finally:
-        pool.shutdown(cancel_futures=True)
+    last_flush, cores = time.monotonic(), count_threads()
+
+    def run(group: Sequence[int]) -> Sequence[int]:
+        with torch_threads(cores):  # the workers take turns in a network, which can use all cores
+            work(group)
+        return group
+
+    for level in levels:
+        groups = [level[first : first + batch] for first in range(0, len(level), batch)]
+        pending = [group for group in groups if not stage.done[group].all()]
+        # Closing waits for the threads, which must not write to a stage that has been released.
+        with closing(run_tasks(run, pending, workers)) as finished:
+            for group in finished:
+                for item in group:
+                    bar.update(not stage.done[item])
+                    stage.mark_done(item)
+                if time.monotonic() - last_flush > _FLUSH_INTERVAL_S:
+                    stage.flush()
+                    last_flush = time.monotonic()
 
 
 def _raise_mmap_threshold() -> None:

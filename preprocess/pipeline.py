@@ -33,14 +33,21 @@ from omni.preprocess.consistency.sigma import (
     estimate_sigma_coefficients,
     load_calibration,
 )
-from omni.preprocess.cost import ArraySpecs, estimate_cost, limit_workers, require_space
-from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.preprocess.cost import ArraySpecs, Workload, file_bytes, limit_workers, require_space
+from omni.preprocess.descriptors import (
+    FeatureExtractor,
+    descriptor_weights,
+    group_frames,
+    load_feature_extractor,
+)
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
-from omni.preprocess.flow.dis import SearchFlow
+from omni.preprocess.flow.dis import DisFlow, SearchFlow
+from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.objects.cutouts import (
     choose_cutout_side,
@@ -53,14 +60,15 @@ from omni.preprocess.objects.stage import (
     segmentation_weights,
     write_object_labels,
 )
-from omni.preprocess.parallel import run_items, worker_count
+from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
 from omni.pretrained.weights import Weights, published_name
 from omni.runtime.device import choose_device
+from omni.runtime.executor import Executor
 from omni.runtime.files import is_intact
 from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import count_threads, map_in_order, run_tasks
 from omni.storage.codec import (
     PairMaps,
     decode_flow,
@@ -68,7 +76,7 @@ from omni.storage.codec import (
     pack_consistency,
     upsample_map,
 )
-from omni.storage.stage import Stage
+from omni.storage.stage import Stage, read_finished_fraction
 from omni.storage.store import UNKNOWN_LABEL, Store, serialize_timeline
 
 __all__ = ["prepare"]
@@ -91,8 +99,10 @@ def prepare(
     config: Config,
     masks: Labels | Path | str | None = None,
     progress: bool = True,
-    on_start: Callable[[], None] = lambda: None,
+    on_start: Callable[[Workload], None] = lambda work: None,
+    on_flow: Callable[[Store], None] = lambda store: None,
     cutouts: bool = True,
+    cluster: Executor | None = None,
 ) -> Store:
     """Preprocess a video into the store of a run folder.
 
@@ -106,8 +116,11 @@ def prepare(
         masks: Object labels for some or all frames, or a path to load them from. None keeps
             previously stored masks, and an empty dict drops them.
         progress: Whether to show progress bars on a terminal.
-        on_start: Called once inputs, weights and disk space are checked, before any stage changes.
+        on_start: Called with the pending work once inputs, weights and disk space are checked,
+            before any stage changes.
+        on_flow: Called once points can be tracked with the flow of the whole frames.
         cutouts: Whether to compute the flow of the objects' cutouts, or to leave it pending.
+        cluster: Cluster that estimates the flow. All files are still written by this process.
 
     Returns:
         The finished store.
@@ -120,8 +133,13 @@ def prepare(
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     store = Store.create(run)
     job = _PreprocessingJob(source, store, config, labels, progress)
-    job.check_resources()  # a failure must leave finished stages and their settings in place
-    on_start()
+    if cluster:
+        cluster.connect(store.run, config.device)
+        job.cluster = cluster
+    work = job.check_resources()  # a failure must leave finished stages and settings in place
+    if not cutouts:
+        work.pending.pop("cutouts", None)
+    on_start(work)
     job.drop_outdated_stages()
     job.record_plan()
     job.write_frames()
@@ -130,6 +148,7 @@ def prepare(
     job.record_dissolves()
     job.write_flow()
     job.write_consistency()
+    on_flow(store)
     job.write_chained()
     job.write_objects()
     if cutouts:
@@ -141,6 +160,9 @@ def prepare(
 class _PreprocessingJob:
     """State of one `prepare` call: its inputs, array shapes and stage keys."""
 
+    title = "{}"
+    """Title of a stage's progress bar, given its name."""
+
     def __init__(
         self,
         source: VideoSource,
@@ -151,6 +173,7 @@ class _PreprocessingJob:
     ):
         self.source, self.store, self.config, self.labels = source, store, config, labels
         self.progress = progress
+        self.cluster: Executor | None = None
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
@@ -226,7 +249,7 @@ class _PreprocessingJob:
         return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
 
     def _hash_descriptors(self, name: str | None) -> str:
-        inputs = self.source.fingerprint, name, *self._crop_key()
+        inputs = self.source.fingerprint, name, self.config.descriptors.stride, *self._crop_key()
         return digest("descriptors", *inputs) if name else ""
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
@@ -255,7 +278,7 @@ class _PreprocessingJob:
     def _cutouts_key(self) -> str:
         if not (self.keys.get("objects") and self.config.objects.cutouts):
             return ""
-        inputs = [self.keys[name] for name in ("objects", "evidence", "descriptors")]
+        inputs = [self.keys[name] for name in ("objects", "evidence")]
         return digest("cutouts", inputs, self.config.objects.cutouts)
 
     def _compute_stage_keys(self) -> dict[str, str]:
@@ -346,8 +369,8 @@ class _PreprocessingJob:
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
             self.store.update_manifest(**entries)
 
-    def check_resources(self) -> None:
-        """Check disk space, limit the flow threads to fit in memory, and log the expected cost.
+    def check_resources(self) -> Workload:
+        """Check disk space, limit the flow threads to fit in memory, and return the pending work.
 
         Cuts are not known yet. They only remove pairs, so the estimate is an upper bound.
         """
@@ -360,22 +383,23 @@ class _PreprocessingJob:
         require_space(self.store.folder, missing)
         if self.provider:
             limit_workers(self.provider, self.flow_size, self.source.size)
-            self._log_cost(self.provider, missing, done)
-
-    def _log_cost(self, provider: FlowProvider, missing: ArraySpecs, done: dict[str, bool]) -> None:
-        """Time a few flows and log the expected cost of the `missing` arrays."""
-        first, second = (
-            self._crop_and_resize(image, self.flow_size) for image in islice(self.source, 2)
+        pending = {
+            name: 1 - read_finished_fraction(self.store.folder, name, key)
+            for name, key in self.keys.items()
+            if key and not done[name]
+        }
+        return Workload(
+            pending=pending,
+            num_frames=self.source.num_frames,
+            num_pairs=len(self._schedule_pairs()),
+            video_size=self.source.size,
+            size=self.size,
+            flow_size=self.flow_size,
+            provider=self.provider.name if self.provider else "",
+            workers=self.provider.workers if self.provider else worker_count(0),
+            device=self._device if pending else "cpu",
+            disk=file_bytes(missing),
         )
-        images, video, count = (first, second), self.source.size, self.source.num_frames
-        cost = estimate_cost(
-            images, video, self._schedule_pairs(), missing, provider, self.extractor
-        )
-        # Their cost depends on the objects, which are not known yet.
-        untimed = {"objects": "segmentation", "cutouts": "object cutouts"}
-        pending = [text for name, text in untimed.items() if self.keys[name] and not done[name]]
-        extra = f", plus the time for {' and '.join(pending)}" if pending else ""
-        logger.info("preprocessing %d frames at %dx%d: %s%s", count, *self.size, cost, extra)
 
     def _run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.
@@ -392,7 +416,8 @@ class _PreprocessingJob:
         arrays = {name: self._array_specs(shots)[name]}
         with self.store.stage(name, key, arrays, items) as stage:
             finished, count = int(stage.done.sum()), len(stage.done)
-            with progress_bar(name, count, finished, _PROGRESS_UNITS[name], self.progress) as bar:
+            title, unit = self.title.format(name), _PROGRESS_UNITS[name]
+            with progress_bar(title, count, finished, unit, self.progress) as bar:
                 fill(stage, bar)
 
     def write_frames(self) -> None:
@@ -400,9 +425,10 @@ class _PreprocessingJob:
 
         def fill(stage: Stage, bar: tqdm) -> None:
             frames = stage.arrays["frames"]
-            for t, image in enumerate(self._enhanced_source):
+            resize = partial(self._crop_and_resize, size=self.size)
+            for t, image in enumerate(map_in_order(resize, self._enhanced_source)):
                 if not stage.done[t]:
-                    frames[t] = self._crop_and_resize(image, self.size)
+                    frames[t] = image
                     stage.mark_done(t)
                     bar.update()
             stage.meta["cuts"] = cuts = self._find_cuts(frames)
@@ -451,8 +477,19 @@ class _PreprocessingJob:
                     stack.enter_context(self._open_frames(size)) for size in self._list_flow_sizes()
                 )
                 priors = background, shots, self._load_draft_flows()
+                remote = None
+                if self.cluster:
+                    remote = RemoteFlow(self.cluster, self.provider, self.config, self.flow_size)
                 compute_flows(
-                    frames, self.size, pairs, self.provider, stage, bar, *priors, *originals
+                    frames,
+                    self.size,
+                    pairs,
+                    self.provider,
+                    stage,
+                    bar,
+                    *priors,
+                    next(iter(originals), None),
+                    remote,
                 )
             metadata = {"provider": self.provider.name, "size": self.size}
             stage.meta.update(pairs=pairs.tolist(), **metadata)
@@ -555,22 +592,33 @@ class _PreprocessingJob:
         self._run_stage("chained", self.store.flow.starts, fill)
 
     def write_descriptors(self) -> None:
-        """Compute and store the patch descriptors used to re-detect lost points."""
+        """Store the patch descriptors used to re-detect lost points; see `group_frames`."""
         extractor = self.extractor
         if extractor is None:
             return
+        cuts, stride = self.store.meta("frames")["cuts"], self.config.descriptors.stride
+        groups = group_frames(self.source.num_frames, cuts, stride)
+
+        def read_batches(stage: Stage) -> Iterator[dict[int, np.ndarray]]:
+            images = (item for item in enumerate(self._enhanced_source) if item[0] in groups)
+            while batch := dict(islice(images, extractor.batch)):
+                # A partly finished batch is repeated, because rounding can depend on its size.
+                if not all(stage.done[groups[t]].all() for t in batch):
+                    yield batch
+
+        def describe(batch: dict[int, np.ndarray]) -> dict[int, np.ndarray]:
+            crops = list(map(self.region.crop, batch.values()))
+            return dict(zip(batch, extractor.extract_batch(crops), strict=True))
 
         def fill(stage: Stage, bar: tqdm) -> None:
-            images = iter(self._enhanced_source)
-            for batch in chunk_slices(self.source.num_frames, extractor.batch):
-                crops = [self.region.crop(image) for image in islice(images, extractor.batch)]
-                # A partly finished batch is repeated, because rounding can depend on its size.
-                if not stage.done[batch].all():
-                    for t, descriptors in enumerate(extractor.extract_batch(crops), batch.start):
-                        stage.arrays["descriptors"][t] = encode_descriptors(descriptors)
+            threads = count_threads(NETWORK_THREAD_BYTES) if self._device == "cpu" else 1
+            for batch in run_tasks(describe, read_batches(stage), threads, 2 * threads):
+                for described, descriptors in batch.items():
+                    stage.arrays["descriptors"][groups[described]] = encode_descriptors(descriptors)
+                    for t in groups[described]:
                         bar.update(not stage.done[t])
                         stage.mark_done(t)
-            stage.meta["network"] = extractor.name
+            stage.meta.update(network=extractor.name, frames=list(groups))
 
         self._run_stage("descriptors", self.source.num_frames, fill)
 
@@ -590,7 +638,8 @@ class _PreprocessingJob:
             return
         weights = self.segmentation_weights
         load = partial(load_segmentation_network, weights, self._device) if weights else None
-        fill = partial(write_object_labels, self.store, load, self.config.objects.limit)
+        threads = count_threads(NETWORK_THREAD_BYTES) if weights and self._device == "cpu" else 1
+        fill = partial(write_object_labels, self.store, load, self.config.objects.limit, threads)
         self._run_stage("objects", self.source.num_frames, fill)
         objects, found = self.store.objects, set[int]()
         assert objects is not None
@@ -628,27 +677,32 @@ class _PreprocessingJob:
 class _CutoutJob(_PreprocessingJob):
     """Preprocessing of a cutout, which is a single shot and already contrast-enhanced."""
 
+    title = "cutout {}"
+
     def __init__(self, video: VideoSource, folder: Path, parent: _PreprocessingJob):
         config = replace(
             parent.config,
             data=DataConfig(resolution=0),
-            flow=replace(parent.config.flow, resolution=0, chain=False),
+            flow=replace(parent.config.flow, resolution=0, chain=False, appearance_threshold=0.0),
+            descriptors=DescriptorConfig(provider="none"),
             objects=ObjectConfig(provider="none"),
         )
-        if parent.store.descriptors is None:
-            config = replace(config, descriptors=DescriptorConfig(provider="none"))
         with _hide_info_messages():  # every cutout would announce the same networks again
             super().__init__(video, Store.create(folder), config, None, parent.progress)
+        if parent.cluster and not parent.cluster.queued:  # too little work to wait in a queue
+            self.cluster = parent.cluster
 
     @cached_property
     def _enhanced_source(self) -> VideoSource:
         return self.source
 
+    def _select_provider(self) -> FlowProvider | None:
+        provider = super()._select_provider()
+        # Networks need batches of one size, and gain little from smaller images.
+        return ForegroundFlow(provider) if isinstance(provider, DisFlow) else provider
+
     def _find_cuts(self, frames: np.ndarray) -> list[int]:
         return []
-
-    def _log_cost(self, provider: FlowProvider, missing: ArraySpecs, done: dict[str, bool]) -> None:
-        """Skip the timing, which would be repeated for every cutout."""
 
     def run(self) -> None:
         """Run or resume the stages that the tracker needs."""
@@ -656,7 +710,6 @@ class _CutoutJob(_PreprocessingJob):
         self.drop_outdated_stages()
         self.record_plan()
         self.write_frames()
-        self.write_descriptors()
         self.write_flow()
         self.write_consistency()
 

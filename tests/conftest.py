@@ -1,5 +1,6 @@
 """Shared fixtures: a tiny video whose motion is known exactly, as frames, flows and a store."""
 
+import logging
 import signal
 from dataclasses import dataclass
 
@@ -30,6 +31,12 @@ SIGMA = (0.25, 0.6)
 @pytest.fixture(scope="session", autouse=True)
 def one_thread():
     torch.set_num_threads(1)
+
+
+@pytest.fixture(autouse=True)
+def default_log_level():
+    """Undo the level that the command line sets, so that no test depends on an earlier one."""
+    logging.getLogger("omni").setLevel(logging.NOTSET)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -1,12 +1,12 @@
 """Helpers that create trainers and predictors for videos of a single window."""
 
 from omni.field.motion import MotionField
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
 
 
 def make_trainer(store, config, checkpoint, device):
-    """Create the trainer of the first unfinished window."""
-    return next(make_trainers(store, config, checkpoint, device))
+    """Create the trainer of the first window."""
+    return Fit.plan(store, config, checkpoint).make_trainer(store, device)
 
 
 def get_field(trainer):

@@ -167,11 +167,11 @@ def unwritable_run_folder(folder):
     return [folder / "good", "-o", folder / "blocker" / "run"]
 
 
-def mask_of_another_size(folder):
+def mask_of_another_shape(folder):
     (folder / "f").mkdir()
     for i in range(3):
         iio.imwrite(folder / "f" / f"{i}.png", np.zeros((32, 32, 3), np.uint8))
-    iio.imwrite(folder / "mask.png", np.zeros((16, 16), np.uint8))
+    iio.imwrite(folder / "mask.png", np.zeros((16, 24), np.uint8))
     return [folder / "f", "--masks", folder / "mask.png"]
 
 
@@ -183,7 +183,7 @@ def mask_of_another_size(folder):
         (empty_folder, "empty"),
         (one_frame, "fewer than 2 frames"),
         (two_sizes, "48"),
-        (mask_of_another_size, "mask.png"),
+        (mask_of_another_shape, "mask.png"),
         (lambda folder: [folder, "--set=optim.step=3"], "optim.steps"),
         (lambda folder: [folder, "--config", "cqu"], "cpu"),
         (unwritable_run_folder, "blocker"),

@@ -12,10 +12,11 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Literal
 
-from omni.batch.engines import Engine, check_engine, run_batch
+from omni.batch.engines import run_batch
 from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
 from omni.batch.predictions import METHODS, PredictionCache, define_experiment
 from omni.batch.resources import Resources
+from omni.batch.schedulers import Engine, check_engine
 from omni.config import Config, load_config, preset_for
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips, resize_clip

@@ -368,7 +368,7 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int, wait_for_stale: bool) 
 
 def _run_command(batch: Batch, clip: Task, threads: int) -> str:
     """Run the batch's command on a clip; return the error message, or "" on success."""
-    settings = [f"flow.workers={threads}", *batch.overrides]  # The fit uses a single thread.
+    settings = [f"flow.workers={threads}", *batch.overrides]
     if clip.frames:
         settings.append(f"data.frames={clip.frames}")
     inputs = (clip.video, clip.run, batch.config, settings, clip.masks or None)

@@ -331,6 +331,7 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
     code = cache.code["fit"]
     if _read_provenance(run.folder).get("fit", code) != code:
         remove(run.checkpoint)
+        remove(run.paths.windows)
     if read_fit_progress(run.checkpoint, run.store, run.config)[0] == 0:
         reset_timing(run.folder, "fit")
     _update_provenance(run.folder, fit=code)

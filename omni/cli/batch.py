@@ -6,7 +6,18 @@ from typing import Annotated, Literal
 
 from tyro.conf import Positional
 
-from omni.cli.options import ConfigSource, OptionalInt, Overrides, optional_arg
+from omni.cli.options import (
+    Address,
+    ConfigSource,
+    Engine,
+    GpuCount,
+    MemorySize,
+    OptionalInt,
+    Overrides,
+    Partition,
+    TimeLimit,
+    optional_arg,
+)
 from omni.errors import OmniError, reject_options
 
 __all__ = ["batch"]
@@ -18,15 +29,13 @@ def batch(
     out: Annotated[Path | None, optional_arg("RUNS", "-o")] = None,
     command: Annotated[Literal["track", "optimize"] | None, optional_arg("track|optimize")] = None,
     jobs: OptionalInt = None,
-    engine: Annotated[
-        Literal["local", "ray", "slurm"] | None, optional_arg("local|ray|slurm")
-    ] = None,
-    address: Annotated[str | None, optional_arg("ADDRESS")] = None,
-    gpus_per_job: Annotated[float | None, optional_arg("N")] = None,
-    cpus_per_job: Annotated[int | None, optional_arg("N")] = None,
-    memory_per_job: Annotated[str | None, optional_arg("SIZE")] = None,
-    time: Annotated[str | None, optional_arg("DURATION")] = None,
-    partition: Annotated[str | None, optional_arg("NAME")] = None,
+    engine: Engine = None,
+    address: Address = None,
+    gpus_per_job: GpuCount = None,
+    cpus_per_job: OptionalInt = None,
+    memory_per_job: MemorySize = None,
+    time: TimeLimit = None,
+    partition: Partition = None,
     keep: Annotated[Literal["tracks", "all"] | None, optional_arg("tracks|all")] = None,
     retries: OptionalInt = None,
     config: ConfigSource = None,
@@ -66,9 +75,10 @@ def batch(
         omni batch "videos/*.mp4" -o runs --jobs 4
         omni batch status runs
     """
-    from omni.batch.engines import check_engine, run_batch
+    from omni.batch.engines import run_batch
     from omni.batch.jobs import format_json, format_summary, plan_batch, read_batch, read_outcomes
     from omni.batch.resources import Resources
+    from omni.batch.schedulers import check_engine
     from omni.io.video.source import expand_video_glob
 
     if videos and str(videos[0]) == "status":

@@ -5,10 +5,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from tyro.conf import UseAppendAction, arg
 
-from omni.errors import OmniError
+from omni.errors import OmniError, reject_options
 
 if TYPE_CHECKING:
     import numpy as np
+
+    from omni.batch.cluster import Cluster
 
 
 def optional_arg(metavar: str, *aliases: str) -> Any:
@@ -29,6 +31,26 @@ def select_queries(queries: Path | None, points: tuple[str, ...]) -> "np.ndarray
     return parse_points(points) if points else queries
 
 
+def open_cluster(engine: "Engine", jobs: int | None, **options: Any) -> "Cluster | None":
+    """Return the cluster that `--engine` and its options select, or None for this machine.
+
+    Raises:
+        OmniError: An option is invalid, or does not apply to the engine.
+    """
+    if engine is None or engine == "local":
+        reject_options("--engine is neither ray nor slurm", jobs=jobs, **options)
+        return None
+    from omni.batch.cluster import Cluster
+
+    return Cluster(engine, jobs or 0, **options)
+
+
+Engine = Annotated[Literal["local", "ray", "slurm"] | None, optional_arg("local|ray|slurm")]
+Address = Annotated[str | None, optional_arg("ADDRESS")]
+GpuCount = Annotated[float | None, optional_arg("N")]
+MemorySize = Annotated[str | None, optional_arg("SIZE")]
+TimeLimit = Annotated[str | None, optional_arg("DURATION")]
+Partition = Annotated[str | None, optional_arg("NAME")]
 VideoPath = Annotated[Path, arg(metavar="VIDEO")]
 RunFolder = Annotated[Path, arg(metavar="RUN")]
 RunOrVideo = Annotated[Path, arg(metavar="RUN|VIDEO")]

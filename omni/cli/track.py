@@ -6,29 +6,34 @@ from typing import Annotated, Any
 from tyro.conf import arg
 
 from omni.cli.options import (
+    Address,
     AxisOrder,
     ColorSpace,
     ConfigSource,
+    Engine,
     FrameNumbers,
     FrameRange,
     FrameSize,
+    GpuCount,
+    MemorySize,
     Objects,
     OptionalInt,
     OptionalOutput,
     OptionalPath,
     Overrides,
+    Partition,
     Points,
     Region,
     RunFolder,
+    TimeLimit,
     TrackerName,
     VideoPath,
+    open_cluster,
     select_queries,
 )
 from omni.errors import OmniError, reject_options
 
 __all__ = ["fit", "optimize", "preprocess", "track"]
-
-_DENSE_NAME = "dense.npz"
 
 
 def optimize(
@@ -55,6 +60,14 @@ def optimize(
     every: OptionalInt = None,
     grid: OptionalInt = None,
     label: OptionalInt = None,
+    engine: Engine = None,
+    jobs: OptionalInt = None,
+    address: Address = None,
+    gpus_per_job: GpuCount = None,
+    cpus_per_job: OptionalInt = None,
+    memory_per_job: MemorySize = None,
+    time: TimeLimit = None,
+    partition: Partition = None,
 ) -> None:
     """Track points through a video with the full pipeline.
 
@@ -110,6 +123,16 @@ def optimize(
         grid: With --dense, track only every Nth pixel of each row and column.
         label: With --dense, track only the pixels of the object with this label, such as 1 for
             binary --masks or the first --object.
+        engine: Compute the flow and fit the windows on this machine, on an existing Ray
+            cluster, or as Slurm jobs (default: local).
+        jobs: Number of cluster jobs at once (default: as many as fit on Ray, 8 on Slurm).
+        address: Address of the Ray cluster (default: detected).
+        gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
+            GPUs, otherwise 0).
+        cpus_per_job: CPU cores per cluster job (default: 4 on Slurm, divided evenly on Ray).
+        memory_per_job: Memory per cluster job, such as 16G (default: set by the cluster).
+        time: Time limit per Slurm job, such as 90m or 12:00:00 (default: 4h).
+        partition: Slurm partition (default: set by the cluster).
 
     Examples:
         omni optimize clip.mp4
@@ -117,8 +140,19 @@ def optimize(
         omni optimize clip.mp4 -o runs/test --frames 0-49 --points 0,240,320
     """
     from omni.pipeline import stages
+    from omni.pipeline.dense import DENSE_NAME, warn_if_outdated
     from omni.pipeline.exports import export
 
+    cluster = open_cluster(
+        engine,
+        jobs,
+        address=address,
+        gpus_per_job=gpus_per_job,
+        cpus_per_job=cpus_per_job,
+        memory_per_job=memory_per_job,
+        time=time,
+        partition=partition,
+    )
     video = _resolve_video(video)
     overrides = _merge_overrides(overrides, frames, colorspace, region)
     if dense:
@@ -139,12 +173,14 @@ def optimize(
         matches_frames=matches_frames,
         queries=select_queries(queries, points),
         refit=refit_with_edits,
+        cluster=cluster,
     )
     if dense:
-        path, indices = run.folder / _DENSE_NAME, [run.store.timeline.index(n) for n in frame]
+        path, indices = run.folder / DENSE_NAME, [run.store.timeline.index(n) for n in frame]
         selection: dict[str, Any] = {"every": every, "grid": grid, "label": label}
         export(run, path, dense=True, frame=indices or None, edits=False, **selection)
         print(f"dense tracks {path}")
+    warn_if_outdated(run)
     print(f"tracks       {run.paths.tracks}")
     print(f"overlay      {run.paths.overlay}")
     if num_edits := len(run.edits.active):
@@ -203,6 +239,7 @@ def track(
         omni track clip.mp4 --points 0,240,320 10,100,150
     """
     from omni.pipeline import stages
+    from omni.pipeline.dense import warn_if_outdated
 
     run = stages.track(
         _resolve_video(video),
@@ -213,6 +250,7 @@ def track(
         objects=objects,
         queries=select_queries(queries, points),
     )
+    warn_if_outdated(run)
     print(run.paths.chains)
 
 
@@ -257,9 +295,10 @@ def preprocess(
     Examples:
         omni preprocess clip.mp4 -o runs/clip
     """
+    from omni.pipeline.dense import warn_if_outdated
     from omni.pipeline.stages import preprocess_video
 
-    preprocess_video(
+    run = preprocess_video(
         _resolve_video(video),
         run=out,
         config=config,
@@ -267,6 +306,7 @@ def preprocess(
         masks=masks,
         objects=objects,
     )
+    warn_if_outdated(run)
 
 
 def fit(
@@ -274,6 +314,14 @@ def fit(
     /,
     config: ConfigSource = None,
     overrides: Overrides = [],  # noqa: B006
+    engine: Engine = None,
+    jobs: OptionalInt = None,
+    address: Address = None,
+    gpus_per_job: GpuCount = None,
+    cpus_per_job: OptionalInt = None,
+    memory_per_job: MemorySize = None,
+    time: TimeLimit = None,
+    partition: Partition = None,
 ) -> None:
     """Fit the canonical volume of a preprocessed run.
 
@@ -285,13 +333,34 @@ def fit(
             a GPU), cpu (lower resolution), draft (fastest, less accurate), omnimotion (OmniMotion
             as published by Wang et al., 2023, for a GPU), omnimotion-cpu (the same, scaled down).
         overrides: Override one setting, such as optim.steps=500. `omni config` lists them all.
+        engine: Fit the windows of a long video on this machine, on an existing Ray
+            cluster, or as Slurm jobs (default: local).
+        jobs: Number of cluster jobs at once (default: as many as fit on Ray, 8 on Slurm).
+        address: Address of the Ray cluster (default: detected).
+        gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
+            GPUs, otherwise 0).
+        cpus_per_job: CPU cores per cluster job (default: 4 on Slurm, divided evenly on Ray).
+        memory_per_job: Memory per cluster job, such as 16G (default: set by the cluster).
+        time: Time limit per Slurm job, such as 90m or 12:00:00 (default: 4h).
+        partition: Slurm partition (default: set by the cluster).
 
     Examples:
         omni fit runs/clip --set optim.steps=2000
     """
     from omni.pipeline import stages
+    from omni.pipeline.dense import warn_if_outdated
 
-    stages.fit(run, config=config, overrides=overrides)
+    cluster = open_cluster(
+        engine,
+        jobs,
+        address=address,
+        gpus_per_job=gpus_per_job,
+        cpus_per_job=cpus_per_job,
+        memory_per_job=memory_per_job,
+        time=time,
+        partition=partition,
+    )
+    warn_if_outdated(stages.fit(run, config=config, overrides=overrides, cluster=cluster))
 
 
 def _check_dense_options(

@@ -158,6 +158,11 @@ def _check_dependencies(config: Config) -> None:
             f"{config.descriptors.provider}: set descriptors.provider=dinov2 or "
             "flow.appearance_threshold=0"
         )
+    if config.flow.appearance_threshold and config.descriptors.stride > 1:
+        raise OmniError(
+            "flow.appearance_threshold requires the features of every frame: set "
+            "descriptors.stride=1 or flow.appearance_threshold=0"
+        )
 
 
 _UNUSED_BY_COMPONENT = {

@@ -119,6 +119,9 @@ class DescriptorConfig:
     weights: str = ""
     """Path of a DINOv2 checkpoint without registers, .pth or .safetensors. Empty downloads the
     published weights."""
+    stride: Annotated[Int, Field(ge=1, le=1 << 20)] = 1
+    """Step between the frames whose features are computed. Points are re-detected in those frames,
+    and follow the flow in between. The filter flow.appearance_threshold requires 1."""
 
 
 @settings_section("objects.")
@@ -234,9 +237,9 @@ class OptimConfig:
     """Learning rate of the canonical volume."""
     evaluate_every: Annotated[Int, Field(ge=1, le=1 << 40)] = 50
     """Steps between evaluations on the held-out tracks."""
-    patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
-    """Number of evaluations without improvement after which the fit stops; 0 disables early
-    stopping."""
+    patience: Annotated[Int, Field(ge=0, le=1 << 40)] = 2
+    """Number of evaluations without improvement after which the fit stops, counted once every loss
+    has its final weight; 0 disables early stopping."""
     checkpoint_seconds: Annotated[Float, Field(ge=0, le=1e9)] = 60.0
     """Seconds between checkpoints."""
 
@@ -269,7 +272,7 @@ class OutputConfig:
     field; field uses only the field."""
     grid: Annotated[Int, Field(ge=1, le=1 << 16)] = 16
     """Spacing of the default query grid in original pixels. It is widened for videos with several
-    shots."""
+    shots and, if left at 16, for more than 4 million positions (500 frames of 1080p)."""
     frame: Annotated[Int, Field(ge=0, le=1 << 40)] = 0
     """Frame of the default query grid, as an index from 0 into the frames that are read."""
     chunk: Annotated[Int, Field(ge=16, le=1 << 24)] = 8192
@@ -293,8 +296,7 @@ class Config:
     device: str = "auto"
     """Compute device: auto, cpu, cuda, cuda:N or mps."""
     threads: Annotated[Int, Field(ge=0, le=1024)] = 0
-    """CPU threads for fitting and track prediction; 0 uses one for fitting and PyTorch's default
-    for prediction."""
+    """CPU cores for fitting and track prediction; 0 uses as many as PyTorch does by default."""
     data: DataConfig = field(default_factory=DataConfig)
     flow: FlowConfig = field(default_factory=FlowConfig)
     descriptors: DescriptorConfig = field(default_factory=DescriptorConfig)

@@ -28,6 +28,7 @@ class Timeline:
         names: (T,) file names; empty for samples without an image file.
         fps: Rate of the frames that were read, per second; NaN if unknown.
         first: Number of the first source frame, even if it was skipped.
+        numbered: Whether `numbers` are known. They are defaults for a file that states none.
     """
 
     times: np.ndarray
@@ -37,6 +38,7 @@ class Timeline:
     names: np.ndarray
     fps: float = np.nan
     first: float = 0
+    numbered: bool = True
 
     @classmethod
     def uniform(cls, count: int, fps: float = np.nan) -> "Timeline":
@@ -87,9 +89,37 @@ class Timeline:
         """
         matches = np.flatnonzero(self.numbers == number)
         if not len(matches):
-            valid_range = f"{self.numbers[0]:g} to {self.numbers[-1]:g}"
-            raise OmniError(f"there is no frame {number:g}: the video has frames {valid_range}")
+            raise OmniError(f"there is no frame {number:g}: the video has frames {self.describe()}")
         return int(matches[0])
+
+    def describe(self) -> str:
+        """Describe the range of source frame numbers of one or more samples.
+
+        >>> Timeline.uniform(9).select_range(range(2, 7, 2)).describe()
+        '2 to 6 in steps of 2'
+        """
+        text, steps = f"{self.numbers[0]:g} to {self.numbers[-1]:g}", np.diff(self.numbers)
+        if (steps == 1).all():
+            return text
+        regular = np.allclose(steps, steps[0])
+        return f"{text} in steps of {steps[0]:g}" if regular else f"{text} with gaps"
+
+    def numbered_like(self, other: "Timeline") -> "Timeline":
+        """Return this timeline in the numbering of another copy of its footage.
+
+        Videos and ground truth count from 0, and image sequences often from 1 or 1001. In that
+        case, their first frames are taken to be the same. Otherwise, the numbers are kept.
+        """
+        low, high = (self, other) if self.first == 0 else (other, self)
+        names = set(high.names) - {""}
+        if low.first == 0 and high.first > 0 and names and names.isdisjoint(low.names):
+            return self.renumber(other.first)
+        return self
+
+    def contradicts(self, other: "Timeline") -> bool:
+        """Return whether two timelines of the same length are known to hold different frames."""
+        offsets = self.numbered_like(other).numbers - other.numbers
+        return self.numbered and other.numbered and not np.allclose(offsets, 0, atol=1e-3)
 
     def format_frames(self, indices: Sequence[int]) -> str:
         """List the source frame numbers of one or more samples, joining consecutive ones.

@@ -31,6 +31,7 @@ __all__ = [
     "check_times",
     "convert_queries",
     "parse_frame_size",
+    "read_timeline",
 ]
 
 FORMAT_VERSION = 1
@@ -313,7 +314,7 @@ class TrackData:
             },
             query_points=points.astype(np.float32, copy=False),
             size=parse_frame_size(path, data["size"]),
-            timeline=_read_timeline(path, data, tracks.shape[1]),
+            timeline=read_timeline(path, data, tracks.shape[1]),
         )
 
 
@@ -330,7 +331,7 @@ def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
     }
 
 
-def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
+def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
     """Read a timeline of `count` times from untrusted arrays, with defaults for missing ones.
 
     Raises:
@@ -347,7 +348,8 @@ def _read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) ->
     times, numbers, positions, seconds = (array.astype(np.float64) for array in columns[:4])
     first = np.ravel(data.get("first_number", numbers))  # optional, like all timeline arrays
     names, start = columns[4].astype(str), float(first[0]) if len(first) else 0.0
-    return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start)
+    numbered = "frame_numbers" in data
+    return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start, numbered)
 
 
 @validate_arguments

@@ -8,7 +8,6 @@ Shapes: N points, T frames. Positions are in original pixels.
 from dataclasses import replace
 
 import numpy as np
-from scipy.interpolate import RBFInterpolator
 from scipy.ndimage import gaussian_filter1d
 from scipy.spatial import cKDTree
 from scipy.spatial.distance import cdist
@@ -216,6 +215,8 @@ def _smooth_displacements(
     anchors, displacements, weight = anchors[inliers], displacements[inliers], np.ones(len(inliers))
     smoothing = SPLINE_SMOOTHING * (sigma[inliers] / np.median(sigma[inliers])) ** 2
     for _ in range(NUM_SPLINE_FITS):
+        from scipy.interpolate import RBFInterpolator  # slow to import, and rarely needed
+
         smooth[inliers] = RBFInterpolator(anchors, displacements, smoothing=smoothing / weight)(
             anchors
         )

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
-from scipy.interpolate import RBFInterpolator
 from scipy.spatial import cKDTree
 
 from omni.editing.camera_path import smooth_path
@@ -193,6 +192,8 @@ class Transforms:
         anchors, displacements = self.anchors[known], self.displacements[known, t]
         if len(anchors) < MIN_POINTS["warp"]:
             return np.zeros_like
+        from scipy.interpolate import RBFInterpolator  # slow to import, and rarely needed
+
         spline = RBFInterpolator(anchors, displacements, smoothing=MIN_SPLINE_SMOOTHING)
         tree = cKDTree(anchors)
         spacing = float(np.median(np.asarray(tree.query(anchors, 2)[0])[:, 1]))

@@ -79,7 +79,7 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
             `mode`, and the numbers of `queries` and `scored` entries.
 
     Raises:
-        OmniError: The mode is unknown, the queries or frame counts differ, or a predicted position
+        OmniError: The mode is unknown, the queries or frames differ, or a predicted position
             is not finite.
     """
     truth = sample_queries(truth, mode)
@@ -346,6 +346,12 @@ def _check_prediction(prediction: Tracks, truth: Truth, mode: str) -> None:
         raise OmniError(
             f"the prediction has {prediction.tracks.shape[1]} frames, the ground truth {frames}: "
             "track the same clip without data.start, data.stop or data.stride"
+        )
+    if truth.timeline is not None and truth.timeline.contradicts(prediction.timeline):
+        raise OmniError(
+            f"the prediction has the frames {prediction.timeline.describe()}, the ground truth "
+            f"{truth.timeline.describe()}: track the same frames, or renumber them with "
+            "`omni convert --first-frame`"
         )
     points = prediction.query_points
     same = points.shape == expected.shape

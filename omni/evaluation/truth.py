@@ -5,12 +5,13 @@ All files are untrusted, so loading never executes pickled code.
 Shapes: N points, T frames. Positions are (x, y) in pixels, and queries are (t, y, x).
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import ENTRY_BYTES, parse_frame_size
+from omni.core.timeline import Timeline
+from omni.core.tracks import ENTRY_BYTES, parse_frame_size, read_timeline
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
@@ -32,6 +33,7 @@ class Truth:
         size: Frame size (H, W) that the positions refer to.
         mask_area: (T,) object area in pixels for joint annotations (BADJA), otherwise None. The
             visibility of joint annotations is too unreliable to be scored.
+        timeline: The T frames, if the file states their source frame numbers.
     """
 
     tracks: np.ndarray
@@ -40,6 +42,7 @@ class Truth:
     query_points: np.ndarray
     size: tuple[int, int]
     mask_area: np.ndarray | None = None
+    timeline: Timeline | None = None
 
     @property
     def known(self) -> np.ndarray:
@@ -76,7 +79,7 @@ def _load_npz_truth(path: Path) -> Truth:
         size = np.array(data["video"].shape[1:3])
     else:
         raise OmniError(f"{path} lacks the frame size: add an array `size` with [height, width]")
-    return _make_truth(
+    truth = _make_truth(
         path,
         data["tracks"],
         data["visible"],
@@ -85,6 +88,9 @@ def _load_npz_truth(path: Path) -> Truth:
         query_points=data.get("query_points"),
         mask_area=data.get("mask_area"),
     )
+    if "frame_numbers" not in data:
+        return truth
+    return replace(truth, timeline=read_timeline(path, data, truth.tracks.shape[1]))
 
 
 def _load_pickled_truth(path: Path, name: str | None) -> Truth:

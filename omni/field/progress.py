@@ -1,11 +1,13 @@
 """Identify a fit by its inputs, and find out from its files how far it has come.
 
-The checkpoint holds the window that was trained last. The windows before it are archived in the
-folder `RunPaths.windows`. All of these files are untrusted.
+The checkpoint holds the first window. Each of the others has a file of the same format in the
+folder `RunPaths.windows`, so that they can be trained in any order. All of these files are
+untrusted.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
-from itertools import chain, pairwise
+from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +26,14 @@ from omni.storage.store import Store
 
 __all__ = [
     "FIT_SETTINGS",
-    "archive_path",
     "fit_key",
     "has_same_frames",
-    "is_archived",
     "load_windows",
     "read_fit_progress",
     "read_held_out_errors",
     "read_window",
+    "read_windows",
+    "window_path",
 ]
 
 FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
@@ -61,12 +63,12 @@ def has_same_frames(state: dict[str, Any], store: Store) -> bool:
     return not isinstance(key, str) or key == store.manifest["stages"]["frames"]["key"]
 
 
-def archive_path(checkpoint: Path, index: int) -> Path:
-    """Return the file of a finished window that is not the last one."""
-    return RunPaths(checkpoint.parent).windows / f"{index:04d}.pt"
+def window_path(checkpoint: Path, index: int) -> Path:
+    """Return the file of a window."""
+    return RunPaths(checkpoint.parent).windows / f"{index:04d}.pt" if index else checkpoint
 
 
-def read_window(path: Path, key: str, index: int | None = None) -> dict[str, Any] | None:
+def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:
     """Load a training state if it is intact, has the fit key `key`, and is of window `index`."""
     try:
         state = load_checkpoint(path) if path.is_file() else {}
@@ -75,13 +77,21 @@ def read_window(path: Path, key: str, index: int | None = None) -> dict[str, Any
     types = {"key": str, "finished": bool, "windows": list}
     valid = all(type(state.get(name)) is kind for name, kind in types.items())
     valid = valid and is_count(state.get("step")) and is_count(state.get("window"))
-    return state if valid and state["key"] == key and index in (None, state["window"]) else None
+    return state if valid and state["key"] == key and state["window"] == index else None
 
 
-def is_archived(checkpoint: Path, key: str, index: int) -> bool:
-    """Return whether the archive of window `index` holds a finished part of the fit `key`."""
-    state = read_window(archive_path(checkpoint, index), key, index)
-    return state is not None and state["finished"]
+def read_windows(
+    checkpoint: Path, key: str, first: dict[str, Any] | None = None
+) -> Iterator[dict[str, Any] | None]:
+    """Yield `read_window` of each window; without a usable first one, the others are unknown.
+
+    `first` is the content of the checkpoint, if it has already been read.
+    """
+    first = first or read_window(checkpoint, key, 0)
+    yield first
+    spans = first and first.get("windows")
+    for index in range(1, len(spans) if isinstance(spans, list) else 0):
+        yield read_window(window_path(checkpoint, index), key, index)
 
 
 def read_fit_progress(
@@ -92,22 +102,17 @@ def read_fit_progress(
     The result is (0, False) if the checkpoint is missing, is damaged, or belongs to different
     inputs or settings.
     """
-    key = fit_key(store, config, imported)
-    if (state := read_window(checkpoint, key)) is None:
-        return 0, False
-    index = state["window"]
-    archived = (is_archived(checkpoint, key, k) for k in range(index))
-    finished = state["finished"] and index == len(state["windows"]) - 1 and all(archived)
-    return index * config.optim.steps + state["step"], finished
+    step, finished = 0, True
+    for state in read_windows(checkpoint, fit_key(store, config, imported)):
+        step += state["step"] if state else 0
+        finished = finished and state is not None and state["finished"]
+    return step, finished
 
 
 def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
     """Return the last evaluation of each window that has one, with the index as `window`."""
-    last, errors = read_window(checkpoint, key), list[dict[str, float]]()
-    if last is None:
-        return errors
-    archives = (read_window(archive_path(checkpoint, k), key, k) for k in range(last["window"]))
-    for state in filter(None, chain(archives, [last])):
+    errors = []
+    for state in filter(None, read_windows(checkpoint, key)):
         with suppress(KeyError, IndexError, TypeError, ValueError):  # the files are untrusted
             result = {name: float(state["history"][-1][name]) for name in METRIC_NAMES}
             errors.append({"window": state["window"], **result})
@@ -117,7 +122,7 @@ def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
 def load_windows(
     checkpoint: Path, state: dict[str, Any], store: Store, device: torch.device
 ) -> tuple[MotionField, Config, int]:
-    """Open the windows that have been trained so far.
+    """Open the windows that have been saved so far, up to the first missing or damaged one.
 
     Args:
         checkpoint: Checkpoint file.
@@ -132,22 +137,24 @@ def load_windows(
         OmniError: The checkpoint is inconsistent, or does not match the video.
     """
     try:
-        count = state["window"] + 1 if is_count(state["window"]) else 0
-        spans = [range(start, stop) for start, stop in state["windows"][:count]]
+        is_first = is_count(state["window"]) and state["window"] == 0
+        spans = [range(start, stop) for start, stop in state["windows"] if is_first]
     except (KeyError, TypeError, ValueError, IndexError):
         spans = []
     ordered = all(a.start < b.start for a, b in pairwise(spans))
     if not (spans and ordered and all(0 <= s.start < s.stop <= store.num_frames for s in spans)):
         raise DamagedError(f"{checkpoint} is inconsistent: delete it and run `omni fit` again")
-    size, last, key = store.size, len(spans) - 1, str(state.get("key"))
-    field, config, step = load_field(checkpoint, len(spans[last]), size, device, state)
+    size, key = store.size, str(state.get("key"))
+    field, config, step = load_field(checkpoint, len(spans[0]), size, device, state)
+    later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
+    steps = [step, *(saved["step"] for saved in later if saved)]
 
     def load(index: int) -> Field:
-        if index == last:
+        if index == 0:
             return field
-        path = archive_path(checkpoint, index)
+        path = window_path(checkpoint, index)
         if saved := read_window(path, key, index):
             return load_field(path, len(spans[index]), size, device, saved)[0]
         raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
-    return MotionField(store, spans, load, device), config, last * config.optim.steps + step
+    return MotionField(store, spans[: len(steps)], load, device), config, sum(steps)

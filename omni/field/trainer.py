@@ -39,10 +39,11 @@ from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import Interrupted, handle_stop_signals
+from omni.runtime.threads import is_canceled, raise_if_canceled
 from omni.storage.lock import require_lock
 from omni.storage.store import Store
 
-__all__ = ["Trainer"]
+__all__ = ["MAX_ROLLBACKS", "Trainer"]
 
 log = logging.getLogger(__name__)
 
@@ -102,6 +103,7 @@ class Trainer:
 
         Raises:
             Interrupted: A stop signal was received. The checkpoint is saved first.
+            CancelledError: The same, if another thread or process received the signal.
             OmniError: The checkpoint cannot be written, or another process has locked the run.
         """
         self._last_good_state = self._resume() or self.state()
@@ -123,18 +125,14 @@ class Trainer:
             self.save()
         if self._stop_signal is not None:
             raise Interrupted(self._stop_signal)
+        raise_if_canceled()
         self.on_images(self)
 
     def _is_stopped(self) -> bool:
-        return self._stop_signal is not None
+        return self._stop_signal is not None or is_canceled()
 
     def _handle_signal(self, number: int, frame: object) -> None:
         self._stop_signal = number
-
-    @property
-    def global_step(self) -> int:
-        """Current step, counted over all windows."""
-        return self.window * self.config.optim.steps + self.step
 
     @property
     def finished(self) -> bool:
@@ -159,7 +157,7 @@ class Trainer:
             values = {f"loss/{name}": float(value.detach()) for name, value in terms.items()}
             for group in self.optimizer.param_groups:
                 values[f"lr/{group['name']}"] = float(group["lr"])
-            self.on_scalars(self.global_step, values)
+            self.on_scalars(self.step, values)
         if self.step % optim.evaluate_every == 0 or self.step == optim.steps:
             result = self.evaluate()
             if not self._all_finite(result):
@@ -168,7 +166,7 @@ class Trainer:
                 return
             if result:
                 self.history.append({"step": self.step, **result})
-                self.on_scalars(self.global_step, {f"held_out/{k}": v for k, v in result.items()})
+                self.on_scalars(self.step, {f"held_out/{k}": v for k, v in result.items()})
                 bar.set_postfix(held_out=f"{result['median']:.2f}px", refresh=False)
             self._last_good_state = self.state()
         interval = min(IMAGE_INTERVAL_STEPS, -(-optim.steps // 2))
@@ -257,7 +255,7 @@ class Trainer:
         Raises:
             OmniError: The checkpoint cannot be written, or another process has locked the run.
         """
-        require_lock(self.path.parent)
+        require_lock(self.path.parents[bool(self.window)])  # see `window_path`
         # Without what only resuming needs, a finished fit takes a sixth of the space.
         resuming = (
             {"optimizer": {"state": {}}} if self.finished else {"good": self._last_good_state}
@@ -341,9 +339,17 @@ class Trainer:
         )
 
     def _has_stalled(self) -> bool:
-        """Return whether the last `optim.patience` evaluations improved by less than 1%."""
+        """Return whether the last `optim.patience` evaluations improved by less than 1%.
+
+        Only evaluations at which every loss had its final weight count, so that each loss and hard
+        mining train the bijections before the fit can stop.
+        """
         means, count = [entry["mean"] for entry in self.history], self.config.optim.patience
-        return 0 < count < len(means) and min(means[-count:]) > 0.99 * min(means[:-count])
+        if not 0 < count < len(means):
+            return False
+        loss, fraction = self.config.loss, self.history[-count]["step"] / self.config.optim.steps
+        is_ramped = term_weights(loss, fraction) == term_weights(loss, 1.0)
+        return is_ramped and min(means[-count:]) > 0.99 * min(means[:-count])
 
     def _make_field(self) -> Field:
         """Initialize the field, or load that of the checkpoint, which defines its shape."""

@@ -21,16 +21,21 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import check_replaceable
 from omni.pipeline.grid import Grid
 from omni.pipeline.run import Run
+from omni.preprocess.cost import format_bytes
 from omni.runtime.files import atomic_path, make_write_error, remove
 from omni.runtime.hashing import digest, digest_files
 from omni.runtime.progress import progress_bar
 from omni.runtime.provenance import code_revision
 from omni.runtime.threads import chunk_slices
+from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.stage import Stage
 from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
 
-__all__ = ["write_dense"]
+__all__ = ["DENSE_NAME", "warn_if_outdated", "write_dense"]
+
+DENSE_NAME = "dense.npz"
+"""File in the run folder that `omni optimize --dense` writes."""
 
 POSITIONS_PER_BATCH = 1 << 19
 """Number of positions, counted in every frame of the video, that are tracked between two saves."""
@@ -70,7 +75,7 @@ def write_dense(
     log.info(
         "%s: %s tracks from %d frame%s at %d times, %s of arrays",
         *(path, f"{shape[0]:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
-        _format_bytes(num_bytes),
+        format_bytes(num_bytes),
     )
     key = digest(_describe_tracker(run), checksums, starts, times.tolist(), exact, stabilize)
     folder = path.with_name(f".{path.name}.partial")
@@ -97,9 +102,24 @@ def write_dense(
             folder.rmdir()
 
 
+def warn_if_outdated(run: Run) -> None:
+    """Warn if a run has the file `DENSE_NAME`, and it is older than its preprocessing or fit."""
+    if not (path := run.folder / DENSE_NAME).is_file():
+        return
+    sources = [*map(run.store.file, run.store.manifest["stages"]), run.paths.matches]
+    written = path.stat().st_mtime
+    if any(f.is_file() and f.stat().st_mtime > written for f in [*sources, run.checkpoint]):
+        log.warning(
+            "%s is from an earlier state of the run, whose frames, inputs or fit have changed: "
+            "write it again with `omni optimize --dense`",
+            path,
+        )
+
+
 def _describe_tracker(run: Run) -> list[object]:
     """List the code, settings and files that determine a run's tracks."""
-    checkpoints = [run.checkpoint] if run.fitted else []
+    windows = sorted(RunPaths(run.checkpoint.parent).windows.glob("*.pt"))
+    checkpoints = [run.checkpoint, *windows] if run.fitted else []
     return [
         __version__,
         code_revision(),
@@ -148,11 +168,7 @@ def _require_space(path: Path, folder: Path, num_bytes: int) -> None:
     free = shutil.disk_usage(folder).free + reserved
     if free < 2 * num_bytes:
         raise OmniError(
-            f"{path} needs {_format_bytes(2 * num_bytes)} while it is written, but only "
-            f"{_format_bytes(free)} are free there: free disk space, increase --grid or --every, "
+            f"{path} needs {format_bytes(2 * num_bytes)} while it is written, but only "
+            f"{format_bytes(free)} are free there: free disk space, increase --grid or --every, "
             "or choose another folder with -o"
         )
-
-
-def _format_bytes(count: int) -> str:
-    return f"{count / 1e9:.1f} GB" if count >= 1e9 else f"{count / 1e6:.3g} MB"

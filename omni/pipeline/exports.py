@@ -141,11 +141,13 @@ def export(
             return loaded
         queried = queries is not None
         if queries is None and all(value is None for value in (frame, every, masks, label)):
-            queries = opened.queries(stride=stride)
+            queries = opened.queries(stride=grid)
         elif queries is None:
             queries = np.concatenate([points for _, points in selected])
         points, file_names = (
-            (queries, None) if isinstance(queries, np.ndarray) else read_queries(queries)
+            (queries, None)
+            if isinstance(queries, np.ndarray)
+            else read_queries(queries, opened.store.timeline, opened.store.video_size)
         )
         names = given_names or file_names
         if names and len(names) != len(points):

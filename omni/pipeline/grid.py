@@ -1,11 +1,13 @@
 """Grids of queries: the default one, and those in chosen frames, masks and objects."""
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 
+from omni.config import OutputConfig
 from omni.core.region import Region
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
@@ -15,7 +17,15 @@ from omni.io.video.source import VideoSource
 from omni.pipeline.checks import MaskSource, check_frames, check_stride, prepare_mask_arrays
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["Frames", "Grid", "check_every", "get_labels", "make_default_queries", "select_grid"]
+__all__ = [
+    "Frames",
+    "Grid",
+    "check_every",
+    "choose_grid_stride",
+    "get_labels",
+    "make_default_queries",
+    "select_grid",
+]
 
 Frames = float | Sequence[float] | None
 """One or more frame indices, or None for the default frame."""
@@ -23,20 +33,39 @@ Frames = float | Sequence[float] | None
 MIN_SHOT_FRAMES = 12
 """Minimum length of a shot that gets its own grid."""
 
+MAX_GRID_POSITIONS = 2**22
+"""Number of points times frames beyond which the default grid is widened."""
 
-def make_default_queries(store: Store, frame: int, stride: int) -> np.ndarray:
+
+def choose_grid_stride(output: OutputConfig, extent: tuple[int, int], num_frames: int) -> int:
+    """Return the spacing of the default grid in a region of `extent` (H, W) original pixels.
+
+    Unless the user has changed it, it grows for long videos, so that their memory does not.
+
+    >>> [choose_grid_stride(OutputConfig(), (1080, 1920), count) for count in (240, 2400)]
+    [16, 35]
+    """
+    if output.grid != OutputConfig().grid:
+        return output.grid
+    return max(output.grid, math.ceil((math.prod(extent) * num_frames / MAX_GRID_POSITIONS) ** 0.5))
+
+
+def make_default_queries(
+    store: Store, output: OutputConfig, stride: int | None = None
+) -> np.ndarray:
     """Place a grid in one frame, and another in the middle of every other long shot.
 
     Args:
         store: Preprocessed data of the run.
-        frame: Frame index of the first grid.
+        output: Settings with the frame of the first grid and the default spacing.
         stride: Spacing of a single grid in original pixels. It is increased for several grids, so
             that the total number of points stays about the same.
 
     Returns:
         (N, 3) queries (t, y, x).
     """
-    shots = store.shots
+    shots, frame = store.shots, output.frame
+    stride = stride or choose_grid_stride(output, store.region.extent, store.num_frames)
     frames = [frame]
     for shot in np.unique(shots):
         indices = np.flatnonzero(shots == shot)

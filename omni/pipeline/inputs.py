@@ -45,12 +45,14 @@ class Inputs:
         masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
         sources: The masks and queries as passed in, for `record_inputs`.
         objects: The clicks that the masks were made from, if any.
+        points: (N, 3) validated queries, if there are any.
     """
 
     video: VideoSource | None
     masks: dict[int, np.ndarray] | None
     sources: dict[str, object] = field(default_factory=dict)
     objects: Objects = ()
+    points: np.ndarray | None = None
 
 
 def default_folder(video: Path | str, run: Path | str | None) -> Path:
@@ -112,15 +114,17 @@ def open_inputs(
             "another folder with -o, or delete the existing run folder"
         )
     check_output_frame(config, source.num_frames)
-    if queries is not None:
-        points = queries if isinstance(queries, np.ndarray) else read_queries(queries)[0]
+    points = queries
+    if isinstance(points, Path | str):
+        points = read_queries(points, source.timeline, source.size)[0]
+    if points is not None:
         check_queries(points, source.num_frames, source.region(config.data.resolution))
     labels: dict[int, np.ndarray] | None
     if str(masks) == "none" and not objects:
         masks, labels = None, {}
     else:
         labels = resolve_masks(masks, objects, source, folder, config.device)
-    return Inputs(source, labels, {"masks": masks, "queries": queries}, objects)
+    return Inputs(source, labels, {"masks": masks, "queries": queries}, objects, points)
 
 
 def check_output_frame(config: Config, num_frames: int) -> None:

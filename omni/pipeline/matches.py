@@ -5,6 +5,7 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 
 import logging
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
@@ -15,7 +16,7 @@ from omni.core.subsampling import evenly_spaced_indices
 from omni.core.timeline import Timeline
 from omni.core.tracks import ARRAY_DTYPES
 from omni.errors import OmniError, reject_options
-from omni.geometry.coords import inside
+from omni.geometry.coords import inside, length
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.io.video.source import VideoSource, parse_frame_range
@@ -34,7 +35,13 @@ from omni.runtime.files import remove, require_arrays
 from omni.runtime.hashing import digest, digest_files
 from omni.storage.report import record_stage, reset_timing
 from omni.storage.store import Store
-from omni.tracking.verification import Verdict, align_frames, count_contradictions, verify_tracks
+from omni.tracking.verification import (
+    Verdict,
+    align_frames,
+    count_contradictions,
+    estimate_scale,
+    verify_tracks,
+)
 
 __all__ = ["Layout", "Matches", "MatchesOrder", "check_matches", "import_matches"]
 
@@ -58,11 +65,19 @@ MIN_AGREEING_FRACTION = 0.5
 MIN_CONTRADICTED_TRACKS = 5
 """Number of contradicted tracks that are needed to tell that a conversion is missing."""
 
+SCALE_TOLERANCE = 0.05
+"""Relative difference from the motion of confident flow, beyond the noise, that is accepted."""
+
+MIN_VISIBLE_FRACTION = 0.3
+"""Visible fraction of the positions inside the frame below which the flags may be inverted."""
+
 MAX_TRACKS = 2**16
 """Number of tracks to which larger files, such as dense ones, are thinned."""
 
 MAX_SAMPLED_TRACKS = 1000
 """Number of tracks on which conversions are tried."""
+
+_INVERSION_ADVICE = "if its flags are inverted, save them as `occluded` in place of `visible`"
 
 
 @dataclass(frozen=True)
@@ -128,9 +143,10 @@ def import_matches(
         if _is_given(matches):
             ProtectedInputs(matches).check_folders([opened.folder], [path.name])
             tracks = _read_matches(matches, layout, store.timeline, store.video_size)
-            _check_conversions(matches, layout, tracks, store)
-            advice = "check --matches-size, --matches-order and --matches-frames"
-            _require_agreement(verify_tracks(tracks, store), _describe(matches), advice)
+            with _suspect_inversion(_describe(matches), tracks):
+                _check_conversions(matches, layout, tracks, store)
+                advice = "check --matches-size, --matches-order and --matches-frames"
+                _require_agreement(verify_tracks(tracks, store), _describe(matches), advice)
             record_inputs(opened.folder, {"matches": matches})
         elif tracker is not None:
             function = resolve_tracker(tracker)
@@ -203,15 +219,21 @@ def _read_matches(
     name, data = _describe(matches), _read_arrays(matches)
     tracks = _convert(name, data, layout, timeline, size)
     if not np.isin(timeline.numbers, tracks.timeline.numbers).sum() > 1:
-        first, last = tracks.timeline.numbers[[0, -1]]
         raise OmniError(
-            f"{name} has tracks of the frames {first:g} to {last:g}, but the frames "
-            f"{timeline.numbers[0]:g} to {timeline.numbers[-1]:g} are processed: change --frames, "
+            f"{name} has tracks of the frames {tracks.timeline.describe()}, but the frames "
+            f"{timeline.describe()} are processed: change --frames, "
             "or renumber the tracks with --matches-frames FIRST-LAST"
         )
     visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
     if not visible.any():
-        raise OmniError(f"{name} has no visible position: check its visibility flags")
+        raise OmniError(f"{name} has no visible position: {_INVERSION_ADVICE}")
+    if "query_points" in data and not (layout.order or layout.size):
+        at_query = length(tracks.tracks - tracks.query_points[:, None, :0:-1]) < 1
+        at_query &= tracks.timeline.times == tracks.query_points[:, :1]
+        if 2 * visible[at_query].sum() < at_query.sum():
+            raise OmniError(
+                f"most tracks in {name} are hidden at their queries: {_INVERSION_ADVICE}"
+            )
     if np.quantile(np.abs(tracks.tracks[visible]), 0.9) <= 1:
         raise OmniError(
             f"the positions in {name} are normalized, not in pixels: if they range from 0 to 1, "
@@ -223,13 +245,30 @@ def _read_matches(
             for other in _list_geometries(layout, size)
             if _measure_outside(_convert(name, data, other, timeline, size)) <= MAX_OUTSIDE_FRACTION
         ]
-        raise OmniError(
-            f"{outside:.0%} of the tracks in {name} lie outside the video's {size[1]}x{size[0]} "
-            "pixels: give the size of the frames that the tracker saw with --matches-size HEIGHT "
-            "WIDTH, or positions (y, x) with --matches-order ntyx"
-            + (f" (they fit with {fitting[0]})" if fitting else "")
-        )
+        with _suspect_inversion(name, tracks):
+            raise OmniError(
+                f"{outside:.0%} of the tracks in {name} lie outside the video's "
+                f"{size[1]}x{size[0]} pixels: give the size of the frames that the tracker saw "
+                "with --matches-size HEIGHT WIDTH, or positions (y, x) with --matches-order ntyx"
+                + (f" (they fit with {fitting[0]})" if fitting else "")
+            )
     return tracks
+
+
+@contextmanager
+def _suspect_inversion(name: str, tracks: Tracks) -> Iterator[None]:
+    """Name inverted flags as a likely cause of a refusal if few positions in view are visible."""
+    try:
+        yield
+    except OmniError as error:
+        # TAP-Vid and others write (0, 0) for occluded points.
+        flags = tracks.visible[inside(tracks.tracks, tracks.size) & tracks.tracks.any(-1)]
+        if flags.sum() >= MIN_VISIBLE_FRACTION * len(flags):
+            raise
+        raise OmniError(
+            f"{name} marks {1 - flags.mean():.0%} of its positions inside the frame as hidden: "
+            f"{_INVERSION_ADVICE}. If they are right, {error}"
+        ) from None
 
 
 def _read_arrays(matches: Matches) -> dict[str, np.ndarray]:
@@ -333,19 +372,48 @@ def _check_conversions(matches: Matches, layout: Layout, tracks: Tracks, store: 
         return count_contradictions(align_frames(converted, store.timeline), store, scale)
 
     agreeing, contradicted, num_tracks = count(layout)
-    if num_tracks < MIN_CONTRADICTED_TRACKS:
-        return
-    best, lowest = None, contradicted / (agreeing + contradicted) / 3
-    for other in [*_list_geometries(layout, size), *_list_timings(layout, tracks)]:
+    others = [*_list_geometries(layout, size), *_list_timings(layout, tracks)]
+    best, lowest = None, contradicted / max(1, agreeing + contradicted) / 3
+    for other in others if num_tracks >= MIN_CONTRADICTED_TRACKS else ():
         right, wrong, _ = count(other)
         if right > agreeing / 4 and (rate := (wrong + 1) / (right + wrong)) < lowest:
             best, lowest = other, rate
+    scaled = _estimate_size(name, data, layout, store)
     if best is not None:
+        # Where the motion accelerates, a shift in time resembles another scale.
+        ambiguous = scaled is not None and best.frames != layout.frames
         raise OmniError(
             f"the tracks in {name} have another scale, axis order or time than the video: "
             f"confident optical flow contradicts {contradicted / (agreeing + contradicted):.0%} of "
             f"their motion, but {lowest:.0%} after a conversion. Add {best}"
+            + f", or about {scaled} if the tracker saw resized frames"
+            * ambiguous
         )
+    if scaled is not None:
+        raise OmniError(
+            f"the tracks in {name} have another scale than the video: they move as confident "
+            f"optical flow does with {scaled}. Add this, or the exact size that the tracker saw"
+        )
+
+
+def _estimate_size(
+    name: str, data: dict[str, np.ndarray], layout: Layout, store: Store
+) -> Layout | None:
+    """Return a layout with another frame size if only that makes the tracks move as flow does."""
+    size = store.video_size
+    stated, other = np.asarray(layout.size or data.get("size", size)).ravel(), layout
+    # Misplaced tracks are compared with the flow of other pixels, so the estimate is repeated.
+    for _ in range(4):
+        tracks = _convert(name, data, other, store.timeline, size, MAX_SAMPLED_TRACKS)
+        factors, errors = estimate_scale(align_frames(tracks, store.timeline), store)
+        if (np.abs(factors - 1) < SCALE_TOLERANCE + 3 * errors).all():
+            fits = other != layout and _measure_outside(tracks) <= MAX_OUTSIDE_FRACTION
+            return other if fits else None
+        height, width = np.rint(factors[::-1] * (other.size or stated)).astype(int).tolist()
+        if factors.min() < 0.2 or not 0 < min(height, width) <= max(height, width) < 1 << 16:
+            break
+        other = replace(layout, size=(height, width))
+    return None
 
 
 def _require_agreement(verdict: Verdict, name: str, advice: str) -> None:

@@ -4,6 +4,7 @@ import logging
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from operator import call
 from pathlib import Path
 from typing import Literal
 
@@ -17,13 +18,16 @@ from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.exports import export
+from omni.pipeline.grid import choose_grid_stride
 from omni.pipeline.inputs import open_source_video
 from omni.pipeline.loading import as_run, protect_inputs
+from omni.pipeline.long_track_cover import cover_with_long_tracks
 from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import count_threads, raise_if_canceled, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.tracking.explanation import Explanation
@@ -76,7 +80,7 @@ def visualize(
     """
     opened = as_run(run, device)
     with lock_run(opened.folder):
-        folder, store, output = opened.folder, opened.store, opened.config.output
+        folder = opened.folder
         if isinstance(video, Path | str):
             video = open_source_video(folder, video)
         if tracks is not None:
@@ -84,26 +88,48 @@ def visualize(
         if opened.fitted and not opened.paths.tracks.is_file():
             export(opened, None, edits=False)
         with record_stage(folder, "visualize"):
-            fps = store.timeline.playback_fps
-            if video is not None:
-                # The viewer needs a copy that browsers can play.
-                with progress_bar("plate.mp4", len(video), unit="frames") as bar:
-                    frames = with_progress(video, bar.update)
-                    write_video(opened.paths.plate, frames, fps, fast=True)
             if tracks is None:
-                tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed)
-            overlay = draw_tracks(read_display_frames(opened, video), tracks)
-            write_preview(opened.paths.overlay, overlay, fps, store.timeline.numbers)
-            fitted, report = opened.fitted, opened.report
-            if fitted:
-                render_videos(opened.field, store, output.render_side, output.render_frames)
-            if (quality := report.get("stages", {}).get("quality")) or fitted:
-                with Summaries(opened.paths.tensorboard, opened.config) as summaries:
-                    if fitted:
-                        summaries.log_results(fitted[1], store, tracks, report)
-                    if quality:
-                        summaries.log_quality(fitted[1] if fitted else 0, quality)
+                tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed, True)
+            _write_previews(opened, video, tracks)
     return opened
+
+
+def _write_previews(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
+    """Write the independent files of `visualize` in parallel."""
+    store, output, fitted, report = run.store, run.config.output, run.fitted, run.report
+    fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
+
+    def write_plate() -> None:
+        """Write a copy of the video that browsers can play, for the viewer."""
+        if video is not None:
+            with progress_bar("plate.mp4", len(video), unit="frames") as bar:
+                copied = with_progress(_until_canceled(video), bar.update)
+                write_video(run.paths.plate, copied, fps, fast=True)
+
+    def write_overlay() -> None:
+        overlay = draw_tracks(_until_canceled(frames), tracks)
+        write_preview(run.paths.overlay, overlay, fps, store.timeline.numbers)
+
+    def write_field_videos() -> None:
+        if fitted:
+            render_videos(fitted[0], store, output.render_side, output.render_frames)
+
+    def write_logs() -> None:
+        if (quality := report.get("stages", {}).get("quality")) or fitted:
+            with Summaries(run.paths.tensorboard, run.config) as summaries:
+                if fitted:
+                    summaries.log_results(fitted[1], store, tracks, report)
+                if quality:
+                    summaries.log_quality(fitted[1] if fitted else 0, quality)
+
+    tasks = [write_plate, write_overlay, write_field_videos, write_logs]
+    list(run_tasks(call, tasks, min(len(tasks), count_threads())))
+
+
+def _until_canceled(frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+    for frame in frames:
+        raise_if_canceled()
+        yield frame
 
 
 @validate_arguments
@@ -206,19 +232,31 @@ def _thin(tracks: Tracks) -> Tracks:
 
 
 def _rescale_to_video(tracks: Tracks, run: Run) -> Tracks:
-    """Rescale tracks to the run's frame size; raise `OmniError` if their length differs."""
+    """Rescale tracks to the run's frame size; raise `OmniError` if their frames differ."""
     count = tracks.tracks.shape[1]
     if count != run.store.num_frames:
         raise OmniError(
             f"the tracks cover {count} frames, but the video has {run.store.num_frames}: "
             "use tracks of the same frames"
         )
+    if tracks.timeline.contradicts(run.store.timeline):
+        raise OmniError(
+            f"the tracks cover the frames {tracks.timeline.describe()}, but the run has "
+            f"{run.store.timeline.describe()}: use tracks of the same frames, or renumber them "
+            "with `omni convert --first-frame`"
+        )
     return tracks.resized(run.store.video_size)
 
 
-def _compute_overlay_tracks(run: Run, count: int, precomputed: Tracks | None = None) -> Tracks:
-    """Track up to about `count` points per frame, starting from a subset of the default grid."""
-    spacing = run.config.output.grid
+def _compute_overlay_tracks(
+    run: Run, count: int, precomputed: Tracks | None = None, reuse: bool = False
+) -> Tracks:
+    """Track up to about `count` points per frame, starting from a subset of the default grid.
+
+    With `reuse`, new areas are covered by the fit's long tracks, if they are like the run's own.
+    """
+    config = run.config
+    spacing = choose_grid_stride(config.output, run.store.region.extent, run.store.num_frames)
     step = math.ceil(math.sqrt(math.prod(run.store.video_size) / count) / spacing)
     grid = run.store.region.grid_queries(0, spacing)
     kept = np.ones(len(grid), bool)
@@ -234,6 +272,9 @@ def _compute_overlay_tracks(run: Run, count: int, precomputed: Tracks | None = N
     else:
         with progress_bar("overlay tracks", int(kept.sum()), unit="tracks") as bar:
             initial = run.predictor.tracks(grid[kept], None, bar.update)
+    is_alike = config.output.source == "fused" and config.sampling.tracker == "full"
+    if reuse and is_alike and run.fitted and not run.edits.track_edits:
+        return cover_with_long_tracks(run, step * spacing, initial)
     return cover_video(run, step * spacing, initial)
 
 

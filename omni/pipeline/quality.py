@@ -1,7 +1,7 @@
 """Estimate how much of a video is tracked reliably, and suggest what to do about the rest.
 
-Nothing is tracked for this, and the user's queries play no part. A fitted run is judged by the long
-tracks that supervised it, and a run without a fit by its optical flow.
+The user's queries play no part. A fitted run is judged by the long tracks that supervised it, and a
+run without a fit by its optical flow. Points are tracked only on the objects that these miss.
 
 Shapes: T frames, K samples of one frame. Positions are in processing pixels.
 """
@@ -13,10 +13,12 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from omni.core.subsampling import evenly_spaced_indices
 from omni.field.long_tracks import LongTracks
 from omni.field.reader import estimate_noise
 from omni.field.windows import plan_windows
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, tolerance_scale
+from omni.pipeline.queries import object_queries
 from omni.pipeline.run import Run
 from omni.storage.report import record_stage
 from omni.storage.store import UNKNOWN_LABEL, Store
@@ -24,6 +26,7 @@ from omni.storage.window import select_window
 from omni.tracking.contradiction import AppearanceCheck
 from omni.tracking.objects import assign_objects
 from omni.tracking.supervision import build_supervision
+from omni.tracking.uncertainty import is_lost
 
 __all__ = ["Quality", "assess_quality", "log_quality", "record_quality"]
 
@@ -43,6 +46,9 @@ FLOW_GAP_FRAMES = 4
 
 NUM_FLOW_SAMPLES = 256
 """Approximate number of pixels per frame at which flow is judged. Each object gets as many."""
+
+MIN_OBJECT_SAMPLES = 32
+"""Number of positions below which as many points are tracked on an object to judge it."""
 
 MIN_NOISE_GRAY_LEVELS = 1.5
 """Noise level, which includes texture and contrast, below which a frame is textureless."""
@@ -93,12 +99,20 @@ class Quality:
 def assess_quality(run: Run) -> Quality:
     """Estimate the reliable fractions of a preprocessed run, using its fit if it has one."""
     counts = np.zeros((2, run.store.num_frames, UNKNOWN_LABEL))
-    for samples in _sample_long_tracks(run) if run.fitted else _sample_flow(run):
+
+    def add(samples: _Samples) -> None:
         labels = np.where(samples.labels == UNKNOWN_LABEL, 0, samples.labels)
         for index, weights in enumerate((samples.weights * samples.reliable, samples.weights)):
             counts[index, samples.frame] += np.bincount(labels, weights, UNKNOWN_LABEL)
+
+    for samples in _sample_long_tracks(run) if run.fitted else _sample_flow(run):
+        add(samples)
+    missed = [k for k in _list_objects(run.store) if counts[1, :, k].sum() < MIN_OBJECT_SAMPLES]
+    for samples in _sample_objects(run, missed):
+        add(samples)
     by_label = counts.sum(1)
-    objects = {int(k): by_label[0, k] / by_label[1, k] for k in np.flatnonzero(by_label[1])}
+    sampled = {int(k): by_label[0, k] / by_label[1, k] for k in np.flatnonzero(by_label[1])}
+    objects = dict(sorted((dict.fromkeys(missed, 0.0) | sampled).items()))
     return Quality(float(_balance(by_label)), _balance(counts), objects)
 
 
@@ -168,6 +182,31 @@ def _sample_flow(run: Run) -> Iterator[_Samples]:
         weights = in_view * np.maximum(area[chosen] / NUM_FLOW_SAMPLES, 1)
         yield _Samples(t, labels[chosen], weights, reliable)
         store.release()
+
+
+def _list_objects(store: Store) -> list[int]:
+    """Return the labels of the objects that appear in any frame."""
+    areas = np.zeros(UNKNOWN_LABEL + 1, np.int64)
+    for mask in () if store.labels is None else store.labels:
+        areas += np.bincount(mask.ravel(), minlength=len(areas))
+        store.release()
+    return (1 + np.flatnonzero(areas[1:UNKNOWN_LABEL])).tolist()
+
+
+def _sample_objects(run: Run, objects: list[int]) -> Iterator[_Samples]:
+    """Track points on the objects with these labels, and judge them like the long tracks."""
+    if not objects:
+        return
+    parts = [object_queries(run, None, label) for label in objects]
+    parts = [part[evenly_spaced_indices(len(part), MIN_OBJECT_SAMPLES)] for part in parts]
+    labels, store = np.repeat(objects, [len(part) for part in parts]), run.store
+    tracks = run.predictor.with_corrections(()).tracks(np.concatenate(parts))
+    limit = RELIABLE_SIGMA_PX * tolerance_scale(store.size) / store.region.scale
+    weights = np.where(is_lost(tracks), 1, tracks.confidence)
+    reliable = tracks.visible & (tracks.sigma < limit)
+    for t in range(store.num_frames):
+        elsewhere = tracks.query_points[:, 0] != t  # a track is exact where it starts
+        yield _Samples(t, labels, weights[:, t] * elsewhere, reliable[:, t])
 
 
 def _look_up_labels(run: Run, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
@@ -274,9 +313,9 @@ def _suggest(run: Run, quality: Quality, converged: bool | None, diverged: bool)
     if run.matches is None:
         return (
             "optical flow fails here, as with fast motion, blur or occlusion: add a trained "
-            "tracker with --tracker (see docs/how-to/trackers.md)"
+            "tracker with --tracker (see `omni optimize --help`)"
         )
-    return f"pin the tracks that matter with `omni view {run.folder}`"
+    return "pin the tracks that matter in `omni view`"
 
 
 def _has_small_object(store: Store, labels: list[int]) -> bool:

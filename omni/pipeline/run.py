@@ -291,9 +291,10 @@ class Run:
         """
         check_stride(stride)
         if (points := apply_order(points, order)) is not None:
-            return points if isinstance(points, np.ndarray) else read_queries(points)[0]
-        output = self.config.output
-        return make_default_queries(self.store, output.frame, stride or output.grid)
+            if isinstance(points, np.ndarray):
+                return points
+            return read_queries(points, self.store.timeline, self.store.video_size)[0]
+        return make_default_queries(self.store, self.config.output, stride)
 
     @validate_arguments
     def tracks(

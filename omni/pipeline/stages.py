@@ -5,29 +5,30 @@ inputs and settings, so calling a stage again resumes it.
 """
 
 import logging
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import numpy as np
 import torch
 
-from omni import __version__
 from omni.config import Config
 from omni.core.tracks import QueryOrder
 from omni.errors import OmniError, reject_options
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.flow_tracks import Method
-from omni.field.progress import read_fit_progress, read_held_out_errors
-from omni.geometry.coords import processing_size
+from omni.field.progress import read_fit_progress
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order
 from omni.pipeline.arrays import Video, locate_video
 from omni.pipeline.checks import MaskSource, keep_preprocessing_settings
 from omni.pipeline.clicks import Objects, cache_clicked_masks
 from omni.pipeline.edit_log import EditLog
+from omni.pipeline.estimate import Outputs, estimate_run
 from omni.pipeline.exports import export
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit, start_workers_early
+from omni.pipeline.flow_tracks import write_flow_tracks, write_preliminary_tracks
+from omni.pipeline.grid import make_default_queries
 from omni.pipeline.inputs import Inputs, open_inputs
 from omni.pipeline.loading import create_run, open_locked, open_preprocessed, protect_inputs
 from omni.pipeline.matches import Layout, Matches, MatchesOrder, check_matches, import_matches
@@ -37,21 +38,19 @@ from omni.pipeline.quality import log_quality, record_quality
 from omni.pipeline.run import Run
 from omni.pipeline.settings import resolve_settings
 from omni.pipeline.state import hash_supervision
-from omni.pipeline.summary import describe_expected_cost
 from omni.pipeline.trackers import Tracker
+from omni.preprocess.cost import Workload
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
+from omni.runtime.executor import Executor
 from omni.runtime.files import reject_folder, remove
-from omni.runtime.hashing import digest, digest_files
-from omni.runtime.progress import progress_bar
-from omni.runtime.provenance import code_revision
+from omni.runtime.progress import show_run_progress
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.report import record_stage
+from omni.storage.report import record_estimate, record_stage
+from omni.storage.store import Store
 from omni.tracking.corrections import Edit
-from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH
-from omni.viz.summaries import Summaries
 
 __all__ = [
     "fit",
@@ -83,6 +82,7 @@ def optimize(
     matches_frames: str = "",
     order: QueryOrder = "tyx",
     previews: bool = True,
+    cluster: Executor | None = None,
 ) -> Run:
     """Run the full pipeline on a video: preprocess, fit, export tracks and visualize.
 
@@ -119,6 +119,7 @@ def optimize(
             those that they state, or else to the processed frames.
         order: Convention of an array of queries; see `Run.tracks`.
         previews: Whether to write the preview videos and preliminary tracks.
+        cluster: An `omni.Cluster` that computes the optical flow and fits the windows.
 
     Returns:
         The finished run, which can track any point of any frame.
@@ -137,24 +138,26 @@ def optimize(
             "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
             torch.__version__,
         )
-    with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
-        if inputs.video is not None:
-            points = inputs.video.region(0).grid_queries(0, settings.output.grid)
-            size = processing_size(inputs.video.region(0).extent, settings.data.resolution)
-            estimate = describe_expected_cost(
-                settings, len(inputs.video), size, len(points), opened.device
-            )
-            log.info("estimated cost after preprocessing: %s", estimate)
-        preprocess_video(inputs, opened)
+    omitted = ("the tracker",) * (tracker is not None) + ("the refit",) * refit
+    outputs = Outputs(previews, fit=True, omitted=omitted)
+    fits_here = cluster is None and not RunPaths(folder).checkpoint.exists()
+    local_frames = len(inputs.video) if inputs.video is not None and fits_here else 0
+    with (
+        open_locked(folder, lambda folder: create_run(folder, settings)) as opened,
+        start_workers_early(settings, local_frames, opened.device),
+        _preprocess(inputs, opened, cluster, outputs=outputs),
+    ):
         import_matches(opened, matches, tracker, layout, inputs.video)
         reusing = opened.with_track_reuse()
         if previews and settings.output.source == "fused":
-            log.info("preliminary tracks from optical flow: %s", _write_flow_tracks(reusing))
-        fit(opened)
+            log.info("tracks without the field: %s", write_flow_tracks(reusing, queries))
+        fit(opened, cluster=cluster)
         export(reusing, None, queries, edits=False)
-        log.info("the tracks are ready: %s", opened.paths.tracks)
+        remove(opened.paths.preliminary)
+        if previews or refit:  # they take a while longer
+            log.info("the tracks are ready: %s", opened.paths.tracks)
         if refit:
-            fit(opened, refit=True)
+            fit(opened, refit=True, cluster=cluster)
         quality = record_quality(opened)
         if previews:
             visualize(opened, inputs.video, precomputed=Tracks.load(opened.paths.tracks))
@@ -171,6 +174,7 @@ def preprocess_video(
     masks: Path | str | None = None,
     objects: Objects = (),
     cutouts: bool = True,
+    cluster: Executor | None = None,
 ) -> Run:
     """Compute and store frames, masks, optical flow and consistency maps.
 
@@ -180,8 +184,6 @@ def preprocess_video(
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
-    from omni.preprocess.pipeline import prepare
-
     if isinstance(run, Run):
         reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
     folder = run.folder if isinstance(run, Run) else Path(run)
@@ -191,34 +193,86 @@ def preprocess_video(
         if isinstance(video, Inputs)
         else open_inputs(video, folder, settings, masks, objects=objects)
     )
-    with open_locked(run, lambda folder: create_run(folder, settings)) as opened:
+    with (
+        open_locked(run, lambda folder: create_run(folder, settings)) as opened,
+        _preprocess(inputs, opened, cluster, cutouts),
+    ):
+        return opened
 
-        def on_start() -> None:
-            opened.write_settings()
-            if inputs.objects and inputs.masks and inputs.video:
-                cache_clicked_masks(inputs.masks, inputs.objects, inputs.video, folder)
 
+@contextmanager
+def _preprocess(
+    inputs: Inputs,
+    run: Run,
+    cluster: Executor | None,
+    cutouts: bool = True,
+    outputs: Outputs | None = None,
+) -> Iterator[None]:
+    """Preprocess a locked run, under one estimate and progress display with the block after it.
+
+    Args:
+        inputs: Open video and masks.
+        run: Run to write.
+        cluster: Cluster that computes the optical flow.
+        cutouts: Whether to compute the flow of the individual objects.
+        outputs: Work of the block.
+    """
+    from omni.preprocess.pipeline import prepare
+
+    video, points, folder, is_slow = inputs.video, inputs.points, run.folder, False
+
+    def on_start(work: Workload) -> None:
+        nonlocal is_slow
+        assert video is not None
+        run.write_settings()
+        if inputs.objects and inputs.masks:
+            cache_clicked_masks(inputs.masks, inputs.objects, video, folder)
+        if work.pending:
+            remove(run.paths.preliminary)  # It may be of other inputs.
+        if outputs is None and not work.pending:
+            return
+        estimate = estimate_run(run, work, video.region(0).extent, outputs, points)
+        if cluster:
+            estimate.caveats.append("for this machine alone")
+        is_slow = work.segments or (estimate.fits and run.config.output.source == "field")
+        log.info("estimate for %d frames at %dx%d: %s", len(video), *work.size[::-1], estimate)
+        record_estimate(folder, estimate.to_json())
+        display.enter_context(show_run_progress(estimate.phases))
+
+    def on_flow(store: Store) -> None:
+        if is_slow and outputs and outputs.previews:
+            grid = make_default_queries(store, run.config.output)
+            write_preliminary_tracks(store, grid if points is None else points)
+
+    with ExitStack() as display:
         with record_stage(folder, "preprocess") as record:
-            if inputs.video is None:
-                opened.write_settings()
+            if video is None:
+                run.write_settings()
             else:
-                if np.isnan(inputs.video.timeline.fps):
+                if np.isnan(video.timeline.fps):
                     log.info(
                         "the frame rate is unknown: to get times in seconds, add --set data.fps=24 "
                         "with the actual rate"
                     )
                 # Settings whose weights are unavailable must not replace those of a finished run.
                 prepare(
-                    inputs.video, folder, settings, inputs.masks, on_start=on_start, cutouts=cutouts
+                    video,
+                    folder,
+                    run.config,
+                    inputs.masks,
+                    on_start=on_start,
+                    on_flow=on_flow,
+                    cutouts=cutouts,
+                    cluster=cluster,
                 )
-            opened.reload()
-            plate, frames = opened.paths.plate, opened.store.file("frames")
+            run.reload()
+            plate, frames = run.paths.plate, run.store.file("frames")
             if plate.is_file() and plate.stat().st_mtime < frames.stat().st_mtime:
                 remove(plate)  # The viewer's copy of the video is out of date.
             record_inputs(folder, inputs.sources)
-            record["pairs"] = len(opened.store.pairs)
-            record["store_bytes"] = sum(f.stat().st_size for f in opened.store.folder.iterdir())
-    return opened
+            record["pairs"] = len(run.store.pairs)
+            record["store_bytes"] = sum(f.stat().st_size for f in run.store.folder.iterdir())
+        yield
 
 
 @validate_arguments
@@ -227,6 +281,7 @@ def fit(
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
     refit: bool = False,
+    cluster: Executor | None = None,
 ) -> Run:
     """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
 
@@ -237,6 +292,7 @@ def fit(
         overrides: Settings of the form `section.key=value`, with the same restrictions.
         refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
             is used instead of the first fit until one of those pins is undone.
+        cluster: An `omni.Cluster` that fits the windows.
 
     Returns:
         The fitted run.
@@ -252,7 +308,7 @@ def fit(
         if RunPaths(Path(run)).config.is_file():
             settings = keep_preprocessing_settings(settings, resolve_settings(Path(run)), overrides)
         opened = open_preprocessed(Path(run), settings)
-    _finish_preprocessing(opened)
+    _finish_preprocessing(opened, cluster)
     store, settings, device = opened.store, opened.config, opened.device
     matches, folder, pins = opened.matches, opened.folder, list[Edit]()
     if refit:
@@ -264,7 +320,7 @@ def fit(
             log.info("skipping the refit: no track has been corrected with a pin")
             return opened
     checkpoint = RunPaths(folder).checkpoint
-    step, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
+    _, finished = read_fit_progress(checkpoint, store, settings, hash_supervision(matches, pins))
     if finished:
         log.info("the fit is up to date")
         if config or overrides:  # output settings can change without a new fit
@@ -279,33 +335,18 @@ def fit(
         lock_run(folder),
         torch_threads(settings.threads or torch.get_num_threads()),
         record_stage(opened.folder, folder.name if refit else "fit") as record,
-        Summaries(RunPaths(folder).tensorboard, settings, step) as summaries,
     ):
         opened.write_settings()
         remove(RunPaths(opened.paths.refit).edit_log)  # Deactivate the previous refit.
-        record["rollbacks"], record["held_out"], record["diverged"] = 0, [], False
-        for trainer in make_trainers(store, settings, checkpoint, device, matches, pins, pinned):
-            trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
-            # The operations are so small that thread synchronization costs more than it gains,
-            # especially on a busy machine.
-            with torch_threads(settings.threads or 1):
-                trainer.run()
-            record["steps"] = trainer.global_step
-            record["windows"] = [[span[0], span[-1]] for span in trainer.windows]
-            if trainer.window == len(trainer.windows) - 1:
-                record["held_out"] = read_held_out_errors(checkpoint, trainer.key)
-            record["rollbacks"] += trainer.rollbacks
-            if trainer.diverged:
-                record["diverged"] = True
-                log.warning("the fit stopped at step %d: its loss kept diverging", trainer.step)
-            del trainer  # free this window before the next one is initialized
+        planned = Fit.plan(store, settings, checkpoint, matches, pins, pinned)
+        record.update(planned.run(store, device, cluster))
     if refit:
         EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
     opened.reload()
     return opened
 
 
-def _finish_preprocessing(run: Run) -> None:
+def _finish_preprocessing(run: Run, cluster: Executor | None) -> None:
     """Run the stages that other commands left pending, since they would outdate a fit."""
     if not run.store.pending:
         return
@@ -315,7 +356,7 @@ def _finish_preprocessing(run: Run) -> None:
         log.warning("the video of %s has moved or changed: fitting what is stored", run.folder)
         return
     with lock_run(run.folder):
-        preprocess_video(Inputs(video, None), run)
+        preprocess_video(Inputs(video, None), run, cluster=cluster)
 
 
 @validate_arguments
@@ -329,6 +370,7 @@ def track(
     objects: Objects = (),
     order: QueryOrder = "tyx",
     previews: bool = True,
+    cluster: Executor | None = None,
 ) -> Run:
     """Track points by chaining optical flow, without fitting a motion field.
 
@@ -342,7 +384,8 @@ def track(
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         order: Convention of an array of queries; see `Run.tracks`.
-        previews: Whether to write the preview videos.
+        previews: Whether to write the preview videos and preliminary tracks.
+        cluster: An `omni.Cluster` that computes the optical flow.
 
     Returns:
         The run, which can track any point. The tracks of the queries are in `run.paths.chains`.
@@ -354,9 +397,11 @@ def track(
     with locate_video(video, run) as (video, folder):
         settings = resolve_settings(folder, config, overrides)
         inputs = open_inputs(video, folder, settings, masks, queries, objects=objects)
-    with open_locked(folder, lambda folder: create_run(folder, settings)) as opened:
-        preprocess_video(inputs, opened)
-        path = _write_flow_tracks(opened, queries)
+    with (
+        open_locked(folder, lambda folder: create_run(folder, settings)) as opened,
+        _preprocess(inputs, opened, cluster, outputs=Outputs(previews)),
+    ):
+        path = write_flow_tracks(opened, queries)
         tracks, quality = Tracks.load(path), record_quality(opened.without_fit())
         if queries is not None:
             opened.without_fit().predictor.lost.warn(tracks)
@@ -369,34 +414,6 @@ def track(
             )
     log_quality(quality)
     return opened
-
-
-def _write_flow_tracks(run: Run, queries: Queries = None) -> Path:
-    """Write the tracks from chained flow to `chains.npz`, unless that file is up to date."""
-    path, points = run.paths.chains, run.queries(queries)
-
-    def compute_key() -> str:
-        """Hash the code, settings and files that determine whether the tracks are up to date."""
-        # The output is hashed too, so that a damaged or replaced file is rewritten.
-        stored = [run.store.manifest[part] for part in ("stages", "video")]
-        files = digest_files(path, run.paths.matches, SELECTOR_WEIGHTS_PATH)
-        return digest(
-            __version__, code_revision(), stored, vars(run.config.tracking), points.tolist(), files
-        )
-
-    run.apply_thread_limit()
-    if run.report.get("stages", {}).get("chains", {}).get("key") == compute_key():
-        log.info("the tracks from optical flow are up to date")
-        return path
-    with record_stage(run.folder, "chains") as record:
-        predictor = run.uncorrected().without_fit().predictor
-        with progress_bar("chaining flow", len(points), unit="tracks") as bar:
-            tracks = predictor.tracks(points, None, bar.update)
-        replace(tracks, output_guard=None).save(path)  # the guard protects this very file
-        record["key"] = compute_key()
-        record["visible"] = round(float(tracks.visible.mean()), 4)
-        record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)
-    return path
 
 
 @validate_arguments

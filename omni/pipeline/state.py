@@ -138,11 +138,9 @@ class RunState:
             if status is Status.PARTIAL or checkpoint.get("finished") is not True:
                 total = config.optim.steps * len(checkpoint["windows"])
                 problem = f"is unfinished (step {step} of {total})"
-                if checkpoint["window"] + 1 < len(checkpoint["windows"]):
+                if field.frames[-1] + 1 < checkpoint["windows"][-1][1]:
                     last = store.timeline.numbers[field.frames[-1]]
                     problem += f" and has no field after frame {last:g}"
-                elif checkpoint.get("finished") is True:
-                    problem = "has a missing or damaged window"
         log.warning("the fit of %s %s: run `omni fit %s`", folder, problem, folder)
         return fitted
 

@@ -247,6 +247,11 @@ def _call_tracker(
             f"the tracks of {name} miss their own queries (t, y, x) by {distance:.0f} px: "
             f"{_CONTRACT}"
         )
+    if np.median(visibility[np.arange(len(queries)), queries[:, 0].astype(int)]) < 0.5:
+        raise OmniError(
+            f"{name} reports most points as hidden at their own queries, so its visibility seems "
+            "inverted: return `visible`, not `occluded`"
+        )
     return [np.dstack([tracks, visibility * located])]
 
 

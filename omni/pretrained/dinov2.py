@@ -16,7 +16,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from omni.geometry.coords import resize_frame
-from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
+from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
 from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["DinoV2"]
@@ -132,6 +132,7 @@ def _build_network(state: dict[str, Tensor]) -> nn.Module:
         raise KeyError(min(invalid))  # transformers would silently use random values
     network: nn.Module = model
     network.layernorm = nn.Identity()  # it was trained for the output of the last layer
+    transpose_linear_weights(network)
     return network.eval().requires_grad_(False)
 
 

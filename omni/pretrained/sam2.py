@@ -22,7 +22,7 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import resize_frame
-from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD
+from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
 from omni.pretrained.sam2_memory import MEMORY_FRAMES, Memory, Timing, encode_masks, find_objects
 from omni.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.spooling import spool_frames
@@ -277,4 +277,5 @@ def _load_network(weights: Path, side: int) -> torch.nn.Module:
         config = Sam2VideoConfig.from_dict(settings)
         network: torch.nn.Module = Sam2VideoModel(config)
         network.load_state_dict(read_weights(weights))
+    transpose_linear_weights(network)
     return network.eval()

@@ -84,6 +84,8 @@ def _convert(value: Any, hint: Any) -> Any:
     elif hint in (str, Path):
         return hint(os.fspath(value))
     elif hint is np.ndarray:
+        if str(getattr(value, "dtype", "")) == "torch.bfloat16":  # NumPy has no such type
+            value = value.float()
         array = np.asarray(value.detach().cpu().numpy() if hasattr(value, "detach") else value)
         if array.dtype.kind in "buif":
             return array

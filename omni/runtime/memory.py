@@ -6,11 +6,14 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-import numpy as np
 import psutil
 
 from omni.errors import OmniError
+
+if TYPE_CHECKING:  # `omni --help` imports this module.
+    import numpy as np
 
 __all__ = [
     "available_memory",
@@ -37,7 +40,7 @@ def available_memory() -> int:
     return min([psutil.virtual_memory().available, *_iter_cgroup_headroom()])
 
 
-def release_pages(arrays: Iterable[np.ndarray]) -> None:
+def release_pages(arrays: Iterable["np.ndarray"]) -> None:
     """Release the resident pages of memory-mapped arrays; they are reloaded on access.
 
     Otherwise every page ever touched counts toward this process's memory. Copy-on-write changes are
@@ -79,7 +82,8 @@ def _iter_cgroup_headroom() -> Iterator[int]:
         innermost = Path(root + path)
         for folder in (innermost, *innermost.parents):
             limit, usage = _read_text(folder / limit_file), _read_text(folder / usage_file)
-            if limit.isdecimal() and usage.isdecimal():
+            # Version 1 writes a huge number for no limit. Its statistics take milliseconds to read.
+            if limit.isdecimal() and usage.isdecimal() and int(limit) < 2**60:
                 rows = map(str.split, _read_text(folder / "memory.stat").splitlines())
                 cache_keys = (f"{prefix}inactive_file", f"{prefix}active_file")
                 reclaimable = sum(int(row[1]) for row in rows if row[0] in cache_keys)

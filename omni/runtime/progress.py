@@ -1,16 +1,32 @@
-"""Progress reporting: a bar in terminals and notebooks, periodic log lines elsewhere."""
+"""Progress reporting: a bar in terminals and notebooks, periodic log lines elsewhere.
+
+Each step of a command opens a `progress_bar`. Within `show_run_progress`, the steps are not shown
+on their own, but feed one display with the remaining time of the whole run.
+"""
 
 import io
 import logging
 import sys
+import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from tqdm import tqdm
 
-__all__ = ["Progress", "fractional_progress", "no_progress", "progress_bar", "with_progress"]
+__all__ = [
+    "Phase",
+    "Progress",
+    "format_duration",
+    "fractional_progress",
+    "no_progress",
+    "progress_bar",
+    "show_run_progress",
+    "with_progress",
+]
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
@@ -21,12 +37,33 @@ LOG_INTERVAL_SECONDS = 20.0
 """Minimum time between progress lines in the log, shared by all bars."""
 FIRST_LOG_INTERVAL_SECONDS = 5.0
 """Shorter minimum time before the first line of a new bar, which announces the task."""
+REFRESH_INTERVAL_SECONDS = 0.5
+
+PRIOR_FRACTION = 0.1
+"""Fraction of the planned work after which the measured speed counts as much as the planned one."""
+MIN_PRIOR_SECONDS = 10.0
+"""Lower bound on that work, so that loading or compiling does not distort a short run."""
 
 _LOG_FORMAT = "{desc}: {n_fmt} of {total_fmt} {unit}, {elapsed} so far, about {remaining} left"
 
 _NO_ESTIMATE_SUFFIX = ", 00:00 so far, about ? left"
 
 log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Phase:
+    """Steps of a run that may overlap. A phase ends when a step of a later one starts.
+
+    Attributes:
+        seconds: Expected duration by title of the step, summed over the repeats.
+        repeats: Number of times that each step runs, such as once per window.
+        calibrated: Whether a deviation from `seconds` also predicts that of other phases.
+    """
+
+    seconds: Mapping[str, float]
+    repeats: int = 1
+    calibrated: bool = True
 
 
 class _ThrottledLog(io.TextIOBase):
@@ -40,6 +77,130 @@ class _ThrottledLog(io.TextIOBase):
             _ThrottledLog.last_logged = time.monotonic()
             log.info("%s", line)
         return len(text)
+
+
+class _Step(tqdm):
+    """A bar that only counts, for the display of a run."""
+
+    def __init__(self, title: str, total: int | None, done: int, unit: str):
+        super().__init__(total=total, initial=done, disable=True)
+        self.desc, self.unit, self.initial, self.is_open = title, unit, done, True
+        self.postfix, self._count_lock = None, threading.Lock()
+
+    def update(self, n: float | None = 1) -> None:
+        with self._count_lock:
+            self.n += n or 0
+        super().update(n)
+
+    def close(self) -> None:
+        self.is_open = False
+
+    def describe(self) -> str:
+        """Return the title and the count, such as `flow: 3 of 150 pairs`."""
+        count = f"{self.n} of {self.total}" if self.total else self.n
+        return f"{self.desc}: {count} {self.unit}" + (f" ({self.postfix})" if self.postfix else "")
+
+
+class _RunProgress:
+    """The steps of a run so far, from which its remaining time is predicted."""
+
+    active: "_RunProgress | None" = None
+
+    def __init__(self, phases: Sequence[Phase]):
+        self._phases, self._created = phases, time.monotonic()
+        self._steps: list[_Step] = []
+        self._starts: dict[int, float] = {}  # start time by index of the phase
+        self._lock = threading.Lock()
+        self._fraction = 0.0
+
+    def add(self, step: _Step) -> _Step:
+        """Register a step that starts now. It need not be part of the plan."""
+        with self._lock:
+            self._steps.append(step)
+            for index in range(max(self._starts, default=-1) + 1, len(self._phases)):
+                if step.desc in self._phases[index].seconds:
+                    self._starts[index] = time.monotonic()
+                    break
+        return step
+
+    def describe(self) -> tuple[float, str]:
+        """Return the finished fraction of the run, which never falls, and a line of text."""
+        with self._lock:
+            elapsed, remaining = time.monotonic() - self._created, self._predict_remaining()
+            steps = [step.describe() for step in self._steps if step.is_open]
+            if not steps:
+                steps = [f"after {self._steps[-1].desc}" if self._steps else "starting"]
+        self._fraction = min(0.99, max(self._fraction, elapsed / (elapsed + remaining + 1e-9)))
+        times = f"{tqdm.format_interval(elapsed)} so far, about {format_duration(remaining)} left"
+        return self._fraction, f"{times} | {', '.join(steps)}"
+
+    def _predict_remaining(self) -> float:
+        """Scale the current phase by its own speed, and later ones by that of the run so far."""
+        totals = [sum(phase.seconds.values()) for phase in self._phases]
+        if not self._starts:
+            return sum(totals)
+        spent = planned = max(PRIOR_FRACTION * sum(totals), MIN_PRIOR_SECONDS)
+        ends = [*list(self._starts.values())[1:], time.monotonic()]
+        for (index, start), end in zip(self._starts.items(), ends, strict=True):
+            done, left = self._measure(self._phases[index])
+            if self._phases[index].calibrated:
+                spent, planned = spent + end - start, planned + done
+        speed, prior = spent / planned, max(PRIOR_FRACTION * totals[index], MIN_PRIOR_SECONDS)
+        own_speed = (end - start + speed * prior) / (done + prior)
+        return own_speed * left + speed * sum(totals[index + 1 :])
+
+    def _measure(self, phase: Phase) -> tuple[float, float]:
+        """Return the planned seconds of the work done in this run, and of the work left."""
+        done = left = 0.0
+        for title, seconds in phase.seconds.items():
+            steps = [step for step in self._steps if step.desc == title and step.total]
+            repeats = max(phase.repeats, len(steps))
+            # The plan covers only the items that an earlier, interrupted run left.
+            fractions = [(s.n - s.initial) / max(1, s.total - s.initial) for s in steps]
+            stopped = sum(1 - f for f, s in zip(fractions, steps, strict=True) if not s.is_open)
+            done += seconds * sum(fractions) / repeats
+            left += seconds * max(0, 1 - (sum(fractions) + stopped) / repeats)
+        return done, left
+
+
+@contextmanager
+def show_run_progress(phases: Sequence[Phase]) -> Iterator[None]:
+    """Show one display for all progress bars that any thread opens within the block.
+
+    Args:
+        phases: Expected work in the order of execution. Phases may be skipped.
+    """
+    run, finished, bar = _RunProgress(phases), threading.Event(), None
+
+    def show() -> None:
+        while not finished.wait(REFRESH_INTERVAL_SECONDS if bar else LOG_INTERVAL_SECONDS):
+            fraction, text = run.describe()
+            if bar:
+                bar.n = fraction
+                bar.set_description_str(text)
+            else:
+                log.info("%.0f%%, %s", 100 * fraction, text)
+
+    with ExitStack() as stack:
+        if _is_interactive():
+            layout = "{percentage:3.0f}%|{bar:12}| {desc}"
+            bar = stack.enter_context(_make_bar(total=1, bar_format=layout, dynamic_ncols=True))
+            for handler in logging.getLogger().handlers:
+                # Clear the line for a message. The next refresh draws the bar below it.
+                handler.addFilter(clear := lambda record: bar.clear() or True)
+                stack.callback(handler.removeFilter, clear)
+        thread = threading.Thread(target=show, daemon=True)
+        thread.start()
+        previous, _RunProgress.active = _RunProgress.active, run
+        try:
+            yield
+        finally:
+            _RunProgress.active = previous
+            finished.set()
+            thread.join()
+        if bar:
+            bar.n = 1
+            bar.set_description_str(f"done in {format_duration(bar.format_dict['elapsed'])}")
 
 
 def progress_bar(
@@ -56,11 +217,10 @@ def progress_bar(
     """
     if not show or sys.stderr is None:
         return tqdm(disable=True)
-    if sys.stderr.isatty() or _in_notebook():
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # without ipywidgets a notebook shows a text bar
-            from tqdm.auto import tqdm as bar
-        return bar(desc=title, total=total, initial=done, unit=f" {unit}")
+    if run := _RunProgress.active:
+        return run.add(_Step(title, total, done, unit))
+    if _is_interactive():
+        return _make_bar(desc=title, total=total, initial=done, unit=f" {unit}")
     if time.monotonic() - _ThrottledLog.last_logged > min(
         FIRST_LOG_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS
     ):
@@ -108,6 +268,28 @@ def fractional_progress(progress: Progress, count: int) -> Callable[[float], Non
             progress(increment)
 
     return advance
+
+
+def format_duration(seconds: float) -> str:
+    """Round a duration to the precision of an estimate.
+
+    >>> [format_duration(seconds) for seconds in (0.2, 660, 7200)]
+    ['1 s', '11 min', '2.0 h']
+    """
+    if seconds >= 5400:
+        return f"{seconds / 3600:.1f} h"
+    return f"{max(1, round(seconds))} s" if seconds < 90 else f"{seconds / 60:.0f} min"
+
+
+def _make_bar(**options: Any) -> tqdm:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # without ipywidgets a notebook shows a text bar
+        from tqdm.auto import tqdm as bar
+    return bar(**options)
+
+
+def _is_interactive() -> bool:
+    return sys.stderr is not None and (sys.stderr.isatty() or _in_notebook())
 
 
 def _in_notebook() -> bool:

@@ -1,21 +1,33 @@
-"""Thread-level parallelism for independent chunks of work.
+"""Thread-level parallelism for independent tasks, with results that do not depend on the cores.
 
-NumPy and OpenCV release the GIL, so chunks run in parallel. The internal thread pools of PyTorch
-and OpenCV are limited to one thread meanwhile, to avoid oversubscription.
+NumPy, OpenCV, PyTorch and the kernels release the GIL, so tasks run in parallel. Within a task,
+PyTorch and OpenCV use one thread, because their rounding depends on the number of threads.
+
+Tasks may start tasks of their own. All of them share the cores of the outermost call: a task gives
+up its core while it waits, so cores that the outer tasks leave idle go to the inner ones.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+import threading
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Sized
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
 from omni.runtime.memory import available_memory
 
 __all__ = [
+    "cancel_on",
     "chunk_slices",
+    "count_threads",
+    "is_canceled",
     "map_in_order",
+    "raise_if_canceled",
     "run_in_slices",
+    "run_tasks",
     "single_threaded_opencv",
     "torch_threads",
 ]
@@ -23,18 +35,46 @@ __all__ = [
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
 
+_SIGNAL_POLL_SECONDS = 0.2
+"""Longest wait for a task. On Windows, Ctrl-C does not interrupt waiting."""
+
+
+@dataclass(frozen=True)
+class _Scope:
+    """What a task shares with the calls around it: their cores, and whether each has ended."""
+
+    size: int
+    cores: threading.Semaphore
+    canceled: tuple[threading.Event, ...] = ()
+
+
+_scope: ContextVar[_Scope | None] = ContextVar("scope", default=None)
+_opencv_lock = threading.RLock()
+_opencv_limits: list[int] = []
+"""OpenCV's thread count before each open `single_threaded_opencv` block."""
+
 
 def chunk_slices(count: int, size: int) -> list[slice]:
     """Split `count` items into consecutive slices of at most `size` items."""
     return [slice(start, start + size) for start in range(0, count, size)]
 
 
+def count_threads(bytes_per_task: int = 1) -> int:
+    """Count the tasks that can run at once: one per thread of torch, as far as memory allows."""
+    return max(1, min(_count_cores(), available_memory() // bytes_per_task))
+
+
+def _count_cores() -> int:
+    import torch
+
+    scope = _scope.get()
+    return scope.size if scope else torch.get_num_threads()
+
+
 def run_in_slices(
     work: Callable[[slice], Any], count: int, max_slice_size: int, bytes_per_slice: int
 ) -> list[Any]:
-    """Apply `work` in parallel to nearly equal slices of `count` items.
-
-    Uses at most `torch.get_num_threads()` threads.
+    """Apply `work` in parallel to nearly equal slices of `count` items; see `run_tasks`.
 
     Args:
         work: Function of a slice. Its result for an item must not depend on the other items.
@@ -45,44 +85,126 @@ def run_in_slices(
     Returns:
         The results of `work`, in slice order.
     """
-    import torch
-
-    max_threads = torch.get_num_threads()
-    slices_in_memory = max(1, available_memory() // bytes_per_slice)
-    threads = min(max_threads, slices_in_memory, max(1, count // MIN_ITEMS_PER_THREAD))
-    rounds = -(-count // (threads * max(1, max_slice_size))) or 1
-    bounds = [count * k // (threads * rounds) for k in range(threads * rounds + 1)]
-    slices = map(slice, bounds[:-1], bounds[1:])
-    torch.set_num_threads(1)
-    pool = ThreadPoolExecutor(threads)
-    # Run serial work in the calling thread, because there may be no memory for another stack.
-    map_slices = pool.map if threads > 1 else map
-    try:
-        with single_threaded_opencv():
-            return list(map_slices(work, slices))
-    finally:
-        pool.shutdown(cancel_futures=True)
-        torch.set_num_threads(max_threads)
+    # Rounding can depend on the slices, so they must not depend on the number of threads.
+    parts, threads = -(-count // max(1, max_slice_size)) or 1, 1
+    if count >= 2 * MIN_ITEMS_PER_THREAD:
+        parts = min(count, parts + parts % 2)
+        threads = min(count_threads(bytes_per_slice), count // MIN_ITEMS_PER_THREAD)
+    bounds = [count * k // parts for k in range(parts + 1)]
+    return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:])), threads))
 
 
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
     """Yield `work(item)` for each item in order, using as many threads as torch may use.
 
-    Items are processed in batches of one per thread, which bounds memory. The process-wide thread
-    limits of torch and OpenCV are restored before a batch is yielded.
+    At most two items per thread are taken ahead of the consumer, which bounds memory. See
+    `run_tasks` for the rest.
+    """
+    cores = _count_cores()
+    yield from run_tasks(work, items, cores, 2 * cores)
+
+
+def run_tasks(
+    work: Callable[[Any], Any], items: Iterable[Any], threads: int, ahead: int | None = None
+) -> Generator[Any, None, None]:
+    """Yield `work(item)` for each item in order, computing up to `threads` of them at once.
+
+    If a task fails, or the consumer stops or is interrupted, the running tasks are canceled and
+    awaited; see `is_canceled`.
+
+    Args:
+        work: Thread-safe function of an item.
+        items: Items, which are taken in the consumer's thread.
+        threads: Number of threads. With one, or with a single item, the consumer's thread does the
+            work, because there may be no memory for another stack.
+        ahead: Maximum number of items taken but not yielded. None takes all of them at once.
     """
     import torch
 
-    threads, remaining = torch.get_num_threads(), iter(items)
-    while batch := list(islice(remaining, threads)):
-        with torch_threads(1), single_threaded_opencv(), ThreadPoolExecutor(threads) as pool:
-            results = list(pool.map(work, batch))
-        yield from results
+    outer, canceled, size = _scope.get(), threading.Event(), max(threads, _count_cores())
+    shared = outer or _Scope(size, threading.Semaphore(size))
+    scope = _Scope(shared.size, shared.cores, (*shared.canceled, canceled))
+
+    def run(item: Any, has_core: bool = False) -> Any:
+        _scope.set(scope)
+        with nullcontext() if has_core else scope.cores:
+            raise_if_canceled()
+            return work(item)
+
+    if threads == 1 or (isinstance(items, Sized) and len(items) < 2):
+        for item in items:
+            with torch_threads(1), single_threaded_opencv():
+                result = copy_context().run(run, item, outer is not None)
+            yield result
+        return
+    remaining, pending = iter(items), deque[Future]()
+    pool = ThreadPoolExecutor(threads, initializer=_limit_new_thread)
+    with single_threaded_opencv():
+        try:
+            while True:
+                for item in islice(remaining, ahead and ahead - len(pending)):
+                    pending.append(pool.submit(copy_context().run, run, item))
+                if not pending:
+                    return
+                while not pending[0].done():
+                    with _lend_core(outer):
+                        wait([pending[0]], None if outer else _SIGNAL_POLL_SECONDS)
+                yield pending.popleft().result()
+        finally:
+            canceled.set()
+            with _lend_core(outer):
+                pool.shutdown(cancel_futures=True)
+            # The workers have also changed the count that new threads start with.
+            torch.set_num_threads(torch.get_num_threads())
+
+
+def is_canceled() -> bool:
+    """Return whether the result of the current task is no longer wanted.
+
+    Signals only reach the main thread, so long tasks must check this regularly.
+    """
+    scope = _scope.get()
+    return scope is not None and any(event.is_set() for event in scope.canceled)
+
+
+def raise_if_canceled() -> None:
+    """End the current task with `CancelledError` if it `is_canceled`."""
+    if is_canceled():
+        raise CancelledError
+
+
+@contextmanager
+def cancel_on(event: threading.Event, cores: int) -> Iterator[None]:
+    """Run the block as a task that has `cores` cores, and `is_canceled` once `event` is set."""
+    token = _scope.set(_Scope(cores, threading.Semaphore(cores - 1), (event,)))
+    try:
+        yield
+    finally:
+        _scope.reset(token)
+
+
+@contextmanager
+def _lend_core(scope: _Scope | None) -> Iterator[None]:
+    """Let other tasks use the core of the current one, if any, within the block."""
+    if scope:
+        scope.cores.release()
+    try:
+        yield
+    finally:
+        if scope:
+            scope.cores.acquire()
+
+
+def _limit_new_thread() -> None:
+    import torch
+
+    torch.get_num_threads()  # otherwise the first operation would reset the thread's count
+    torch.set_num_threads(1)
 
 
 @contextmanager
 def torch_threads(count: int) -> Iterator[None]:
-    """Set PyTorch's CPU thread count within the block."""
+    """Set PyTorch's CPU thread count within the block. Other running threads keep theirs."""
     import torch
 
     previous = torch.get_num_threads()
@@ -95,12 +217,20 @@ def torch_threads(count: int) -> Iterator[None]:
 
 @contextmanager
 def single_threaded_opencv() -> Iterator[None]:
-    """Limit OpenCV to one thread within the block, which also makes DIS flow reproducible."""
+    """Limit OpenCV to one thread within the block, which also makes DIS flow reproducible.
+
+    The limit applies to the whole process, and ends with the last of all open blocks.
+    """
     import cv2
 
-    threads = cv2.getNumThreads()
-    cv2.setNumThreads(1)
+    with _opencv_lock:
+        _opencv_limits.append(cv2.getNumThreads())
+        if len(_opencv_limits) == 1:
+            cv2.setNumThreads(1)
     try:
         yield
     finally:
-        cv2.setNumThreads(threads)
+        with _opencv_lock:
+            previous = _opencv_limits.pop()
+            if not _opencv_limits:
+                cv2.setNumThreads(previous)

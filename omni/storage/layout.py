@@ -14,9 +14,10 @@ class RunPaths:
         manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
         matches: Tracks imported from another tracker.
+        preliminary: Quick tracks from chained flow, which are deleted when better ones exist.
         chains: Tracks from optical flow alone.
-        checkpoint: State of the fit.
-        windows: Folder of the fields of the windows before the one in the checkpoint.
+        checkpoint: State of the fit's first window.
+        windows: Folder of the states of the other windows.
         refit: Folder of a second fit, which is also supervised by manual pins.
         tracks: Tracks exported after the fit.
         plate: Copy of the video for the viewer.
@@ -43,6 +44,7 @@ class RunPaths:
         self.manifest = folder / "manifest.json"
         self.store = folder / "store"
         self.matches = folder / "matches.npz"
+        self.preliminary = folder / "preliminary.npz"
         self.chains = folder / "chains.npz"
         self.checkpoint = folder / "checkpoint.pt"
         self.windows = folder / "windows"

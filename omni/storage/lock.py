@@ -33,7 +33,7 @@ from omni.errors import BusyError, OmniError
 from omni.runtime.files import make_write_error, read_json, remove, replace
 from omni.storage.layout import RunPaths
 
-__all__ = ["lock_run", "require_lock"]
+__all__ = ["borrow_lock", "lock_run", "read_lock", "require_lock"]
 
 log = logging.getLogger(__name__)
 
@@ -94,6 +94,25 @@ def lock_run(run: Path, wait_for_heartbeat: bool = True) -> Iterator[None]:
         if read_json(path) == owner:
             with suppress(OSError):
                 remove(path)
+
+
+def read_lock(run: Path) -> dict | None:
+    """Return the owner record of this process's lock on a run folder, or None if it has none."""
+    return _held_locks.get(run.resolve(), (0, None))[1]
+
+
+@contextmanager
+def borrow_lock(run: Path, owner: dict | None) -> Iterator[None]:
+    """Make `require_lock` check the lock of a worker's parent process; see `read_lock`."""
+    folder = run.resolve()
+    if owner is None or folder in _held_locks:
+        yield
+        return
+    _held_locks[folder] = 0, owner
+    try:
+        yield
+    finally:
+        del _held_locks[folder]
 
 
 def is_locked(run: Path) -> bool:

@@ -16,7 +16,7 @@ from omni.errors import OmniError
 from omni.runtime.files import read_json, write_atomic
 from omni.storage.layout import RunPaths
 
-__all__ = ["read_report", "record_stage", "reset_timing"]
+__all__ = ["read_report", "record_estimate", "record_stage", "reset_timing"]
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +83,16 @@ def record_stage(run: Path, stage: str) -> Iterator[dict[str, Any]]:
                 write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
             except OmniError as error:
                 log.warning("%s", error)
+
+
+def record_estimate(run: Path, estimate: dict[str, object]) -> None:
+    """Store the expected cost of the latest command as `estimate` in `report.json`.
+
+    Raises:
+        OmniError: The report cannot be written.
+    """
+    report = {"stages": {}} | read_report(run) | {"estimate": estimate}
+    write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
 
 
 def reset_timing(run: Path, stage: str) -> None:

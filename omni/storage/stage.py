@@ -17,9 +17,18 @@ from omni.errors import DamagedError
 from omni.runtime.files import file_crc32, read_json, remove, replace, sync_folder, write_atomic
 from omni.runtime.memory import release_pages
 
-__all__ = ["Stage"]
+__all__ = ["Stage", "read_finished_fraction"]
 
 _BLOCK_BYTES = 1 << 22
+
+
+def read_finished_fraction(folder: Path, name: str, key: str) -> float:
+    """Return the fraction of its items that an interrupted stage has marked, without verifying."""
+    state, path = read_json(folder / f"{name}.partial.json"), folder / f"{name}.done"
+    if not (isinstance(state, dict) and state.get("key") == key and _is_unshared_file(path)):
+        return 0.0
+    checksums = np.fromfile(path, np.uint64)
+    return np.count_nonzero(checksums) / max(1, len(checksums))
 
 
 class Stage:

@@ -314,7 +314,7 @@ class Store:
 
     def release(self) -> None:
         """Release the resident memory of the mapped arrays; see `release_pages`."""
-        release_pages(self._arrays.values())
+        release_pages(list(self._arrays.values()))  # another thread may be adding one
 
     def update_manifest(self, **values: Any) -> None:
         """Set top-level manifest entries, such as `source` or `video`, and write the manifest."""
@@ -366,6 +366,13 @@ class Store:
     def labels(self) -> np.ndarray | None:
         """Labels (T, h, w) by which users select objects: `objects`, or else `masks`."""
         return self.masks if self.objects is None else self.objects
+
+    @property
+    def described_frames(self) -> np.ndarray:
+        """Indices of the frames with `descriptors` of their own; the others repeat nearby ones."""
+        frames = [] if self.descriptors is None else self.meta("descriptors").get("frames")
+        listed = [t for t in frames if type(t) is int] if isinstance(frames, list) else self.span
+        return np.flatnonzero(np.isin(self.span, listed) & (self.descriptors is not None))
 
     @property
     def flow(self) -> PairMaps:

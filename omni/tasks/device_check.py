@@ -28,7 +28,7 @@ from omni.field.sampling import Batch
 from omni.field.trainer import Trainer
 from omni.field.update import CapturedUpdate, Update, term_weights
 from omni.geometry.coords import length
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
@@ -170,7 +170,7 @@ class _Comparison:
                 yield Finding("ok", "CUDA graph captured")
 
     def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
-        trainer = next(make_trainers(self.store, config, self.folder / name, device))
+        trainer = Fit.plan(self.store, config, self.folder / name).make_trainer(self.store, device)
         trainer.run()
         return trainer
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import torch
 
 from omni.errors import DamagedError
-from omni.field.checkpoint import is_count, load_checkpoint
-from omni.field.progress import archive_path, is_archived
+from omni.field.checkpoint import load_checkpoint
+from omni.field.progress import read_windows, window_path
 from omni.io.video.writing import check_codecs
 from omni.runtime.diagnostics import Finding, run_check
 from omni.storage.layout import RunPaths
@@ -40,11 +40,11 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
 
 
 def _check_fit(checkpoint: Path) -> None:
-    """Raise `OmniError` unless a checkpoint and the archives of its earlier windows are intact."""
-    state = load_checkpoint(checkpoint)
-    for index in range(state["window"] if is_count(state.get("window")) else 0):
-        if not is_archived(checkpoint, str(state.get("key")), index):
-            path = archive_path(checkpoint, index)
+    """Raise `OmniError` unless the files of all windows of a fit are intact."""
+    first = load_checkpoint(checkpoint)
+    for index, state in enumerate(read_windows(checkpoint, str(first.get("key")), first)):
+        if state is None:
+            path = window_path(checkpoint, index)
             raise DamagedError(
                 f"{path} is missing, damaged or from another fit: run `omni fit` again"
             )

@@ -153,7 +153,9 @@ def measure_points(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
     points, file_names = (
-        read_queries(queries) if isinstance(queries, Path | str) else (queries, None)
+        read_queries(queries, source.timeline, source.size)
+        if isinstance(queries, Path | str)
+        else (queries, None)
     )
     points = check_queries(points, len(source), source.region(min(source.size)))
     if not len(points):

@@ -14,8 +14,9 @@ from scipy.spatial import cKDTree
 
 from omni.geometry.coords import length, tolerance_scale
 from omni.io.tracks.api import Tracks
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.contradiction import AppearanceCheck
+from omni.tracking.flow_graph import FlowGraph
 from omni.tracking.objects import AGREEMENT_RADIUS_PX
 from omni.tracking.pins import PinnedTrack
 from omni.tracking.uncertainty import LOST_SIGMA_FRACTION, is_lost
@@ -47,6 +48,7 @@ class LostPoints:
     def __init__(self, store: Store, matches: Tracks | None):
         self.appearance = AppearanceCheck(store.frames)
         self._region, self._timeline, self._matches = store.region, store.timeline, matches
+        self._store = store
 
     def track(
         self, queries: np.ndarray, times: np.ndarray, predict: Callable[[np.ndarray], _Arrays]
@@ -85,9 +87,10 @@ class LostPoints:
         self._mark(track.arrays, lost, np.abs(times - keypoints[:, :1]).min(0)[None])
 
     def warn(self, tracks: Tracks) -> None:
-        """Log a warning that names the tracks that their appearance contradicts, if any."""
+        """Log a warning that names the tracks that are contradicted or vanish at once, if any."""
         queries, times = tracks.query_points, tracks.timeline.times
         lost = self._find(queries[:, 0], queries[:, :0:-1], times, tracks.tracks, is_lost(tracks))
+        lost |= self._find_vanished(tracks)
         counts = lost.sum(1)
         if not (count := (counts >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).sum()):
             return
@@ -97,12 +100,36 @@ class LostPoints:
             for row in np.argsort(-counts, kind="stable")[: min(count, MAX_REPORTED_TRACKS)]
         ]
         log.warning(
-            "%d of %d tracks are lost or covered where their appearance contradicts the query, and "
-            "are marked as not visible there (%s): pin them in `omni view`, or add --tracker",
+            "%d of %d tracks are lost or covered, and are marked as not visible (%s). Their "
+            "appearance contradicts the query, or they vanish right after it: pin them in "
+            "`omni view`, or add --tracker",
             count,
             len(queries),
             "; ".join(examples + ["..."] * int(count > len(examples))),
         )
+
+    def _find_vanished(self, tracks: Tracks) -> np.ndarray:
+        """Return the (N, M) positions of tracks that are seen only at their query, without reason.
+
+        Leaving the frame or the shot is a reason, and so is a labeled object that covers the point.
+        """
+        queries, times, labels = tracks.query_points, tracks.timeline.times, self._store.labels
+        elapsed, vanished = np.abs(times - queries[:, :1]), np.zeros(tracks.visible.shape, bool)
+        if not np.isin(self._timeline.times, times).all():  # it may return in the other frames
+            return vanished
+        rows = np.flatnonzero(~(tracks.visible & (elapsed >= 1)).any(1))
+        xy, elapsed = tracks.tracks[rows], elapsed[rows]
+        # The visibility is exactly 0 where a point is known to be unobservable.
+        unexplained = (elapsed >= 1) & (tracks.visibility[rows] > 0) & self._region.contains(xy)
+        if labels is not None and len(rows):
+            locate, starts = FlowGraph(self._store).locate_pixels, queries[rows]
+            own = labels[
+                np.rint(starts[:, 0]).astype(int), *locate(self._region.query_positions(starts))
+            ]
+            found = labels[np.rint(times).astype(int), *locate(self._region.to_processing(xy))]
+            unexplained &= np.isin(found, (0, UNKNOWN_LABEL)) | (found == own[:, None])
+        vanished[rows] = unexplained & (unexplained & (elapsed < 2)).any(1, keepdims=True)
+        return vanished
 
     def _find(
         self,

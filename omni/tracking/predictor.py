@@ -23,7 +23,7 @@ from omni.geometry.coords import REFERENCE_SIDE_PX, inside
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
-from omni.runtime.threads import chunk_slices, run_in_slices
+from omni.runtime.threads import chunk_slices, count_threads, run_in_slices, run_tasks
 from omni.storage.store import Store
 from omni.tracking.chaining import chain_flows
 from omni.tracking.chunking import AdaptiveChunker
@@ -478,8 +478,13 @@ class TrackPredictor:
         )
         if self.scene.redetector:
             self.scene.redetector.correct(selected, points.frames, points.xy)
-        for tracker, rows in assign_objects(self.objects, points.frames, points.xy):
-            refined = tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
+
+        def refine(part: tuple[ObjectTracker, np.ndarray]) -> tuple[np.ndarray, Selection]:
+            tracker, rows = part
+            return rows, tracker.refine(selected.subset(rows), points.frames[rows], points.xy[rows])
+
+        parts = assign_objects(self.objects, points.frames, points.xy)
+        for rows, refined in list(run_tasks(refine, parts, count_threads(THREAD_BYTES))):
             selected.update(rows, np.ones(refined.sigma.shape, bool), refined)
         if self._imported is not None:
             self._imported.correct(selected, points.frames, points.xy)

@@ -19,8 +19,10 @@ coordinates have their origin at the image center and the short side as their un
 apply at a 256 px short side.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import partial
+from itertools import chain
 from typing import Self
 
 import numpy as np
@@ -30,7 +32,7 @@ from scipy.spatial import cKDTree
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers
 from omni.geometry.frame_weights import sample_weighted_frames
-from omni.runtime.threads import torch_threads
+from omni.runtime.threads import count_threads, run_tasks, torch_threads
 from omni.storage.store import Store
 from omni.tracking.appearance import compute_path_color_error
 from omni.tracking.chaining import STRICT, chain_flows
@@ -112,6 +114,9 @@ CHAIN_DEVIATION_WEIGHT = 8.0
 CHAIN_DEVIATION_CAP_PX = 2.0
 """Deviation from the flow chain at which the penalty saturates."""
 
+SPAN_BYTES = 512 << 20
+"""Memory to reserve for each reconstruction that is computed at the same time."""
+
 PARALLAX = 3
 """Index of the parallax in a point (x, y, 1, p), and of the camera column that multiplies it."""
 
@@ -133,17 +138,28 @@ class ReconstructionCache:
 
     def __init__(self, store: Store, motion: GlobalAffineMotion, affine_only: bool = False):
         self.shots, self.motion = store.shots, motion
-        # A cached method would form a reference cycle and keep the store's files open.
-        self._load = cache(partial(_load_or_reconstruct, store, motion, affine_only))
+        self._load = partial(_load_or_reconstruct, store, motion, affine_only)
+        self._scenes: dict[tuple[int, int], Reconstruction] = {}
 
     def get_for_frames(self, frames: np.ndarray) -> np.ndarray:
         """Return a (2, N) array with the shot's and the section's reconstruction of each frame."""
-        return np.array(
-            [[self.get(t, limit) for t in frames] for limit in (np.inf, SECTION_FRAMES)]
-        )
+        spans = [[self._find_span(t, limit) for t in frames] for limit in (np.inf, SECTION_FRAMES)]
+        self._reconstruct(chain(*spans))
+        return np.array([[self._scenes[span] for span in row] for row in spans])
 
     def get(self, frame: int, max_frames: float = np.inf) -> "Reconstruction":
         """Return the reconstruction of a frame's shot, limited to about `max_frames` around it."""
+        span = self._find_span(frame, max_frames)
+        self._reconstruct([span])
+        return self._scenes[span]
+
+    def _reconstruct(self, spans: Iterable[tuple[int, int]]) -> None:
+        """Load or compute the missing reconstructions of the spans (first, end) in parallel."""
+        if missing := [span for span in dict.fromkeys(spans) if span not in self._scenes]:
+            scenes = run_tasks(lambda span: self._load(*span), missing, count_threads(SPAN_BYTES))
+            self._scenes.update(zip(missing, scenes, strict=True))
+
+    def _find_span(self, frame: int, max_frames: float) -> tuple[int, int]:
         shot = np.flatnonzero(self.shots == self.shots[frame])
         elapsed = self.motion.weights[shot].cumsum()
         if elapsed[-1] > max_frames + SECTION_STEP_FRAMES:
@@ -151,7 +167,7 @@ class ReconstructionCache:
                 elapsed[shot.searchsorted(frame)] / SECTION_STEP_FRAMES
             )
             shot = shot[np.abs(elapsed - middle) <= max_frames / 2]
-        return self._load(int(shot[0]), int(shot[-1]) + 1)
+        return int(shot[0]), int(shot[-1]) + 1
 
     def static_hypotheses(
         self, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray, frames: np.ndarray

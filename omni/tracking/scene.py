@@ -58,7 +58,7 @@ class SceneAnalysis:
     @cached_property
     def redetector(self) -> Redetector | None:
         """Re-detector of lost points; None if it is disabled or the run has no descriptors."""
-        if not self._settings.redetection or self._store.descriptors is None:
+        if not self._settings.redetection or not len(self._store.described_frames):
             return None
         return Redetector(self._store, self.flow_graph, self._device)
 

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -65,6 +66,7 @@ class RunApi:
         self.store = Store.open(folder)
         self.frames = DisplayFrames(folder, self.store)
         self._run: Run | None = None
+        self._is_warm = False
         self._fit_mtimes: tuple[float, ...] = ()
         self._retracked: dict[str, Tracks] = {}
         self._paint = PaintRenderer()
@@ -76,8 +78,8 @@ class RunApi:
     def run(self) -> Run:
         """The run, reloaded whenever its fit changes on disk."""
         paths = RunPaths(self.folder)
-        files = paths.checkpoint, RunPaths(paths.refit).edit_log
-        mtimes = tuple(file.stat().st_mtime if file.is_file() else 0.0 for file in files)
+        files = paths.checkpoint, paths.windows, RunPaths(paths.refit).edit_log
+        mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
             self._fit_mtimes, self._run = mtimes, load(self.folder)
             self._retracked.clear()
@@ -133,6 +135,13 @@ class RunApi:
         tracks = run.predictor.apply_corrections(tracks)
         rejected = run.predictor.corrections.is_rejected(tracks.query_points)
         return self._encode_tracks(tracks.subset(~rejected))
+
+    def warm_up(self) -> None:
+        """Load the kernels, networks and caches of a query, so that the first click is fast."""
+        if not self._is_warm:
+            self._is_warm = True
+            with suppress(OmniError):  # a real query will report it
+                self.run.predictor.tracks(self.run.queries()[:1])
 
     def load_imported_tracks(self) -> bytes:
         """Return the encoded tracks that were imported from another tracker, if there are any."""

@@ -126,7 +126,14 @@ class Application:
             return Response(api.frames.get_jpeg(int(request.args["frame"])), mimetype="image/jpeg")
         with self._compute_lock:  # a single request already uses all cores
             handle = _handle_write if route in _WRITE_ROUTES else _handle_read
-            return handle(route, request, api)
+            response = handle(route, request, api)
+        if route == "tracks":  # the page is now complete
+            response.call_on_close(partial(self._warm_up, api))
+        return response
+
+    def _warm_up(self, api: "RunApi") -> None:
+        with self._compute_lock:
+            api.warm_up()
 
     def _open_run(self, folder: Path) -> "RunApi":
         """Return the cached run, reopening it if preprocessing has replaced its frames."""

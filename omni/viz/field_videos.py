@@ -5,6 +5,7 @@ import numpy as np
 from omni.field.motion import MotionField
 from omni.geometry.coords import processing_size
 from omni.runtime.progress import progress_bar
+from omni.runtime.threads import raise_if_canceled
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image
@@ -33,6 +34,7 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
     times = range(0, store.num_frames, step)
     with progress_bar("render", len(times), unit="frames") as bar:
         for time in times:
+            raise_if_canceled()
             color, depth = np.zeros((*size, 3), np.float32), np.zeros(size, np.float32)
             if field.covers(time):
                 color, depth = (image.cpu().numpy() for image in field.render(time, size))

@@ -1,5 +1,6 @@
 """Log the training progress and results of a run to TensorBoard."""
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,8 @@ from omni.field.motion import MotionField
 from omni.field.trainer import Trainer
 from omni.geometry.coords import pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
+from omni.runtime.memory import release_pages
+from omni.runtime.threads import raise_if_canceled
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
@@ -26,6 +29,9 @@ RENDER_SIDE_PX = 256
 
 FLOW_SIDE_PX = 128
 """Short side of the rendered flow and of the 3D surface."""
+
+SLICE_SIDE_PX = 512
+"""Longest side of a slice of the volume."""
 
 MAX_ANIMATED_TRACKS = 400
 
@@ -58,10 +64,13 @@ class Summaries:
 
     @torch.no_grad()
     def log_images(self, trainer: Trainer) -> None:
-        """Log the middle frame's color, depth, flow and 3D surface, and slices of the volume."""
-        store, step = trainer.store, trainer.global_step
+        """Log the middle frame's color, depth, flow and 3D surface, and slices of the volume.
+
+        Images of an unfinished fit have half the side, and take a quarter of the time.
+        """
+        store, step, shrink = trainer.store, trainer.step, 1 if trainer.finished else 2
         field, frame = MotionField.single(store, trainer.field), store.num_frames // 2
-        size = processing_size(store.size, min(RENDER_SIDE_PX, *store.size))
+        size = processing_size(store.size, min(RENDER_SIDE_PX // shrink, *store.size))
         color, depth = (image.cpu().numpy() for image in field.render(frame, size))
         observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
@@ -71,12 +80,11 @@ class Summaries:
             "field/reconstruction", side_by_side(panels, ["frame", "rendered", "error"]), step
         )
         self.writer.add_image("field/depth", depth_to_image(depth), step)
-        group = f"volume of window {trainer.window + 1}" if len(trainer.windows) > 1 else "volume"
         num_knots = len(trainer.field.bijection.bands)
         for knot in range(num_knots):
-            image = draw_depth_slice(trainer.field, knot)
-            self.writer.add_image(f"{group}/depth {knot:02d}", image, step)
-        size = processing_size(size, min(FLOW_SIDE_PX, *size))
+            image = draw_depth_slice(trainer.field, knot, SLICE_SIDE_PX // shrink)
+            self.writer.add_image(f"volume/depth {knot:02d}", image, step)
+        size = processing_size(size, min(FLOW_SIDE_PX // shrink, *size))
         depth, rendered = _resize(depth, size), _resize(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
@@ -89,7 +97,7 @@ class Summaries:
         """Log a track animation, the configuration and the report of a finished run."""
         stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
         subset = tracks.subset(slice(None, None, stride))
-        drawn, count = draw_tracks(store.frames, subset), store.num_frames
+        drawn, count = draw_tracks(_iter_frames(store), subset), store.num_frames
         self.writer.add_animation(
             "tracks/animation", drawn, count, step, store.timeline.playback_fps
         )
@@ -140,6 +148,14 @@ def _draw_flow_comparison(
     panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
     first, second = store.timeline.numbers[pairs[k]]
     return side_by_side(panels, [f"measured {first:g} to {second:g}", "field"])
+
+
+def _iter_frames(store: Store) -> Iterator[np.ndarray]:
+    """Yield the stored frames without keeping them in memory."""
+    for frame in store.frames:
+        raise_if_canceled()
+        yield frame
+        release_pages([store.frames])
 
 
 def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:

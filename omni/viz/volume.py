@@ -9,15 +9,14 @@ from omni.geometry.coords import normalize, pixel_centers
 
 __all__ = ["draw_depth_slice"]
 
-MAX_SIDE_PX = 512
 CHECKER_SIZE_PX = 8
 
 
 @torch.no_grad()
-def draw_depth_slice(field: Field, knot: int) -> np.ndarray:
+def draw_depth_slice(field: Field, knot: int, max_side: int) -> np.ndarray:
     """Draw the color and opacity at one depth knot over a checkerboard, as (h, w, 3) uint8."""
     extent = field.bijection.planes.boxes[knot, 2:].cpu().numpy()
-    width, height = np.ceil(extent * min(1, MAX_SIDE_PX / extent.max())).astype(int).tolist()
+    width, height = np.ceil(extent * min(1, max_side / extent.max())).astype(int).tolist()
     square = (normalize(pixel_centers((height, width)), (height, width)) + 1) / 2
     points = torch.from_numpy(np.insert(square, 2, knot, -1)).to(field.gain.device)
     density, color = (values.cpu().numpy() for values in activate(field.volume(points)))

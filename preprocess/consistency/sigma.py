@@ -19,7 +19,7 @@ The result is saved in the store, and applied by `omni.tracking.flow_graph` and
 import json
 import re
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -28,6 +28,7 @@ import numpy as np
 
 from omni.geometry.coords import length
 from omni.preprocess.flow.pairs import composition_path
+from omni.runtime.threads import map_in_order
 from omni.storage.codec import Consistency, PairMaps, decode_flow, unpack_consistency, upsample_map
 from omni.storage.store import Store
 
@@ -88,8 +89,8 @@ def estimate_sigma_coefficients(
     gaps = np.unique(np.abs(np.diff(store.pairs, axis=1))).tolist()
     coefficients = load_calibration(store.meta("flow")["provider"], gaps)
     factors = {}
-    for gap in gaps:
-        residuals = cycle_residuals(store, consistency, threshold, gap, coefficients)
+    measure = partial(cycle_residuals, store, consistency, threshold, coefficients=coefficients)
+    for gap, residuals in zip(gaps, map_in_order(measure, gaps), strict=True):
         expected = coefficients[gap][2]
         if len(residuals) >= 200 and expected > 0:
             ratio = float(np.median(residuals)) / expected

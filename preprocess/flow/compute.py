@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from functools import reduce
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import numpy as np
 from tqdm import tqdm
@@ -12,9 +12,11 @@ from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.pairs import composition_path
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.warp import compose, resize_flow
 from omni.preprocess.parallel import run_items
+from omni.runtime.threads import chunk_slices
 from omni.storage.codec import PairMaps, decode_flow, encode_flow, upsample_map
 from omni.storage.stage import Stage
 
@@ -38,6 +40,7 @@ def compute_flows(
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
     originals: np.ndarray | None = None,
+    remote: RemoteFlow | None = None,
 ) -> None:
     """Compute the flow of each pair and write it to `stage.arrays["flow"]`.
 
@@ -56,6 +59,7 @@ def compute_flows(
         draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
             `DisFlow`, and other providers ignore them.
         originals: The frames at a higher resolution, for the network of a `RaftFlow`.
+        remote: Copies of the provider on a cluster, which are used instead of it.
     """
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
@@ -76,14 +80,19 @@ def compute_flows(
         stored = (draft or {}).get(tuple(pairs[k].tolist()))
         return None if stored is None else resize_flow(decode_flow(stored), frames.shape[1:3])
 
+    def prepare_batch(batch: Sequence[int]) -> tuple:
+        drafts = list(map(load_draft, batch)) if draft and isinstance(provider, DisFlow) else None
+        images = None if originals is None else [np.asarray(originals[pairs[k]]) for k in batch]
+        return list(map(prepare_pair, batch)), drafts, images
+
     def compute_group(group: Sequence[int]) -> None:
-        if draft and isinstance(provider, DisFlow):
-            estimated = [provider.estimate(*prepare_pair(k), load_draft(k)) for k in group]
-        elif originals is not None and isinstance(provider, RaftFlow):
-            images = [np.asarray(originals[pairs[k]]) for k in group]
-            estimated = provider.estimate_batch(list(map(prepare_pair, group)), images)
+        if remote is None:
+            estimated = _estimate(provider, *prepare_batch(group))
         else:
-            estimated = provider.estimate_batch(list(map(prepare_pair, group)))
+            batches = [
+                prepare_batch(group[part]) for part in chunk_slices(len(group), provider.batch)
+            ]
+            estimated = list(chain.from_iterable(remote.map(_estimate, batches)))
         for k, values in zip(group, estimated, strict=True):
             stored = resize_flow(values, size)
             if background is not None:
@@ -91,4 +100,19 @@ def compute_flows(
                 stored = background.zero_static_flow(source, target, stored)
             flow[k] = encode_flow(stored)
 
-    run_items(stage, levels_by_gap(pairs), compute_group, provider.workers, bar, provider.batch)
+    source = remote or provider
+    run_items(stage, levels_by_gap(pairs), compute_group, source.workers, bar, source.batch)
+
+
+def _estimate(
+    provider: FlowProvider,
+    pairs: Sequence[ImagePair],
+    drafts: Sequence[np.ndarray | None] | None,
+    originals: Sequence[np.ndarray] | None,
+) -> list[np.ndarray]:
+    """Estimate the flows of one batch, with the further inputs that the provider can use."""
+    if drafts is not None and isinstance(provider, DisFlow):
+        return [provider.estimate(*pair, draft) for pair, draft in zip(pairs, drafts, strict=True)]
+    if originals is not None and isinstance(provider, RaftFlow):
+        return provider.estimate_batch(pairs, originals)
+    return provider.estimate_batch(pairs)

@@ -1,10 +1,12 @@
 """Optical flow without learned weights, based on OpenCV's dense inverse search (DIS).
 
 1. DIS gives an initial flow, and coarse-to-fine smoothing fills in textureless areas.
-2. Each pixel may switch to a second candidate: block matching for adjacent frames, or the
-      composition of shorter flows for distant frames.
+2. Each pixel may switch to a second candidate from block matching.
 3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
 4. Edge-preserving variational refinement gives subpixel accuracy.
+
+Distant frames start from the composition of shorter flows, and a quick search replaces it where
+it matches worse. They skip step 3, the most expensive one, because their boundaries are inherited.
 
 The constants were tuned empirically.
 """
@@ -84,22 +86,23 @@ class DisFlow:
         frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
         if flow_init is None:
-            alternative, penalty = (
-                block_match(*(frame.image for frame in frames)),
-                _BLOCK_MATCH_PENALTY,
-            )
             initial = (
                 _initialize_flow(frames, None)
                 if draft is None
                 else _initialize_from_draft(frames, _pad(draft, pad))
             )
+            candidates = [
+                _smooth_flow(frames, initial, *_LIGHT_SMOOTHING),
+                block_match(*(frame.image for frame in frames)),
+            ]
+            flow = consistency.choose(candidates, [0, _BLOCK_MATCH_PENALTY])
+            flow = _sharpen(frames, consistency, flow)
         else:
-            alternative, penalty = _pad(flow_init, pad), 0.0
-            initial = _initialize_flow(frames, alternative)
-        flow = consistency.choose(
-            [_smooth_flow(frames, initial, *_LIGHT_SMOOTHING), alternative], [0, penalty]
-        )
-        return np.ascontiguousarray(_sharpen(frames, consistency, flow)[:height, :width])
+            composed = _pad(flow_init, pad)
+            searched = _smooth_flow(frames, _initialize_flow(frames, composed), *_LIGHT_SMOOTHING)
+            flow = consistency.choose([searched, composed], [0, 0])
+            flow = refine_flow(*frames, median_filter_flow(_refine_coarse_to_fine(frames, flow), 3))
+        return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Estimate the flow of each `(image1, image2, flow_init)` in turn."""

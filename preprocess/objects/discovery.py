@@ -5,7 +5,7 @@ not keep moving, and joins a known object if it keeps moving with it.
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import numpy as np
 
@@ -64,12 +64,13 @@ def discover_objects(
         The known objects, completed by any parts that they missed, followed by the new ones.
     """
     objects, rejected = list(known), list[KeyMasks]()
-    proposals = [
-        proposal
-        for t, regions in _find_unexplained_regions(evidence, known).items()
-        for region in regions[:limit]
-        for proposal in propose_objects(segmenter, t, region, evidence[t])
-    ]
+    regions = _find_unexplained_regions(evidence, known)
+
+    def propose(t: int) -> list[Proposal]:
+        found = (propose_objects(segmenter, t, area, evidence[t]) for area in regions[t][:limit])
+        return list(chain.from_iterable(found))
+
+    proposals = list(chain.from_iterable(segmenter.map(propose, regions)))
     for _ in range(2 * limit):
         least = {
             t: MIN_RELATIVE_PROMINENCE * max((frame.prominence(o[t]) for o in objects), default=0)

@@ -18,7 +18,7 @@ from omni.storage.store import Store
 
 __all__ = ["MaskInterpolator"]
 
-MAX_DISAGREEMENT_FRACTION = 0.06
+MAX_DISAGREEMENT_FRACTION = 0.12
 """Part of two warped masks that may lie more than a grid pixel outside their intersection."""
 
 
@@ -41,7 +41,8 @@ class MaskInterpolator:
         """
         scores = [{t: 2 * mask.astype(np.float32) - 1 for t, mask in o.items()} for o in objects]
         memorize = cache(lambda k, t: self._segmenter.memorize(FrameMask(t, objects[k][t])))
-        for keys in pairwise(sorted(objects[0]) if objects else ()):
+
+        def fill(keys: tuple[int, int]) -> None:
             spans = [frames[frames.index(keys[0]) : frames.index(keys[1]) + 1]]
             while spans:
                 span = spans.pop()
@@ -62,6 +63,8 @@ class MaskInterpolator:
                 for k, logits in zip(courses, found, strict=True):
                     scores[k][t] = np.tanh(cv2.resize(logits[t], self._size[::-1]) / 2)
                 spans += halves
+
+        self._segmenter.map(fill, pairwise(sorted(objects[0]) if objects else ()))
         return scores
 
     def _warp(self, scores: np.ndarray, path: Sequence[int]) -> np.ndarray:

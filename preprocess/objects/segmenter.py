@@ -1,11 +1,14 @@
 """Apply SAM 2 to the frames of a video, encoding each frame once for all objects and prompts."""
 
+import threading
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
+
+from omni.runtime.threads import run_tasks
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
     from omni.pretrained.sam2 import Embedding, Sam2
@@ -45,6 +48,7 @@ class Segmenter:
         frames: (T, h, w, 3) uint8 RGB frames.
         load_network: Function that loads SAM 2. It is called on first use, if at all.
         on_encode: Called with the index of each frame that has been encoded.
+        threads: Number of calls that `map` runs at once.
     """
 
     def __init__(
@@ -52,13 +56,20 @@ class Segmenter:
         frames: np.ndarray,
         load_network: Callable[[], "Sam2"],
         on_encode: Callable[[int], None] = lambda t: None,
+        threads: int = 1,
     ):
-        self._frames, self._load_network, self._on_encode = frames, load_network, on_encode
+        self._frames, self._load_network, self._on_encode = frames, cache(load_network), on_encode
         self._embeddings: dict[int, Embedding] = {}
+        self._threads, self._lock = threads, threading.Lock()
 
-    @cached_property
+    @property
     def _network(self) -> "Sam2":
-        return self._load_network()
+        with self._lock:
+            return self._load_network()
+
+    def map(self, work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
+        """Apply a function that uses this segmenter to independent items, in parallel."""
+        return list(run_tasks(work, list(items), self._threads))
 
     def _embed(self, t: int) -> "Embedding":
         if t not in self._embeddings:
@@ -85,7 +96,8 @@ class Segmenter:
 
     def memorize(self, seen: FrameMask) -> "Memory":
         """Encode a known mask for `follow`."""
-        return self._network.memorize(self._embed(seen.t), [seen.mask])[1][0]
+        encoded = self.map(lambda t: self._network.memorize(self._embed(t), [seen.mask]), [seen.t])
+        return encoded[0][1][0]
 
     def follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
         """Follow objects, and return the mask logits (s, s) of each by frame.
@@ -94,6 +106,12 @@ class Segmenter:
         object is hidden are not remembered, so that an occlusion of any length does not displace
         its last appearance.
         """
+        visited = {t for course in courses for t in course.frames}
+        self.map(self._embed, sorted(visited - set(self._embeddings.copy())))
+        # As a task, the network uses one thread, so its rounding does not depend on the cores.
+        return self.map(self._follow, [courses])[0]
+
+    def _follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
         results: list[dict[int, np.ndarray]] = [{} for _ in courses]
         remaining = [deque(course.frames) for course in courses]
         recent = [deque(course.recent, RECENT_FRAMES) for course in courses]

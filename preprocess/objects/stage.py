@@ -51,7 +51,12 @@ def load_segmentation_network(weights: Weights, device: str) -> "Sam2":
 
 
 def write_object_labels(
-    store: Store, load_network: Callable[[], "Sam2"] | None, limit: int, stage: Stage, bar: tqdm
+    store: Store,
+    load_network: Callable[[], "Sam2"] | None,
+    limit: int,
+    threads: int,
+    stage: Stage,
+    bar: tqdm,
 ) -> None:
     """Write or resume the labels of the given objects, or else those of the moving ones.
 
@@ -59,6 +64,7 @@ def write_object_labels(
         store: Store with finished masks, flow and consistency maps.
         load_network: Function that loads SAM 2; None if the store has complete masks.
         limit: Largest number of simultaneous automatic objects.
+        threads: Number of frames that SAM 2 processes at once.
         stage: Stage with the (T, h, w) uint8 array `objects` and one item per frame.
         bar: Progress bar over the frames.
     """
@@ -69,7 +75,7 @@ def write_object_labels(
         bar.update(int(not counted[t]))
         counted[t] = True
 
-    segmenter = Segmenter(store.frames, load_network, count) if load_network else None
+    segmenter = Segmenter(store.frames, load_network, count, threads) if load_network else None
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, segmenter, labels, stage.done)
     else:

@@ -91,7 +91,7 @@ class ResumeReader(Reader):
 
         from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
-        from omni.pipeline.fitting import make_trainers
+        from omni.pipeline.fitting import Fit
         from omni.storage.store import Store
 
         torch.set_num_threads(1)
@@ -102,7 +102,7 @@ class ResumeReader(Reader):
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
-        self.trainer = next(make_trainers(store, config, self.path, torch.device("cpu")))
+        self.trainer = Fit.plan(store, config, self.path).make_trainer(store, torch.device("cpu"))
         self.initial_state = self.trainer.state()
         self.trainer._is_stopped = lambda: self.trainer.step == 1
         self.trainer.run()

@@ -266,7 +266,7 @@ from pathlib import Path
 from omni.config import load_config
 from omni.geometry.coords import grid_queries
 from omni.field.motion import MotionField
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 logging.basicConfig(level=logging.INFO, format="%(message)s")
@@ -274,7 +274,7 @@ torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
 config = load_config("cpu", ["optim.steps=2", "optim.warm_start_steps=0",
                              "sampling.color_rays=%s" % sys.argv[3]])
-trainer = next(make_trainers(store, config, Path(sys.argv[2]), torch.device("cpu")))
+trainer = Fit.plan(store, config, Path(sys.argv[2])).make_trainer(store, torch.device("cpu"))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))

@@ -184,8 +184,6 @@ def test_draft_initializes_adjacent_flow_even_after_an_interruption(clip, tmp_pa
 
     prepare(clip, run, DRAFT, progress=False)
     monkeypatch.setattr(DisFlow, "estimate", recording_estimate)
-    # The cost estimate would also call DisFlow.estimate.
-    monkeypatch.setattr("omni.preprocess.pipeline.estimate_cost", lambda *_: "skipped")
     with pytest.raises(KeyboardInterrupt):
         prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
     store = prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
@@ -412,7 +410,7 @@ def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_p
         prepare(clip, tmp_path / "run", config, progress=False)
     calls[:] = [1] * 10
     prepare(clip, tmp_path / "run", config, progress=False)
-    assert len(calls) == 10 + 2 + 10 - 3, "two to estimate the time, then the frames still missing"
+    assert len(calls) == 10 + 10 - 5, "only the frames still missing"
     assert read_files(tmp_path / "run") == read_files(tmp_path / "whole")
 
 

@@ -28,7 +28,6 @@ import omni
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_field
-from omni.field.cost import estimate_fit_cost
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid_encoding
 from omni.field.update import CapturedUpdate
 from omni.pipeline.settings import resolve_settings
@@ -233,14 +232,12 @@ def test_the_simulation_rejects_double_precision():
 
 
 @every_model
-def test_the_field_accepts_double_precision_arguments(small_store, preset, tmp_path, monkeypatch):
+def test_the_field_accepts_double_precision_arguments(small_store, preset, tmp_path):
     config = reduce_preset(preset)
     field = get_field(make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cuda")))
     field.track(np.array([[0.5, 20, 30]]), np.array([1, 2.5]))
     moved = field(torch.tensor([30.0, 20]).double(), np.array(0.5), 3)
     assert moved.dtype == field.render(1.5, (4, 4))[0].dtype == torch.float32
-    monkeypatch.setattr("omni.field.cost.PROBE_POINTS", {"cuda": 16})
-    assert estimate_fit_cost(config, 6, (24, 32), field.device).seconds > 0
 
 
 def count_waits(work):

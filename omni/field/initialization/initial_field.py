@@ -22,7 +22,7 @@ from omni.field.sampling import count_rays
 from omni.field.schedules import learning_rate
 from omni.geometry.coords import tolerance_scale
 from omni.runtime.progress import progress_bar, with_progress
-from omni.runtime.threads import map_in_order
+from omni.runtime.threads import map_in_order, raise_if_canceled
 
 __all__ = ["initialize_field"]
 
@@ -137,6 +137,7 @@ def _transfer_volume(field: Field, voxels: VoxelGrid, config: Config) -> HashVol
     max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
     shape = field.num_frames, min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
     for step in range(TRANSFER_STEPS):
+        raise_if_canceled()
         x, y, jitter = torch.rand(3, *shape, generator=generator, device=device)
         with torch.no_grad():
             points = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)

@@ -19,6 +19,7 @@ from omni.field.sampling import HARDEST_ERROR_PX, TrackSampler, count_rays
 from omni.field.schedules import learning_rate
 from omni.geometry.coords import tolerance_scale
 from omni.runtime.progress import progress_bar
+from omni.runtime.threads import raise_if_canceled
 
 __all__ = ["warm_start"]
 
@@ -66,6 +67,7 @@ def warm_start(
     count = RAYS_FACTOR * count_rays(config.sampling, size)[0]
     with progress_bar("warm start", steps, unit="steps") as bar:
         for step in range(steps):
+            raise_if_canceled()
             progress = step / steps
             max_gap = 1 + int(num_frames * (progress / CURRICULUM_FRACTION) ** 2)
             batch = sampler.draw(count, max_gap)

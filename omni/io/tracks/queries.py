@@ -1,12 +1,15 @@
 """Read query points from `.npz` files and text tables."""
 
 import csv
+import re
 from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import QueryOrder, convert_queries
+from omni.core.timeline import Timeline
+from omni.core.tracks import QueryOrder, convert_queries, parse_frame_size, read_timeline
 from omni.errors import OmniError
+from omni.geometry.coords import rescale
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.files import require_arrays
 
@@ -39,28 +42,65 @@ def apply_order(queries: Queries, order: QueryOrder) -> Queries:
     return queries
 
 
-def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
+def read_queries(
+    path: Path | str, timeline: Timeline | None = None, size: tuple[int, int] | None = None
+) -> tuple[np.ndarray, list[str] | None]:
     """Read query points and their optional names.
 
     Args:
         path: An `.npz` file with `query_points` (N, 3) or with tracks, a table with the columns
             `t`, `y`, `x` and optionally `name`, or a point table saved by napari or ImageJ. Tables
             may use commas, tabs or semicolons as separators, and decimal commas.
+        timeline: Processed frames, to which t is converted if the file states frame numbers.
+        size: Frame size (H, W), to which y and x are converted if the file states its own.
 
     Returns:
         (N, 3) float32 queries (t, y, x), and their names, or None unless every query has one.
 
     Raises:
-        OmniError: The file is missing, unreadable, empty or malformed, or a value is not finite.
+        OmniError: The file is missing, unreadable, empty or malformed, a value is not finite, or a
+            query lies in a frame that is not processed.
     """
     path = Path(path)
-    points, names = (_read_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
+    data, names = (_read_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
+    points = data["query_points"]
     if len(points) == 0:
         raise OmniError(f"{path} holds no queries: add at least one point")
+    if timeline is not None and np.size(data.get("frame_numbers", ())):
+        stated = read_timeline(path, data, data["frame_numbers"].size)
+        points[:, 0] = _convert_times(path, points[:, 0], stated.numbered_like(timeline), timeline)
+    if (
+        size is not None
+        and "size" in data
+        and (own := parse_frame_size(path, data["size"])) != size
+    ):
+        points[:, :0:-1] = rescale(points[:, :0:-1], own, size)
     return points, names
 
 
-def _read_npz(path: Path) -> tuple[np.ndarray, None]:
+def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeline) -> np.ndarray:
+    """Convert times (N,) in a file's frames to those of the same source frames in `timeline`."""
+    if np.allclose(timeline.at(np.nan_to_num(stated.times)).numbers, stated.numbers, 0, 1e-3):
+        return t
+    order = np.argsort(stated.times)
+    numbers = np.interp(t, stated.times[order], stated.numbers[order], np.nan, np.nan)
+    if np.isnan(numbers).any():
+        raise OmniError(
+            f"{path} is of other frames than the processed ones, and does not state those of its "
+            "queries: export it without --times"
+        )
+    times = np.interp(numbers, timeline.numbers, timeline.times, np.nan, np.nan)
+    missing = np.isnan(times) | ((t % 1 == 0) & (times % 1 != 0))
+    if missing.any():
+        raise OmniError(
+            f"{path} has {missing.sum()} queries in frames that are not processed, such as "
+            f"{numbers[missing][0]:g}: the run has the frames {timeline.describe()}. Change "
+            "--frames, or renumber the file with `omni convert --first-frame`"
+        )
+    return times
+
+
+def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], None]:
     data = read_track_arrays(path)
     if "query_points" not in data and {"tracks", "visible"} <= data.keys():
         data["query_points"] = first_visible_queries(data["tracks"], data["visible"])
@@ -74,16 +114,18 @@ def _read_npz(path: Path) -> tuple[np.ndarray, None]:
         points = points.astype(np.float32)
     if not np.isfinite(points).all():
         raise OmniError(f"{path}: query_points holds values that are not finite: remove those rows")
-    return points, None
+    return data | {"query_points": points}, None
 
 
-def _read_table(path: Path) -> tuple[np.ndarray, list[str] | None]:
+def _read_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None]:
+    """Return the queries and what a table states about them, as the arrays of an `.npz` file."""
     separator, header_text = ",", "no columns"
     try:
         with open(path, newline="", encoding="utf-8-sig") as file:
-            header, *lines = [line for line in file if not line.startswith("#")] or [","]
+            text = list(file)
+        header, *lines = [line for line in text if not line.startswith("#")] or [","]
         if not lines:
-            return np.empty((0, 3), np.float32), None
+            return {"query_points": np.empty((0, 3), np.float32)}, None
         separator = max(";\t,", key=header.count)
         skip_spaces = not header.startswith(" ")  # ImageJ names its first column " "
         table = csv.DictReader(
@@ -99,10 +141,19 @@ def _read_table(path: Path) -> tuple[np.ndarray, list[str] | None]:
         points = np.array(values, np.float32).reshape(-1, 3) + np.array(offset, np.float32)
         if not np.isfinite(points).all():
             raise ValueError("a value is not finite")
+        data = {"query_points": points}
+        if columns[0] == "time" and "frame" in table.fieldnames:
+            times, index = np.unique(points[:, 0], return_index=True)
+            numbers = [float(rows[k]["frame"].replace(",", ".")) for k in index]
+            # The number of the first source frame is unknown, so the numbers apply as they are.
+            data |= {"times": times, "frame_numbers": np.array(numbers)}
+            data["first_number"] = np.array(np.nan)
+        if sides := re.match(r'# {"made_by": "omni".*"width": (\d+), "height": (\d+)', text[0]):
+            data["size"] = np.array(sides.groups()[::-1], float)
     except (OSError, StopIteration, AttributeError, ValueError, csv.Error) as error:
         raise OmniError(
             f"{path} must be a table with the numeric columns t, y and x; it has {header_text}, "
             f"separated by {separator!r} ({error!s:.200})".replace(" ()", "")
         ) from None
     has_names = bool(rows) and all(row.get("name") for row in rows)
-    return points, [row["name"] for row in rows] if has_names else None
+    return data, [row["name"] for row in rows] if has_names else None

@@ -17,4 +17,6 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     points = (tracks.tracks / np.array([width, height])).astype(np.float32)
     clip = {"points": points, "occluded": ~tracks.visible, "query_points": tracks.query_points}
     clip["size"] = np.array(tracks.size)
+    # Memory-mapped arrays would be pickled as a class that a safe reader refuses.
+    clip = {name: np.asarray(values) for name, values in clip.items()}
     path.write_bytes(pickle.dumps({"omni": clip}, protocol=4))

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import compress, islice
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import cv2
 import numpy as np
@@ -46,7 +47,9 @@ from omni.io.images.stacks import (
     read_tiff_fps,
     read_tiff_shape,
 )
-from omni.io.video.decoding import VideoInfo, decode_images, probe_video
+
+if TYPE_CHECKING:  # Reading the tracks of a run does not need to load FFmpeg.
+    from omni.io.video.decoding import VideoInfo
 
 __all__ = [
     "VideoSource",
@@ -89,7 +92,7 @@ class _Media:
     read: _FrameReader
     files: list[Path]
     is_partial: bool = False
-    info: VideoInfo | None = None
+    info: "VideoInfo | None" = None
 
     @property
     def is_sequence(self) -> bool:
@@ -184,6 +187,8 @@ class VideoSource:
     def native_rgba_frames(self) -> Iterator[np.ndarray]:
         """Yield the frames (H, W, 4) of a source with alpha, including transparent colors."""
         if self.media.info is not None:
+            from omni.io.video.decoding import decode_images
+
             yield from decode_images(self.path, self.frames)
         for file in filter(None, self.files):
             if (image := read_rgba(file)) is None:
@@ -260,7 +265,7 @@ class VideoSource:
         samples = self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)]
         lut = contrast_lut(map(self.to_uint8, self.media.read(samples)))
         if lut is not None:
-            _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path)
+            _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path.name)
         return replace(self, lut=lut)
 
 
@@ -311,7 +316,7 @@ def open_video(
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
-    _log.info("%s: %s", path, levels)
+    _log.info("%s: %s", Path(path).name, levels)
     fingerprint = hashlib.sha256(f"{source.fingerprint} {levels}".encode()).hexdigest()[:16]
     return replace(source, fingerprint=fingerprint, levels=levels)
 
@@ -397,6 +402,8 @@ def _open_media(path: Path, stop: int) -> _Media:
     with open(path, "rb") as file:
         if file.read(132)[128:] == b"DICM":
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
+    from omni.io.video.decoding import decode_images, probe_video
+
     info = probe_video(path, stop)
 
     def read(frames: range) -> Iterator[np.ndarray]:

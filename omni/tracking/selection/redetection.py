@@ -4,7 +4,7 @@ A flow chain that has slid onto an occluder stays there, but the point's descrip
 matched (see `omni.preprocess.descriptors`). Its position is modeled as a hidden Markov model over
 the patch grid. Flow defines the transitions. The likelihood combines the similarity to the query
 with the existing track, weighted by its confidence. The forward-backward algorithm gives the
-posterior in every frame.
+posterior in every frame, including those without descriptors of their own.
 
 A flow chain is a track made by composing optical flows from frame to frame.
 
@@ -110,6 +110,7 @@ class Redetector:
     def __init__(self, store: Store, flow_graph: FlowGraph, device: torch.device):
         assert store.descriptors is not None
         self._flow_graph, self._device = flow_graph, device
+        self._described = store.described_frames
         self._stored_descriptors = torch.from_numpy(store.descriptors)
         self._descriptors = self._stored_descriptors.to(device)
         self._masks = None if store.masks is None else self._to_device(store.masks)
@@ -167,7 +168,9 @@ class Redetector:
         self, xy: np.ndarray, confidence: np.ndarray, frames: np.ndarray, query: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
         """Run the forward-backward algorithm; return positions (N, T, 2) and sigma (N, T) in px."""
-        descriptors, count = self._sample_descriptors(frames, query), xy.shape[1]
+        nearest = self._described[np.abs(self._described - frames[:, None]).argmin(1)]
+        seen = np.where((nearest == frames)[:, None], query, xy[np.arange(len(xy)), nearest])
+        descriptors, count = self._sample_descriptors(nearest, seen), xy.shape[1]
         labels = self._to_device(self._flow_graph.lookup_labels(frames, query))
         arrays = xy / self._patch_size, confidence, frames, query / self._patch_size
         tracks, confidences, query_frames, queries = map(self._to_device, arrays)
@@ -205,16 +208,15 @@ class Redetector:
         """Compute the unnormalized likelihood (N, r, c) of each patch, keyed by frame."""
         likelihoods, at_query = {}, self._gaussian_density(points.query, MOTION_SIGMA_PATCHES)
         for t in times:
-            similarity = torch.einsum("nd,drc->nrc", points.descriptors, self._load_descriptors(t))
             confidence = points.confidence[:, t, None, None]
             track_term = 1 + confidence * (
                 self._gaussian_density(points.xy[:, t], TRACK_SIGMA_PATCHES) - 1
             )
-            likelihood = (
-                ((similarity - 1) / SIMILARITY_TEMPERATURE).exp()
-                * track_term
-                * self._match_labels(t, points.labels)
-            )
+            likelihood = track_term * self._match_labels(t, points.labels)
+            if t in self._described:
+                patches = self._load_descriptors(t)
+                similarity = torch.einsum("nd,drc->nrc", points.descriptors, patches)
+                likelihood = likelihood * ((similarity - 1) / SIMILARITY_TEMPERATURE).exp()
             likelihoods[t] = torch.where((points.frames == t)[:, None, None], at_query, likelihood)
         return likelihoods
 

@@ -1,13 +1,16 @@
 """Resource requests, against a real Ray instance and scripts that stand in for Slurm's commands."""
 
 import os
+import shutil
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 from commands import FAST_OPTIONS, write_clip
 
-from omni.batch import engines
+from omni.batch import engines, schedulers
+from omni.batch.cluster import Cluster
 from omni.batch.engines import run_batch
 from omni.batch.jobs import plan_batch
 from omni.batch.resources import Resources
@@ -69,13 +72,46 @@ def test_ray_tracks_a_video_given_by_a_relative_path(ray, runs, capsys):
     assert '"state": "done"' in capsys.readouterr().out and list(runs.glob("*/chains.npz"))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["ray", "slurm"])
+def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, monkeypatch):
+    request.getfixturevalue("ray") if engine == "ray" else pytest.importorskip("submitit")
+    if engine == "slurm" and shutil.which("srun"):
+        pytest.skip("would submit real jobs")
+    tasks, call = [], Cluster.call
+
+    def count_call(self, function, *args, **kwargs):
+        tasks.append(function.__name__)
+        return call(self, function, *args, **kwargs)
+
+    monkeypatch.setattr(Cluster, "call", count_call)
+    write_clip(Path("a.mp4").absolute(), 0, 7)
+    settings = "device=cpu model.window=4 flow.max_gap=1 optim.steps=3 optim.warm_start_steps=3"
+    command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
+    main([*command, "-o", "local"])
+    main([*command, "-o", "spread", "--engine", engine, "--jobs", "2"])
+    assert sorted(tasks) == ["_run_task", "_train_window", "_train_window"]
+    with np.load("local/tracks.npz") as local, np.load("spread/tracks.npz") as spread:
+        for name in ("tracks", "sigma"):
+            np.testing.assert_array_equal(spread[name], local[name])
+    assert list(Path("spread/tensorboard/window-2").glob("events.*"))
+    assert not list(Path("spread").glob("slurm-*"))
+
+
+@pytest.mark.parametrize("options", ["--jobs 2", "--engine ray --time 4h"])
+def test_options_of_another_engine_are_rejected_for_one_video(runs, capsys, options):
+    with pytest.raises(SystemExit, match="2"):
+        main(["optimize", "a.mp4", *options.split()])
+    assert f"leave out {options.split()[-2]}" in capsys.readouterr().err
+
+
 @pytest.fixture
 def slurm(runs, tmp_path, monkeypatch):
     pytest.importorskip("submitit").SlurmJob.watcher.clear()
     if sys.platform == "win32":
         pytest.skip("needs a POSIX shell")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(engines, "QUEUE_CHECK_SECONDS", 0)
+    monkeypatch.setattr(schedulers, "QUEUE_CHECK_SECONDS", 0)
 
     def install(**scripts):
         for name, script in scripts.items():
@@ -98,6 +134,19 @@ def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm, cap
         assert f"#SBATCH --{line}\n" in Path("submitted").read_text()
     assert "waiting for Slurm: Priority" in caplog.text
     assert "PartitionTimeLimit" in capsys.readouterr().err and Path("canceled").exists()
+
+
+def test_a_job_of_one_video_that_cannot_start_is_reported(slurm, runs):
+    cluster = Cluster("slurm", gpus_per_job=1)
+    cluster.connect(runs, "auto")
+    slurm(squeue="echo PartitionTimeLimit")
+    with pytest.raises(OmniError, match="PartitionTimeLimit"):
+        cluster.call(abs, -1, gpu=False)
+    assert Path("canceled").exists() and "gres" not in Path("submitted").read_text()
+    assert not list(runs.glob("slurm-*"))
+    slurm(sbatch="echo invalid partition >&2; exit 1")
+    with pytest.raises(OmniError, match="Slurm rejected"):
+        cluster.call(abs, -1)
 
 
 def test_slurm_failures_are_reported(slurm, runs):

@@ -12,7 +12,7 @@ from omni.config import load_config
 from omni.editing.painting import Painter, PaintLayer, composite_over
 from omni.field.motion import MotionField
 from omni.geometry.coords import length, pixel_centers, remap_image, transform_points
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from tests.omni.field.sliding_square import SIZE, get_velocity, is_on_square, make_video
@@ -32,7 +32,9 @@ def store(write_store, tmp_path_factory):
 def fields(store):
     settings = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6"
     config, fitted = load_config("default", settings.split()), []
-    for trainer in make_trainers(store, config, store.run / "checkpoint.pt", torch.device("cpu")):
+    fit = Fit.plan(store, config, store.run / "checkpoint.pt")
+    for index in range(len(fit.windows)):
+        trainer = fit.make_trainer(store, torch.device("cpu"), index)
         trainer.run()
         fitted.append(trainer.field.eval())
     return fitted

@@ -240,7 +240,7 @@ def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
     ]
     caplog.set_level("INFO", "omni")
     run = omni.optimize(tmp_path / "clip", tmp_path / "run", "omnimotion", settings)
-    assert "fit about" in caplog.text and "on disk" in caplog.text
+    assert "a guess for this flow provider" in caplog.text and "on disk" in caplog.text
     assert len(np.unique(run.store.pairs, axis=0)) == len(run.store.chained) == 5 * 4
     assert {"overlay", "color", "depth"} <= {path.stem for path in run.folder.glob("*.mp4")}
     tags = EventAccumulator(str(run.folder / "tensorboard")).Reload().Tags()

@@ -266,11 +266,12 @@ def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
 
 def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, tmp_path):
     zero_rates = dict(lr_bijection=0.0, lr_volume=0.0)
+    config = replace(tiny_config, loss=replace(tiny_config.loss, distortion=Term(0.2, 0.3, 0.6)))
     trainer = make_cpu_trainer(
-        small_store, tiny_config, tmp_path / "c.pt", evaluate_every=5, patience=2, **zero_rates
+        small_store, config, tmp_path / "c.pt", steps=50, evaluate_every=5, patience=2, **zero_rates
     )
     trainer.run()
-    assert trainer.step == 15, "the first evaluation and two that are no better"
+    assert trainer.step == 35, "the ramps end at step 30, and two evaluations are no better"
 
 
 @pytest.mark.slow

@@ -2,12 +2,14 @@
 
 import shutil
 import signal
+import time
 from itertools import pairwise
 
 import numpy as np
 import pytest
 import torch
 from sliding_square import compute_truth, make_video
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from training_helpers import CPU, at_step, diff_states
 
 from omni.config import load_config
@@ -16,13 +18,14 @@ from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import fit_key, load_windows, read_fit_progress, read_held_out_errors
 from omni.field.windows import plan_windows
 from omni.geometry.coords import grid_queries, length
-from omni.pipeline.fitting import make_trainers
+from omni.pipeline.fitting import Fit
+from omni.runtime.threads import torch_threads
 from omni.storage.window import select_window
 from omni.tasks.doctor import diagnose_pipeline
 
 SETTINGS = "model.window=6 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
-FILES = ["checkpoint.pt", "windows/0000.pt", "windows/0001.pt"]
+FILES = ["checkpoint.pt", "windows/0001.pt", "windows/0002.pt"]
 TIMES = np.arange(16)
 
 
@@ -60,12 +63,15 @@ def test_windows_end_at_cuts_and_skip_shots_of_one_frame(plan):
     assert plan(12, cuts=[1, 5, 6, 11]) == [range(1, 5), range(6, 11)]
 
 
-def fit(store, folder, stop_at=None):
-    """Fit all windows, with an optional interrupt, and return the steps that were trained."""
-    steps, stop = set(), at_step(stop_at, lambda: signal.raise_signal(signal.SIGINT))
-    for trainer in make_trainers(store, CONFIG, folder / FILES[0], CPU):
-        trainer.on_scalars = lambda step, values: (steps.add(step), stop(step, values))
-        trainer.run()
+def fit(store, folder, windows=(0, 1, 2), stop_at=None):
+    """Fit windows, with an optional interrupt, and return the (window, step) that were trained."""
+    planned, steps = Fit.plan(store, CONFIG, folder / FILES[0]), set()
+    stop = at_step(stop_at, lambda: signal.raise_signal(signal.SIGINT))
+    for index in windows:
+        trainer = planned.make_trainer(store, CPU, index)
+        trainer.on_scalars = lambda step, _, k=index: (steps.add((k, step)), stop((k, step), _))
+        with torch_threads(1):
+            trainer.run()
     return sorted(steps)
 
 
@@ -132,40 +138,68 @@ def test_derivatives_of_derivatives_are_right_across_windows(store):
 
 def test_every_window_reports_its_own_held_out_error(store):
     errors = read_held_out_errors(store.run / FILES[0], fit_key(store, CONFIG))
-    histories = [load_checkpoint(store.run / name)["history"] for name in (*FILES[1:], FILES[0])]
+    histories = [load_checkpoint(store.run / name)["history"] for name in FILES]
     assert [entry["window"] for entry in errors] == [0, 1, 2]
     assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]
     assert read_held_out_errors(store.run / FILES[0], "another fit") == []
 
 
-@pytest.mark.parametrize("step", [4, 6], ids=["between windows", "within a window"])
-def test_resuming_is_exact_and_repeats_no_step(store, tmp_path, step):
+def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path):
     with pytest.raises(KeyboardInterrupt):
-        fit(store, tmp_path, stop_at=step)
-    assert read_fit_progress(tmp_path / FILES[0], store, CONFIG) == (step, False)
-    next(make_trainers(store, CONFIG, tmp_path / FILES[0], CPU))  # killed before its first step
-    assert fit(store, tmp_path) == list(range(step + 1, 13))
+        fit(store, tmp_path, windows=(2, 0), stop_at=(0, 2))
+    assert read_fit_progress(tmp_path / FILES[0], store, CONFIG) == (6, False)
+    assert open_windows(store, tmp_path).frames == range(6)
+    assert fit(store, tmp_path) == [(0, 3), (0, 4), *((1, step) for step in range(1, 5))]
     assert_same_fit(store, tmp_path)
+
+
+@pytest.mark.slow
+def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, caplog):
+    make_trainer, others = Fit.make_trainer, set(FILES)
+
+    def wait_for_worker(self, store, device, index):
+        """Keep this process busy until the worker has saved the other windows."""
+        others.remove(FILES[index])
+        deadline = time.monotonic() + 300
+        while not all((tmp_path / name).exists() for name in others):
+            assert time.monotonic() < deadline
+            time.sleep(0.1)
+        return make_trainer(self, store, device, index)
+
+    monkeypatch.setattr(Fit, "make_trainer", wait_for_worker)
+    monkeypatch.setattr(Fit, "_count_jobs", lambda *_: 2)
+    caplog.set_level("INFO", "omni")
+    (tmp_path / "windows").mkdir()
+    (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
+    record = Fit.plan(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
+    assert_same_fit(store, tmp_path)
+    assert record["steps"] == 12 and record["windows"] == [[0, 5], [5, 10], [10, 15]]
+    assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))
+    for name in ("", "window-2", "window-3"):
+        tags = EventAccumulator(str(tmp_path / "tensorboard" / name)).Reload().Tags()
+        assert "held_out/median" in {*tags["scalars"], *tags["tensors"]}
 
 
 DAMAGE = {
     "missing": lambda path: path.unlink(),
     "truncated": lambda path: path.write_bytes(path.read_bytes()[:-100]),
-    "other window": lambda path: shutil.copy(path.with_stem("0001"), path),
+    "other window": lambda path: shutil.copy(path.with_stem("0002"), path),
     "other fit": lambda path: save_checkpoint(path, load_checkpoint(path) | {"key": "other"}),
 }
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_a_damaged_archive_is_reported_and_only_its_window_is_refitted(store, tmp_path, damage):
+def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp_path, damage):
     run = shutil.copytree(store.run, tmp_path / "run")
+    opened = open_windows(store, run)
     DAMAGE[damage](run / FILES[1])
-    with pytest.raises(DamagedError, match=r"0000\.pt .* run `omni fit`"):
-        open_windows(store, run).render(0)
+    with pytest.raises(DamagedError, match=r"0001\.pt .* run `omni fit`"):
+        opened.render(7)
+    assert open_windows(store, run).frames == range(6)
     *_, finding = diagnose_pipeline(run)
-    assert finding.status == "problem" and "0000.pt" in str(finding)
+    assert finding.status == "problem" and "0001.pt" in str(finding)
     assert not read_fit_progress(run / FILES[0], store, CONFIG)[1]
-    assert fit(store, run) == [1, 2, 3, 4]
+    assert fit(store, run) == [(1, step) for step in range(1, 5)]
     assert_same_fit(store, run)
 
 

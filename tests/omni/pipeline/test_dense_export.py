@@ -1,6 +1,7 @@
 """Dense tracks and flow: their selection, their files, and resuming an export."""
 
 import logging
+import os
 import shutil
 
 import cv2
@@ -10,7 +11,10 @@ from commands import FAST_OPTIONS, run_cli, write_clip
 from PIL import Image
 
 import omni
+from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
+from omni.io.tracks.registry import FORMATS
+from omni.pipeline.dense import warn_if_outdated
 from omni.tracking.corrections import Edit
 from omni.tracking.dense import DenseTracker
 
@@ -26,7 +30,7 @@ def run(small_store, tmp_path, monkeypatch):
 def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, caplog):
     with caplog.at_level(logging.INFO, "omni"):
         assert run_cli("export", "run", "-o", "d.npz", "--dense", "--grid", 4, "--every", 3) == 0
-    assert "384 tracks" in caplog.text and "0.0714 MB" in caplog.text
+    assert "384 tracks" in caplog.text and "0.1 MB" in caplog.text
     tracks = omni.Tracks.load("d.npz")
     np.testing.assert_allclose(tracks.tracks, run.dense([0, 3], 4).tracks, atol=1e-3)
     images = tracks.to_images(3)
@@ -38,6 +42,28 @@ def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, 
     np.testing.assert_allclose(converted + 0.5, tracks.tracks, atol=1e-5)
     assert run_cli("evaluate", "c.npz", "d.npz") == 0
     np.testing.assert_array_equal(run.queries("d.npz"), tracks.query_points)
+
+
+@pytest.mark.parametrize("entry", [f for f in FORMATS if f.read_as], ids=lambda entry: entry.name)
+def test_omni_reads_back_its_dense_export(run, entry):
+    path = f"dense{(entry.suffixes or ['.npz'])[0]}"
+    omni.export(run, path, dense=True, grid=16, every=3, format=entry.name)
+    expected = run.dense([0, 3], 16)
+    for read in [load_truth, omni.Tracks.load][: 1 + (entry.read_as == "tracks")]:
+        result = read(path)
+        assert result.size == SIZE
+        np.testing.assert_allclose(result.tracks, expected.tracks, atol=1e-3)
+        np.testing.assert_array_equal(result.visible, expected.visible)
+        np.testing.assert_array_equal(result.query_points, expected.query_points)
+
+
+def test_dense_tracks_of_an_earlier_state_are_reported_and_kept(run, caplog):
+    (path := run.folder / "dense.npz").touch()
+    warn_if_outdated(run)
+    assert not caplog.messages
+    os.utime(path, (0, run.store.file("frames").stat().st_mtime - 10))
+    warn_if_outdated(run)
+    assert "dense.npz" in caplog.text and path.exists()
 
 
 def test_label_and_mask_files_select_every_pixel_of_the_object(plate_run, tmp_path):
@@ -129,7 +155,7 @@ def test_interrupted_export_reuses_only_valid_batches(run, tmp_path, monkeypatch
 def test_export_that_does_not_fit_on_the_disk_is_refused(run, tmp_path, monkeypatch):
     usage = shutil.disk_usage(tmp_path)._replace(free=10**6)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    with pytest.raises(omni.OmniError, match=r"needs 1\.14 MB"):
+    with pytest.raises(omni.OmniError, match=r"needs 1\.1 MB"):
         omni.export(run, "d.npz", dense=True)
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
 

@@ -1,5 +1,6 @@
 """Imported tracks and trackers, on a small ball that bounces too fast for optical flow."""
 
+import re
 import shutil
 import sys
 from dataclasses import replace
@@ -143,6 +144,30 @@ def test_a_refusal_names_the_option_that_converts_the_file(run, save, tracks, vi
     assert ball_error(run).max() < 2
 
 
+@pytest.mark.parametrize("scale", [(0.8, 0.8), (0.88, 0.88), (0.8, 1)])
+def test_an_uncommon_scale_is_estimated(run, save, scale):
+    noise = np.random.default_rng(0).normal(0, 0.3, TRACKS.shape)
+    with pytest.raises(OmniError, match="--matches-size") as refusal:
+        import_matches(run, save(TRACKS * scale + noise))
+    size = [int(side) for side in re.findall(r"size (\d+) (\d+)", str(refusal.value))[0]]
+    np.testing.assert_allclose(size, np.multiply(SIZE, scale[::-1]), rtol=0.05)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_noise_is_not_taken_for_a_scale(run, save, seed):
+    noise = np.random.default_rng(seed).normal(0, 1.2, TRACKS.shape)
+    import_matches(run, save((TRACKS + noise)[:: 1 + 2 * seed], VISIBLE[:: 1 + 2 * seed]))
+    assert run.matches is not None
+
+
+def test_inverted_flags_are_named(run, save):
+    with pytest.raises(OmniError, match="inverted"):
+        import_matches(run, save(TRACKS, ~VISIBLE))
+    tracks = omni.Tracks.load(save(), SIZE)
+    with pytest.raises(OmniError, match="inverted"):
+        import_matches(run, replace(tracks, visible=~tracks.visible))
+
+
 def test_tracks_of_another_size_are_refused_before_any_work(video, save, tmp_path, capsys):
     command = ["optimize", str(video), "-o", str(tmp_path / "new"), "--matches"]
     with pytest.raises(SystemExit) as stopped:
@@ -209,6 +234,7 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
         (lambda tracks, visible: (tracks.swapaxes(0, 1), visible.T), "shapes"),
         (lambda tracks, visible: (tracks[..., ::-1], visible), "own queries"),
         (lambda tracks, visible: (tracks, 8.0 * visible - 4), "logits"),
+        (lambda tracks, visible: (tracks, ~visible), "inverted"),
     ],
 )
 def test_malformed_results_are_explained(run, change, problem):

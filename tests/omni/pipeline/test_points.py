@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import logging
 import shutil
 import tempfile
 
@@ -21,11 +22,16 @@ QUERIES = torch.tensor([[[0, 40, 30], [2, 20.25, 12]]])
 
 
 @pytest.mark.parametrize("fit", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_cotracker_tensors_give_cotracker_results_and_leave_no_files(tmp_path, monkeypatch, fit):
+def test_cotracker_tensors_give_cotracker_results_and_leave_no_files(
+    tmp_path, monkeypatch, caplog, fit
+):
+    caplog.set_level(logging.INFO, "omni")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     video = 0.9 * torch.tensor(VIDEO).permute(0, 3, 1, 2)[None].float()  # not 8-bit levels
-    tracks = omni.track_points(video, QUERIES, "txy", fit, config="draft", overrides=SETTINGS)
+    queries = QUERIES.bfloat16()
+    tracks = omni.track_points(video, queries, "txy", fit, config="draft", overrides=SETTINGS)
+    assert str(tmp_path) not in caplog.text
     assert not list(tmp_path.glob("omni-*")) and not (tmp_path / "runs").exists()
     positions, visible = tracks.to_torch()
     assert positions.shape == (1, 3, 2, 2) and visible.shape == (1, 3, 2) and visible.all()
@@ -35,6 +41,13 @@ def test_cotracker_tensors_give_cotracker_results_and_leave_no_files(tmp_path, m
     with np.load("c.npz") as saved:
         np.testing.assert_array_equal(saved["pred_tracks"], positions)
         np.testing.assert_array_equal(saved["queries"], QUERIES)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("fit", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_no_queries_give_no_tracks(fit):
+    tracks = omni.track_points(VIDEO, QUERIES[:, :0], fit=fit, config="draft", overrides=SETTINGS)
+    assert tracks.tracks.shape == (0, 3, 2)
 
 
 def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, tmp_path):

@@ -53,6 +53,15 @@ def test_small_poor_object_is_named(assess):
     assert "data.resolution" in record["suggestion"]
 
 
+@pytest.mark.parametrize("broken", [(), range(12)])
+def test_object_without_samples_is_judged_by_tracking_it(assess, monkeypatch, broken):
+    monkeypatch.setattr("omni.pipeline.quality._sample_flow", lambda run: ())
+    labels = np.full((12, 48, 64), 255, np.uint8)
+    labels[0], labels[0, 10:16, 10:16] = 0, 3
+    record = assess(broken, labels=labels)
+    assert list(record["objects"]) == ["3"] and record["poor_objects"] == [3] * bool(broken)
+
+
 @pytest.mark.slow
 def test_fitted_run_reports_its_quality_and_convergence(plate_run, tmp_path):
     record = plate_run.report["stages"]["quality"]

@@ -333,7 +333,7 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
 def test_tracking_avoids_slow_imports(optimized):
     """Each of these modules would add about half a second to every command."""
     script = f"import sys, omni; omni.load({str(optimized[0].folder)!r}).tracks([[0, 20, 20]]); "
-    script += "print({'sympy', 'scipy.signal', 'torch._dynamo'} & sys.modules.keys())"
+    script += "print({'sympy', 'scipy.signal', 'torch._dynamo', 'av'} & sys.modules.keys())"
     process = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
     assert process.stdout.strip() == "set()", process.stderr
 

@@ -7,6 +7,7 @@ import numpy as np
 import omni
 from omni.evaluation.synthetic.clip import make_clip
 from omni.io.tracks.api import Tracks
+from omni.pipeline.long_track_cover import cover_with_long_tracks
 from omni.tracking.predictor import TrackPredictor
 
 
@@ -30,3 +31,7 @@ def test_grid_is_tracked_once_and_announced_before_the_previews(tmp_path, monkey
     assert str(run.paths.tracks) in announced[0]
     for path, view in (run.paths.tracks, run), (run.paths.chains, run.without_fit()):
         np.testing.assert_equal(Tracks.load(path).arrays, view.tracks(grid).arrays)
+    covered = cover_with_long_tracks(run, 16, run.tracks(grid[:1]))
+    for t in (0, 4):
+        cells = covered.tracks[covered.visible[:, t], t] // 16
+        assert len(np.unique(cells, axis=0)) >= 12, "every cell of 3 x 4 shows a track"

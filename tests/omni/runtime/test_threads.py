@@ -4,7 +4,13 @@ import cv2
 import pytest
 import torch
 
-from omni.runtime.threads import MIN_ITEMS_PER_THREAD, map_in_order, run_in_slices
+from omni.runtime.threads import (
+    MIN_ITEMS_PER_THREAD,
+    is_canceled,
+    map_in_order,
+    run_in_slices,
+    torch_threads,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -23,13 +29,13 @@ def test_slices_cover_all_items_in_order(count, max_size):
 
 
 def test_slices_run_in_parallel_with_single_threaded_libraries():
-    barrier, thread_limits = threading.Barrier(3, timeout=20), set()
+    barrier, thread_limits = threading.Barrier(2, timeout=20), set()
 
     def work(rows):
         thread_limits.add((torch.get_num_threads(), cv2.getNumThreads()))
         return barrier.wait()
 
-    assert len(run_in_slices(work, 3 * MIN_ITEMS_PER_THREAD, 1000, 1)) == 3
+    assert len(run_in_slices(work, 3 * MIN_ITEMS_PER_THREAD, 1000, 1)) == 2
     assert thread_limits == {(1, 1)}
 
 
@@ -69,10 +75,58 @@ def test_interleaved_generators_leave_thread_limits_unchanged():
 
     before, results = limits(), []
     for pair in zip(map_in_order(str, range(7)), map_in_order(limits, range(7)), strict=True):
-        assert limits() == before
+        assert torch.get_num_threads() == 3
         results.append(pair)
     assert limits() == before
     assert results == [(str(index), (1, 1)) for index in range(7)]
+
+
+def test_slices_do_not_depend_on_the_number_of_threads():
+    with torch_threads(1):
+        serial = run_in_slices(lambda rows: rows, 3000, 700, 1)
+    assert run_in_slices(lambda rows: rows, 3000, 700, 1) == serial
+
+
+def test_a_slow_item_does_not_idle_the_other_threads_and_few_are_taken_ahead():
+    fifth_done, taken = threading.Event(), []
+    items = (taken.append(item) or item for item in range(100))
+    results = map_in_order(
+        lambda k: fifth_done.set() if k == 5 else k or fifth_done.wait(20), items
+    )
+    assert next(results) is True and len(taken) == 6
+    results.close()
+
+
+@pytest.mark.parametrize("outer", [1, 2, 6])
+def test_nested_tasks_use_all_cores_and_no_more(outer):
+    barrier, slots = threading.Barrier(3, timeout=20), threading.Semaphore(3)
+
+    def inner(item):
+        assert slots.acquire(blocking=False)
+        if outer < 3:
+            barrier.wait()
+        threading.Event().wait(0.002)
+        slots.release()
+        return item
+
+    results = map_in_order(lambda _: list(map_in_order(inner, range(3))), range(outer))
+    assert list(results) == [[0, 1, 2]] * outer
+
+
+def test_a_failure_cancels_and_awaits_the_running_tasks():
+    started, stopped = threading.Barrier(2, timeout=20), []
+
+    def work(item):
+        started.wait()
+        if item == 0:
+            raise MemoryError
+        while not is_canceled():
+            threading.Event().wait(0.001)
+        stopped.append(item)
+
+    with pytest.raises(MemoryError):
+        list(map_in_order(work, range(2)))
+    assert stopped == [1] and not is_canceled()
 
 
 def fail(rows):

@@ -61,6 +61,20 @@ def test_lost_ball_is_not_visible_and_is_reported(kind, field, store, caplog):
     assert "appearance" in predictor.explain(QUERIES[0]).invisible_reason[3]
 
 
+@pytest.mark.parametrize("reason", [None, "returns", "leaves", "covered", "few times"])
+def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, reason):
+    predictor = TrackPredictor(store, None, 64)
+    tracks = predictor.tracks(QUERIES[1:])
+    tracks.visible[0, 1:], tracks.visibility[0, 1:], tracks.confidence[0, 1:] = False, 0.3, 0.1
+    tracks.visible[0, 4] = reason == "returns"
+    tracks.tracks[0, 1:] += 1000 * (reason == "leaves")
+    labels = np.zeros(store.frames.shape[:3], np.uint8)
+    labels[1:] = 2 if reason == "covered" else 255
+    monkeypatch.setattr(type(store), "labels", labels)
+    predictor.lost.warn(tracks.select_times(np.arange(3)) if reason == "few times" else tracks)
+    assert ("0,150,200 in frames 1-4" in caplog.text) if reason is None else not caplog.messages
+
+
 def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
     x, y = 2 * BALL[2]
     predictor = TrackPredictor(store, None, 64).with_corrections(

@@ -203,7 +203,7 @@ def test_a_depth_slice_shows_its_colors_where_it_is_opaque(fitted):
     field = deepcopy(fitted.trainer.field)
     red = torch.tensor([0.0, 1, 0, 0])
     field.volume.forward = lambda points: red + (points[..., :1] - 0.5).sign() * torch.eye(4)[0]
-    first, last = (draw_depth_slice(field, k) for k in (0, len(field.bijection.bands) - 1))
+    first, last = (draw_depth_slice(field, k, 512) for k in (0, len(field.bijection.bands) - 1))
     left, right = np.array_split(first, 2, axis=1)
     assert (right == (255, 0, 0)).all() and (last == (255, 0, 0)).all()
     assert np.ptp(left[:, :-1], axis=-1).max() == 0 and len(np.unique(left[:, :-1])) == 2

@@ -1,0 +1,85 @@
+"""Process a long, large video from scratch, and compare its cost with omni's estimate.
+
+    python benchmarks/large_video.py clip.mp4 -o large_video.json
+
+The clip is played forward and back, and resized. Memory is the largest sum of the resident sizes of
+omni's processes, which includes memory-mapped files and counts shared libraries in each of them.
+"""
+
+import argparse
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import cv2
+import numpy as np
+import psutil
+from record import format_markdown, write_record
+
+from omni.io.video.source import open_video
+from omni.io.video.writing import write_video
+from omni.storage.layout import RunPaths
+from omni.storage.report import read_report
+
+POLL_SECONDS = 0.25
+
+
+def build_video(clip: Path, path: Path, count: int, size: tuple[int, int]) -> None:
+    """Write `count` frames of `size` (H, W), playing a short clip forward and back."""
+    frames = list(open_video(clip))
+    order = np.pad(np.arange(len(frames)), (0, count), "reflect")[:count]
+    resized = (cv2.resize(frames[t], size[::-1], interpolation=cv2.INTER_CUBIC) for t in order)
+    write_video(path, resized, 24, fast=True)
+
+
+def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float | None]:
+    """Run `omni optimize`, and return its cost and the time at which the first tracks existed."""
+    command = [sys.executable, "-m", "omni.cli", "optimize", str(video), "-o", str(run)]
+    paths, start, peak, first = RunPaths(run), time.monotonic(), 0, None
+    process = psutil.Popen([*command, "--config=cpu", *(f"--set={item}" for item in overrides)])
+    while process.poll() is None:
+        with suppress(psutil.NoSuchProcess):
+            family = [process, *process.children(recursive=True)]
+            peak = max(peak, sum(member.memory_info().rss for member in family))
+        if first is None and (paths.preliminary.exists() or paths.chains.exists()):
+            first = round(time.monotonic() - start, 1)
+        time.sleep(POLL_SECONDS)
+    if process.returncode:
+        sys.exit("omni optimize failed")
+    return {
+        "seconds": round(time.monotonic() - start, 1),
+        "peak_memory_mb": round(peak / 2**20),
+        "disk_mb": round(sum(f.stat().st_size for f in run.rglob("*") if f.is_file()) / 2**20),
+        "preliminary_seconds": first,
+    }
+
+
+def main() -> None:
+    """Build the video, process it, print a table and write the record."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("clip", type=Path, help="short video or folder of frames")
+    parser.add_argument("--frames", type=int, default=240, help="length of the video")
+    parser.add_argument("--size", type=int, nargs=2, default=[1080, 1920], help="height and width")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("--keep", type=Path, help="new folder in which to keep the video and run")
+    parser.add_argument("-o", "--out", type=Path, help="JSON file to write")
+    options = parser.parse_args()
+    if options.keep and options.keep.exists():
+        parser.error(f"{options.keep} exists, but the run must start from scratch")
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = options.keep or Path(temporary)
+        build_video(options.clip, folder / "video.mp4", options.frames, tuple(options.size))
+        measured = measure_run(folder / "video.mp4", folder / "run", options.set)
+        report = read_report(folder / "run")
+    estimate = report["estimate"]
+    rows = [(name, value, estimate.get(name)) for name, value in measured.items()]
+    print(format_markdown(["", "measured", "estimated"], rows))
+    if options.out:
+        stages = {name: stage["seconds"] for name, stage in report["stages"].items()}
+        write_record(options.out, results=[measured], estimate=estimate, stage_seconds=stages)
+
+
+if __name__ == "__main__":
+    main()
