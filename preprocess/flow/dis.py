@@ -197,7 +197,7 @@ def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     flow = _rescale_flow(
         frames[0], _smooth_multiscale(frames, flow, _SMOOTHING_SCALES), _REFINEMENT_SCALE
     )
-    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
+    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow, warps=1), 5), 1)
 
 
 def _smooth_multiscale(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:

@@ -41,13 +41,11 @@ class Network(Protocol):
         name: Identifier of the network, its weights and its settings.
         batch: Number of pairs that it processes at once.
         resolution: Short side of its input in pixels.
-        busy_seconds: Time that it has run so far, during which other calls had to wait.
     """
 
     name: str
     batch: int
     resolution: int
-    busy_seconds: float
 
     def predict(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Predict the finite `(h, w, 2)` float32 flow of equally sized pairs, in their pixels."""

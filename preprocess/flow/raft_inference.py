@@ -3,7 +3,6 @@
 import hashlib
 import logging
 import math
-import time
 from collections import OrderedDict
 from collections.abc import Sequence
 from threading import Lock
@@ -68,7 +67,7 @@ class RaftInference:
 
     def __init__(self, weights: Weights, device: str, config: FlowConfig):
         self.name = f"{weights.name}-{config.updates}updates-{config.raft_resolution}px"
-        self.resolution, self.busy_seconds = config.raft_resolution, 0.0
+        self.resolution = config.raft_resolution
         variant, remedy = weights.network.removeprefix("raft-"), "set flow.weights to another file"
         with wrap_load_errors(weights.path, f"RAFT-{variant}", remedy):
             network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
@@ -98,14 +97,12 @@ class RaftInference:
         ]
         flows: list[np.ndarray] = []
         with self._lock:
-            start = time.perf_counter()
             while len(flows) < len(inputs):
                 batch = self._try_batch(inputs[len(flows) :][: self.batch])
                 if np.isfinite(batch).all():
                     flows += batch
                 else:
                     self._use_single_precision()
-            self.busy_seconds += time.perf_counter() - start
         return [resize_flow(flow, size) for flow in flows]
 
     def _use_single_precision(self) -> None:

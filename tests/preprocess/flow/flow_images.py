@@ -48,7 +48,7 @@ def compute_reference_cost(source: np.ndarray, target: np.ndarray) -> np.ndarray
 class FixedNetwork:
     """Stand-in for RAFT that predicts a fixed flow and records its inputs."""
 
-    name, batch, resolution, busy_seconds = "raft-fixed", 1, 480, 0.0
+    name, batch, resolution = "raft-fixed", 1, 480
 
     def __init__(self, *flow):
         self.flow, self.inputs = np.float32(flow), []
