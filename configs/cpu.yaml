@@ -2,5 +2,5 @@
 data: {resolution: 256}
 flow: {raft_resolution: 256}
 descriptors: {stride: 3}
-sampling: {color_rays: 448}
+sampling: {color_rays: 384}
 optim: {warm_start_steps: 100}

@@ -4,5 +4,5 @@ data: {resolution: 144}
 flow: {provider: search, resolution: 256}
 descriptors: {provider: none}
 objects: {provider: none}
-sampling: {color_rays: 448}
+sampling: {color_rays: 384}
 optim: {warm_start_steps: 100}

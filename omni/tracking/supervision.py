@@ -34,7 +34,7 @@ MIN_SUPERVISION_SIGMA_PX = 0.25
 QUERY_INTERVAL_FRAMES = 3
 """Interval between the frames in which tracks start."""
 
-MAX_QUERIES_PER_FRAME = 280
+MAX_QUERIES_PER_FRAME = 250
 MIN_PIXELS_PER_QUERY = 16
 """Area of a frame per query, which limits the number of tracks in small videos."""
 

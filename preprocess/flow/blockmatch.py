@@ -14,6 +14,7 @@ from omni.preprocess.flow.matching import find_best_displacements
 __all__ = ["block_match"]
 
 _SHORT_SIDE_PX = 128  # approximate short side of the downscaled images
+_MAX_UNSCALED_SIDE_PX = 144  # longer images are at least halved, even narrow crops of an object
 _SEARCH_RADIUS_PX = 16  # in the downscaled images
 
 _SHIFTS = np.arange(-_SEARCH_RADIUS_PX, _SEARCH_RADIUS_PX + 1)
@@ -34,7 +35,7 @@ def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
         `(h, w, 2)` float32 flow in pixels.
     """
     size = image1.shape[1], image1.shape[0]
-    factor = max(1, round(min(size) / _SHORT_SIDE_PX))
+    factor = max(2 if max(size) > _MAX_UNSCALED_SIDE_PX else 1, round(min(size) / _SHORT_SIDE_PX))
     small_size = -(-size[0] // factor), -(-size[1] // factor)
     small = (
         cv2.resize(image, small_size, interpolation=cv2.INTER_AREA) for image in (image1, image2)

@@ -18,7 +18,7 @@ from omni.geometry.coords import make_coarse_grid, remap_image, tolerance_scale
 
 __all__ = ["DepthTracks", "estimate_depth_map"]
 
-COMPARED_GAPS = (1, 2, 4)
+COMPARED_GAPS = (1, 3)
 """Frame gaps at which the motion at a knot is checked against the images."""
 
 GRID_SPACING_PX = 8
