@@ -303,7 +303,8 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
     if masks and inputs.video:  # unlike a user's masks, the ground truth may have no objects
         inputs = replace(inputs, masks=load_masks(masks, inputs.video), sources={"masks": masks})
     if previous.get("preprocess", code["preprocess"]) != code["preprocess"]:
-        for path in (run.paths.checkpoint, run.paths.manifest, run.paths.store, run.paths.report):
+        paths = run.paths
+        for path in (paths.checkpoint, paths.windows, paths.manifest, paths.store, paths.report):
             remove(path)
     store = Store.create(folder)
     if previous.get("predict") != code["predict"]:

@@ -48,6 +48,10 @@ PROBE_GAP_FRAMES = 4
 MIN_UNRELIABLE_FRACTION = 0.1
 """Fraction of an object's pixels whose whole-frame flow must be unreliable to justify a cutout."""
 
+CONTEXT_FRAMES = 32
+"""Frames that a cutout covers before its first difficult frame and after its last. Only queries in
+its frames use it."""
+
 
 def choose_cutout_side(store: Store) -> int:
     """Return the side of a store's cutouts in pixels: 256, or less for smaller frames."""
@@ -72,9 +76,10 @@ def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
         is_hard = failures >= MIN_UNRELIABLE_FRACTION * probed[frames, label].sum()
         has_gaps = frames[-1] - frames[0] >= len(frames)
         if len(frames) >= MIN_FRAMES and (is_hard or has_gaps):
-            cutout = _fit_crop(
-                label, frames, np.array([*boxes.values()]), choose_cutout_side(store)
-            )
+            hard = unreliable[frames, label] > MIN_UNRELIABLE_FRACTION * probed[frames, label]
+            kept = _select_frames(frames, hard)
+            corners = np.array([boxes[t] for t in kept.tolist()])
+            cutout = _fit_crop(label, kept, corners, choose_cutout_side(store))
             candidates.append((failures / len(frames), cutout))
     cutouts, budget = [], max_per_frame * store.num_frames
     for _, cutout in sorted(candidates, key=lambda candidate: -candidate[0]):
@@ -82,6 +87,15 @@ def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
             cutouts.append(cutout)
             budget -= len(cutout.frames)
     return cutouts
+
+
+def _select_frames(frames: np.ndarray, hard: np.ndarray) -> np.ndarray:
+    """Trim an object's frames (S,) to the span around its occlusions and its `hard` (S,) frames."""
+    gaps = np.flatnonzero(np.diff(frames) > 1)
+    index = np.concatenate([np.flatnonzero(hard), gaps, gaps + 1])
+    if not len(index):
+        return frames
+    return frames[max(index.min() - CONTEXT_FRAMES, 0) : index.max() + CONTEXT_FRAMES + 1]
 
 
 def _find_boxes(store: Store) -> dict[tuple[int, int], dict[int, list[float]]]:

@@ -393,6 +393,15 @@ def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     assert np.isfinite(tracks).all()
 
 
+def test_frames_between_the_described_ones_repeat_their_descriptors(clip, dinov2, tmp_path):
+    settings = DescriptorConfig(weights=str(dinov2), stride=4)
+    config = replace(make_config(max_gap=1), descriptors=settings)
+    store = prepare(clip, tmp_path / "run", config, progress=False)
+    assert store.described_frames.tolist() == [2, 5, 8]
+    changes = np.diff(store.descriptors, axis=0).any((1, 2, 3))
+    assert np.flatnonzero(changes).tolist() == [3, 6]
+
+
 @pytest.mark.slow
 def test_descriptor_extraction_resumes_after_an_interruption(clip, dinov2, tmp_path, monkeypatch):
     config = replace(make_config(max_gap=1), descriptors=DescriptorConfig(weights=str(dinov2)))

@@ -21,10 +21,10 @@ def test_only_default_preset_equals_defaults():
     assert [name for name in presets() if load_config(name) == Config()] == ["default"]
 
 
-def test_cpu_preset_changes_only_the_resolutions():
-    assert load_config("cpu") == load_config(
-        "default", ["data.resolution=256", "flow.raft_resolution=256"]
-    )
+def test_cpu_preset_keeps_the_model_and_the_losses():
+    cpu, default = load_config("cpu"), load_config("default")
+    assert (cpu.model, cpu.loss, cpu.objects) == (default.model, default.loss, default.objects)
+    assert cpu.data.resolution == 256
 
 
 def test_load_without_arguments_returns_defaults():

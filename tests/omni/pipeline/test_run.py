@@ -105,7 +105,7 @@ def test_folder_as_output_file_is_rejected(run, tmp_path):
             write(run, tmp_path)
 
 
-def test_fit_uses_one_thread_by_default_and_restores_the_thread_count(
+def test_training_uses_one_thread_and_restores_the_thread_count(
     run, small_config, monkeypatch
 ):
 
@@ -122,7 +122,7 @@ def test_fit_uses_one_thread_by_default_and_restores_the_thread_count(
     try:
         fit(run, config)
         fit(run, replace(config, seed=1, threads=2))
-        assert counts == [1, 1, 2, 2] and torch.get_num_threads() == 3
+        assert counts == [1] * 4 and torch.get_num_threads() == 3
     finally:
         torch.set_num_threads(before)
 

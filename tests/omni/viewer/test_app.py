@@ -74,14 +74,17 @@ def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, 
     run = omni.load(plate_run.folder, "cpu")
     view = run.without_fit() if source == "flow" else run.with_source("field")
     fused = Tracks.load(client.folder / "tracks.npz")
-    expected, query = view.tracks(fused.query_points).tracks, fused.query_points[7]
-    assert np.abs(expected[7] - fused.tracks[7]).max() > 2e-3, "the sources must differ"
+    expected = view.tracks(fused.query_points).tracks
+    difference = np.abs(expected - fused.tracks).max((1, 2))
+    row = [difference.argmax()]
+    (query,) = fused.query_points[row]
+    assert difference.max() > 2e-3, "the sources must differ"
     parameters = f"run=a/run&source={source}&points={','.join(map(str, query))}"
     _, stored = decode_tracks(client.get(f"/tracks?{parameters}"))
     _, clicked = decode_tracks(client.get(f"/query?{parameters}"))
     exported = np.load(io.BytesIO(client.get(f"/export?{parameters}&format=npz").data))["tracks"]
-    for tracks in (stored[7:8, :, :2], clicked[..., :2], exported):
-        np.testing.assert_allclose(tracks, expected[7:8], atol=1e-3)
+    for tracks in (stored[row, :, :2], clicked[..., :2], exported):
+        np.testing.assert_allclose(tracks, expected[row], atol=1e-3)
     assert len(client.get(f"/explain?{parameters}").json["source"]) == 8
 
 

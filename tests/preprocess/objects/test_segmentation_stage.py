@@ -18,6 +18,7 @@ from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pipeline import prepare
 from omni.pretrained.sam2 import Sam2
 from omni.pretrained.weights import Weights, find_weights
+from omni.runtime.threads import torch_threads
 from omni.storage.stage import Stage
 
 SETTINGS = """
@@ -100,6 +101,14 @@ def test_fit_rejects_other_object_settings():
     changed = ["objects.limit=1"]
     with pytest.raises(OmniError, match="a fit cannot apply objects.limit=1"):
         keep_preprocessing_settings(load_config("cpu", changed), load_config("cpu"), changed)
+
+
+@pytest.mark.slow
+def test_labels_do_not_depend_on_the_number_of_threads(tmp_path, encoded):
+    frames, _ = render_balls(10)
+    serial = segment(tmp_path, frames)
+    with torch_threads(3):
+        assert np.array_equal(segment(tmp_path, frames, run="parallel"), serial) and serial.any()
 
 
 @pytest.mark.slow

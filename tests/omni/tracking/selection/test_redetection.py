@@ -52,6 +52,16 @@ def redetect(store, confidence, visibility, frame=0, device="cpu"):
     return xy[0], sigma[0], source[0, :, 0] == len(SOURCES)
 
 
+@pytest.mark.parametrize("frame", [0, 4])
+def test_point_is_redetected_in_the_frames_that_have_descriptors(store, frame):
+    described = list(range(1, FRAMES, 3))
+    store.meta("descriptors")["frames"] = described
+    store.descriptors[:] = store.descriptors[np.minimum(np.arange(FRAMES) // 3 * 3 + 1, 13)]
+    xy, _, replaced = redetect(store, 0.1, 0.6, frame)
+    assert np.linalg.norm(xy - OBJECT_XY, axis=-1)[described].max() <= PATCH
+    assert replaced[[10, 13]].all()
+
+
 @pytest.mark.parametrize("frame", [0, 3])
 def test_lost_point_is_redetected_by_appearance(store, frame):
     xy, sigma, replaced = redetect(store, 0.1, 0.6, frame)

@@ -1,0 +1,29 @@
+import numpy as np
+from flow_images import make_texture
+
+from omni.preprocess.flow.dis import DisFlow
+from omni.preprocess.flow.foreground import ForegroundFlow
+
+
+def place_object(x, y):
+    image = np.full((128, 128, 3), (90, 120, 60), np.uint8)
+    image[y : y + 40, x : x + 30] = make_texture((40, 30))
+    return image
+
+
+def test_only_the_box_around_the_object_is_estimated(monkeypatch):
+    sizes, estimate = [], DisFlow.estimate
+    monkeypatch.setattr(
+        DisFlow, "estimate", lambda *args: sizes.append(args[1].shape[:2]) or estimate(*args)
+    )
+    (flow,) = ForegroundFlow(DisFlow()).estimate_batch(
+        [(place_object(2, 50), place_object(8, 47), None)]
+    )
+    assert flow.shape == (128, 128, 2) and sizes == [(40 + 3 + 16, 38 + 8)]
+    assert np.median(np.abs(flow[50:90, 2:32] - (6, -3))) < 0.1
+
+
+def test_images_without_an_object_have_no_flow():
+    image = np.zeros((48, 48, 3), np.uint8)
+    flow = ForegroundFlow(DisFlow()).estimate(image, image)
+    assert flow.shape == (48, 48, 2) and np.abs(flow).max() < 0.1
