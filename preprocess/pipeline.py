@@ -698,8 +698,9 @@ class _CutoutJob(_PreprocessingJob):
 
     def _select_provider(self) -> FlowProvider | None:
         provider = super()._select_provider()
-        # Networks need batches of one size, and gain little from smaller images.
-        return ForegroundFlow(provider) if isinstance(provider, DisFlow) else provider
+        if isinstance(provider, DisFlow):  # networks need batches of one size
+            return ForegroundFlow(DisFlow(provider.workers, sharpen_distant=False))
+        return provider
 
     def _find_cuts(self, frames: np.ndarray) -> list[int]:
         return []

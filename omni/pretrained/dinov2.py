@@ -18,6 +18,7 @@ from torch import Tensor, nn
 from omni.geometry.coords import resize_frame
 from omni.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
 from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
+from omni.runtime.memory import pause_garbage_collection
 
 __all__ = ["DinoV2"]
 
@@ -105,7 +106,8 @@ def _build_network(state: dict[str, Tensor]) -> nn.Module:
     Raises:
         KeyError: A required parameter is missing or has the wrong shape.
     """
-    from transformers import Dinov2Config, Dinov2Model  # takes seconds to import
+    with pause_garbage_collection():
+        from transformers import Dinov2Config, Dinov2Model  # takes seconds to import
 
     _, num_tokens, channels = state["embeddings.position_embeddings"].shape
     num_layers = len({name.split(".")[2] for name in state if name.startswith("encoder.layer.")})

@@ -1,12 +1,10 @@
 """Optical flow without learned weights, based on OpenCV's dense inverse search (DIS).
 
 1. DIS gives an initial flow, and coarse-to-fine smoothing fills in textureless areas.
-2. Each pixel may switch to a second candidate from block matching.
+2. Each pixel may switch to a second candidate: block matching for adjacent frames, or the
+      composition of shorter flows for distant frames.
 3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
 4. Edge-preserving variational refinement gives subpixel accuracy.
-
-Distant frames start from the composition of shorter flows, and a quick search replaces it where
-it matches worse. They skip step 3, the most expensive one, because their boundaries are inherited.
 
 The constants were tuned empirically.
 """
@@ -58,13 +56,15 @@ class DisFlow:
 
     Args:
         workers: Maximum number of concurrent `estimate` calls.
+        sharpen_distant: Whether distant frames also get step 3 and its coarse refinement, which take
+            most of their time. They matter where an object meets a textured background.
     """
 
     name = "dis-wide"
     batch = 1
 
-    def __init__(self, workers: int = 1):
-        self.workers = workers
+    def __init__(self, workers: int = 1, sharpen_distant: bool = True):
+        self.workers, self._sharpen_distant = workers, sharpen_distant
 
     def estimate(
         self,
@@ -86,22 +86,25 @@ class DisFlow:
         frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
         if flow_init is None:
+            alternative, penalty = (
+                block_match(*(frame.image for frame in frames)),
+                _BLOCK_MATCH_PENALTY,
+            )
             initial = (
                 _initialize_flow(frames, None)
                 if draft is None
                 else _initialize_from_draft(frames, _pad(draft, pad))
             )
-            candidates = [
-                _smooth_flow(frames, initial, *_LIGHT_SMOOTHING),
-                block_match(*(frame.image for frame in frames)),
-            ]
-            flow = consistency.choose(candidates, [0, _BLOCK_MATCH_PENALTY])
+        else:
+            alternative, penalty = _pad(flow_init, pad), 0.0
+            initial = _initialize_flow(frames, alternative)
+        flow = consistency.choose(
+            [_smooth_flow(frames, initial, *_LIGHT_SMOOTHING), alternative], [0, penalty]
+        )
+        if flow_init is None or self._sharpen_distant:
             flow = _sharpen(frames, consistency, flow)
         else:
-            composed = _pad(flow_init, pad)
-            searched = _smooth_flow(frames, _initialize_flow(frames, composed), *_LIGHT_SMOOTHING)
-            flow = consistency.choose([searched, composed], [0, 0])
-            flow = refine_flow(*frames, median_filter_flow(_refine_coarse_to_fine(frames, flow), 3))
+            flow = refine_flow(*frames, median_filter_flow(flow, 3))
         return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -197,7 +200,7 @@ def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     flow = _rescale_flow(
         frames[0], _smooth_multiscale(frames, flow, _SMOOTHING_SCALES), _REFINEMENT_SCALE
     )
-    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow, warps=1), 5), 1)
+    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
 
 
 def _smooth_multiscale(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:

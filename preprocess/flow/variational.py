@@ -20,6 +20,9 @@ from omni.preprocess.flow.warp import pixel_grid, sample
 
 __all__ = ["refine_flow"]
 
+NUM_WARPS = 2
+"""Number of times that the data term is linearized."""
+
 CG_ITERATIONS = 10
 """Conjugate gradient iterations per warp."""
 
@@ -69,14 +72,13 @@ _DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
 _AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
 
 
-def refine_flow(source: Frame, target: Frame, flow: np.ndarray, warps: int = 2) -> np.ndarray:
+def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     """Refine a flow that is already accurate to one or two pixels.
 
     Args:
         source: Source frame of the flow.
         target: Target frame of the same size.
         flow: `(h, w, 2)` float32 flow in pixels, at the frames' resolution or a lower one.
-        warps: Number of times that the data term is linearized.
 
     Returns:
         The refined flow, with the same shape and units.
@@ -93,7 +95,7 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray, warps: int = 2) 
         _fit_affine_flow(flow),
         SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0],
     )
-    for _ in range(warps):
+    for _ in range(NUM_WARPS):
         tensor = _compute_motion_tensor(textures, second, flow, noise_factor)
         local_flow = np.stack(cv2.split(flow - affine_flow)).reshape(2, -1)
         neighbor_weights = {

@@ -11,7 +11,7 @@ from itertools import pairwise
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import dilate, fraction_inside
+from omni.preprocess.objects.regions import dilate, fraction_inside, split_regions
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
@@ -20,6 +20,9 @@ __all__ = ["MaskInterpolator"]
 
 MAX_DISAGREEMENT_FRACTION = 0.12
 """Part of two warped masks that may lie more than a grid pixel outside their intersection."""
+
+MAX_OCCLUDED_DISAGREEMENT_FRACTION = 0.06
+"""The same for an object that an occluder splits, whose flow is dragged along by the occluder."""
 
 
 class MaskInterpolator:
@@ -54,7 +57,13 @@ class MaskInterpolator:
                 for k, maps in enumerate(scores):
                     first, second = (self._warp(maps[half[0]], half) for half in halves)
                     either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)
-                    if fraction_inside(either, ~dilate(both, 1)) <= MAX_DISAGREEMENT_FRACTION:
+                    is_split = any(len(split_regions(maps[half[0]] > 0)) > 1 for half in halves)
+                    limit = (
+                        MAX_OCCLUDED_DISAGREEMENT_FRACTION
+                        if is_split
+                        else MAX_DISAGREEMENT_FRACTION
+                    )
+                    if fraction_inside(either, ~dilate(both, 1)) <= limit:
                         maps[t] = (first + second) / 2
                     else:
                         *recent, anchor = (memorize(k, s) for s in nearest if objects[k][s].any())

@@ -105,9 +105,7 @@ def test_folder_as_output_file_is_rejected(run, tmp_path):
             write(run, tmp_path)
 
 
-def test_training_uses_one_thread_and_restores_the_thread_count(
-    run, small_config, monkeypatch
-):
+def test_training_uses_one_thread_and_restores_the_thread_count(run, small_config, monkeypatch):
 
     counts, step = [], Trainer.train_step
 
