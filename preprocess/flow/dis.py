@@ -56,8 +56,8 @@ class DisFlow:
 
     Args:
         workers: Maximum number of concurrent `estimate` calls.
-        sharpen_distant: Whether distant frames also get step 3 and its coarse refinement, which take
-            most of their time. They matter where an object meets a textured background.
+        sharpen_distant: Whether distant frames also get step 3 and its coarse refinement, which
+            take most of their time. They matter where an object meets a textured background.
     """
 
     name = "dis-wide"

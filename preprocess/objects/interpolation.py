@@ -21,7 +21,7 @@ __all__ = ["MaskInterpolator"]
 MAX_DISAGREEMENT_FRACTION = 0.12
 """Part of two warped masks that may lie more than a grid pixel outside their intersection."""
 
-MAX_OCCLUDED_DISAGREEMENT_FRACTION = 0.06
+MAX_SPLIT_DISAGREEMENT_FRACTION = 0.06
 """The same for an object that an occluder splits, whose flow is dragged along by the occluder."""
 
 
@@ -59,9 +59,7 @@ class MaskInterpolator:
                     either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)
                     is_split = any(len(split_regions(maps[half[0]] > 0)) > 1 for half in halves)
                     limit = (
-                        MAX_OCCLUDED_DISAGREEMENT_FRACTION
-                        if is_split
-                        else MAX_DISAGREEMENT_FRACTION
+                        MAX_SPLIT_DISAGREEMENT_FRACTION if is_split else MAX_DISAGREEMENT_FRACTION
                     )
                     if fraction_inside(either, ~dilate(both, 1)) <= limit:
                         maps[t] = (first + second) / 2
