@@ -107,14 +107,16 @@ def test_board_serves_scalars_images_and_an_animation(finished):
         names = {name for run in json.loads(scalars).values() for name in run}
         expected = {"loss/flow", "loss/photometric", "held_out/median", "lr/bijection"}
         assert expected <= names
-        images = json.loads(fetch(port, "images/tags"))["."]
+        images = json.loads(fetch(port, "images/tags"))["tensorboard"]
         assert {"field/reconstruction", "field/depth", "field/flow"} <= set(images)
-        query = urllib.parse.urlencode({"run": ".", "tag": "tracks/animation", "sample": 0})
+        query = urllib.parse.urlencode(
+            {"run": "tensorboard", "tag": "tracks/animation", "sample": 0}
+        )
         listing = json.loads(fetch(port, f"images/images?{query}"))
         key = urllib.parse.urlencode({"blob_key": listing[0]["query"].split("blob_key=")[1]})
         animation = Image.open(BytesIO(fetch(port, f"images/individualImage?{key}")))
         assert animation.n_frames > 1
-        texts = json.loads(fetch(port, "text/tags"))["."]
+        texts = json.loads(fetch(port, "text/tags"))["tensorboard"]
         assert any("config" in name for name in texts)
     finally:
         server.terminate()

@@ -140,10 +140,11 @@ class TrackPredictor:
         self.objects = [self._open_object(*cutout) for cutout in store.open_cutouts()]
 
     def _open_object(self, cutout: Cutout, store: Store) -> ObjectTracker:
-        """Create the tracker of a cutout, which uses flow alone and has no static scene."""
+        """Create the tracker of a cutout, which uses flow alone."""
         assert self._store.objects is not None
-        settings = replace(self.settings, reconstruction=False)
-        predictor = TrackPredictor(store, None, self.chunk, settings=settings, device=self.device)
+        predictor = TrackPredictor(
+            store, None, self.chunk, settings=self.settings, device=self.device
+        )
         return ObjectTracker(cutout, self._store.objects, predictor.flow_graph, predictor.select)
 
     def with_selection_cache(self, cache: SelectionCache) -> Self:
