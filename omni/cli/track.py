@@ -32,6 +32,7 @@ from omni.cli.options import (
     select_queries,
 )
 from omni.errors import OmniError, reject_options
+from omni.runtime.memory import pause_garbage_collection
 
 __all__ = ["fit", "optimize", "preprocess", "track"]
 
@@ -139,9 +140,10 @@ def optimize(
         omni optimize clip.mp4 --dense
         omni optimize clip.mp4 -o runs/test --frames 0-49 --points 0,240,320
     """
-    from omni.pipeline import stages
-    from omni.pipeline.dense import DENSE_NAME, warn_if_outdated
-    from omni.pipeline.exports import export
+    with pause_garbage_collection():
+        from omni.pipeline import stages
+        from omni.pipeline.dense import DENSE_NAME, warn_if_outdated
+        from omni.pipeline.exports import export
 
     cluster = open_cluster(
         engine,
@@ -238,8 +240,9 @@ def track(
         omni track clip.mp4
         omni track clip.mp4 --points 0,240,320 10,100,150
     """
-    from omni.pipeline import stages
-    from omni.pipeline.dense import warn_if_outdated
+    with pause_garbage_collection():
+        from omni.pipeline import stages
+        from omni.pipeline.dense import warn_if_outdated
 
     run = stages.track(
         _resolve_video(video),

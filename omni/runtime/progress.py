@@ -156,7 +156,7 @@ class _RunProgress:
             steps = [step for step in self._steps if step.desc == title and step.total]
             repeats = max(phase.repeats, len(steps))
             # The plan covers only the items that an earlier, interrupted run left.
-            fractions = [(s.n - s.initial) / max(1, s.total - s.initial) for s in steps]
+            fractions = [(s.n - s.initial) / max(1, (s.total or 0) - s.initial) for s in steps]
             stopped = sum(1 - f for f, s in zip(fractions, steps, strict=True) if not s.is_open)
             done += seconds * sum(fractions) / repeats
             left += seconds * max(0, 1 - (sum(fractions) + stopped) / repeats)
@@ -170,7 +170,8 @@ def show_run_progress(phases: Sequence[Phase]) -> Iterator[None]:
     Args:
         phases: Expected work in the order of execution. Phases may be skipped.
     """
-    run, finished, bar = _RunProgress(phases), threading.Event(), None
+    run, finished = _RunProgress(phases), threading.Event()
+    bar: tqdm | None = None
 
     def show() -> None:
         while not finished.wait(REFRESH_INTERVAL_SECONDS if bar else LOG_INTERVAL_SECONDS):
@@ -181,13 +182,18 @@ def show_run_progress(phases: Sequence[Phase]) -> Iterator[None]:
             else:
                 log.info("%.0f%%, %s", 100 * fraction, text)
 
+    def clear(record: logging.LogRecord) -> bool:
+        """Clear the line for a message. The next refresh draws the bar below it."""
+        if bar:
+            bar.clear()
+        return True
+
     with ExitStack() as stack:
         if _is_interactive():
             layout = "{percentage:3.0f}%|{bar:12}| {desc}"
             bar = stack.enter_context(_make_bar(total=1, bar_format=layout, dynamic_ncols=True))
             for handler in logging.getLogger().handlers:
-                # Clear the line for a message. The next refresh draws the bar below it.
-                handler.addFilter(clear := lambda record: bar.clear() or True)
+                handler.addFilter(clear)
                 stack.callback(handler.removeFilter, clear)
         thread = threading.Thread(target=show, daemon=True)
         thread.start()

@@ -206,7 +206,7 @@ def serve() -> None:
     logging.getLogger("omni").addHandler(handler)
     logging.getLogger("omni").setLevel(logging.INFO)
     # This precedes the import of the modules that show progress.
-    progress.progress_bar = partial(_ForwardedBar, send)  # type: ignore[assignment]
+    progress.progress_bar = partial(_ForwardedBar, send)
     for module in sys.argv[1].split():
         importlib.import_module(module)
     tasks, closed = SimpleQueue[Any](), threading.Event()

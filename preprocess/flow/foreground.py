@@ -49,4 +49,4 @@ def _find_foreground(image: np.ndarray) -> np.ndarray:
     """Return a uint8 mask (h, w) of the pixels that differ from the usual color of the border."""
     border = np.concatenate([image[0], image[-1], image[:, 0], image[:, -1]])
     background = np.median(border, 0)
-    return ~cv2.inRange(image, background - 1, background + 1)
+    return cv2.bitwise_not(cv2.inRange(image, background - 1, background + 1))

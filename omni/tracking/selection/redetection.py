@@ -111,6 +111,8 @@ class Redetector:
         assert store.descriptors is not None
         self._flow_graph, self._device = flow_graph, device
         self._described = store.described_frames
+        # A described frame also stands for the frames that have no descriptors of their own.
+        self._temperature = SIMILARITY_TEMPERATURE * len(self._described) / store.num_frames
         self._stored_descriptors = torch.from_numpy(store.descriptors)
         self._descriptors = self._stored_descriptors.to(device)
         self._masks = None if store.masks is None else self._to_device(store.masks)
@@ -216,7 +218,8 @@ class Redetector:
             if t in self._described:
                 patches = self._load_descriptors(t)
                 similarity = torch.einsum("nd,drc->nrc", points.descriptors, patches)
-                likelihood = likelihood * ((similarity - 1) / SIMILARITY_TEMPERATURE).exp()
+                similarity -= similarity.amax((1, 2), keepdim=True)  # avoids underflow
+                likelihood = likelihood * (similarity / self._temperature).exp()
             likelihoods[t] = torch.where((points.frames == t)[:, None, None], at_query, likelihood)
         return likelihoods
 
