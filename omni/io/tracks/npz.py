@@ -18,11 +18,17 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
 
     Memory-mapped tracks are copied block by block, so they may be larger than the memory.
     """
-
-    class Output(io.BufferedWriter):
-        def write(self, block: Any) -> int:
-            release_pages(tracks.arrays.values())
-            return super().write(block)
-
-    with Output(io.FileIO(path, "w")) as file:
+    with _ReleasingWriter(path, tracks) as file:
         np.savez(file, **tracks.to_arrays())
+
+
+class _ReleasingWriter(io.BufferedWriter):
+    """A file that frees the pages of memory-mapped tracks as they are written."""
+
+    def __init__(self, path: Path, tracks: TrackData):
+        super().__init__(io.FileIO(path, "w"))
+        self._tracks = tracks
+
+    def write(self, block: Any) -> int:
+        release_pages(self._tracks.arrays.values())
+        return super().write(block)
