@@ -16,7 +16,7 @@ __all__ = ["UNASSIGNED", "cluster_tracks"]
 UNASSIGNED = -1
 """Cluster index of the tracks that no cluster explains."""
 
-HYPOTHESES_PER_CLUSTER = 3
+HYPOTHESES_PER_CLUSTER = 5
 """Number of motion hypotheses, relative to the maximum number of clusters."""
 
 SEED_TRACKS = 20
