@@ -2,8 +2,8 @@
 
 The frame is divided into square cells, whose four corners and center are tracked as ordinary
 queries. If one affine motion explains all five tracks, the pixels of the cell are interpolated
-bilinearly. Otherwise the cell is split into four, down to single pixels. A
-pixel's track is therefore either that of a sparse query or close to it.
+bilinearly. Otherwise the cell is split into four, down to single pixels. A pixel's track is
+therefore either that of a sparse query or close to it.
 
 Shapes: N pixels, C cells, M times. A lattice index (x, y) counts the spacings of the finest grid.
 """
@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from omni.core.tracks import ARRAY_DTYPES, check_queries, check_times
+from omni.core.tracks import ARRAY_DTYPES
 from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import require_memory
@@ -82,19 +82,12 @@ class DenseTracker:
         progress: Progress = no_progress,
     ) -> Tracks:
         """Track points (N, 3) of the grid; see `TrackPredictor.tracks`."""
-        predictor, frames = self._predictor, np.arange(self._predictor.num_frames)
-        points = check_queries(query_points, len(frames), predictor.region)
-        assert (points[:, 0] == np.float32(self._frame)).all()
-        times = frames if times is None else check_times(times, len(frames))
-        if not predictor.corrections.edits:
-            return self._track_uncorrected(points, times, progress)
-        all_times = np.union1d(frames, times)
-        tracks = predictor.apply_corrections(self._track_uncorrected(points, all_times, progress))
-        return tracks.select_times(np.searchsorted(all_times, times))
+        return self._predictor.track_with(self._track_uncorrected, query_points, times, progress)
 
     def _track_uncorrected(
         self, points: np.ndarray, times: np.ndarray, progress: Progress
     ) -> Tracks:
+        assert (points[:, 0] == np.float32(self._frame)).all()
         require_memory(
             60 * len(points) * len(times),
             f"tracking {len(points)} pixels at {len(times)} times",

@@ -200,12 +200,22 @@ class TrackPredictor:
         Raises:
             OmniError: A query or time is outside the video, or the result would not fit in memory.
         """
+        return self.track_with(self._track_uncorrected, query_points, times, progress)
+
+    def track_with(
+        self,
+        track: Callable[[np.ndarray, np.ndarray, Progress], Tracks],
+        query_points: np.ndarray,
+        times: np.ndarray | None,
+        progress: Progress,
+    ) -> Tracks:
+        """Like `tracks`, with `track(points, times, progress)` computing the uncorrected tracks."""
         points = self._check_queries(query_points)
         times = np.arange(self.num_frames) if times is None else check_times(times, self.num_frames)
         if not self.corrections.edits:
-            return self._track_uncorrected(points, times, progress)
+            return track(points, times, progress)
         all_times = np.union1d(np.arange(self.num_frames), times)
-        corrected = self.apply_corrections(self._track_uncorrected(points, all_times, progress))
+        corrected = self.apply_corrections(track(points, all_times, progress))
         return corrected.select_times(np.searchsorted(all_times, times))
 
     def apply_corrections(self, tracks: Tracks) -> Tracks:
