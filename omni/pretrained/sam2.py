@@ -266,6 +266,7 @@ def propagate_object_masks(
 def _load_network(weights: Path, side: int) -> torch.nn.Module:
     """Load SAM 2, configured for square inputs of `side` pixels."""
     from transformers import Sam2VideoConfig, Sam2VideoModel
+    from transformers.initialization import no_init_weights
 
     with wrap_load_errors(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
         settings = json.loads((weights.parent / "config.json").read_text())
@@ -275,7 +276,8 @@ def _load_network(weights: Path, side: int) -> torch.nn.Module:
         settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
         settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2
         config = Sam2VideoConfig.from_dict(settings)
-        network: torch.nn.Module = Sam2VideoModel(config)
+        with no_init_weights():  # random values would take a second, only to be replaced
+            network: torch.nn.Module = Sam2VideoModel(config)
         network.load_state_dict(read_weights(weights))
     transpose_linear_weights(network)
     return network.eval()

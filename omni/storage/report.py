@@ -20,7 +20,7 @@ __all__ = ["read_report", "record_estimate", "record_stage", "reset_timing"]
 
 log = logging.getLogger(__name__)
 
-_MEMORY_POLL_SECONDS = 0.05
+_MEMORY_POLL_SECONDS = 0.2
 """Interval between memory samples; psutil reports peak memory only on Windows."""
 
 

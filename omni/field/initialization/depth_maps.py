@@ -18,7 +18,7 @@ from omni.geometry.coords import make_coarse_grid, remap_image, tolerance_scale
 
 __all__ = ["DepthTracks", "estimate_depth_map"]
 
-COMPARED_GAPS = (1, 3)
+COMPARED_GAPS = (1, 2, 4)
 """Frame gaps at which the motion at a knot is checked against the images."""
 
 GRID_SPACING_PX = 8
@@ -74,6 +74,9 @@ def estimate_depth_map(
     (height, width), labels = frames.shape[1:3], bijection.bands.labels.tolist()
     knots, device = np.full((height, width), len(labels) - 1, np.uint8), bijection.device
     lowest, scale = np.full((height, width), np.inf, np.float32), tolerance_scale((height, width))
+    sides = _list_compared_frames(t, len(frames))
+    targets = [s for side in sides for s in side]
+    times = torch.tensor(targets, device=device)[:, None, None]
     for knot, label in enumerate(labels):
         points = tracks.xy[t, (np.rint(tracks.depth) == knot) & (tracks.weight[t] > 0.02)]
         if len(points) < 3:
@@ -86,16 +89,13 @@ def estimate_depth_map(
         grid += (left, top)
         distance = np.mean(cKDTree(points).query(grid, 3)[0], -1).astype(np.float32) / scale
         local = torch.from_numpy(np.dstack([grid, np.full_like(distance, knot)]))
-        # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
-        errors = []
         with torch.no_grad():
             canonical = bijection(local.to(device), torch.tensor(t, device=device))
-            for targets in _list_compared_frames(t, len(frames)):
-                times = torch.tensor(targets, device=device)[:, None, None]
-                moved = bijection.inverse(canonical, times)[..., :2].contiguous()
-                maps = map(upsample, moved.cpu().numpy())
-                warped = [remap_image(frames[s], xy) for s, xy in zip(targets, maps, strict=True)]
-                errors.append(_compute_color_error(frames[t][box], warped))
+            moved = bijection.inverse(canonical, times)[..., :2].contiguous()
+        maps = zip(targets, map(upsample, moved.cpu().numpy()), strict=True)
+        warped = {s: remap_image(frames[s], xy) for s, xy in maps}
+        # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
+        errors = [_compute_color_error(frames[t][box], [warped[s] for s in side]) for side in sides]
         cost = np.min(errors, 0) + DISTANCE_COST * upsample(distance)
         if objects is not None:
             cost += np.float32(OTHER_OBJECT_COST) * (objects[t][box] != label)
