@@ -25,7 +25,7 @@ demo: .venv/runtime.stamp
 
 # Doctests, the quick tests of every package, and one end-to-end run.
 test: weights
-	$(PYTEST) --doctest-modules omni preprocess
+	$(PYTEST) --doctest-modules omni preprocess scripts/synthetic
 	$(PYTEST) $(PARALLEL) -m "not slow and not simulated"
 
 # Adds the exhaustive fault, format and simulation suites. The simulated device needs fresh processes.

@@ -26,28 +26,26 @@ import numpy as np
 import torch
 from runner import Row, load_or_score, preprocess_clip, run_benchmark
 
-from omni.batch.predictions import predict_queries
-from omni.config import Config, LossConfig, load_config
+from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
+from omni.correspondences.long_tracks import LongTracks
+from omni.correspondences.tracker import CachedFlowTracker, FlowTracker, SelectionCache
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import Mode, evaluate
 from omni.field.checkpoint import load_checkpoint
-from omni.field.initialization import initial_field
-from omni.field.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
-from omni.field.long_tracks import LongTracks
 from omni.field.motion import MotionField
 from omni.field.progress import load_windows
-from omni.field.windows import plan_windows
-from omni.pipeline.fitting import Fit
+from omni.field.training.initialization import initial_field
+from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.pipeline.batch.predictions import predict_queries
+from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.stages.long_tracks import track_windows
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
-from omni.storage.window import select_window
-from omni.tracking.field_tracker import FieldTracker
-from omni.tracking.predictor import SelectionCache, TrackPredictor
-from omni.tracking.supervision import build_supervision
+from omni.tracking.predictor import TrackPredictor
 
 NETWORK_RATES = load_config("omnimotion").optim
 """Learning rates for the components that are networks instead of grids."""
@@ -79,23 +77,22 @@ class Ablation:
     def score(self, variant: str, config: Config) -> list[Row]:
         """Fit a variant with its settings, and return one row per query mode."""
         if variant == "no fit":
-            return [self.score_tracks(TrackPredictor, None, config, mode) for mode in self.modes]
+            return [self.score_tracks("fused", None, config, mode) for mode in self.modes]
         constant_depth = patch.object(initial_field, "estimate_pseudo_depth", make_constant_depth)
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
             with constant_depth if variant == "no pseudo-depth" else nullcontext():
                 field, seconds = self.fit(config, RunPaths(Path(folder)).checkpoint)
             fit, rows = {"psnr": compute_psnr(field, self.store), "cpu seconds": seconds}, []
             for mode in self.modes:
-                combined = self.score_tracks(TrackPredictor, field, config, mode)
-                alone = self.score_tracks(FieldTracker, field, config, mode)
+                combined = self.score_tracks("fused", field, config, mode)
+                alone = self.score_tracks("field", field, config, mode)
                 rows.append(combined | {f"field {name}": alone[name] for name in METRICS} | fit)
         return rows
 
     def fit(self, config: Config, checkpoint: Path) -> tuple[MotionField, float]:
         """Fit a field, and return it with the CPU time that this took."""
         store, device = self.store, self.device
-        for span in plan_windows(store, config):  # cache the long tracks before the clock starts
-            build_supervision(select_window(store, span), config, device)
+        track_windows(store, config, device)
         start = time.process_time()
         with torch_threads(1):
             fit = Fit.plan(store, config, checkpoint)
@@ -105,12 +102,12 @@ class Ablation:
         return load_windows(checkpoint, load_checkpoint(checkpoint), store, device)[0], seconds
 
     def score_tracks(
-        self, tracker: type[TrackPredictor], field: MotionField | None, config: Config, mode: Mode
+        self, source: TrackSource, field: MotionField | None, config: Config, mode: Mode
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
-        predictor = tracker(
-            self.store, field, config.output.chunk, settings=config.tracking, device=self.device
-        ).with_selection_cache(self._selections)
+        flow = FlowTracker(self.store, config.tracking, device=self.device)
+        cached = CachedFlowTracker(flow, self._selections)
+        predictor = TrackPredictor(cached, field, config.output.chunk, source)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)
         scores = evaluate(tracks, self.clip.truth, mode)
         return {name: scores[name] for name in ("mode", *METRICS)}

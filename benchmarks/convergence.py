@@ -16,19 +16,18 @@ import numpy as np
 from ablation import METRICS, Ablation, compute_psnr
 from runner import Row, load_or_score, run_benchmark
 
-from omni.batch.predictions import predict_queries
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
+from omni.correspondences.flow.chain_tracks import track_chains
 from omni.evaluation.baselines import make_tracks
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.io.tracks.api import Tracks
+from omni.pipeline.batch.predictions import predict_queries
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
-from omni.tracking.chain_tracks import track_chains
-from omni.tracking.field_tracker import FieldTracker
 
 
 def predict_chains(store: Store, config: Config, queries: np.ndarray) -> Tracks:
@@ -42,7 +41,7 @@ def score_fit(ablation: Ablation, config: Config) -> Row:
     """Fit a field, and score its tracks and its rendering."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         field, seconds = ablation.fit(config, RunPaths(Path(folder)).checkpoint)
-        row = ablation.score_tracks(FieldTracker, field, config, "strided")
+        row = ablation.score_tracks("field", field, config, "strided")
         return row | {"psnr": compute_psnr(field, ablation.store), "cpu seconds": seconds}
 
 

@@ -14,10 +14,10 @@ import numpy as np
 from painting import SCENES
 from runner import Row, fit_clip, run_benchmark
 
+from omni.apps.measure.kinematics import NamedTracks, measure_kinematics
+from omni.apps.measure.plane import Plane
 from omni.config import Config
 from omni.evaluation.datasets import Clip
-from omni.measurement.kinematics import NamedTracks, measure_kinematics
-from omni.measurement.plane import Plane
 
 MAX_Z_SCORE = 3.0
 """Limit at which standardized errors are clipped when computing correlations."""

@@ -23,7 +23,7 @@ from omni.field.model import grid_coupling, kernels
 from omni.field.model.bands import DepthBands
 from omni.field.model.grid_coupling import MIN_SLOPE, GridCoupling
 from omni.field.model.volume import VoxelGrid, sample_voxels
-from omni.field.sampling import count_rays
+from omni.field.training.sampling import count_rays
 from omni.runtime.threads import torch_threads
 
 Versions = tuple[Callable[[], object], Callable[[], object]]

@@ -16,6 +16,7 @@ from raft_cache import cache_predictions
 from record import format_markdown, write_record
 
 from omni.config import load_config
+from omni.correspondences.flow.graph import sample_flow
 from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import length, rescale, resize_frame
@@ -24,7 +25,6 @@ from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.flow.warp import compose
-from omni.tracking.flow_graph import sample_flow
 
 SOURCE_FRAME = 8
 GAPS = (4, 16)

@@ -33,18 +33,17 @@ from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.motion import BATCH_POSITIONS
-from omni.field.optimizer import make_optimizer
 from omni.field.reader import FieldReader, Seeds
-from omni.field.sampling import Batch, count_rays
-from omni.field.update import Update, term_weights
+from omni.field.training.optimizer import make_optimizer
+from omni.field.training.sampling import Batch, count_rays
+from omni.field.training.update import Update, term_weights
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference, choose_input_size
 from omni.preprocess.objects.windows import MAX_WINDOW_FRAMES
-from omni.pretrained.sam2 import Sam2
-from omni.pretrained.sam2_memory import Timing
-from omni.pretrained.weights import Weights, find_weights
+from omni.preprocess.pretrained.sam2 import Sam2
+from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.storage.codec import PairMaps
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
@@ -145,8 +144,8 @@ def measure_sam2(num_objects: int) -> int:
         levels = network.embed(image).levels
         window = [[level.clone() for level in levels] for _ in range(MAX_WINDOW_FRAMES)]
         embedding = network.embed(image)
-        memories = [[memory] * 2 for memory in network.memorize(embedding, masks)[1]]
-        network.track(embedding, memories, [Timing((2,), (1,))] * num_objects)
+        memories = [[network.memorize(embedding, mask)] for mask in masks]
+        network.track(embedding, memories, memories)
         del window
     return meter.peak
 

@@ -25,22 +25,23 @@ from unittest.mock import patch
 from record import format_markdown, write_record
 
 from omni.errors import OmniError
-from omni.pipeline import stages
-from omni.preprocess.pipeline import _PreprocessingJob
+from omni.pipeline import optimize
+from omni.preprocess import stages
 from omni.runtime.threads import torch_threads
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
 import devices
 
 STAGES = {
-    "descriptors": (_PreprocessingJob, "write_descriptors"),
-    "flow": (_PreprocessingJob, "write_flow"),
-    "segmentation": (_PreprocessingJob, "write_objects"),
-    "flow tracks": (stages, "write_flow_tracks"),
-    "fit": (stages, "fit"),
-    "export": (stages, "export"),
-    "previews": (stages, "visualize"),
-    "whole run": (stages, "optimize"),
+    "descriptors": (stages, "write_descriptors"),
+    "flow": (stages, "write_flow"),
+    "segmentation": (stages, "write_objects"),
+    "flow tracks": (optimize, "export_early_tracks"),
+    "long tracks": (optimize, "compute_long_tracks"),
+    "fit": (optimize, "fit_field"),
+    "export": (optimize, "export_tracks"),
+    "previews": (optimize, "write_previews"),
+    "whole run": (optimize, "run_stages"),
 }
 """The function that performs each stage. Descriptors and flow include those of the cutouts."""
 
@@ -112,7 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
                 patch.object(owner, name, meter.measure(stage)(getattr(owner, name)))
             )
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
-        run = stages.optimize(options.video, folder / "run", options.config, settings)
+        run = optimize.optimize(options.video, folder / "run", options.config, settings)
         provider = run.store.meta("flow")["provider"]
     rows = [
         {

@@ -17,16 +17,17 @@ import numpy as np
 from record import format_markdown, write_record
 from runner import fit_clip, preprocess_clip
 
-from omni.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.config import load_config
 from omni.config.merging import to_dict
 from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.metrics import sample_queries
-from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import grid_queries, length
+from omni.pipeline.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.pipeline.loading import open_preprocessed
-from omni.runtime.files import atomic_path, make_folder, read_arrays
+from omni.runtime.archives import read_arrays
+from omni.runtime.files import atomic_path, make_folder
+from scripts.synthetic.clip import make_clip
 
 GAP_BINS_FRAMES = (0, 10, 30, 100, 300, 1 << 20)
 """Edges of the bins of the frame distance from the query."""

@@ -15,15 +15,16 @@ import cv2
 import numpy as np
 from record import format_markdown, write_record
 
+from omni.apps.measure import measure_points, measure_strain
 from omni.config import load_config
-from omni.evaluation.synthetic.clip import render
-from omni.evaluation.synthetic.scene import Scene, rectangle_outline
-from omni.evaluation.synthetic.surfaces import Camera, Joint, Motion, Sheet
-from omni.evaluation.synthetic.textures import blobs, stones
 from omni.io.video.writing import write_video
-from omni.pipeline.stages import fit, preprocess_video, track
-from omni.tasks.measure import measure_points
-from omni.tasks.strain import measure_strain
+from omni.pipeline.optimize import track
+from omni.pipeline.stages.fitting import fit
+from omni.pipeline.stages.preprocessing import preprocess_video
+from scripts.synthetic.clip import render
+from scripts.synthetic.scene import Scene, rectangle_outline
+from scripts.synthetic.surfaces import Camera, Joint, Motion, Sheet
+from scripts.synthetic.textures import blobs, stones
 
 FRAME_SIZE = (192, 256)
 WALL_DEPTH = 5.0
@@ -106,8 +107,9 @@ def score_kinematics(name: str, folder: Path) -> dict[str, float]:
     )
     table = run / "measured.csv"
     names = ["end", "pivot", "ground"]
-    measure_points(run, table, points, names, [], ["end,pivot,ground"], ["end"], still="camera")
-    columns = np.genfromtxt(table, delimiter=",", names=True, skip_header=1)
+    columns = measure_points(
+        run, table, points, names, angles=["end,pivot,ground"], frequencies=["end"], still="camera"
+    )
     times, step = np.arange(count), 1e-2
     paths = np.array([[project(end, t + k * step) for k in (-1, 0, 1)] for t in times])
     velocity = (paths[:, 2] - paths[:, 0]) / (2 * step) * rate
@@ -166,9 +168,8 @@ def score_strain(name: str, folder: Path) -> dict[str, float]:
     if not (run / "chains.npz").is_file():
         np.save(clip, np.stack(frames))
         track(clip, run, "cpu", SETTINGS)
-    measure_strain(run, run / "strain.npz", (40, 30, 176, 132), tensor="small")
-    with np.load(run / "strain.npz") as strain:
-        xx, xy = strain["xx"][-1], strain["xy"][-1]
+    strain = measure_strain(run, run / "strain.npz", (40, 30, 176, 132), tensor="small")
+    xx, xy = strain["xx"][-1], strain["xy"][-1]
     spread = {"deviation 1e-4": round(1e4 * float(np.nanstd(xx)), 2)}
     if not amount:
         return {"xx %": 0.0, "xy %": 0.0, "valid %": round(100 * np.isfinite(xx).mean()), **spread}

@@ -25,20 +25,21 @@ from record import write_record
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
-from omni.core.timeline import Timeline
 from omni.field.checkpoint import save_checkpoint
-from omni.field.initialization.fusion import MAX_VOXELS_PER_PIXEL
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.progress import window_path
+from omni.field.training.initialization.fusion import MAX_VOXELS_PER_PIXEL
 from omni.field.windows import plan_windows
 from omni.geometry.coords import processing_size
+from omni.geometry.timeline import Timeline
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.files import write_atomic
 from omni.storage.codec import PairMaps
 from omni.storage.layout import RunPaths
-from omni.storage.store import Store, serialize_timeline
+from omni.storage.manifest import serialize_timeline
+from omni.storage.store import Store
 
 
 def make_field(frames: int, size: tuple[int, int], settings: Config) -> Field:
@@ -87,6 +88,7 @@ def make_run(folder: Path, frames: int, size: tuple[int, int], settings: Config)
     paths, spans = RunPaths(folder), plan_windows(store, settings)
     paths.windows.mkdir()
     state = {"key": "k", "config": to_dict(settings), "step": 0, "finished": True}
+    state |= {"frames_key": "k", "rate": 1.0, "rollbacks": 0, "halvings": 0, "history": []}
     state["windows"] = [[span.start, span.stop] for span in spans]
     for index, span in enumerate(spans):
         weights = make_field(len(span), small, settings).state_dict()

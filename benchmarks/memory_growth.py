@@ -16,8 +16,8 @@ from pathlib import Path
 import numpy as np
 from record import format_markdown, write_record
 
-from omni.evaluation.synthetic.clip import make_clip
 from omni.storage.store import Store
+from scripts.synthetic.clip import make_clip
 
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none objects.limit=1 threads=1 flow.workers=1".split()

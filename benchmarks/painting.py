@@ -17,17 +17,17 @@ import cv2
 import numpy as np
 from runner import SCENE_FRAMES, GeneratedClip, Row, fit_clip, run_benchmark
 
+from omni.apps.paint.difference import extract_edit
+from omni.apps.paint.key_frames import PaintLayer
+from omni.apps.paint.painting import Painter, composite_over
 from omni.config import Config
-from omni.editing.difference import extract_edit
-from omni.editing.painting import Painter, PaintLayer, composite_over
-from omni.editing.warper import Warp
+from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
-from omni.evaluation.synthetic.clip import SyntheticClip
-from omni.geometry.coords import inside, pixel_centers, rescale
+from omni.geometry.coords import inside, pixel_centers, remap_image, rescale
 from omni.pipeline.run import Run
 from omni.runtime.files import make_folder
-from omni.tracking.flow_graph import FlowGraph
+from scripts.synthetic.clip import SyntheticClip
 
 PAINTED_FRAMES = (0, SCENE_FRAMES // 2, SCENE_FRAMES - 1)
 SCENES = ("cloth", "bars", "shake", "blocks", "blank", "demo")
@@ -60,7 +60,7 @@ def score_paint(clip: SyntheticClip, run: Run, folder: Path, other: Path | None)
             painting = PaintLayer(source, layer, frame)
             name = f"{surface}-{source}"
             cv2.imwrite(str(folder / f"{name}.png"), composite_over(layer, frame)[..., ::-1])
-            painter = Painter(run.predictor, run.store, [painting])
+            painter = Painter(run, [painting])
             methods: dict[str, Callable[[int], np.ndarray]] = {
                 "omni": lambda t, painter=painter: painter.render(t, clip.video[t]),
                 "homography": lambda t, painting=painting: propagate_by_homography(
@@ -104,8 +104,7 @@ def make_pattern(mask: np.ndarray) -> np.ndarray:
 
 def warp_layer(layer: np.ndarray, xy: np.ndarray, visible: np.ndarray) -> np.ndarray:
     """Sample a layer (H, W, 4) at positions (H, W, 2), leaving occluded pixels transparent."""
-    warp = Warp(np.nan_to_num(xy, nan=-1e4).astype(np.float32), visible.astype(np.float32))
-    return warp.sample(layer) * warp.coverage[..., None]
+    return remap_image(layer, np.nan_to_num(xy, nan=-1e4)) * visible[..., None]
 
 
 def propagate_by_homography(t: int, graph: FlowGraph, painting: PaintLayer) -> np.ndarray:

@@ -9,6 +9,7 @@ errors within one and two sigma. The last lines rank the clips by the summary an
 """
 
 import argparse
+from functools import partial
 from pathlib import Path
 from typing import get_args
 
@@ -16,12 +17,12 @@ import numpy as np
 from record import format_markdown, write_record
 from scipy.stats import spearmanr
 
-from omni.batch.predictions import predict_queries
 from omni.evaluation.datasets import load_clips
 from omni.evaluation.metrics import Mode, evaluate
 from omni.evaluation.truth import Truth
+from omni.pipeline.batch.predictions import predict_queries
 from omni.pipeline.loading import load
-from omni.pipeline.quality import assess_quality
+from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.run import Run
 
 
@@ -30,8 +31,8 @@ def score_run(run: Run, truth: Truth, mode: Mode) -> dict[str, float]:
     run = run.with_track_reuse()
 
     def score(source: Run, verify: bool) -> dict:
-        track, times = source.predictor._track_uncorrected, np.arange(run.store.num_frames)
-        tracks = predict_queries(lambda q: track(q, times, verify=verify), run.store, truth, mode)
+        track = partial(source.predictor.sparse.tracks, check_appearance=verify)
+        tracks = predict_queries(track, run.store, truth, mode)
         return evaluate(tracks, truth, mode)
 
     fused, field = run.with_source("fused"), run.with_source("field")

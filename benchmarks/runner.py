@@ -21,16 +21,17 @@ from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
-from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
-from omni.evaluation.synthetic.scenes import SCENES
 from omni.pipeline.loading import load
-from omni.pipeline.matches import import_matches
 from omni.pipeline.run import Run
-from omni.pipeline.stages import fit, preprocess_video
-from omni.pipeline.trackers import Tracker, describe_tracker
+from omni.pipeline.stages.fitting import fit
+from omni.pipeline.stages.matches import import_matches
+from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.stages.trackers import Tracker, describe_tracker
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
+from scripts.synthetic.clip import SyntheticClip, make_clip
+from scripts.synthetic.scenes import SCENES
 
 __all__ = ["GeneratedClip", "Row", "fit_clip", "load_or_score", "preprocess_clip", "run_benchmark"]
 

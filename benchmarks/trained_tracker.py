@@ -16,8 +16,8 @@ from omni.config import Config
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
-from omni.evaluation.synthetic.clip import SyntheticClip
-from omni.pipeline.trackers import Tracker
+from omni.pipeline.stages.trackers import Tracker
+from scripts.synthetic.clip import SyntheticClip
 
 NOISE_PX = 1.0
 OUTLIER_FRACTION = 0.05

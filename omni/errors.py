@@ -1,9 +1,19 @@
 """User-facing exceptions and helpers for their messages."""
 
 import reprlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-__all__ = ["BusyError", "DamagedError", "OmniError", "reject_options", "short_repr"]
+__all__ = [
+    "BusyError",
+    "DamagedError",
+    "OmniError",
+    "reject_options",
+    "short_reason",
+    "short_repr",
+    "wrap_errors",
+]
 
 
 class OmniError(ValueError):
@@ -51,3 +61,27 @@ def short_repr(value: Any) -> str:
     True
     """
     return reprlib.repr(value)
+
+
+def short_reason(error: Exception) -> str:
+    """Return the text of a library's exception as one line of bounded length, or else its type.
+
+    >>> short_reason(ValueError("bad   header")), short_reason(EOFError())
+    ('bad header', 'EOFError')
+    """
+    return " ".join(str(error).split())[:200] or type(error).__name__
+
+
+@contextmanager
+def wrap_errors(problem: str, remedy: str) -> Iterator[None]:
+    """Report any failure of the block, since a damaged file can raise anything in its decoder.
+
+    Raises:
+        OmniError: The block raised one, or another exception: `problem (reason): remedy`.
+    """
+    try:
+        yield
+    except OmniError:
+        raise
+    except Exception as error:
+        raise OmniError(f"{problem} ({short_reason(error)}): {remedy}") from None

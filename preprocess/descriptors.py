@@ -7,7 +7,7 @@ import numpy as np
 
 from omni.config import DescriptorConfig
 from omni.errors import OmniError
-from omni.pretrained.weights import (
+from omni.preprocess.pretrained.weights import (
     Weights,
     cached_weights,
     find_weights,
@@ -93,6 +93,6 @@ def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:
     Raises:
         OmniError: The weights are unreadable or belong to another network.
     """
-    from omni.pretrained.dinov2 import DinoV2
+    from omni.preprocess.pretrained.dinov2 import DinoV2
 
     return DinoV2(weights, device)

@@ -16,12 +16,12 @@ from scipy.optimize import minimize
 from training_clips import FRAME_SIZE, Recipe, prepare_clip
 
 from omni.config import load_config
-from omni.evaluation.synthetic.clip import SyntheticClip
-from omni.evaluation.synthetic.scenes import SCENES
+from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.coords import inside
 from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, reload_sigma
 from omni.storage.store import Store
-from omni.tracking.flow_graph import FlowGraph
+from scripts.synthetic.clip import SyntheticClip
+from scripts.synthetic.scenes import SCENES
 
 DEFAULT_SCENES = ("demo", "cloth", "bars", "shake", "blocks", "blank")
 """Scenes that vary little between seeds."""

@@ -8,12 +8,12 @@ fractions of occluded and of random targets that it rejects.
 
 import numpy as np
 
-from omni.evaluation.synthetic.clip import make_clip
 from omni.geometry.coords import inside
 from omni.preprocess.consistency.appearance import feature_similarity
 from omni.preprocess.descriptors import load_feature_extractor
-from omni.pretrained.weights import find_weights
+from omni.preprocess.pretrained.weights import find_weights
 from omni.storage.codec import encode_descriptors
+from scripts.synthetic.clip import make_clip
 
 SCENES = "outdoors", "walk", "mixed", "blocks", "cloth", "tripod"
 SIZE = 256, 256

@@ -19,7 +19,7 @@ from omni.field.motion import SIGMA_COEFFICIENTS
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.covariance import standard_deviations
 from omni.pipeline.loading import load
-from omni.tracking.uncertainty import DISAGREEMENT_WEIGHT
+from omni.tracking.trackers.uncertainty import DISAGREEMENT_WEIGHT
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""

@@ -24,9 +24,12 @@ from PIL import Image, ImageDraw
 
 from omni.cli.main import main as run_cli
 from omni.errors import OmniError
-from omni.evaluation.synthetic.clip import make_clip
 from omni.io.video.writing import write_video
-from omni.pretrained.weights import find_weights
+from omni.preprocess.pretrained.weights import find_weights
+
+# Last on the path, so that an installed wheel takes precedence over the checkout's omni/.
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from scripts.synthetic.clip import make_clip
 
 FAST_SETTINGS = (
     "data.resolution=96",

@@ -11,10 +11,10 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.evaluation.synthetic.clip import SyntheticClip, make_clip
-from omni.evaluation.synthetic.scenes import SCENES
 from omni.geometry.coords import grid_queries
 from omni.io.video.writing import write_video
+from scripts.synthetic.clip import SyntheticClip, make_clip
+from scripts.synthetic.scenes import SCENES
 
 FPS = 24.0
 QUERY_STRIDE_PX = 16

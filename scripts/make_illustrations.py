@@ -22,11 +22,12 @@ from playwright.sync_api import sync_playwright
 from werkzeug.serving import make_server
 
 import omni
+from omni.apps.masks.drawing import draw_objects
 from omni.cli.main import main as run_cli
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.viewer.app import Application
-from omni.viz.labels import draw_objects
+from omni.viz.images import depth_to_image
 
 IMAGE_FOLDER = Path(__file__).resolve().parents[1] / "docs" / "images"
 PANEL_SIZE_PX = (384, 288)
@@ -68,8 +69,12 @@ def write_ball_mask() -> None:
 
 
 def illustrate_tracks() -> Frames:
-    """Show the clip beside its track overlay."""
-    return join_panels(read_frames(), read_frames("run/overlay.mp4"))
+    """Show the clip, the depth that its field renders, and its track overlay."""
+    frames, field = read_frames(), omni.load("run").field
+    size = frames[0].shape[:2]
+    depth = np.concatenate([field.render(t, size)[1].cpu().numpy() for t in range(len(frames))])
+    depth_images = np.split(depth_to_image(depth), len(frames))  # with one color scale
+    return join_panels(frames, depth_images, read_frames("run/overlay.mp4"))
 
 
 def illustrate_paint() -> Frames:

@@ -1,17 +1,17 @@
 """MkDocs hook that generates the command and configuration references from the code."""
 
 import inspect
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import Any, Literal, get_args, get_origin
+from typing import Literal, get_args, get_origin
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
-from omni.cli.help import list_examples
-from omni.cli.main import COMMAND_GROUPS
+from omni.cli.commands import find_command_groups
+from omni.cli.help import list_examples, read_description
+from omni.cli.signatures import Option, list_options
 from omni.config.description import describe
 from omni.config.schema import Config, Term
 
@@ -42,54 +42,42 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def render_commands() -> Iterator[str]:
     """Yield the Markdown blocks of the command reference."""
     yield CLI_INTRODUCTION
-    for title, commands in COMMAND_GROUPS.items():
+    for title, commands in find_command_groups().items():
         yield f"## {title}"
         for command in commands:
             yield f"### omni {command.__name__}"
-            yield re.split(r"\n(?:Args|Examples):", inspect.getdoc(command))[0]
+            yield read_description(command)
             yield "\n".join(["```sh", *list_examples(command), "```"])
-            yield format_table(("Argument", "Description"), list(describe_arguments(command)))
+            options = list_options(command).values()
+            rows = [(format_syntax(option), describe_option(option)) for option in options]
+            yield format_table(("Argument", "Description"), rows)
 
 
-def describe_arguments(command: Callable[..., None]) -> Iterator[tuple[str, str]]:
-    """Yield the command-line syntax and the description of each argument."""
-    unwrapped = re.sub(r"\n {8,}", " ", inspect.getdoc(command))
-    descriptions = dict(re.findall(r"^ {4}(\w+): (.*)", unwrapped, re.MULTILINE))
-    for name, parameter in inspect.signature(command).parameters.items():
-        description = descriptions[name]
-        if choices := list_choices(parameter.annotation):
-            description += f" Choices: {', '.join(f'`{choice}`' for choice in choices)}."
-        if parameter.default is parameter.empty:
-            description += " **Required.**"
-        elif parameter.default:
-            description += f" Default: `{parameter.default}`."
-        yield format_argument(parameter), description
+def format_syntax(option: Option) -> str:
+    """Format the spellings of an option and the placeholder of its value."""
+    if not option.flag:
+        return f"`{option.parameter.name.upper()}`"
+    if option.parameter.default is True:
+        return f"`{option.flag}`, `--no-{option.flag[2:]}`"
+    flags = ", ".join(f"`{flag}`" for flag in (*option.aliases, option.flag))
+    return flags if list_choices(option.kind) else f"{flags} {option.metavar}"
 
 
-def format_argument(parameter: inspect.Parameter) -> str:
-    """Format a parameter as tyro exposes it, applying any `tyro.conf.arg` annotation."""
-    overrides = {
-        key: value
-        for annotation in getattr(parameter.annotation, "__metadata__", ())
-        for key in ("name", "aliases", "metavar")
-        if (value := getattr(annotation, key, None))
-    }
-    name = overrides.get("name", parameter.name).replace("_", "-")
-    if parameter.kind is parameter.POSITIONAL_ONLY:
-        return f"`{name.upper()}`"
-    if parameter.default is True:
-        return f"`--{name}`, `--no-{name}`"
-    flags = ", ".join(f"`{flag}`" for flag in (*overrides.get("aliases", ()), f"--{name}"))
-    return (
-        flags if list_choices(parameter.annotation) else f"{flags} {overrides.get('metavar', '')}"
-    )
+def describe_option(option: Option) -> str:
+    """Return the help of an option, followed by its choices and its default."""
+    description, default = option.help, option.parameter.default
+    if choices := list_choices(option.kind):
+        description += f" Choices: {', '.join(f'`{choice}`' for choice in choices)}."
+    if default is option.parameter.empty:
+        return f"{description} **Required.**"
+    return f"{description} Default: `{default}`." if default else description
 
 
-def list_choices(annotation: Any) -> list[str]:
-    """List the values of all `Literal` types inside a type annotation."""
-    if get_origin(annotation) is Literal:
-        return list(get_args(annotation))
-    return [choice for inner in get_args(annotation) for choice in list_choices(inner)]
+def list_choices(kind: object) -> list[str]:
+    """List the values of all `Literal` types inside a type."""
+    if get_origin(kind) is Literal:
+        return list(get_args(kind))
+    return [choice for inner in get_args(kind) for choice in list_choices(inner)]
 
 
 def render_settings() -> Iterator[str]:

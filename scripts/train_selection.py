@@ -3,8 +3,9 @@
     python scripts/train_selection.py --work runs/training
 
 Builds the clips (`training_clips.py`), trains the network, reports scores on held-out clips, trains
-the error model (`train_uncertainty.py`) and writes `omni/tracking/selection/network.safetensors`.
-No evaluation clip is used. After an interruption, the same command resumes.
+the error model (`train_uncertainty.py`) and writes
+`omni/correspondences/selection/network.safetensors`. No evaluation clip is used. After an
+interruption, the same command resumes.
 
 `--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
 clips then have `mixed` flow, and a fifth have `raft`.
@@ -36,13 +37,15 @@ from training_clips import (
     read_truth,
 )
 
-from omni.core.records import ArrayRecord
+from omni.correspondences.interface import FrameQueries
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
+from omni.correspondences.selection.selector import generate_candidates
 from omni.evaluation.metrics import THRESHOLDS_PX
 from omni.geometry.coords import rescale
+from omni.geometry.records import ArrayRecord
 from omni.pipeline.loading import open_preprocessed
 from omni.runtime.files import write_atomic
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
 
 HIDDEN_WIDTH = 48
 BATCH_POSITIONS = 16 * 36
@@ -153,25 +156,24 @@ def write_example(folder: Path) -> Path:
     path = folder / "example.pt"
     if not path.is_file():
         torch.set_num_threads(1)
-        example = make_example(make_predictor(folder), *read_truth(folder))
+        run = open_preprocessed(folder / "run")
+        scene = SceneAnalysis(run.store, run.config.tracking.reconstruction)
+        example = make_example(scene, *read_truth(folder))
         torch.save(vars(example), path.with_suffix(".partial"))
         path.with_suffix(".partial").replace(path)
     return path
 
 
-def make_predictor(folder: Path) -> TrackPredictor:
-    """Create a predictor of a clip that uses flow alone."""
-    run = open_preprocessed(folder / "run")
-    return TrackPredictor(run.store, None, run.config.output.chunk, settings=run.config.tracking)
-
-
 def make_example(
-    predictor: TrackPredictor, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
+    scene: SceneAnalysis, queries: np.ndarray, truth: np.ndarray, visible: np.ndarray
 ) -> Example:
     """Compute the candidates of queries (N, 3) and their errors against `truth` (N, T, 2)."""
     parts, done = [], 0
-    truth = rescale(truth, predictor.video_size, predictor.size)
-    for candidates, features in predictor.candidates(queries):
+    truth = rescale(truth, scene.store.video_size, scene.store.size)
+    starts = FrameQueries.from_points(
+        queries.astype(np.float32), scene.store.region, scene.flow_graph
+    )
+    for candidates, features in generate_candidates(scene, starts):
         part = slice(done, done := done + len(features))
         # Behind the camera a point has no position; it is occluded, so any value will do.
         target = np.where(np.isfinite(truth[part]), truth[part], candidates.xy[:, :, 0])

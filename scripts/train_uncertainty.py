@@ -3,8 +3,8 @@
     python scripts/train_uncertainty.py --work runs/training
 
 Builds the calibration clips, tracks their points with flow alone, and replaces the weights of
-`omni.tracking.uncertainty.ErrorModel` in the shipped file. A fifth of the clips are held out. After
-an interruption, the same command reuses the finished clips.
+`ErrorModel` in the shipped file. A fifth of the clips are held out. After an interruption, the same
+command reuses the finished clips.
 
 Shapes: N positions, F features, D directions.
 """
@@ -30,11 +30,12 @@ from training_clips import (
 )
 
 from omni.config import load_config
+from omni.correspondences.interface import FrameQueries
+from omni.correspondences.selection.error_model import ErrorModel, compute_error_features
+from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
+from omni.correspondences.tracker import FlowTracker
 from omni.runtime.files import write_atomic
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.network import SELECTOR_WEIGHTS_PATH, SelectionNetwork
-from omni.tracking.uncertainty import ErrorModel, compute_error_features
 
 POSITIONS_PER_CLIP = 8000
 """Number of positions sampled from each clip, so that all clips have equal weight."""
@@ -112,20 +113,18 @@ def collect_errors(
     config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
     folder = prepare_clip(recipe, options.work, config)
     queries, truth, visible = read_truth(folder)
-    predictor = TrackPredictor(
-        Store.open(folder / "run"),
-        None,
-        config.output.chunk,
-        settings=config.tracking,
-        network=network,
+    store = Store.open(folder / "run")
+    tracker = FlowTracker(store, config.tracking, network=network)
+    starts = FrameQueries.from_points(
+        queries.astype(np.float32), store.region, tracker.scene.flow_graph
     )
-    path, selected = predictor.predict_trajectories(queries)
-    times, frames = np.arange(predictor.num_frames), np.rint(queries[:, 0]).astype(int)
-    xy, scored = path.at(times), visible & (times != frames[:, None])
+    tracks, times = tracker.track(starts), np.arange(store.num_frames)
+    xy = tracker.fit_trajectories(starts, tracks).at(times)
+    scored = visible & (times != starts.frames[:, None])
     features = compute_error_features(
-        xy, selected.xy, selected.quality, frames, predictor.frames
+        xy, tracks.xy, tracks.quality, starts.frames, store.frames
     ).numpy()
-    errors = (xy - predictor.region.to_processing(truth)).astype(np.float32)
+    errors = (xy - store.region.to_processing(truth)).astype(np.float32)
     index = np.random.default_rng(0).choice(scored.sum(), POSITIONS_PER_CLIP)
     return features[scored][index], errors[scored][index]
 

@@ -26,12 +26,13 @@ from tqdm import tqdm
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
-from omni.evaluation.synthetic.clip import make_clip
-from omni.evaluation.synthetic.degradation import degrade_clip
 from omni.io.video.writing import write_video
-from omni.pipeline.stages import fit, preprocess_video
+from omni.pipeline.stages.fitting import fit
+from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.provenance import code_revision
+from scripts.synthetic.clip import make_clip
+from scripts.synthetic.degradation import degrade_clip
 
 __all__ = [
     "CALIBRATION_CLIPS",

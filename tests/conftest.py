@@ -13,15 +13,16 @@ from PIL import Image
 
 import omni
 from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
-from omni.core.timeline import Timeline
-from omni.field.trainer import Trainer
+from omni.field.training.trainer import Trainer
 from omni.geometry.coords import pixel_centers
+from omni.geometry.timeline import Timeline
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.flow.pairs import schedule_pairs
-from omni.pretrained import weights as published
-from omni.pretrained.weights import cached_weights, read_weights
+from omni.preprocess.pretrained import weights as published
+from omni.preprocess.pretrained.weights import cached_weights, read_weights
 from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_consistency
-from omni.storage.store import Store, serialize_timeline
+from omni.storage.manifest import serialize_timeline
+from omni.storage.store import Store
 
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
@@ -254,7 +255,7 @@ def fitted(small_store, small_config, tmp_path_factory):
     trainer = make_trainer(small_store, small_config, path, device)
     trainer.on_scalars = lambda step, values: scalars.append((step, values))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.trainer.LOG_INTERVAL_STEPS", 10)
+        patch.setattr("omni.field.training.trainer.LOG_INTERVAL_STEPS", 10)
         trainer.run()
     return Fitted(trainer, scalars)
 

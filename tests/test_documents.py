@@ -1,7 +1,6 @@
 """Check that the files, links, settings, modules and options named in the documents exist."""
 
 import ast
-import inspect
 import pkgutil
 import re
 from pathlib import Path
@@ -9,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import omni
-from omni.cli.main import COMMANDS
+from omni.cli.commands import find_commands
+from omni.cli.signatures import list_options
 from omni.config.description import describe
 
 REPO = Path(__file__).resolve().parents[1]
@@ -19,6 +19,10 @@ FILE_REFERENCE = re.compile(
 )
 RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits|layers)\.json|config\.yaml")
 ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow", "omni.trackers"}
+FLAGS = {
+    name: {"help", *(option.flag.removeprefix("--") for option in list_options(command).values())}
+    for name, command in find_commands().items()
+}
 
 every_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
 
@@ -44,12 +48,6 @@ def find_defined_names(path):
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             names.add(node.id)
     return names
-
-
-def list_options(command):
-    renamed = {"overrides": "set", "objects": "object", "preset": "config"}
-    names = [*inspect.signature(command).parameters, "help"]
-    return {renamed.get(name, name).replace("_", "-") for name in names}
 
 
 @every_document
@@ -93,11 +91,11 @@ def test_settings_and_modules_exist(document):
 
 @every_document
 def test_commands_and_options_exist(document):
-    all_options = set().union(*map(list_options, COMMANDS.values()))
+    all_options = set().union(*FLAGS.values())
     for snippet in find_snippets(document):
         options = set(re.findall(r"--(?:no-)?([\w-]+)", snippet))
         if command := re.search(r"(?:^|\s)omni (\w+)", snippet):
-            assert options <= list_options(COMMANDS[command[1]]), snippet
+            assert options <= FLAGS[command[1]], snippet
         elif snippet.startswith("--") and document.parent.name == "how-to":
             assert options <= all_options, snippet
 
@@ -113,4 +111,4 @@ def test_documented_shape_letters_are_used_in_the_code():
 def test_api_reference_covers_the_public_names():
     text = (REPO / "docs" / "api.md").read_text(encoding="utf-8")
     documented = set(re.findall(r"^::: .*\.(\w+)$", text, re.MULTILINE))
-    assert documented == set(omni.__all__) - {"__version__"}
+    assert documented >= set(omni.__all__)

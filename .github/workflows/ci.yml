@@ -38,7 +38,7 @@ jobs:
         uses: actions/cache@v4
         with:
           path: ~/.cache/huggingface
-          key: weights-${{ runner.os }}-${{ hashFiles('omni/pretrained/weights.py') }}
+          key: weights-${{ runner.os }}-${{ hashFiles('preprocess/pretrained/weights.py') }}
       - name: Install make
         if: runner.os == 'Windows'
         run: choco install make --no-progress

@@ -1,18 +1,10 @@
 """Commands that score tracks and compute baselines."""
 
-from pathlib import Path
 from typing import Annotated, Literal
 
 from tyro.conf import arg
 
-from omni.cli.options import (
-    OptionalOutput,
-    OptionalPath,
-    Points,
-    RunFolder,
-    TracksFile,
-    select_queries,
-)
+from omni.options import OptionalOutput, OutputFile, QueryOptions, RunFolder, TracksFile
 
 __all__ = ["baseline", "evaluate"]
 
@@ -59,29 +51,30 @@ def evaluate(
 def baseline(
     run: RunFolder,
     /,
-    out: Annotated[Path, arg(aliases=["-o"], metavar="FILE.npz")],
+    *,
+    out: Annotated[OutputFile, arg(metavar="FILE.npz")],
     method: Literal["direct", "chain", "mft"] = "mft",
-    queries: OptionalPath = None,
-    points: Points = (),
+    queries: QueryOptions,
 ) -> None:
     """Track points with a simple optical flow baseline.
 
     Uses the optical flow stored in a run, and tracks a grid of points by default.
 
     Args:
-        run: Run folder created by `omni optimize` or `omni track`.
         out: Output file for the tracks.
         method: Baseline: flow straight from the query frame (direct), frame-to-frame flow (chain),
             or the most reliable chain over several frame gaps, as in MFT (mft).
-        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
-            or an .npz file with the array query_points.
-        points: Points to track, each as frame index (0 is the first processed frame), y and x in
-            pixels.
 
     Examples:
         omni baseline runs/clip -o chain.npz --method chain
     """
-    from omni.pipeline.stages import track_baseline
+    from omni.evaluation.baselines import predict_baseline
+    from omni.pipeline.loading import open_preprocessed, protect_inputs
+    from omni.runtime.files import reject_folder
 
-    track_baseline(run, out, method=method, queries=select_queries(queries, points))
+    points = queries.select()
+    protect_inputs(out, run, points)
+    reject_folder(out)
+    opened = open_preprocessed(run)
+    predict_baseline(opened.store, opened.queries(points), method).save(out)
     print(out)

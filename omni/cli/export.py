@@ -1,56 +1,52 @@
 """Commands that write tracks and motion maps for other programs."""
 
-from typing import Any, Literal
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from omni.cli.options import (
+from tyro.conf import arg
+
+from omni.errors import reject_options
+from omni.options import (
     Device,
-    FormatName,
+    FormatOptions,
     FrameNumbers,
     FrameSize,
-    MapKind,
-    Names,
-    OptionalInt,
-    OptionalPath,
     OutputFile,
-    Pixels,
-    Points,
-    Rate,
+    QueryOptions,
     RunFolder,
-    Times,
     TracksFile,
-    select_queries,
 )
-from omni.errors import reject_options
+
+if TYPE_CHECKING:
+    from omni import Run, Tracks
 
 __all__ = ["convert", "export"]
+
+MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
 
 
 def export(
     run: RunFolder,
     /,
+    *,
     out: OutputFile,
-    queries: OptionalPath = None,
-    points: Points = (),
+    queries: QueryOptions,
     frame: FrameNumbers = (),
-    every: OptionalInt = None,
-    grid: OptionalInt = None,
-    masks: OptionalPath = None,
-    label: OptionalInt = None,
+    every: int | None = None,
+    grid: int | None = None,
+    masks: Path | None = None,
+    label: int | None = None,
     cover: bool = False,
     dense: bool = False,
     exact: bool = False,
-    times: Times = (),
+    times: Annotated[tuple[float, ...], arg(metavar="T ...")] = (),
     stabilize: bool = False,
-    map: MapKind = None,
-    reference: OptionalInt = None,
+    map: MapKind | None = None,
+    reference: int | None = None,
     v_down: bool = False,
-    format: FormatName = "",
-    names: Names = (),
-    first_frame: OptionalInt = None,
-    fps: Rate = None,
-    images: OptionalPath = None,
-    max_sigma: Pixels = None,
-    visible_only: bool = False,
+    formatting: FormatOptions,
     edits: bool = True,
     source: Literal["auto", "fused", "field"] = "auto",
     device: Device = None,
@@ -61,15 +57,10 @@ def export(
     source, such as 1001 for shot.1001.exr. The frame index T counts processed frames from 0.
 
     Args:
-        run: Run folder created by `omni optimize` or `omni track`.
         out: Output file. The extension selects the format: .npz, .csv, .parquet, .zarr, .nk (Nuke),
             .txt (3DEqualizer), .py (Blender), .db (COLMAP), .h5 (DeepLabCut), .pkl (TAP-Vid), .rrd
             (Rerun) or .usdc (USD). With --map, use NAME.####.exr. NAME.####.flo writes the flow
             from the --reference frame to every frame, in the Middlebury format.
-        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
-            or an .npz file with the array query_points.
-        points: Points to track, each as frame index (0 is the first processed frame), y and x in
-            pixels.
         frame: Frame numbers in which the grid is placed (default: the first frame). Cuts in the
             video are detected automatically, and without --dense each shot after a cut gets its own
             grid by default.
@@ -93,23 +84,11 @@ def export(
             visibility the probability of being visible.
         reference: Number of the reference frame for --map and .flo files (default: the first).
         v_down: Make the vertical component of --map smartvector point down instead of up.
-        format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
-            CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
-            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
-            array layout).
-        names: Track names, one per track.
-        first_frame: Renumber the frames so that the source video starts at this number.
-        fps: Frame rate to record in the output (default: the video's).
-        images: Folder of the video's frames, for programs such as COLMAP that identify frames by
-            file name.
-        max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
-            many pixels.
         visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
             or mark them as unknown in .flo files.
         edits: Apply the manual corrections from `omni view` and `omni edit`.
         source: Tracking method. fused combines chained optical flow with the fitted motion field,
             field uses the field alone, and auto uses the setting output.source.
-        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni export runs/clip -o tracks.csv --grid 16
@@ -120,25 +99,16 @@ def export(
     """
     import numpy as np
 
-    from omni.pipeline import exports
     from omni.pipeline.loading import load
+    from omni.pipeline.outputs import exports
     from omni.storage.store import Store
 
     def to_index(number: int) -> int:
         return Store.open(run).timeline.index(number)
 
-    options: dict[str, Any] = {
-        "format": format,
-        "names": names or None,
-        "visible_only": visible_only,
-        "first_frame": first_frame,
-        "fps": fps,
-        "images": images,
-        "max_sigma": max_sigma,
-    }
+    options = formatting.to_arguments()
     track_options: dict[str, Any] = {
-        "queries": queries,
-        "points": points,
+        **vars(queries),
         "frame": frame,
         "every": every,
         "masks": masks,
@@ -169,7 +139,7 @@ def export(
         )
         print(f"{paths[0]} to {paths[-1].name}")
         return
-    if out.suffix.lower() == ".flo" and not format:
+    if out.suffix.lower() == ".flo" and not formatting.format:
         reject_options(
             ".flo files hold the flow of every pixel of the --reference frame",
             **track_options,
@@ -180,14 +150,17 @@ def export(
         opened = load(run, device).with_source(source)
         opened = opened if edits else opened.uncorrected()
         start = 0 if reference is None else to_index(reference)
-        paths = exports.export_flow(opened, out, start, sample_times, visible_only, exact)
+        paths = exports.export_flow(
+            opened, out, start, sample_times, formatting.visible_only, exact
+        )
         print(f"{paths[0]} to {paths[-1].name}" if paths[1:] else paths[0])
         return
     reject_options("map options need --map", reference=reference, v_down=v_down)
+    loaded = load(run, device) if stabilize else None
     exports.export(
-        run,
+        loaded or run,
         out,
-        queries=select_queries(queries, points),
+        queries=queries.select(),
         frame=[to_index(number) for number in frame] or None,
         every=every,
         grid=grid,
@@ -197,7 +170,7 @@ def export(
         times=sample_times,
         label=label,
         covering=cover,
-        stabilize=stabilize,
+        transform=_make_stabilizer(loaded) if loaded else None,
         edits=edits,
         source=source,
         device=device,
@@ -206,18 +179,19 @@ def export(
     print(out)
 
 
+def _make_stabilizer(run: "Run") -> "Callable[[Tracks], Tracks]":
+    """Return a function that removes the camera motion from tracks.
+
+    The motion is estimated on first use, so that `export` reports invalid options before that.
+    """
+    from omni.apps.stabilize import estimate_transforms
+
+    estimate = cache(lambda: estimate_transforms(run))
+    return lambda tracks: estimate().apply_to_tracks(tracks)
+
+
 def convert(
-    tracks: TracksFile,
-    /,
-    out: OutputFile,
-    size: FrameSize = None,
-    format: FormatName = "",
-    names: Names = (),
-    first_frame: OptionalInt = None,
-    fps: Rate = None,
-    images: OptionalPath = None,
-    max_sigma: Pixels = None,
-    visible_only: bool = False,
+    tracks: TracksFile, /, *, out: OutputFile, size: FrameSize = None, formatting: FormatOptions
 ) -> None:
     """Convert a file of tracks to another format.
 
@@ -225,35 +199,12 @@ def convert(
         tracks: Tracks (.npz) from omni, CoTracker or TAPIR.
         out: Output file. The extension selects the format; see `omni export --help`.
         size: Frame size in pixels, if the input file does not record it.
-        format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
-            CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
-            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
-            array layout).
-        names: Track names, one per track.
-        first_frame: Renumber the frames so that the source video starts at this number.
-        fps: Frame rate to record in the output (default: the video's).
-        images: Folder of the video's frames, for programs such as COLMAP that identify frames by
-            file name.
-        max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
-            many pixels.
-        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files.
 
     Examples:
         omni convert runs/clip/tracks.npz -o tracks.csv
         omni convert cotracker.npz -o tracker.nk --size 1080 1920
     """
-    from omni.pipeline import exports
+    from omni.pipeline.outputs import exports
 
-    exports.convert(
-        tracks,
-        out,
-        size=size,
-        format=format,
-        names=names or None,
-        first_frame=first_frame,
-        fps=fps,
-        images=images,
-        max_sigma=max_sigma,
-        visible_only=visible_only,
-    )
+    exports.convert(tracks, out, size=size, **formatting.to_arguments())
     print(out)

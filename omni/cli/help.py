@@ -1,6 +1,5 @@
-"""Help text that tyro does not generate: the grouped command list and the examples."""
+"""The text of `omni --help`, and of `omni COMMAND --help`, which tyro renders."""
 
-import functools
 import inspect
 import re
 import textwrap
@@ -9,12 +8,11 @@ from typing import Annotated
 
 from tyro.conf import FlagCreatePairsOff, arg
 
-__all__ = ["format_overview", "list_examples", "reflow_help"]
+from omni.cli.signatures import Option, call_command, list_options
+
+__all__ = ["expose_command", "format_overview", "list_examples", "read_description"]
 
 _TEXT_WIDTH_COLUMNS = 80
-
-_Switch = Annotated[bool, FlagCreatePairsOff, arg(help_behavior_hint="")]
-"""An option that is off by default, and so needs neither a --no- form nor a stated default."""
 
 _HEADER = """\
 usage: omni COMMAND [OPTIONS]
@@ -37,36 +35,46 @@ def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
     for title, commands in groups.items():
         lines = [f"{title}:"]
         for command in commands:
-            summary = (inspect.getdoc(command) or "").partition("\n")[0]
-            lines.append(f"  {command.__name__:<12}{summary}")
+            summary = read_description(command).partition("\n")[0]
+            lines.append(f"  {command.__name__:<11} {summary}")
         sections.append("\n".join(lines))
     return "\n\n".join([_HEADER, *sections, _FOOTER])
 
 
-def reflow_help(command: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a command in a function whose docstring tyro renders with even line lengths.
+def expose_command(command: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a command in a function that tells tyro the options, their help and the description."""
 
-    Tyro keeps the line breaks of argument descriptions, which are therefore joined. It removes
-    those of the main description unless the lines are indented.
-    """
-
-    @functools.wraps(command)
     def wrapper(*args: object, **kwargs: object) -> None:
-        command(*args, **kwargs)
+        call_command(command, signature.bind(*args, **kwargs).arguments)
 
-    del wrapper.__wrapped__  # Tyro would follow it to the original docstring.
-    vars(wrapper)["__signature__"] = signature = inspect.signature(command)
-    wrapper.__annotations__ = {
-        name: _Switch if parameter.default is False else parameter.annotation
-        for name, parameter in signature.parameters.items()
-    }
-    description, _, sections = (inspect.getdoc(command) or "").partition("\n\nArgs:")
-    paragraphs = [
+    parameters = list(map(_expose_option, list_options(command).values()))
+    vars(wrapper)["__signature__"] = signature = inspect.Signature(parameters)
+    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    wrapper.__doc__ = "\n\n".join(
+        # Tyro removes line breaks unless the lines are indented.
         textwrap.fill(text, _TEXT_WIDTH_COLUMNS, subsequent_indent="  ", break_on_hyphens=False)
-        for text in description.split("\n\n")
-    ]
-    wrapper.__doc__ = "\n\n".join([*paragraphs, "Args:" + re.sub(r"\n {8}", " ", sections)])
+        for text in read_description(command).split("\n\n")
+    )
     return wrapper
+
+
+def _expose_option(option: Option) -> inspect.Parameter:
+    """Annotate a parameter with its help, and keep empty defaults such as None out of the help."""
+    parameter = option.parameter
+    markers: list[object] = [arg(help=option.help)]
+    if parameter.default is False:  # A switch that is off needs no --no- form.
+        markers += [FlagCreatePairsOff, arg(help_behavior_hint="")]
+    elif parameter.default in (None, "", ()) and not option.repeatable:
+        markers.append(arg(metavar=option.metavar or None, help_behavior_hint=""))
+    return parameter.replace(
+        kind=parameter.KEYWORD_ONLY if option.flag else parameter.POSITIONAL_ONLY,
+        annotation=Annotated[parameter.annotation, *markers],
+    )
+
+
+def read_description(command: Callable[..., None]) -> str:
+    """Return the summary and description of a command: its docstring up to the first section."""
+    return re.split(r"\n+(?:Args|Examples):\n", inspect.getdoc(command) or "")[0]
 
 
 def list_examples(command: Callable[..., None]) -> list[str]:

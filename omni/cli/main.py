@@ -5,46 +5,20 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
 from difflib import get_close_matches
 from typing import NoReturn
 
 import tyro
 
 from omni import __version__
-from omni.cli import batch, benchmark, edit, evaluate, export, measure, setup, track, view
-from omni.cli.help import format_overview, list_examples, reflow_help
+from omni.cli.commands import find_command_groups, find_commands
+from omni.cli.help import expose_command, format_overview, list_examples
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory, retain_freed_memory
 from omni.runtime.signals import interruptible
 
-__all__ = ["COMMANDS", "COMMAND_GROUPS", "main"]
-
-COMMAND_GROUPS: dict[str, tuple[Callable[..., None], ...]] = {
-    "Track": (track.optimize, track.track, track.preprocess, track.fit, batch.batch),
-    "View and correct": (view.view, view.visualize, view.board, view.explain, view.edit),
-    "Export": (export.export, export.convert),
-    "Edit video": (
-        edit.paint,
-        edit.inpaint,
-        edit.layers,
-        edit.segment,
-        edit.propagate,
-        edit.stabilize,
-    ),
-    "Measure": (measure.measure, measure.points),
-    "Evaluate": (evaluate.evaluate, evaluate.baseline, benchmark.benchmark),
-    "Set up": (setup.config, setup.weights, setup.doctor),
-}
-"""Commands by purpose, in the order of `omni --help`.
-
-The docstring of a command has a summary, an optional description, `Args:`, and finally `Examples:`
-with one shell command per line.
-"""
-
-COMMANDS = {command.__name__: command for group in COMMAND_GROUPS.values() for command in group}
-"""Commands by name."""
+__all__ = ["main"]
 
 
 def main(args: list[str] | None = None) -> None:
@@ -98,19 +72,20 @@ def _dispatch(args: list[str]) -> None:
     """Parse the arguments and call the selected command, or print the requested help."""
     name, *options = args or ["--help"]
     if name in ("-h", "--help"):
-        print(format_overview(COMMAND_GROUPS))
+        print(format_overview(find_command_groups()))
         sys.exit(0 if args else 2)
     if name == "--version":
         print(f"omni {__version__}")
         return
-    if name not in COMMANDS:
-        similar = get_close_matches(name, COMMANDS, n=1)
+    commands = find_commands()
+    if name not in commands:
+        similar = get_close_matches(name, commands, n=1)
         hint = f"did you mean `omni {similar[0]}`?" if similar else "see `omni --help`"
         raise OmniError(f"unknown command {name!r}: {hint}")
-    command = COMMANDS[name]
+    command = commands[name]
     options = merge_repeated_options(command, options)
     try:
-        tyro.cli(reflow_help(command), prog=f"omni {name}", args=options)
+        tyro.cli(expose_command(command), prog=f"omni {name}", args=options)
     except SystemExit as stop:
         # Examples are printed outside of tyro's boxes, unwrapped, so that they can be copied.
         if not stop.code and {"-h", "--help"}.intersection(options):

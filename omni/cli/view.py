@@ -1,23 +1,18 @@
 """Commands that inspect and correct tracks."""
 
 import os
-from typing import Annotated, NoReturn
+from pathlib import Path
+from typing import Annotated, Literal, NoReturn
 
 from tyro.conf import UseAppendAction, arg
 
-from omni.cli.options import (
-    Coloring,
-    Device,
-    Host,
-    OptionalInt,
-    OptionalOutput,
-    OptionalPath,
-    RunFolder,
-)
 from omni.errors import OmniError, reject_options
+from omni.options import Device, MovedVideo, OptionalOutput, RunFolder
 from omni.storage.layout import RunPaths
 
 __all__ = ["board", "edit", "explain", "view", "visualize"]
+
+Host = Annotated[str, arg(metavar="ADDRESS")]
 
 
 def view(
@@ -46,13 +41,13 @@ def visualize(
     run: RunFolder,
     /,
     out: OptionalOutput = None,
-    video: OptionalPath = None,
-    color: Coloring = None,
-    trail: OptionalInt = None,
+    video: MovedVideo = None,
+    color: Literal["track", "sigma", "speed", "visibility"] | None = None,
+    trail: int | None = None,
     stabilize: bool = False,
     numbers: bool = False,
-    compare: OptionalPath = None,
-    tracks: OptionalPath = None,
+    compare: Path | None = None,
+    tracks: Path | None = None,
     device: Device = None,
 ) -> None:
     """Draw tracks on the video.
@@ -61,9 +56,7 @@ def visualize(
     renderings (color.mp4, depth.mp4) and the TensorBoard summaries. The drawing options require -o.
 
     Args:
-        run: Run folder created by `omni optimize` or `omni track`.
         out: Output file: .mp4, .gif, .webp, or an image sequence such as out.####.png.
-        video: Path of the run's source video, if it has moved.
         color: Color the points by track identity, position uncertainty (sigma), speed or visibility
             (default: track).
         trail: Length of the trail behind each point, in frames; 0 disables it (default: 12).
@@ -72,12 +65,12 @@ def visualize(
         compare: Tracks (.npz) from another tracker to show side by side.
         tracks: Tracks (.npz) to draw (default: a grid of points, with more added where new areas
             come into view).
-        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni visualize runs/clip -o speed.mp4 --color speed --trail 20
     """
-    from omni.pipeline import previews
+    from omni.apps import stabilize as stabilization
+    from omni.pipeline.outputs import previews
 
     if out is None:
         reject_options(
@@ -99,7 +92,7 @@ def visualize(
         video=video,
         color=color or "track",
         trail=12 if trail is None else trail,
-        stabilize=stabilize,
+        transform=stabilization.stabilize_preview if stabilize else None,
         numbered=numbers,
         compare=compare,
         tracks=tracks,
@@ -142,15 +135,13 @@ def explain(
     why the point is not visible. Also writes close-ups of the point in key frames.
 
     Args:
-        run: Run folder created by `omni optimize` or `omni track`.
         point: Point to track, as frame index (0 is the first processed frame), y and x in pixels.
         out: Output PNG for the close-ups (default: RUN/explained.png).
-        device: Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).
 
     Examples:
         omni explain runs/clip --point 0,240,320
     """
-    from omni.pipeline import previews
+    from omni.pipeline.outputs import previews
     from omni.pipeline.queries import parse_points
 
     (query,) = parse_points([point]).tolist()
@@ -162,9 +153,9 @@ def explain(
 def edit(
     run: RunFolder,
     /,
-    pin: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X:T,Y,X")]] = [],  # noqa: B006
-    reject: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X")]] = [],  # noqa: B006
-    name: UseAppendAction[Annotated[list[str], arg(metavar="T,Y,X:NAME")]] = [],  # noqa: B006
+    pin: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X:T,Y,X")] = (),
+    reject: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X")] = (),
+    name: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X:NAME")] = (),
     undo: bool = False,
     redo: bool = False,
     history: bool = False,
@@ -176,7 +167,6 @@ def edit(
     measurements.
 
     Args:
-        run: Run folder created by `omni optimize` or `omni track`.
         pin: Correct a track, as START:TARGET. The track started at the point START is forced to
             pass through the point TARGET.
         reject: Exclude the track of this point from exports.
@@ -189,9 +179,9 @@ def edit(
         omni edit runs/clip --pin 0,240,320:35,260,410 --name 0,240,320:nose
         omni edit runs/clip --undo
     """
-    from omni.pipeline.edit_log import EditLog
     from omni.pipeline.queries import parse_points
-    from omni.tracking.corrections import Edit
+    from omni.pipeline.state.edit_log import EditLog
+    from omni.tracking.edits.corrections import Edit
 
     if undo or redo:
         reject_options(

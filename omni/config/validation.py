@@ -3,6 +3,7 @@
 import functools
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import field
 from numbers import Real
 from typing import Annotated, Any, TypeVar, dataclass_transform
@@ -10,7 +11,8 @@ from typing import Annotated, Any, TypeVar, dataclass_transform
 from pydantic import BeforeValidator, ConfigDict, ValidationError
 from pydantic.dataclasses import dataclass
 
-from omni.errors import OmniError, short_repr
+from omni.errors import OmniError
+from omni.runtime.arguments import describe_problems
 
 __all__ = ["Float", "Int", "explain_error", "settings_section"]
 
@@ -19,32 +21,23 @@ T = TypeVar("T")
 
 def _parse_number(value: Any) -> Any:
     """Accept a finite number or a numeric string, because PyYAML reads `3e-5` as a string."""
-    number = float(value) if isinstance(value, str) else value
-    is_number = isinstance(number, Real) and type(value) is not bool
-    if is_number and abs(number) <= sys.float_info.max:
-        return number
-    raise ValueError("not a finite number")
+    with suppress(ValueError):
+        number = float(value) if isinstance(value, str) else value
+        is_number = isinstance(number, Real) and type(value) is not bool
+        if is_number and abs(number) <= sys.float_info.max:
+            return number
+    raise ValueError("must be a finite number")
 
 
 Int = Annotated[int, BeforeValidator(_parse_number)]
 Float = Annotated[float, BeforeValidator(_parse_number)]
-
-_REQUIREMENT_BY_ERROR_TYPE = {
-    "value_error": "must be a finite number",
-    "int_from_float": "must be an integer",
-    "int_parsing_size": "must be a smaller integer",
-    "bool_type": "must be true or false",
-    "unexpected_keyword_argument": "is not a setting",
-}
 
 
 def explain_error(error: ValidationError) -> tuple[str, str]:
     """Return the dotted key of the first invalid setting and a description of the problem."""
     details = error.errors()[0]
     key = ".".join(part for part in details["loc"] if isinstance(part, str))
-    default = details["msg"].replace("Input should", "must")
-    requirement = _REQUIREMENT_BY_ERROR_TYPE.get(details["type"], default)
-    return key, f"{requirement} (got {short_repr(details['input'])})"
+    return key, describe_problems([details])
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))

@@ -1,1 +1,1 @@
-"""Evaluation of tracks: datasets, ground truth, metrics, baselines and synthetic clips."""
+"""Evaluation of tracks: datasets, ground truth, metrics, baselines and an example clip."""

@@ -27,14 +27,8 @@ from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.evaluation.truth import Truth, convert_tapvid, load_truth
 from omni.io.images.encoding import encode_image
 from omni.io.video.source import open_video
-from omni.runtime.files import (
-    atomic_path,
-    make_folder,
-    read_arrays,
-    read_json,
-    remove,
-    write_atomic,
-)
+from omni.runtime.archives import read_arrays
+from omni.runtime.files import atomic_path, make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 

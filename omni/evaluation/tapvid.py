@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, short_reason
 from omni.runtime.memory import require_memory
 
 __all__ = ["PickledClip", "read_tapvid"]
@@ -218,7 +218,7 @@ def _load_pickle(path: Path) -> Any:
     except OSError as error:
         raise OmniError(f"{path} cannot be read ({error.strerror}): check the path") from None
     except Exception as error:  # a damaged or hostile pickle can raise anything
-        reason = str(error)[:200] or "unexpected end of file"
         raise OmniError(
-            f"{path} is not a TAP-Vid pickle of plain arrays ({reason}): download it again"
+            f"{path} is not a TAP-Vid pickle of plain arrays ({short_reason(error)}): "
+            "download it again"
         ) from None

@@ -3,22 +3,26 @@
 import io
 import pickletools
 import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeGuard
+from typing import Annotated, Any
 
+import pydantic
 import torch
 
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
-from omni.runtime.files import open_archive, write_atomic
+from omni.runtime.archives import open_archive
+from omni.runtime.files import write_atomic
 from omni.runtime.memory import is_out_of_memory
 
 __all__ = [
     "FORMAT_VERSION",
-    "is_count",
     "load_checkpoint",
     "load_field",
+    "reject_inconsistent",
     "restore_optimizer",
     "save_checkpoint",
 ]
@@ -35,6 +39,41 @@ _ALLOWED_GLOBALS = {
 PyTorch's safe unpickler accepts more, such as `bytearray(n)`, which can allocate unlimited memory.
 """
 
+_Count = Annotated[int, pydantic.Field(strict=True, ge=0, lt=1 << 40)]
+_Float = pydantic.InstanceOf[float]  # a strict float could still be a tensor
+
+
+class _Evaluation(pydantic.BaseModel, extra="allow"):
+    """An entry of the history: the result of `evaluate_held_out` at a step."""
+
+    __pydantic_extra__: dict[str, _Float]
+    step: _Count
+    mean: _Float
+    median: _Float
+    within_1px: _Float
+
+
+class _TrainingState(pydantic.BaseModel, strict=True):
+    """The part of `Trainer.state` that a rollback restores. Tensors are checked by their users."""
+
+    step: _Count
+    rollbacks: _Count
+    halvings: _Count
+    rate: Annotated[_Float, pydantic.Field(gt=0, le=1)]
+    history: list[_Evaluation]
+
+
+class _Checkpoint(_TrainingState):
+    """The plain values of a checkpoint, on which all users of `load_checkpoint` can rely."""
+
+    key: str
+    frames_key: str
+    num_frames: _Count
+    windows: list[Annotated[list[_Count], pydantic.Field(min_length=2, max_length=2)]]
+    window: _Count
+    finished: bool
+    good: _TrainingState | None = None
+
 
 def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
     """Write `state` (tensors and plain Python values only) atomically.
@@ -47,18 +86,18 @@ def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
     write_atomic(path, buffer.getbuffer())
 
 
-def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str, Any]:
-    """Load a checkpoint and verify its checksums, without executing any code in it.
+def load_checkpoint(path: Path) -> dict[str, Any]:
+    """Load a checkpoint on the CPU without executing code; verify its checksums and values.
 
     Raises:
         OmniError: The file is missing or has an unsupported format version.
-        DamagedError: The file is corrupt.
+        DamagedError: The file is corrupt or inconsistent.
     """
     if not path.is_file():
         raise OmniError(f"{path} does not exist: run `omni optimize` or `omni fit` first")
     try:
         _validate_archive(path)
-        state = torch.load(path, map_location=device, weights_only=True)
+        state = torch.load(path, map_location="cpu", weights_only=True)
         version = state.get("format_version") if isinstance(state, dict) else None
     except OmniError:
         raise
@@ -71,7 +110,24 @@ def load_checkpoint(path: Path, device: torch.device | str = "cpu") -> dict[str,
             f"{path} was written by another version (format {version!r:.20}, this omni reads "
             f"{FORMAT_VERSION}): delete it and run `omni fit` again"
         )
+    with reject_inconsistent(path):
+        _Checkpoint.model_validate(state)
     return state
+
+
+@contextmanager
+def reject_inconsistent(path: Path) -> Iterator[None]:
+    """Blame the checkpoint at `path` for any failure of the block, except a lack of memory.
+
+    Raises:
+        DamagedError: The block failed.
+    """
+    try:
+        yield
+    except Exception as error:  # a malformed state can raise any exception
+        if is_out_of_memory(error):
+            raise
+        raise DamagedError(f"{path} is inconsistent: delete it and run `omni fit` again") from None
 
 
 def load_field(
@@ -96,42 +152,26 @@ def load_field(
     Raises:
         OmniError: The file cannot be loaded, is inconsistent, or has a different number of frames.
     """
-    if state is None:
-        state = load_checkpoint(path)  # on the CPU, to keep the optimizer state off the GPU
-    damaged = DamagedError(f"{path} is inconsistent: delete it and run `omni fit` again")
-    try:
-        config = parse_config(state["config"], str(path))
-        frames, step, weights = state["num_frames"], state["step"], state["field"]
+    state = state or load_checkpoint(path)
+    if state["num_frames"] != num_frames:
+        raise OmniError(
+            f"{path} belongs to a video of {state['num_frames']} frames, but the run has "
+            f"{num_frames}: run `omni fit` again"
+        )
+    with reject_inconsistent(path):
+        config, weights = parse_config(state["config"], str(path)), state["field"]
+        # An untrusted file can describe a huge field, so check its size before allocating it.
         # Count storage bytes, because an expanded tensor can declare any shape.
         storages = [value.untyped_storage() for value in weights.values()]
         stored_bytes = sum({storage.data_ptr(): storage.nbytes() for storage in storages}.values())
-        if not is_count(step):
-            raise damaged
-    except (KeyError, TypeError, ValueError, AttributeError, OverflowError, RuntimeError):
-        raise damaged from None
-    if frames != num_frames:
-        raise OmniError(
-            f"{path} belongs to a video of {frames!r:.20} frames, but the run has {num_frames}: "
-            "run `omni fit` again"
-        )
-
-    def build(target: torch.device | str) -> Field:
-        return Field.like(weights, frames, size, config.model, target)
-
-    try:
-        # An untrusted file can describe a huge field, so check its size before allocating it.
         with torch.device("meta"):
-            declared_bytes = sum(value.nbytes for value in build("cpu").state_dict().values())
-        if declared_bytes > 2 * stored_bytes:
-            raise damaged
-        field = build(device)
+            declared = Field.like(weights, num_frames, size, config.model).state_dict()
+        if sum(value.nbytes for value in declared.values()) > 2 * stored_bytes:
+            raise ValueError("the field is larger than its stored weights")
+        field = Field.like(weights, num_frames, size, config.model, device)
         field.load_state_dict(weights)
         field.validate()
-    except (RuntimeError, TypeError, ValueError, AttributeError, KeyError) as error:
-        if is_out_of_memory(error):
-            raise
-        raise damaged from None
-    return field.to(device).requires_grad_(False), config, step
+    return field.to(device).requires_grad_(False), config, state["step"]
 
 
 def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -> None:
@@ -146,7 +186,7 @@ def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -
     current = optimizer.state_dict()
     parameters = [p for group in optimizer.param_groups for p in group["params"]]
     for index, entry in saved["state"].items():
-        if not is_count(index) or index >= len(parameters):
+        if type(index) is not int or not 0 <= index < len(parameters):
             raise ValueError("optimizer state refers to an unknown parameter")
         moments = entry["exp_avg"], entry["exp_avg_sq"]
         for moment in moments:
@@ -156,11 +196,6 @@ def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -
         if len(entry) != 3 or entry["step"].numel() != 1:
             raise ValueError("optimizer state is not an Adam state")
     optimizer.load_state_dict({**current, "state": saved["state"]})
-
-
-def is_count(value: Any) -> TypeGuard[int]:
-    """Return whether an untrusted value is a non-negative integer of plausible size."""
-    return type(value) is int and 0 <= value < 1 << 40
 
 
 def _validate_archive(path: Path) -> None:

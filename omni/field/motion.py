@@ -1,13 +1,13 @@
 """`MotionField`, the public interface to the fitted field of a whole video.
 
-It converts between video pixels and the processing pixels of each window's field, and hands points
-over from one window to the next in the frames that they share.
+It validates its arguments, and converts between video pixels and the processing pixels in which
+`omni.field.handover` follows points through the windows.
 
 Shapes: N points, M times, S samples per ray, H x W pixels.
 """
 
-import threading
-from collections.abc import Callable, Iterator, Sequence
+import copy
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 
@@ -16,14 +16,14 @@ import torch
 from numpy.typing import ArrayLike
 from torch import Tensor, nn
 
-from omni.core.records import ArrayRecord
-from omni.core.tracks import QueryOrder, check_queries, check_times, convert_queries
 from omni.errors import OmniError
+from omni.field.handover import WindowChain
 from omni.field.model.field import Field
 from omni.field.model.rendering import composite
-from omni.field.reader import SAME_POINT_PX, FieldReader, Seeds
-from omni.field.windows import Windows
+from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
+from omni.geometry.records import ArrayRecord
+from omni.geometry.tracks import QueryOrder, check_queries, check_times, convert_queries
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 
@@ -42,17 +42,9 @@ SIGMA_COEFFICIENTS = (0.501, 0.98, 0.36, 1.66)
 """(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
 short side. They are fitted to generated clips by `scripts/calibrate_field.py`."""
 
-CACHED_WINDOWS = 3
-"""Number of windows that are kept in memory."""
-
-NUM_HANDOVER_FRAMES = 5
-"""Number of frames shared by two windows in which a point may be handed over."""
-
 BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**16, "mps": 2**16}
 """Number of positions that `track` and `render` evaluate at once, by device type. With wide MLP
 couplings, each takes about 50 kB."""
-
-_CACHE_LOCK = threading.Lock()
 
 
 class Surfaces(NamedTuple):
@@ -137,8 +129,6 @@ class MotionField(nn.Module):
         >>> color, depth = run.field.render(12.5)  # doctest: +SKIP
     """
 
-    _anchor: Tensor
-
     def __init__(
         self,
         store: Store,
@@ -148,10 +138,12 @@ class MotionField(nn.Module):
     ):
         super().__init__()
         self.frames = range(spans[0].start, spans[-1].stop)
-        self._store, self._windows, self._load = store, Windows(spans), load
-        self._readers = nn.ModuleDict()
-        self.register_buffer("_anchor", torch.zeros(0, device=device), persistent=False)
-        self._get_reader(len(spans) - 1)
+        self._store = store
+
+        def load_reader(index: int) -> FieldReader:
+            return FieldReader(load(index), store.frames[spans[index].start : spans[index].stop])
+
+        self._chain = WindowChain(spans, load_reader, device)
 
     @classmethod
     def single(cls, store: Store, field: Field) -> Self:
@@ -161,11 +153,11 @@ class MotionField(nn.Module):
     @property
     def device(self) -> torch.device:
         """Device on which the field is evaluated."""
-        return self._anchor.device
+        return self._chain.device
 
     def extra_repr(self) -> str:
         """Describe the extent of the field."""
-        return f"frames={self.frames}, volumes={len(self._windows.spans)}"
+        return f"frames={self.frames}, volumes={len(self._chain.windows.spans)}"
 
     def forward(
         self,
@@ -192,11 +184,13 @@ class MotionField(nn.Module):
         """
         depth = self.find_depth(xy, source) if depth is None else depth
         shape, points, sources, targets, depths = self._flatten(xy, source, target, depth)
-        moved = self._map_points(Seeds(points, sources, depths), targets)
-        if len(seams := np.flatnonzero(self._windows.find_seams(_to_array(targets)))):
+        moved = self._chain.map_points(Seeds(points, sources, depths), targets)
+        if len(seams := np.flatnonzero(self._chain.windows.find_seams(_to_array(targets)))):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
             seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
-            before, after = (self._map_points(seeds, times.detach().floor() + k) for k in (0, 1))
+            before, after = (
+                self._chain.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
+            )
             moved[seams] = torch.lerp(before, after, self._to_tensor(times.frac()[:, None]))
         moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
         return self._store.region.to_original(moved).view(*shape, 2)
@@ -208,8 +202,11 @@ class MotionField(nn.Module):
         """
         shape, points, times = self._flatten(xy, time)
         depth = points.new_full((len(points),), torch.nan)
-        for window, rows in self._group_by_window(times):
-            reader, local = self._get_reader(window), self._to_window(times[rows], window)
+        for window, rows in self._chain.group_by_window(times):
+            reader, local = (
+                self._chain.get_reader(window),
+                self._chain.to_window(times[rows], window),
+            )
             batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
             depth[rows] = torch.cat(list(map(reader.locate, *batches)))
         return depth.view(shape)
@@ -221,7 +218,10 @@ class MotionField(nn.Module):
             OmniError: The positions have the wrong shape, or the field does not cover the time.
         """
         window, (shape, points) = self._require_window(time), self._flatten(xy)
-        reader, local = self._get_reader(window), self._to_window(_to_host(time), window)
+        reader, local = (
+            self._chain.get_reader(window),
+            self._chain.to_window(_to_host(time), window),
+        )
         rays, _, error = reader.compare(points, local)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
         samples = (part.movedim(0, 1) for part in (*rays, labels))
@@ -246,8 +246,8 @@ class MotionField(nn.Module):
         if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
             raise OmniError(f"invalid size {size}: give a positive height and width")
         size = int(sides[0]), int(sides[1])
-        field = self._get_reader(window).field
-        local = self._to_window(_to_host(time), window)
+        field = self._chain.get_reader(window).field
+        local = self._chain.to_window(_to_host(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
         parts = []
         for batch in pixels.split(self._batch_size):
@@ -276,10 +276,10 @@ class MotionField(nn.Module):
         # The last axis holds x, y, depth, visibility, occluder and error.
         values = np.empty((len(queries), len(times), 6), np.float32)
         values[..., :2], values[..., 2:] = xy[:, None], (np.nan, 0, np.nan, MAX_ERROR)
-        for window, rows in self._group_by_window(torch.from_numpy(queries[:, 0])):
+        for window, rows in self._chain.group_by_window(torch.from_numpy(queries[:, 0])):
             for part in chunk_slices(len(rows), max(1, self._batch_size // max(len(times), 8))):
                 batch = rows[part]
-                for columns, tracks in self._track_from(
+                for columns, tracks in self._chain.track_from(
                     window, xy[batch], queries[batch, 0], times
                 ):
                     values[np.ix_(batch, columns)] = tracks.cpu().numpy()
@@ -294,7 +294,7 @@ class MotionField(nn.Module):
             / store.region.scale
         )
         positions = store.region.to_original(values[..., :2])
-        if (seams := self._windows.find_seams(times)).any():
+        if (seams := self._chain.windows.find_seams(times)).any():
             bridged = self(queries[:, None, :0:-1], queries[:, :1], times[seams]).cpu().numpy()
             positions[:, seams] = np.where(np.isnan(bridged), positions[:, seams], bridged)
         return FieldTracks(positions, visibility, sigma.astype(np.float32), error, depth, occluder)
@@ -302,7 +302,9 @@ class MotionField(nn.Module):
     def covers(self, time: float) -> bool:
         """Return whether the field exists at a time. It lacks single-frame shots, for example."""
         in_video = 0 <= time <= self._store.num_frames - 1
-        return bool(in_video and self._windows.covers(int(self._windows.find(time)), time))
+        return bool(
+            in_video and self._chain.windows.covers(int(self._chain.windows.find(time)), time)
+        )
 
     def select_volume(self, time: float) -> "MotionField":
         """Restrict the field to the frames that share the canonical volume of a time.
@@ -311,16 +313,15 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time.
         """
         window = self._require_window(time)
-        span, reader = self._windows.spans[window], self._get_reader(window)
-        view = MotionField.__new__(MotionField)
-        vars(view).update(vars(self), _modules={}, _buffers=dict(self._buffers))
-        view.frames, view._windows = span, Windows([span])
-        view._readers = nn.ModuleDict({str(span.start): reader})
+        span, reader = self._chain.windows.spans[window], self._chain.get_reader(window)
+        view = copy.copy(self)
+        view._modules = {"_chain": WindowChain([span], lambda _: reader, self.device)}
+        view.frames = span
         return view
 
     def list_volumes(self) -> list[float]:
         """List one time for each canonical volume, by which `select_volume` selects it."""
-        return self._windows.list_centers()
+        return self._chain.windows.list_centers()
 
     def list_bands(self, time: float) -> list[Band]:
         """List the depth bands at a time, from front to back.
@@ -328,107 +329,13 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The field does not cover the time.
         """
-        bands = self._get_reader(self._require_window(time)).field.bijection.bands
+        bands = self._chain.get_reader(self._require_window(time)).field.bijection.bands
         rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
         return sorted({Band(*row) for row in rows})
-
-    def _map_points(self, seeds: Seeds, target: Tensor) -> Tensor:
-        """Map N points at times of the video to `target` (N,), giving (N, 2) processing pixels."""
-        moved, goals = torch.full_like(seeds.xy, torch.nan), _to_array(target)
-        for window, rows in self._group_by_window(seeds.time):
-            start = self._to_window(seeds.time[rows], window, seeds.xy, seeds.depth)
-            home = Seeds(seeds.xy[rows], start, seeds.depth[rows])
-            for index, entry, reached in self._walk(window, home, goals[rows]):
-                entry = Seeds(*(values[np.flatnonzero(reached)] for values in entry))
-                times = self._to_window(target[rows[reached]], index, *entry)
-                moved[rows[reached]] = self._get_reader(index).move(entry, times)[..., :2]
-        return moved
-
-    def _track_from(
-        self, window: int, xy: np.ndarray, query_times: np.ndarray, times: np.ndarray
-    ) -> Iterator[tuple[np.ndarray, Tensor]]:
-        """Yield the indices of the times in each window, and the values (N, m, 6) of `track`."""
-        reader, points = self._get_reader(window), self._to_tensor(xy)
-        start = self._to_window(torch.from_numpy(query_times), window)
-        seeds = Seeds(points, start, reader.locate(points, start))
-        patch, errors = reader.observe_patch(points, start), dict[int, Tensor]()
-        for index, entry, reached in self._walk(window, seeds, times):
-            reader = self._get_reader(index)
-            errors[index] = reader.measure_error(entry)
-            if index != window:  # a track is no better than in the windows that led to it
-                errors[index] = errors[index].maximum(errors[index + (index < window or -1)])
-            if reached.any():
-                local = self._to_window(torch.from_numpy(times[reached]), index)
-                tracks = reader.track(entry, patch, local)
-                error = errors[index][:, None].expand_as(tracks.depth)
-                parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
-                yield np.flatnonzero(reached), torch.dstack(parts)
-
-    def _walk(
-        self, home: int, seeds: Seeds, times: np.ndarray
-    ) -> Iterator[tuple[int, Seeds, np.ndarray]]:
-        """Follow points from their window through all those that lie on the way to `times`.
-
-        Yields:
-            Each window, the points in it, and a mask of the times that it is the first to cover.
-        """
-        remaining = ~self._windows.covers(home, times)
-        yield home, seeds, ~remaining
-        for direction in (-1, 1):
-            window, entry = home, seeds
-            while shared := self._windows.find_shared(window, direction):
-                if not (remaining & ((times - shared[0]) * direction > 0)).any():
-                    break
-                entry = self._hand_over(entry, window, direction, shared)
-                window += direction
-                reached = remaining & self._windows.covers(window, times)
-                remaining = remaining & ~reached
-                yield window, entry, reached
-
-    def _hand_over(self, seeds: Seeds, window: int, direction: int, shared: range) -> Seeds:
-        """Continue points in the next window, from the shared frame in which they are seen best.
-
-        A point that is occluded in all of them continues with the surface that moves most like it.
-        """
-        before, after = self._get_reader(window), self._get_reader(window + direction)
-        frames = torch.from_numpy(np.linspace(shared[0], shared[-1], NUM_HANDOVER_FRAMES).round())
-        old, new = (self._to_window(frames, k) for k in (window, window + direction))
-        seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
-        score, best = (seen.visibility / (1 + seen.residual)).max(1)
-        leaving = self._to_window(frames, window, *seeds)[best]
-        xy, time = before.move(seeds, leaving)[..., :2], new[best]
-        with torch.no_grad():
-            visible = after.locate(xy, time)
-            depths = torch.cat([visible[None], after.field.cast(xy, time).depth])
-            rays = Seeds(
-                xy.expand(len(depths), -1, -1)[:, :, None], time[:, None], depths[..., None]
-            )
-            drift = (after.move(rays, new)[..., :2] - seen.xy).norm(dim=-1).mean(-1)
-            drift[0] -= score * SAME_POINT_PX * tolerance_scale(after.field.size)
-        depth = depths.gather(0, drift.argmin(0, keepdim=True))[0]
-        return Seeds(xy, time.to(leaving.dtype), depth)
 
     @property
     def _batch_size(self) -> int:
         return BATCH_POSITIONS[self.device.type]
-
-    def _get_reader(self, window: int) -> FieldReader:
-        """Return the reader of a window, loading it in place of the least recently used one."""
-        span = self._windows.spans[window]
-        with _CACHE_LOCK:
-            if str(span.start) in self._readers:
-                reader = self._readers.pop(str(span.start))
-            else:
-                trained = any(parameter.requires_grad for parameter in self.parameters())
-                if len(self._readers) >= CACHED_WINDOWS:
-                    del self._readers[next(iter(self._readers))]
-                frames = self._store.frames[span.start : span.stop]
-                reader = FieldReader(self._load(window), frames).to(self.device)
-                if trained:
-                    reader.requires_grad_()
-            self._readers[str(span.start)] = reader
-        assert isinstance(reader, FieldReader)
-        return reader
 
     def _require_window(self, time: float) -> int:
         if (times := _to_array(time)).ndim:
@@ -439,26 +346,7 @@ class MotionField(nn.Module):
                 f"the field does not cover time {time:g}: check `field.covers(time)` first, and "
                 "run `omni fit` if the fit is unfinished"
             )
-        return int(self._windows.find(time))
-
-    def _group_by_window(self, times: Tensor) -> Iterator[tuple[int, np.ndarray]]:
-        """Yield windows with the indices of the times (N,) that belong to them."""
-        values = times.detach().numpy()
-        home = self._windows.find(values)
-        for window in np.unique(home).tolist():
-            if len(rows := np.flatnonzero((home == window) & self._windows.covers(window, values))):
-                yield window, rows
-
-    def _to_window(self, times: Tensor, window: int, *inputs: Tensor) -> Tensor:
-        """Count times from the start of a window, and move them from the host to the device.
-
-        Whole times become integers, which select the faster CPU kernels. These have no second
-        derivatives, so they are not used if the times or the other `inputs` require a gradient.
-        """
-        times = times - self._windows.spans[window].start
-        tracked = torch.is_grad_enabled() and any(v.requires_grad for v in (times, *inputs))
-        whole = not tracked and bool((times == times.round()).all())
-        return times.to(torch.long if whole else torch.float32).to(self.device)
+        return int(self._chain.windows.find(time))
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
         return (values.float() if isinstance(values, Tensor) else _to_host(values)).to(self.device)

@@ -6,7 +6,6 @@ untrusted.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Any
@@ -16,8 +15,7 @@ import torch
 from omni.config import Config
 from omni.config.merging import to_dict
 from omni.errors import DamagedError
-from omni.field.checkpoint import is_count, load_checkpoint, load_field
-from omni.field.held_out import METRIC_NAMES
+from omni.field.checkpoint import load_checkpoint, load_field, reject_inconsistent
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
 from omni.runtime.hashing import digest
@@ -28,9 +26,9 @@ __all__ = [
     "FIT_SETTINGS",
     "fit_key",
     "has_same_frames",
+    "list_input_keys",
     "load_windows",
     "read_fit_progress",
-    "read_held_out_errors",
     "read_window",
     "read_windows",
     "window_path",
@@ -50,17 +48,20 @@ def fit_key(store: Store, config: Config, imported: str = "") -> str:
     """
     settings = {k: v for k, v in to_dict(config).items() if k in FIT_SETTINGS}
     del settings["optim"]["checkpoint_seconds"]
+    return digest(settings, config.flow.cycle_threshold, list_input_keys(store, config), imported)
+
+
+def list_input_keys(store: Store, config: Config) -> list[str]:
+    """List the keys of the preprocessing stages on which the long tracks and the fit depend."""
     names = ["evidence", "chained", "descriptors"]
     names += ["objects", "cutouts"] if config.objects.cutouts else []
     stages = store.manifest["stages"]
-    supervision = [stages[name]["key"] for name in names if name in stages]
-    return digest(settings, config.flow.cycle_threshold, supervision, imported)
+    return [stages[name]["key"] for name in names if name in stages]
 
 
 def has_same_frames(state: dict[str, Any], store: Store) -> bool:
     """Return False if a checkpoint was fitted to different frames than the store's."""
-    key = state.get("frames_key")
-    return not isinstance(key, str) or key == store.manifest["stages"]["frames"]["key"]
+    return state["frames_key"] == store.manifest["stages"]["frames"]["key"]
 
 
 def window_path(checkpoint: Path, index: int) -> Path:
@@ -74,10 +75,7 @@ def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:
         state = load_checkpoint(path) if path.is_file() else {}
     except DamagedError:
         return None
-    types = {"key": str, "finished": bool, "windows": list}
-    valid = all(type(state.get(name)) is kind for name, kind in types.items())
-    valid = valid and is_count(state.get("step")) and is_count(state.get("window"))
-    return state if valid and state["key"] == key and state["window"] == index else None
+    return state if state and state["key"] == key and state["window"] == index else None
 
 
 def read_windows(
@@ -89,8 +87,7 @@ def read_windows(
     """
     first = first or read_window(checkpoint, key, 0)
     yield first
-    spans = first and first.get("windows")
-    for index in range(1, len(spans) if isinstance(spans, list) else 0):
+    for index in range(1, len(first["windows"]) if first else 0):
         yield read_window(window_path(checkpoint, index), key, index)
 
 
@@ -107,16 +104,6 @@ def read_fit_progress(
         step += state["step"] if state else 0
         finished = finished and state is not None and state["finished"]
     return step, finished
-
-
-def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
-    """Return the last evaluation of each window that has one, with the index as `window`."""
-    errors = []
-    for state in filter(None, read_windows(checkpoint, key)):
-        with suppress(KeyError, IndexError, TypeError, ValueError):  # the files are untrusted
-            result = {name: float(state["history"][-1][name]) for name in METRIC_NAMES}
-            errors.append({"window": state["window"], **result})
-    return errors
 
 
 def load_windows(
@@ -136,15 +123,13 @@ def load_windows(
     Raises:
         OmniError: The checkpoint is inconsistent, or does not match the video.
     """
-    try:
-        is_first = is_count(state["window"]) and state["window"] == 0
-        spans = [range(start, stop) for start, stop in state["windows"] if is_first]
-    except (KeyError, TypeError, ValueError, IndexError):
-        spans = []
-    ordered = all(a.start < b.start for a, b in pairwise(spans))
-    if not (spans and ordered and all(0 <= s.start < s.stop <= store.num_frames for s in spans)):
-        raise DamagedError(f"{checkpoint} is inconsistent: delete it and run `omni fit` again")
-    size, key = store.size, str(state.get("key"))
+    spans = [range(start, stop) for start, stop in state["windows"]]
+    with reject_inconsistent(checkpoint):
+        ordered = all(a.start < b.start for a, b in pairwise(spans))
+        inside = all(span and span.stop <= store.num_frames for span in spans)
+        if state["window"] or not (spans and ordered and inside):
+            raise ValueError("the windows do not match the video")
+    size, key = store.size, state["key"]
     field, config, step = load_field(checkpoint, len(spans[0]), size, device, state)
     later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
     steps = [step, *(saved["step"] for saved in later if saved)]

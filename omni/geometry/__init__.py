@@ -1,1 +1,1 @@
-"""Coordinates, transforms, splines, covariances and robust kernels."""
+"""Coordinates, regions, timelines and tracks, and the geometry that all stages share."""

@@ -2,7 +2,7 @@
 
 - Pixel coordinates are (x, y). The center of the top-left pixel is (0.5, 0.5), and the frame spans
   `[0, W] x [0, H]`, so resizing is a pure scaling. Public results use pixels of the original video
-  and internal code uses processing pixels; `omni.core.region.Region` converts between them.
+  and internal code uses processing pixels; `omni.geometry.region.Region` converts between them.
 - Normalized coordinates range from -1 at the left or top edge to +1 at the right or bottom edge,
   as in `grid_sample(align_corners=False)`.
 - `image[row, column]` is the value at the position `(column + 0.5, row + 0.5)`.

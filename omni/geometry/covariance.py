@@ -4,12 +4,10 @@
 over y), and `correlation` is the correlation coefficient of the x and y errors.
 """
 
-from collections.abc import Callable
-
 import numpy as np
 from numpy.typing import ArrayLike
 
-__all__ = ["covariance", "decompose_covariance", "propagate_covariance", "standard_deviations"]
+__all__ = ["covariance", "decompose_covariance", "standard_deviations"]
 
 
 def covariance(sigma: ArrayLike, aspect: ArrayLike, correlation: ArrayLike) -> np.ndarray:
@@ -41,21 +39,3 @@ def decompose_covariance(matrices: np.ndarray) -> np.ndarray:
     return np.stack(
         [np.hypot(std_x, std_y) / np.sqrt(2), std_x / std_y, matrices[..., 0, 1] / (std_x * std_y)]
     )
-
-
-def propagate_covariance(
-    function: Callable[[np.ndarray], np.ndarray], xy: np.ndarray, matrices: np.ndarray
-) -> np.ndarray:
-    """Propagate covariances through a mapping to first order, as `J C J^T`.
-
-    Args:
-        function: Mapping of positions (..., 2). Its Jacobian J is estimated by central differences
-            over one pixel.
-        xy: (..., 2) pixel positions.
-        matrices: (..., 2, 2) covariances C of the positions.
-
-    Returns:
-        (..., 2, 2) covariances of `function(xy)`.
-    """
-    jacobian_columns = [function(xy + step) - function(xy - step) for step in np.eye(2) / 2]
-    return np.stack(jacobian_columns, -1) @ matrices @ np.stack(jacobian_columns, -2)

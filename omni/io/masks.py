@@ -9,8 +9,8 @@ import cv2
 import numpy as np
 from PIL import Image
 
-from omni.core.labels import resize_labels
 from omni.errors import OmniError
+from omni.geometry.labels import resize_labels
 from omni.io.images.levels import reduce_to_8bit
 from omni.io.images.numbering import parse_frame_numbers
 from omni.io.images.reading import (
@@ -20,9 +20,9 @@ from omni.io.images.reading import (
     list_images,
     read_mask,
 )
-from omni.io.images.stacks import read_animation, read_tiff_shape
+from omni.io.images.stacks import ANIMATED_SUFFIXES, read_animation, read_tiff_shape
 from omni.io.video.source import VideoSource, open_video
-from omni.runtime.files import make_write_error, write_atomic
+from omni.runtime.files import write_atomic
 from omni.runtime.memory import require_memory
 from omni.storage.store import UNKNOWN_LABEL
 
@@ -45,7 +45,6 @@ _ASPECT_TOLERANCE_RANGE = 0.01, 0.05
 _LOSSY_SUFFIXES = {".jpg", ".jpeg", ".webp", ".avif"}
 _COMPRESSION_ERROR_FRACTION = 0.1
 """Error that lossy compression causes in uniform areas, as a fraction of the maximum value."""
-_ANIMATED_SUFFIXES = {".avif", ".png", ".webp"}
 _LOSSLESS_STACK_SUFFIXES = {".npy", ".npz", ".png", ".tif", ".tiff"}
 
 _log = logging.getLogger(__name__)
@@ -139,10 +138,7 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
     image, buffer = Image.fromarray(labels), io.BytesIO()
     image.putpalette(np.asarray(palette, np.uint8).tobytes())
     image.save(buffer, "PNG")
-    try:
-        write_atomic(path, buffer.getvalue())
-    except OSError as error:
-        raise make_write_error(path, error) from None
+    write_atomic(path, buffer.getvalue())
 
 
 def _require_mask_memory(
@@ -157,7 +153,7 @@ def _require_mask_memory(
 def _has_multiple_frames(path: Path) -> bool:
     """Return whether a file is a video, an animation or a stack rather than a single image."""
     suffix = path.suffix.lower()
-    if suffix in _ANIMATED_SUFFIXES:
+    if suffix in ANIMATED_SUFFIXES:
         return count_frames(path) > 1
     return suffix not in IMAGE_SUFFIXES or (
         suffix in (".tif", ".tiff") and read_tiff_shape(path)[0] > 1
@@ -177,7 +173,7 @@ def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndar
         )
     check_mask_size(f"{path}: a mask", mask_video.size, source.size)
     _require_mask_memory(path, len(source), mask_video.size, source)
-    if path.suffix.lower() in _ANIMATED_SUFFIXES:
+    if path.suffix.lower() in ANIMATED_SUFFIXES:
         frames = read_animation(path, mask_video.frames, alpha=True)
     else:
         frames = (

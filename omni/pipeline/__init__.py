@@ -1,1 +1,11 @@
-"""The stages of a run, their state, and the `Run` facade."""
+"""Compute a run stage by stage, and read it through `Run`.
+
+Start at `optimize.run_stages`, which calls the `stages` in order. From the bottom up: `state`
+tells what a run folder holds, `inputs` validates the arguments, `run` tracks points with the
+results, `loading` opens runs, and `outputs` writes files from them. `opening` completes the stages
+that an application needs, and `batch` processes many videos.
+"""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

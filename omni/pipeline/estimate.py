@@ -11,20 +11,20 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from omni.config import Config
+from omni.correspondences.supervision import MAX_QUERIES_PER_FRAME, QUERY_INTERVAL_FRAMES
 from omni.errors import OmniError
-from omni.field.initialization.warm_start import RAYS_FACTOR
 from omni.field.progress import read_fit_progress
-from omni.field.sampling import count_rays
+from omni.field.training.initialization.warm_start import RAYS_FACTOR
+from omni.field.training.sampling import count_rays
 from omni.field.windows import OVERLAP_FRACTION
-from omni.pipeline.grid import choose_grid_stride
+from omni.pipeline.inputs.grid import choose_grid_stride
 from omni.pipeline.run import Run
-from omni.pipeline.state import hash_supervision
+from omni.pipeline.state.status import hash_supervision
 from omni.preprocess.cost import Workload, format_bytes
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import Phase, format_duration
 from omni.runtime.threads import count_threads
 from omni.storage.store import Store
-from omni.tracking.supervision import MAX_QUERIES_PER_FRAME, QUERY_INTERVAL_FRAMES
 
 __all__ = ["Estimate", "Outputs", "estimate_run"]
 
@@ -209,7 +209,7 @@ def _count_fitted_steps(run: Run, work: Workload) -> float:
     if work.pending or not run.paths.checkpoint.is_file():
         return 0
     try:
-        supervision = hash_supervision(run.matches)
+        supervision = hash_supervision(run.state.load_matches())
     except OmniError:  # the command may be about to replace the damaged file
         return 0
     step, done = read_fit_progress(run.paths.checkpoint, Store(run.folder), run.config, supervision)
@@ -233,7 +233,7 @@ def _estimate_flow(
 def _estimate_fit(
     work: Workload, config: Config, fitted_steps: float, slowdown: float, cores: int
 ) -> Estimate:
-    """Estimate the rest of a fit, assuming that neither cuts nor pans shorten its windows."""
+    """Estimate the long tracks and the rest of a fit, if no cut or pan shortens a window."""
     model, optim, on_gpu = config.model, config.optim, work.device != "cpu"
     overlap = round(OVERLAP_FRACTION * model.window)
     windows = max(1, math.ceil((work.num_frames - overlap) / (model.window - overlap)))
@@ -255,15 +255,20 @@ def _estimate_fit(
     rays = 2 * (track_rays + flow_rays) + color_rays
     tracks = min(config.sampling.num_tracks, MAX_QUERIES_PER_FRAME * length / QUERY_INTERVAL_FRAMES)
     tracker = SECONDS["tracker" if config.sampling.tracker == "full" else "chains"]
+    # The long tracks of all windows are finished before the first step.
+    long_tracks = Phase(
+        {"long tracks": tracker * tracks * length * host * (not fitted_steps)}, count
+    )
+    pseudo_depth = SECONDS["pseudo-depth"] * tracks * length * host
     seconds = {
-        "long tracks": (tracker + SECONDS["pseudo-depth"]) * tracks * length * host,
-        "warm start": sample * optim.warm_start_steps * 3 * RAYS_FACTOR * track_rays,
+        "warm start": pseudo_depth + sample * optim.warm_start_steps * 3 * RAYS_FACTOR * track_rays,
         "initial volume": SECONDS["initial volume"] * math.prod(work.size) / 1e6 * length * host,
         "fit": sample * optim.steps * model.samples * rays + SECONDS["field previews"] * host,
     }
     disk = count * (BYTES["logs"] + BYTES["field"] * length * area)
     memory = parallel * window_bytes - BYTES["worker"]  # one window is fitted in this process
-    return Estimate([Phase(seconds, count, not on_gpu)], round(memory), round(disk), [])
+    phases = [replace(long_tracks, calibrated=not on_gpu), Phase(seconds, count, not on_gpu)]
+    return Estimate(phases, round(memory), round(disk), [])
 
 
 def _time_cpu() -> float:

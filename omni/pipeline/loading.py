@@ -12,10 +12,10 @@ from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import load_windows
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import check_output_frame, default_folder
+from omni.pipeline.inputs.video import check_output_frame, default_folder
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.run import Run
-from omni.pipeline.settings import inference_device, resolve_settings
+from omni.pipeline.state.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder
@@ -23,9 +23,20 @@ from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import Store
 
-__all__ = ["as_run", "create_run", "load", "open_locked", "open_preprocessed", "protect_inputs"]
+__all__ = [
+    "FIXED_SETTINGS_REASON",
+    "as_run",
+    "create_run",
+    "load",
+    "open_locked",
+    "open_preprocessed",
+    "protect_inputs",
+]
 
 log = logging.getLogger(__name__)
+
+FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
+"""Reason for `reject_options` if a stage gets settings together with an open run."""
 
 
 @validate_arguments
@@ -65,7 +76,7 @@ def load(
             "`omni preprocess VIDEO -o %s`",
             folder,
         )
-    opened.apply_thread_limit()
+    apply_thread_limit(config)
     return opened
 
 

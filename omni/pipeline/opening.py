@@ -7,8 +7,9 @@ from pathlib import Path
 
 from omni.config import DataConfig
 from omni.errors import OmniError
-from omni.io.video.source import VideoSource, expand_video_glob, open_configured_video
-from omni.pipeline.inputs import (
+from omni.io.video.media import expand_video_glob
+from omni.io.video.source import VideoSource, open_configured_video
+from omni.pipeline.inputs.video import (
     Inputs,
     check_output_frame,
     default_folder,
@@ -18,9 +19,11 @@ from omni.pipeline.inputs import (
 from omni.pipeline.loading import load
 from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.run import Run
-from omni.pipeline.settings import inference_device, resolve_settings
-from omni.pipeline.stages import fit, preprocess_video
-from omni.pipeline.state import RunStage, Status
+from omni.pipeline.stages.fitting import fit
+from omni.pipeline.stages.long_tracks import compute_long_tracks
+from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.state.settings import apply_thread_limit, inference_device, resolve_settings
+from omni.pipeline.state.status import RunStage, Status
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -38,18 +41,20 @@ _RUNNERS: dict[RunStage, Callable[[Run], object]] = {
     RunStage.PREPROCESS: _preprocess,
     RunStage.OBJECTS: _preprocess,
     RunStage.CUTOUTS: lambda run: _preprocess(run, cutouts=True),
+    RunStage.LONG_TRACKS: compute_long_tracks,
     RunStage.FIT: fit,
 }
 
 
-def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
+def locate_run(
+    path: Path | str, video: Path | str | None, warn: bool = True
+) -> tuple[Path, VideoSource]:
     """Return the run folder, which need not exist, and the video. Nothing is written.
-
-    Logs a warning if a video is given and its existing run covers only part of it.
 
     Args:
         path: A run folder, or a video file, folder of frames or pattern.
         video: New location of a run folder's video.
+        warn: Whether to log a warning if a video is given and its run covers only part of it.
 
     Raises:
         OmniError: The video is unreadable, or the run belongs to another video.
@@ -70,7 +75,8 @@ def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
             "with a new folder, then give that folder"
         )
-    _warn_if_partial(folder, source, data)
+    if warn:
+        _warn_if_partial(folder, source, data)
     return folder, source
 
 
@@ -135,7 +141,7 @@ def open_run(
             saved = replace(saved, objects=replace(saved.objects, provider="auto", cutouts=0))
         config = replace(config, objects=replace(saved.objects, provider="sam2"))
     run = Run(folder, config, inference_device(config, device), source)
-    run.saved_config = saved
+    run.state.saved_config = saved
     target = RunStage.CUTOUTS if is_run and needs is RunStage.FIT else needs
     if pending := run.state.list_pending(target):
         ProtectedInputs(source.path).check_run_folders(folder)
@@ -148,5 +154,5 @@ def open_run(
                     _RUNNERS[stage](run)
     if needs is RunStage.FIT:
         return load(folder, str(run.device), source)
-    run.apply_thread_limit()
+    apply_thread_limit(config)
     return run

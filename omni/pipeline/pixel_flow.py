@@ -4,12 +4,11 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from omni.core.region import Region
+from omni.geometry.region import Region
 from omni.io.flo import Flow
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import chunk_slices
-from omni.tracking.dense import DenseTracker
-from omni.tracking.predictor import TrackPredictor
+from omni.tracking.edits.predictor import CorrectedPredictor
 
 __all__ = ["compute_flows"]
 
@@ -20,9 +19,9 @@ _PIXELS_PER_BATCH = 1 << 14
 
 
 def compute_flows(
-    tracker: DenseTracker | TrackPredictor, region: Region, source: float, targets: Sequence[float]
+    predictor: CorrectedPredictor, region: Region, source: float, targets: Sequence[float]
 ) -> Iterator[Flow]:
-    """Yield the flow from the frame `source`, whose pixels `tracker` tracks, to each target."""
+    """Yield the flow from the frame `source`, whose pixels `predictor` tracks, to each target."""
     points = region.grid_queries(source, 1)
     groups = list(chunk_slices(len(targets), max(1, _MAX_VECTORS // len(points))))
     with progress_bar("flow", len(groups) * len(points), unit="pixels") as bar:
@@ -31,7 +30,7 @@ def compute_flows(
             flow = np.empty((len(times), len(points), 2), np.float32)
             visible = np.empty(flow.shape[:2], bool)
             for rows in chunk_slices(len(points), _PIXELS_PER_BATCH):
-                tracks = tracker.tracks(points[rows], times, bar.update)
+                tracks = predictor.tracks(points[rows], times, bar.update)
                 flow[:, rows] = tracks.tracks.swapaxes(0, 1) - points[rows, :0:-1]
                 visible[:, rows] = tracks.visible.T
             for vectors, flags in zip(flow, visible, strict=True):

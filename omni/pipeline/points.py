@@ -6,13 +6,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from omni.core.tracks import QueryOrder
 from omni.errors import OmniError
+from omni.geometry.tracks import QueryOrder
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries
-from omni.pipeline.arrays import Video
+from omni.pipeline.optimize import optimize, track
 from omni.pipeline.run import Run
-from omni.pipeline.stages import optimize, track
+from omni.pipeline.stages.request import Video
 from omni.runtime.arguments import validate_arguments
 from omni.storage.layout import RunPaths
 

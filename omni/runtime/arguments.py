@@ -1,33 +1,37 @@
-"""Validation and conversion of public API arguments according to their type annotations."""
+"""Validate the arguments of public functions with pydantic, and word its errors in one line."""
 
 import functools
 import inspect
-import math
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from numbers import Real
 from pathlib import Path
-from types import NoneType, UnionType
-from typing import Any, Literal, ParamSpec, TypeVar, Union, get_args, get_origin
+from types import GenericAlias, NoneType, UnionType
+from typing import Annotated, Any, Literal, ParamSpec, TypeVar, Union, get_args, get_origin
 
 import numpy as np
+from pydantic import BeforeValidator, FiniteFloat, PlainValidator, TypeAdapter, ValidationError
 
 from omni.errors import OmniError, short_repr
 
-__all__ = ["validate_arguments"]
+__all__ = ["describe_problems", "validate_arguments"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_DESCRIPTIONS = {
-    NoneType: "None",
-    bool: "True or False",
-    int: "an integer",
-    float: "a finite number",
-    str: "a string",
-    Path: "a path",
-    np.ndarray: "a rectangular array of numbers",
+_REQUIREMENT_BY_ERROR_TYPE = {
+    "int_from_float": "must be an integer",
+    "int_parsing_size": "must be a smaller integer",
+    "bool_type": "must be true or false",
+    "bool_parsing": "must be true or false",
+    "string_type": "must be a string",
+    "path_type": "must be a path",
+    "list_type": "must be a list",
+    "dict_type": "must be a dict",
+    "missing": "is missing",
+    "too_long": "has too many items",
+    "unexpected_keyword_argument": "is not a setting",
 }
 
 
@@ -42,72 +46,106 @@ def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
 
     @functools.wraps(function)
     def validated(*args: P.args, **kwargs: P.kwargs) -> R:
+        # Unlike `pydantic.validate_call`, this names an invalid positional argument, and leaves
+        # errors inside the function and the TypeError of a missing argument as they are.
         bound = signature.bind(*args, **kwargs)
         for name, value in bound.arguments.items():
-            hint = signature.parameters[name].annotation
+            adapter = _make_adapter(signature.parameters[name].annotation)
             try:
-                bound.arguments[name] = _convert(value, hint)
-            except (TypeError, ValueError):
-                raise OmniError(
-                    f"{name} must be {_describe_type(hint)}, not {short_repr(value)}"
-                ) from None
+                bound.arguments[name] = adapter.validate_python(value)
+            except ValidationError as error:
+                raise OmniError(_explain_argument(name, error)) from None
         return function(*bound.args, **bound.kwargs)
 
     return validated
 
 
-def _convert(value: Any, hint: Any) -> Any:
-    """Convert `value` to the type `hint`; raise TypeError or ValueError if that is impossible."""
-    origin, type_args = get_origin(hint), get_args(hint)
-    if origin in (Union, UnionType):
-        preferred = [kind for kind in type_args if kind in type(value).__mro__]
-        if isinstance(value, list | tuple):  # avoids stacking a list of frames
-            preferred += [kind for kind in type_args if get_origin(kind) is Sequence]
-        for kind in preferred or type_args:
-            with suppress(TypeError, ValueError):
-                return _convert(value, kind)
-    elif origin is Literal:
-        if isinstance(value, str) and value in type_args:
-            return value
-    elif origin is Mapping:
-        if isinstance(value, Mapping):
-            return {_convert(k, type_args[0]): _convert(v, type_args[1]) for k, v in value.items()}
-    elif origin in (Sequence, Iterable):
-        if not isinstance(value, str | Mapping):
-            return [_convert(item, type_args[0]) for item in value]
-    elif origin is tuple and ... not in type_args:
-        return tuple(_convert(item, kind) for item, kind in zip(value, type_args, strict=True))
-    elif hint in (bool, int, float):
-        number = value.item() if getattr(value, "ndim", None) == 0 else value
-        if isinstance(number, Real) and math.isfinite(number) and hint(number) == number:
-            return hint(number)
-    elif hint in (str, Path):
-        return hint(os.fspath(value))
-    elif hint is np.ndarray:
-        if str(getattr(value, "dtype", "")) == "torch.bfloat16":  # NumPy has no such type
-            value = value.float()
+def describe_problems(problems: Sequence[Mapping[str, Any]]) -> str:
+    """Describe why alternative types reject one value, as in `must be a path (got 3)`."""
+    requirements = dict.fromkeys(
+        _REQUIREMENT_BY_ERROR_TYPE.get(problem["type"])
+        or problem["msg"].removeprefix("Value error, ").replace("Input should", "must")
+        for problem in problems
+    )
+    text = " or ".join(requirements).replace(" or must be ", " or ")
+    return f"{text} (got {' '.join(short_repr(problems[0]['input']).split())})"
+
+
+def _explain_argument(name: str, error: ValidationError) -> str:
+    """Describe the innermost invalid part of an argument, such as `masks[3]`."""
+
+    def name_part(problem: Mapping[str, Any]) -> str:
+        if "[key]" in problem["loc"]:
+            return f"a key of {name}"
+        return name + "".join(f"[{part}]" for part in problem["loc"] if isinstance(part, int))
+
+    problems = error.errors()
+    part = name_part(max(problems, key=lambda problem: len(problem["loc"])))
+    return f"{part} {describe_problems([p for p in problems if name_part(p) == part])}"
+
+
+def _to_number(value: Any) -> Real:
+    number = value.item() if getattr(value, "ndim", None) == 0 else value
+    if not isinstance(number, Real):
+        raise ValueError("must be a number")
+    return number
+
+
+def _to_array(value: Any) -> np.ndarray:
+    if str(getattr(value, "dtype", "")) == "torch.bfloat16":  # NumPy has no such type
+        value = value.float()
+    with suppress(TypeError, ValueError):
         array = np.asarray(value.detach().cpu().numpy() if hasattr(value, "detach") else value)
         if array.dtype.kind in "buif":
             return array
-    elif (
-        hint in (Any, inspect.Parameter.empty)
-        or not isinstance(hint, type)
-        or isinstance(value, hint)
-    ):
-        return value
-    raise TypeError
+    raise ValueError("must be a rectangular array of numbers")
 
 
-def _describe_type(hint: Any) -> str:
-    """Describe a type annotation in words, for error messages."""
-    origin, type_args = get_origin(hint), get_args(hint)
+def _to_list(value: Any) -> Any:
+    is_sequence = isinstance(value, Sequence | Iterator) and not isinstance(value, str)
+    return list(value) if is_sequence else value
+
+
+def _check_instance(kind: type, value: Any) -> Any:
+    """Check only the class. Pydantic would look into a dataclass, or build one from a dict."""
+    if not isinstance(value, kind):
+        raise ValueError(f"must be a {kind.__name__}")
+    return value
+
+
+_CONVERTING_TYPES: dict[Any, Any] = {
+    int: Annotated[int, BeforeValidator(_to_number)],
+    float: Annotated[FiniteFloat, BeforeValidator(_to_number)],
+    str: Annotated[
+        str, BeforeValidator(lambda v: os.fspath(v) if isinstance(v, os.PathLike) else v)
+    ],
+    np.ndarray: Annotated[Any, PlainValidator(_to_array)],
+    inspect.Parameter.empty: Any,
+}
+
+
+@functools.cache
+def _make_adapter(hint: Any) -> TypeAdapter:
+    return TypeAdapter(_translate_hint(hint))
+
+
+def _translate_hint(hint: Any) -> Any:
+    """Return the annotation with which pydantic converts values to the plain type `hint`."""
+    origin, members = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):
-        return " or ".join(map(_describe_type, type_args))
-    if origin is Literal:
-        return " or ".join(map(repr, type_args))
-    if origin is Mapping:
-        return f"a dict that maps {_describe_type(type_args[0])} to {_describe_type(type_args[1])}"
-    if origin is not None:
-        count = f"{len(type_args)} " if origin is tuple else ""
-        return f"a list of {count}items (each {_describe_type(type_args[0])})"
-    return _DESCRIPTIONS.get(hint, f"a {hint.__name__}")
+        # Pydantic stops at the first member that matches exactly, as a converted value does. With
+        # strings and arrays last, a path stays a path, and a list of frames is not stacked.
+        ordered = sorted(members, key=lambda member: (member is np.ndarray, member is str))
+        return Union[tuple(map(_translate_hint, ordered))]  # noqa: UP007
+    if origin in (Sequence, Iterable):
+        items = GenericAlias(list, _translate_hint(members[0]))
+        return Annotated[items, BeforeValidator(_to_list)]
+    if origin in (Mapping, tuple) and ... not in members:
+        container = dict if origin is Mapping else tuple
+        return GenericAlias(container, tuple(map(_translate_hint, members)))
+    if origin is Literal or hint in (Any, NoneType, bool, Path):
+        return hint
+    if isinstance(hint, type):
+        check = PlainValidator(lambda value: _check_instance(hint, value))
+        return _CONVERTING_TYPES.get(hint, Annotated[Any, check])
+    return Any

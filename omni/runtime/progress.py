@@ -1,7 +1,8 @@
 """Progress reporting: a bar in terminals and notebooks, periodic log lines elsewhere.
 
 Each step of a command opens a `progress_bar`. Within `show_run_progress`, the steps are not shown
-on their own, but feed one display with the remaining time of the whole run.
+on their own, but feed one display with the remaining time of the whole run. That display and the
+worker processes both take over the bars with `redirect_progress`.
 """
 
 import io
@@ -24,12 +25,15 @@ __all__ = [
     "fractional_progress",
     "no_progress",
     "progress_bar",
+    "redirect_progress",
     "show_run_progress",
     "with_progress",
 ]
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
+
+_BarFactory = Callable[[str, int | None, int, str], tqdm]
 
 Item = TypeVar("Item")
 
@@ -49,6 +53,9 @@ _LOG_FORMAT = "{desc}: {n_fmt} of {total_fmt} {unit}, {elapsed} so far, about {r
 _NO_ESTIMATE_SUFFIX = ", 00:00 so far, about ? left"
 
 log = logging.getLogger(__name__)
+
+_factories: list[_BarFactory] = []
+"""The argument of each open `redirect_progress` block, innermost last."""
 
 
 @dataclass(frozen=True)
@@ -104,8 +111,6 @@ class _Step(tqdm):
 class _RunProgress:
     """The steps of a run so far, from which its remaining time is predicted."""
 
-    active: "_RunProgress | None" = None
-
     def __init__(self, phases: Sequence[Phase]):
         self._phases, self._created = phases, time.monotonic()
         self._steps: list[_Step] = []
@@ -113,8 +118,9 @@ class _RunProgress:
         self._lock = threading.Lock()
         self._fraction = 0.0
 
-    def add(self, step: _Step) -> _Step:
+    def open_step(self, title: str, total: int | None, done: int, unit: str) -> _Step:
         """Register a step that starts now. It need not be part of the plan."""
+        step = _Step(title, total, done, unit)
         with self._lock:
             self._steps.append(step)
             for index in range(max(self._starts, default=-1) + 1, len(self._phases)):
@@ -164,7 +170,17 @@ class _RunProgress:
 
 
 @contextmanager
-def show_run_progress(phases: Sequence[Phase]) -> Iterator[None]:
+def redirect_progress(factory: _BarFactory) -> Iterator[None]:
+    """Let `factory(title, total, done, unit)` create the bars of all threads within the block."""
+    _factories.append(factory)
+    try:
+        yield
+    finally:
+        _factories.remove(factory)
+
+
+@contextmanager
+def show_run_progress(phases: Sequence[Phase]) -> Iterator[_RunProgress]:
     """Show one display for all progress bars that any thread opens within the block.
 
     Args:
@@ -197,11 +213,10 @@ def show_run_progress(phases: Sequence[Phase]) -> Iterator[None]:
                 stack.callback(handler.removeFilter, clear)
         thread = threading.Thread(target=show, daemon=True)
         thread.start()
-        previous, _RunProgress.active = _RunProgress.active, run
         try:
-            yield
+            with redirect_progress(run.open_step):
+                yield run
         finally:
-            _RunProgress.active = previous
             finished.set()
             thread.join()
         if bar:
@@ -223,8 +238,8 @@ def progress_bar(
     """
     if not show or sys.stderr is None:
         return tqdm(disable=True)
-    if run := _RunProgress.active:
-        return run.add(_Step(title, total, done, unit))
+    if _factories:
+        return _factories[-1](title, total, done, unit)
     if _is_interactive():
         return _make_bar(desc=title, total=total, initial=done, unit=f" {unit}")
     if time.monotonic() - _ThrottledLog.last_logged > min(

@@ -25,8 +25,8 @@ from typing import IO, Any
 from tqdm import tqdm
 
 from omni.errors import OmniError
-from omni.runtime import progress
 from omni.runtime.executor import Result, execute, unpack_outcome
+from omni.runtime.progress import progress_bar, redirect_progress
 from omni.runtime.threads import cancel_on, is_canceled, raise_if_canceled
 
 __all__ = ["Workers", "use_workers"]
@@ -43,21 +43,24 @@ _open_workers: ContextVar["Workers | None"] = ContextVar("workers", default=None
 def use_workers(count: int, threads: int, modules: Sequence[str]) -> Iterator["Workers"]:
     """Provide `count` worker processes within the block.
 
-    A nested block takes over the processes of the outer one, which can thus start them early.
+    A nested block takes over the processes of the outer one, which can thus start them early and
+    keep them for the next nested block.
 
     Args:
         count: Number of processes; 0 runs every call in this process.
         threads: Number of threads of each process.
         modules: Modules that a process imports before it accepts a call.
     """
-    workers = _open_workers.get() or Workers()
+    outer = _open_workers.get()
+    workers = outer or Workers()
     token = _open_workers.set(workers)
     try:
         workers.resize(count, threads, modules)
         yield workers
     finally:
         _open_workers.reset(token)
-        workers.resize(0, threads, modules)
+        if outer is None:
+            workers.resize(0, threads, modules)
 
 
 class Workers:
@@ -145,8 +148,8 @@ class _Worker:
                         return outcome
                     case ("log", name, level, text):
                         logging.getLogger(name).log(level, "%s", text)
-                    case ("open", key, args, kwargs):
-                        bars[key] = stack.enter_context(progress.progress_bar(*args, **kwargs))
+                    case ("open", key, title, total, done, unit):
+                        bars[key] = stack.enter_context(progress_bar(title, total, done, unit))
                     case ("update", key, done) if key in bars:
                         bars[key].update(done - bars[key].n)
                     case ("close", key) if key in bars:
@@ -205,8 +208,6 @@ def serve() -> None:
     handler.addFilter(forward_record)
     logging.getLogger("omni").addHandler(handler)
     logging.getLogger("omni").setLevel(logging.INFO)
-    # This precedes the import of the modules that show progress.
-    progress.progress_bar = partial(_ForwardedBar, send)
     for module in sys.argv[1].split():
         importlib.import_module(module)
     tasks, closed = SimpleQueue[Any](), threading.Event()
@@ -219,7 +220,7 @@ def serve() -> None:
     sink.write(b"\0")
     sink.flush()
     for threads, task in iter(tasks.get, None):
-        with cancel_on(closed, threads):
+        with cancel_on(closed, threads), redirect_progress(partial(_ForwardedBar, send)):
             send("result", execute(threads, task))
 
 
@@ -227,16 +228,10 @@ class _ForwardedBar(tqdm):
     """A worker's `progress_bar`, which the parent shows."""
 
     def __init__(
-        self,
-        send: Callable[..., None],
-        title: str,
-        total: int | None,
-        done: int = 0,
-        *args: Any,
-        **kwargs: Any,
+        self, send: Callable[..., None], title: str, total: int | None, done: int, unit: str
     ):
         self._send = send
-        send("open", id(self), (title, total, done, *args), kwargs)
+        send("open", id(self), title, total, done, unit)
         super().__init__(total=total, initial=done, file=io.StringIO())
 
     def display(self, *_: Any, **__: Any) -> Any:

@@ -16,6 +16,7 @@ class RunPaths:
         matches: Tracks imported from another tracker.
         preliminary: Quick tracks from chained flow, which are deleted when better ones exist.
         chains: Tracks from optical flow alone.
+        long_tracks: Folder of the long tracks that supervise the fit, with one file per window.
         checkpoint: State of the fit's first window.
         windows: Folder of the states of the other windows.
         refit: Folder of a second fit, which is also supervised by manual pins.
@@ -46,6 +47,7 @@ class RunPaths:
         self.matches = folder / "matches.npz"
         self.preliminary = folder / "preliminary.npz"
         self.chains = folder / "chains.npz"
+        self.long_tracks = folder / "long_tracks"
         self.checkpoint = folder / "checkpoint.pt"
         self.windows = folder / "windows"
         self.refit = folder / "refit"

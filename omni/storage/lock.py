@@ -253,7 +253,7 @@ def _send_heartbeats(path: Path, own_record: dict[str, Any], stop: threading.Eve
 
 def _remove_orphaned_files(run: Path) -> None:
     """Remove the temporary files of processes that no longer exist."""
-    for folder in (run, RunPaths(run).store):
+    for folder in (run, RunPaths(run).store, RunPaths(run).long_tracks):
         for path in folder.glob(".*"):
             match = _TEMPORARY_NAME.fullmatch(path.name)
             if match and _process_start_time(int(match[1])) is None:

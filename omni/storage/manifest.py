@@ -7,16 +7,27 @@ input: the models below validate the entries that its users rely on, and ignore 
 import json
 import math
 import zlib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Self
 
+import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from omni.errors import DamagedError, OmniError
+from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
+from omni.storage.codec import PairMaps
 from omni.storage.layout import RunPaths
 
-__all__ = ["FORMAT_VERSION", "VideoRecord", "read_manifest", "write_manifest"]
+__all__ = [
+    "FORMAT_VERSION",
+    "describes_arrays",
+    "parse_timeline",
+    "read_manifest",
+    "serialize_timeline",
+    "write_manifest",
+]
 
 FORMAT_VERSION = 2
 """Version of the run folder format. Runs in any other format are rejected."""
@@ -133,7 +144,7 @@ class _TimelineRecord(_Record):
     first: _Number
 
 
-class VideoRecord(_Record):
+class _VideoRecord(_Record):
     """The manifest's `video` entry, which is written once the frames are stored.
 
     Attributes:
@@ -204,3 +215,73 @@ def write_manifest(run: Path, manifest: dict[str, Any]) -> None:
 def _compute_checksum(manifest: dict[str, Any]) -> int:
     content = {name: value for name, value in manifest.items() if name != "crc32"}
     return zlib.crc32(json.dumps(content, sort_keys=True).encode())
+
+
+def serialize_timeline(timeline: Timeline) -> dict[str, Any]:
+    """Convert a timeline to the `fps` and `frames` fields of the manifest's `video` entry."""
+    has_fps = math.isfinite(timeline.fps)
+    return {
+        "fps": timeline.fps if has_fps else None,
+        "frames": {
+            "numbers": timeline.numbers.tolist(),
+            "positions": timeline.positions.tolist(),
+            "seconds": timeline.seconds.tolist() if has_fps else None,
+            "names": timeline.names.tolist(),
+            "first": timeline.first,
+        },
+    }
+
+
+def parse_timeline(video: dict[str, Any], count: int) -> Timeline:
+    """Return the timeline of `count` frames from the manifest's `video` entry."""
+    fps = math.nan if video["fps"] is None else float(video["fps"])
+    uniform = Timeline.uniform(count, fps)
+    frames = video["frames"]
+    seconds = uniform.seconds if frames["seconds"] is None else frames["seconds"]
+    return Timeline(
+        uniform.times,
+        np.asarray(frames["numbers"], np.float64),
+        np.asarray(frames["positions"], np.float64),
+        np.asarray(seconds, np.float64),
+        np.asarray(frames["names"], str),
+        fps,
+        frames["first"],
+    )
+
+
+def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.ndarray]) -> bool:
+    """Return whether the arrays, frame pairs and video description of a store agree.
+
+    Args:
+        manifest: Result of `read_manifest`, with finished frames, flow and consistency maps.
+        load_array: Function that maps the array of a stage.
+    """
+    stages = manifest["stages"]
+    pairs = np.asarray(stages["flow"]["meta"]["pairs"], np.int64).reshape(-1, 2)
+    try:
+        count = _VideoRecord.model_validate(manifest.get("video")).num_frames
+        size = load_array("frames").shape[1:3]
+        num_pixels = PairMaps.layout(pairs, size)[-1]
+        expected: dict[str, tuple[tuple[int, ...], Any]] = {
+            "frames": ((count, *size, 3), np.uint8),
+            "masks": ((count, *size), np.uint8),
+            "objects": ((count, *size), np.uint8),
+            "flow": ((num_pixels, 2), np.int16),
+            "chained": ((num_pixels, 2), np.int16),
+            "evidence": ((num_pixels,), np.uint8),
+        }
+        if "descriptors" in stages:
+            expected["descriptors"] = (count, *load_array("descriptors").shape[1:4]), np.int8
+        arrays_match = all(
+            any(file.partition(".")[0] == name for file in stages[name]["files"])
+            and (load_array(name).shape, load_array(name).dtype) == expected[name]
+            for name in expected.keys() & stages.keys()
+        )
+    except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
+        return False
+    gaps = np.unique(np.abs(pairs[:, 1] - pairs[:, 0])).tolist()
+    return (
+        arrays_match
+        and bool((pairs < count).all())
+        and all(str(gap) in stages["evidence"]["meta"]["sigma"] for gap in gaps)
+    )

@@ -20,6 +20,8 @@ __all__ = ["read_report", "record_estimate", "record_stage", "reset_timing"]
 
 log = logging.getLogger(__name__)
 
+_RESUMABLE_STAGES = ("preprocess", "long_tracks", "fit")
+
 _MEMORY_POLL_SECONDS = 0.2
 """Interval between memory samples; psutil reports peak memory only on Windows."""
 
@@ -56,9 +58,8 @@ class _Report(_Record):
 def record_stage(run: Path, stage: str) -> Iterator[dict[str, Any]]:
     """Record the block's wall time, CPU time and peak memory under `stage` in `report.json`.
 
-    Entries added to the yielded dict are stored too. The times of the resumable stages,
-    `preprocess` and `fit`, accumulate across calls. A write failure is only logged, so that
-    read-only runs remain usable.
+    Entries added to the yielded dict are stored too. The times of the resumable stages accumulate
+    across calls. A write failure is only logged, so that read-only runs remain usable.
     """
     import torch
 
@@ -70,7 +71,7 @@ def record_stage(run: Path, stage: str) -> Iterator[dict[str, Any]]:
     finally:
         report = read_report(run)
         stages = report.setdefault("stages", {})
-        previous = stages.get(stage, {}) if stage in ("preprocess", "fit") else {}
+        previous = stages.get(stage, {}) if stage in _RESUMABLE_STAGES else {}
         record["seconds"] = round(previous.get("seconds", 0) + time.monotonic() - start, 2)
         cpu_seconds = previous.get("cpu_seconds", 0) + time.process_time() - cpu_start
         record["cpu_seconds"] = round(cpu_seconds, 2)

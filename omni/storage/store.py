@@ -11,7 +11,6 @@
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
-    RUN/store/supervision.npz  long tracks that supervise the fit, cached on first use
 
 Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
 
@@ -23,7 +22,6 @@ shapes and ranges.
 """
 
 import logging
-import math
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -33,27 +31,22 @@ from typing import Any
 import cv2
 import numpy as np
 
-from omni.core.cutout import Cutout
-from omni.core.labels import resize_labels
-from omni.core.region import Region
-from omni.core.timeline import Timeline
-from omni.errors import DamagedError, OmniError
-from omni.runtime.files import (
-    is_intact,
-    load_cached_arrays,
-    make_write_error,
-    remove,
-    save_cached_arrays,
-)
+from omni.errors import DamagedError, OmniError, short_reason
+from omni.geometry.cutout import Cutout
+from omni.geometry.labels import resize_labels
+from omni.geometry.region import Region
+from omni.geometry.timeline import Timeline
+from omni.runtime.archives import load_cached_arrays, save_cached_arrays
+from omni.runtime.files import is_intact, make_write_error, remove
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
-from omni.storage.manifest import VideoRecord, read_manifest, write_manifest
+from omni.storage.manifest import describes_arrays, parse_timeline, read_manifest, write_manifest
 from omni.storage.stage import Stage
 
-__all__ = ["UNKNOWN_LABEL", "Store", "assign_shots", "serialize_timeline"]
+__all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
 
 log = logging.getLogger(__name__)
 
@@ -117,7 +110,7 @@ class Store:
                     f"{self.file(stage)} is missing or damaged (its checksum differs): "
                     f"run `omni optimize VIDEO -o {run}` to rebuild it"
                 )
-        if not self._matches_manifest():
+        if not describes_arrays(self.manifest, self._load_array):
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
                 f"delete the manifest and run `omni optimize VIDEO -o {run}` to rebuild the store"
@@ -206,37 +199,6 @@ class Store:
         record = self.manifest["stages"].get(name, {"files": {}})
         matches = (file for file in record["files"] if file.partition(".")[0] == name)
         return self.folder / next(matches, f"{name}.npy")
-
-    def _matches_manifest(self) -> bool:
-        """Return whether the arrays, frame pairs and video description agree with each other."""
-        try:
-            video = VideoRecord.model_validate(self.manifest.get("video"))
-            stages, pairs = self.manifest["stages"], self.pairs
-            video_shape = video.num_frames, *self.size
-            num_pixels = PairMaps.layout(pairs, self.size)[-1]
-            expected: dict[str, tuple[tuple[int, ...], Any]] = {
-                "frames": ((*video_shape, 3), np.uint8),
-                "masks": (video_shape, np.uint8),
-                "objects": (video_shape, np.uint8),
-                "flow": ((num_pixels, 2), np.int16),
-                "chained": ((num_pixels, 2), np.int16),
-                "evidence": ((num_pixels,), np.uint8),
-            }
-            if self.descriptors is not None:
-                expected["descriptors"] = (video.num_frames, *self.descriptors.shape[1:4]), np.int8
-            arrays_match = all(
-                self.file(name).name in stages[name]["files"]
-                and (self._load_array(name).shape, self._load_array(name).dtype) == expected[name]
-                for name in expected.keys() & stages.keys()
-            )
-        except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
-            return False
-        gaps = np.unique(np.abs(pairs[:, 1] - pairs[:, 0])).tolist()
-        return (
-            arrays_match
-            and bool((pairs < video.num_frames).all())
-            and all(str(gap) in self.meta("evidence")["sigma"] for gap in gaps)
-        )
 
     def meta(self, stage: str) -> dict[str, Any]:
         """Return the metadata of a finished stage."""
@@ -341,7 +303,7 @@ class Store:
             try:
                 self._arrays[name] = np.load(path, mmap_mode="c", allow_pickle=False)
             except Exception as error:  # a hostile header can fail anywhere in numpy's parser
-                reason = " ".join(str(error).split())[:200]
+                reason = short_reason(error)
                 raise DamagedError(
                     f"{path} cannot be read ({reason}): run `omni preprocess` again"
                 ) from None
@@ -449,20 +411,7 @@ class Store:
     @property
     def timeline(self) -> Timeline:
         """Source frame numbers, timestamps and file names of the stored frames."""
-        video, count = self.manifest["video"], self.num_frames
-        fps = math.nan if video["fps"] is None else float(video["fps"])
-        uniform = Timeline.uniform(count, fps)
-        frames = video["frames"]
-        seconds = uniform.seconds if frames["seconds"] is None else frames["seconds"]
-        return Timeline(
-            uniform.times,
-            np.asarray(frames["numbers"], np.float64),
-            np.asarray(frames["positions"], np.float64),
-            np.asarray(seconds, np.float64),
-            np.asarray(frames["names"], str),
-            fps,
-            frames["first"],
-        )
+        return parse_timeline(self.manifest["video"], self.num_frames)
 
 
 def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) -> np.ndarray:
@@ -477,18 +426,3 @@ def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) 
     [0, 0, 1, 0, 0]
     """
     return np.array(shot_ids)[np.searchsorted(cuts, np.arange(num_frames), "right")]
-
-
-def serialize_timeline(timeline: Timeline) -> dict[str, Any]:
-    """Convert a timeline to the `fps` and `frames` fields of the manifest's `video` entry."""
-    has_fps = math.isfinite(timeline.fps)
-    return {
-        "fps": timeline.fps if has_fps else None,
-        "frames": {
-            "numbers": timeline.numbers.tolist(),
-            "positions": timeline.positions.tolist(),
-            "seconds": timeline.seconds.tolist() if has_fps else None,
-            "names": timeline.names.tolist(),
-            "first": timeline.first,
-        },
-    }

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from omni.core.cutout import Cutout
-from omni.core.timeline import Timeline
+from omni.geometry.cutout import Cutout
+from omni.geometry.timeline import Timeline
 from omni.storage.codec import PairMaps
 from omni.storage.store import Store
 

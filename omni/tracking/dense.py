@@ -8,20 +8,17 @@ therefore either that of a sparse query or close to it.
 Shapes: N pixels, C cells, M times. A lattice index (x, y) counts the spacings of the finest grid.
 """
 
-from dataclasses import replace
-from typing import Any
-
 import numpy as np
 
-from omni.core.tracks import ARRAY_DTYPES
 from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers, tolerance_scale
+from omni.geometry.tracks import ARRAY_DTYPES
 from omni.io.tracks.api import Tracks
-from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, no_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.visibility.rules import hide_outside
 
-__all__ = ["DenseTracker"]
+__all__ = ["DensePredictor"]
 
 LARGEST_CELL_PX = 8.0
 """Approximate side of the first cells in processing pixels, at a 256 px short side. An object that
@@ -42,14 +39,14 @@ _Arrays = dict[str, np.ndarray]
 """The arrays of `Tracks` by name, with displacements from the query in place of positions."""
 
 
-class DenseTracker:
+class DensePredictor:
     """Tracks the points of a pixel grid, at a fraction of the cost of a query for each.
 
     A result does not depend on the other points of a call. Consecutive calls on adjacent bands of
     rows share their work. An instance is not thread-safe.
 
     Args:
-        predictor: Tracker of sparse queries.
+        predictor: Predictor of sparse queries.
         frame: Time of the grid, in frames.
         stride: Spacing of the grid in original pixels; see `Region.grid_queries`.
         labels: (h, w) object labels of that frame. A pixel is interpolated only within its object.
@@ -62,9 +59,8 @@ class DenseTracker:
         stride: int = 1,
         labels: np.ndarray | None = None,
     ):
-        region = predictor.region
+        self._region = region = predictor.store.region
         self._predictor, self._frame, self._labels = predictor, frame, labels
-        self._uncorrected = predictor.with_corrections(())
         self._spacing = stride * max(1, round(FINEST_SPACING_PX / (stride * region.scale)))
         grid = pixel_centers(region.extent, stride) + region.corner
         self._origin = grid[0, 0]
@@ -82,29 +78,17 @@ class DenseTracker:
         progress: Progress = no_progress,
     ) -> Tracks:
         """Track points (N, 3) of the grid; see `TrackPredictor.tracks`."""
-        return self._predictor.track_with(self._track_uncorrected, query_points, times, progress)
-
-    def _track_uncorrected(
-        self, points: np.ndarray, times: np.ndarray, progress: Progress
-    ) -> Tracks:
-        assert (points[:, 0] == np.float32(self._frame)).all()
-        require_memory(
-            60 * len(points) * len(times),
-            f"tracking {len(points)} pixels at {len(times)} times",
-            "use a larger stride, or export them with --dense, which needs little memory",
-        )
-        if not np.array_equal(times, self._times):
-            self._times, self._tracked = times, {}
-        empty = self._uncorrected.tracks(points[:0], times)
-        arrays: dict[str, Any] = {
-            name: np.empty((len(points), *values.shape[1:]), values.dtype)
-            for name, values in empty.arrays.items()
-        }
-        for rows in chunk_slices(len(points), self._predictor.chunk):
+        result = self._predictor.allocate(query_points, times)
+        assert (result.query_points[:, 0] == np.float32(self._frame)).all()
+        if not np.array_equal(result.timeline.times, self._times):
+            self._times, self._tracked = result.timeline.times, {}
+        for rows in chunk_slices(len(result.tracks), self._predictor.chunk):
             self._previous, self._tracked = self._tracked, {}
-            self._subdivide(points[rows, :0:-1], {name: a[rows] for name, a in arrays.items()})
-            progress(len(points[rows]))
-        return replace(empty, query_points=points, **arrays)
+            part = result.subset(rows)  # a view
+            self._subdivide(part.query_points[:, :0:-1], part.arrays)
+            hide_outside(part, self._region)
+            progress(len(part.tracks))
+        return result
 
     def _subdivide(self, xy: np.ndarray, result: _Arrays) -> None:
         """Fill `result` with the tracks of pixels (N, 2), from the largest cells that fit them."""
@@ -126,9 +110,6 @@ class DenseTracker:
         for name, values in self._track_lattice(nearest).items():
             result[name][pending] = values
         result["tracks"] += xy[:, None]
-        observable = self._predictor.region.contains(result["tracks"])
-        for name in ("visible", "visibility", "confidence"):
-            result[name] *= observable
 
     def _is_affine(self, tracked: _Arrays, lattice: np.ndarray) -> np.ndarray:
         """Test whether the corners of each cell (C, 5, 2) predict its center where it is seen."""
@@ -136,8 +117,7 @@ class DenseTracker:
         weight = _compute_bilinear_weights(lattice[:, 4], lattice)
         error = length(np.einsum("ck,cktd->ctd", weight, motion[:, :4]) - motion[:, 4])
         twist = length(motion[:, 0] + motion[:, 3] - motion[:, 1] - motion[:, 2]) / 4
-        region = self._predictor.region
-        tolerance = TOLERANCE_PX * tolerance_scale(region.size) / region.scale
+        tolerance = TOLERANCE_PX * tolerance_scale(self._region.size) / self._region.scale
         return (np.hypot(error, twist) * seen).sum(1) <= tolerance * seen.sum(1)
 
     def _track_lattice(self, lattice: np.ndarray) -> _Arrays:
@@ -147,7 +127,7 @@ class DenseTracker:
         missing = sorted(set(keys) - self._tracked.keys())
         xy = self._origin + np.reshape(missing, (-1, 2)) * self._spacing
         queries = np.insert(xy[:, ::-1], 0, self._frame, axis=1)
-        arrays = self._uncorrected.tracks(queries, self._times).arrays
+        arrays = self._predictor.tracks(queries, self._times).arrays
         arrays["tracks"] = (arrays["tracks"] - xy[:, None]).astype(np.float32)
         for row, key in enumerate(missing):
             self._tracked[key] = {name: values[row] for name, values in arrays.items()}
@@ -162,8 +142,8 @@ class DenseTracker:
         """Return the labels (...) at positions (..., 2) in original pixels; 0 without labels."""
         if self._labels is None:
             return np.zeros(xy.shape[:-1], np.uint8)
-        processing = self._predictor.region.to_processing(xy)
-        return self._labels[self._predictor.flow_graph.locate_pixels(processing)]
+        flow_graph = self._predictor.flow.scene.flow_graph
+        return self._labels[flow_graph.locate_pixels(self._region.to_processing(xy))]
 
 
 def _compute_bilinear_weights(position: np.ndarray, lattice: np.ndarray) -> np.ndarray:

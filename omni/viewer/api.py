@@ -7,35 +7,33 @@ import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from PIL import Image
 
-from omni.core.subsampling import evenly_spaced_indices
+from omni.correspondences.imported.verification import align_frames
 from omni.errors import OmniError
+from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format
-from omni.pipeline.clicks import Click
-from omni.pipeline.edit_log import parse_edit
-from omni.pipeline.exports import export
+from omni.pipeline.inputs.clicks import Click
 from omni.pipeline.loading import load
+from omni.pipeline.outputs.exports import export
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
+from omni.pipeline.state.edit_log import parse_edit
 from omni.storage.layout import RunPaths
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.corrections import compute_review_priority
-from omni.tracking.verification import align_frames
+from omni.tracking.edits.corrections import compute_review_priority
 from omni.viewer.frames import DisplayFrames, encode_jpeg
-from omni.viewer.layers import MaskRenderer, PaintRenderer
+from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
 from omni.viewer.selection import ObjectSelector
 from omni.viz.key_frames import draw_key_frames
 
-__all__ = ["LayerKind", "RunApi"]
-
-LayerKind = Literal["paint", "mask"]
+__all__ = ["RunApi"]
 
 _MAX_QUERIES = 256
 _MAX_STORED_TRACKS = 4096
@@ -69,8 +67,7 @@ class RunApi:
         self._is_warm = False
         self._fit_mtimes: tuple[float, ...] = ()
         self._retracked: dict[str, Tracks] = {}
-        self._paint = PaintRenderer()
-        self._masks = MaskRenderer(self.frames)
+        self._renderers: dict[LayerKind, LayerRenderer] = {}
         self._selector = ObjectSelector(self.frames)
         self._save_processes: dict[str, subprocess.Popen] = {}
 
@@ -94,7 +91,9 @@ class RunApi:
         """
         store, masks = self.store, self.store.labels
         height, width = store.video_size
-        camera = self.run.predictor.camera.maps_to(0, store.region.corner, store.region.extent)
+        camera = self.run.predictor.scene.camera.maps_to(
+            0, store.region.corner, store.region.extent
+        )
         return {
             "name": self.folder.name,
             "draft": store.meta("flow").get("provider") == "search",
@@ -105,7 +104,7 @@ class RunApi:
             "fps": store.timeline.playback_fps,
             "numbers": store.timeline.numbers.tolist(),
             "sources": self._list_sources(),
-            "imported": self.run.matches is not None,
+            "imported": self.run.paths.matches.is_file(),
             "labels": [] if masks is None else np.unique(masks[:, ::4, ::4]).tolist(),
             "formats": [track_format.name for track_format in FORMATS],
             "camera": camera.reshape(-1, 6).tolist(),
@@ -128,9 +127,7 @@ class RunApi:
         if source not in files:
             cached = self._retracked.get(source)
             if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
-                self._retracked[source] = run.predictor.with_corrections(()).tracks(
-                    tracks.query_points
-                )
+                self._retracked[source] = run.predictor.sparse.tracks(tracks.query_points)
             tracks = self._retracked[source]
         tracks = run.predictor.apply_corrections(tracks)
         rejected = run.predictor.corrections.is_rejected(tracks.query_points)
@@ -145,7 +142,7 @@ class RunApi:
 
     def load_imported_tracks(self) -> bytes:
         """Return the encoded tracks that were imported from another tracker, if there are any."""
-        matches = self.run.matches
+        matches = self.run.state.load_matches()
         if matches is None:
             return _NO_TRACKS
         return self._encode_tracks(align_frames(_limit_tracks(matches), self.store.timeline))
@@ -228,7 +225,8 @@ class RunApi:
         blank = np.full(self.store.video_size, UNKNOWN_LABEL if masks else 0, np.uint8)
         labels = shown = masks.get(click.frame, blank)
         if any(label in mask for mask in masks.values()):
-            shown, _ = self._masks.render(self.run, click.frame, edits.image_paths("mask"), False)
+            images = edits.image_paths("mask")
+            shown, _ = self._get_renderer("mask").render(self.run, click.frame, images, False)
         mask = self._selector.apply_click(self.run, click, shown == label, remove)
         # A partial mask leaves the other objects to propagation, but cannot record an absence.
         labels = (labels if mask.any() else shown).copy()
@@ -254,11 +252,10 @@ class RunApi:
         layer: np.ndarray
         if not images:
             layer, is_final = np.zeros((*self.store.video_size, 4), np.uint8), True
-        elif kind == "paint":
-            layer, is_final = self._paint.render(self.run, frame, images)
         else:
-            labels, is_final = self._masks.render(self.run, frame, images, preview)
-            layer = np.dstack([labels] * 3)
+            layer, is_final = self._get_renderer(kind).render(self.run, frame, images, preview)
+        if layer.ndim == 2:
+            layer = np.dstack([layer] * 3)
         if preview and frame not in images:
             layer = layer[::_PREVIEW_STRIDE_PX, ::_PREVIEW_STRIDE_PX]
         return encode_image(layer, ".png", compress_level=1), not is_final
@@ -287,6 +284,11 @@ class RunApi:
             last_line = process.stderr.read().strip().rpartition("\n")[2]
             return {"done": True, "text": last_line or f"Could not write {name}"}
         return {"done": True, "text": f"Saved {self.folder.name}/{name}"}
+
+    def _get_renderer(self, kind: LayerKind) -> LayerRenderer:
+        if kind not in self._renderers:
+            self._renderers[kind] = load_renderer(kind, self.frames.get_array)
+        return self._renderers[kind]
 
     def _list_sources(self) -> list[str]:
         run = self.run

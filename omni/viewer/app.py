@@ -18,7 +18,8 @@ from omni.storage.layout import RunPaths
 from omni.viewer.discovery import find_runs
 
 if TYPE_CHECKING:
-    from omni.viewer.api import LayerKind, RunApi
+    from omni.viewer.api import RunApi
+    from omni.viewer.renderers import LayerKind
 
 __all__ = ["ROUTES", "Application", "trusted_hosts"]
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import cv2
 import numpy as np
 
-from omni.tracking.explanation import Explanation
+from omni.tracking.edits.explanation import Explanation
 from omni.viz.images import draw_label
 
 __all__ = ["draw_key_frames"]

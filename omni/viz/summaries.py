@@ -10,7 +10,7 @@ import torch
 
 from omni.config import Config, to_yaml
 from omni.field.motion import MotionField
-from omni.field.trainer import Trainer
+from omni.field.training.trainer import Trainer
 from omni.geometry.coords import pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import release_pages

@@ -14,8 +14,8 @@ import torch
 from tensorboard.compat.proto.summary_pb2 import Summary
 from torch.utils.tensorboard import SummaryWriter
 
-from omni.core.subsampling import evenly_spaced_indices
 from omni.errors import OmniError
+from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
 from omni.viz.animation import encode_animation
 

@@ -12,8 +12,8 @@ predicted sigma. The coefficients are then corrected:
     floor = factor * calibrated floor + SENSOR_NOISE_PX
     slope = factor * calibrated slope
 
-The result is saved in the store, and applied by `omni.tracking.flow_graph` and
-`omni.field.sampling`.
+The result is saved in the store, and applied by `omni.correspondences.flow.graph` and
+`omni.field.training.sampling`.
 """
 
 import json

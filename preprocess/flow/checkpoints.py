@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from omni.errors import OmniError
-from omni.pretrained.weights import read_weights, wrap_load_errors
+from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor

@@ -18,8 +18,8 @@ from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.checkpoints import convert_raft_names
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.warp import resize_flow
-from omni.pretrained.raft import MIN_SIDE_PX, FlowNetwork
-from omni.pretrained.weights import Weights, read_weights, wrap_load_errors
+from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
+from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 

@@ -13,7 +13,12 @@ from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.parallel import worker_count
-from omni.pretrained.weights import Weights, find_weights, optional_weights, weights_digest
+from omni.preprocess.pretrained.weights import (
+    Weights,
+    find_weights,
+    optional_weights,
+    weights_digest,
+)
 
 __all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
 

@@ -13,8 +13,8 @@ import cv2
 import numpy as np
 from scipy.ndimage import find_objects, gaussian_filter1d
 
-from omni.core.cutout import Cutout
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale
+from omni.geometry.cutout import Cutout
 from omni.runtime.hashing import digest
 from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.store import Store

@@ -2,22 +2,24 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from omni.runtime.threads import run_tasks
+from omni.geometry.coords import resize_frame
+from omni.runtime.threads import raise_if_canceled, run_tasks, torch_threads
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
-    from omni.pretrained.sam2 import Embedding, Sam2
-    from omni.pretrained.sam2_memory import Memory, Timing
+    from omni.preprocess.pretrained.sam2 import Embedding, Sam2
+    from omni.preprocess.pretrained.sam2_memory import Memory
 
 __all__ = ["Course", "FrameMask", "Segmenter"]
 
-RECENT_FRAMES = 1
-"""Number of the latest frames showing an object that SAM 2 attends to, besides the anchors."""
+GIVEN_LOGIT = 10.0
+"""Magnitude of the logits that stand for a given mask."""
 
 
 class FrameMask(NamedTuple):
@@ -44,11 +46,16 @@ class Course(NamedTuple):
 class Segmenter:
     """SAM 2 with a cache of encoded frames.
 
+    `memorize` and `follow` use one thread per call, so that the rounding of stored results does not
+    depend on the number of cores.
+
     Args:
         frames: (T, h, w, 3) uint8 RGB frames.
         load_network: Function that loads SAM 2. It is called on first use, if at all.
         on_encode: Called with the index of each frame that has been encoded.
         threads: Number of calls that `map` runs at once.
+        recent_frames: Number of the latest frames showing an object that SAM 2 attends to, besides
+            the anchors. The time per frame grows with the first six.
     """
 
     def __init__(
@@ -57,10 +64,12 @@ class Segmenter:
         load_network: Callable[[], "Sam2"],
         on_encode: Callable[[int], None] = lambda t: None,
         threads: int = 1,
+        recent_frames: int = 1,
     ):
         self._frames, self._load_network, self._on_encode = frames, cache(load_network), on_encode
         self._embeddings: dict[int, Embedding] = {}
         self._threads, self._lock = threads, threading.Lock()
+        self._recent_frames = recent_frames
 
     @property
     def _network(self) -> "Sam2":
@@ -96,46 +105,77 @@ class Segmenter:
 
     def memorize(self, seen: FrameMask) -> "Memory":
         """Encode a known mask for `follow`."""
-        encoded = self.map(lambda t: self._network.memorize(self._embed(t), [seen.mask]), [seen.t])
-        return encoded[0][1][0]
+        with torch_threads(1):
+            return self._network.memorize(self._embed(seen.t), seen.mask)
 
     def follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
-        """Follow objects, and return the mask logits (s, s) of each by frame.
+        """Follow objects through a few frames, and return the mask logits (s, s) of each by frame.
+
+        The frames are encoded in parallel, and stay in the cache.
+        """
+        visited = {t for course in courses for t in course.frames}
+        self.map(self._embed, sorted(visited - set(self._embeddings.copy())))
+        results: list[dict[int, np.ndarray]] = [{} for _ in courses]
+        with torch_threads(1):
+            for k, t, logits in self._walk(courses):
+                results[k][t] = logits
+        return results
+
+    def propagate(
+        self, objects: Sequence[Mapping[int, np.ndarray]]
+    ) -> Iterator[tuple[int, int, np.ndarray]]:
+        """Follow objects through all frames, keeping only one encoded frame at a time.
+
+        Each of an object's masks starts a new course, so that it ends any drift. All of them are
+        its anchors.
+
+        Args:
+            objects: Each object's bool masks by frame index, at any resolution. An empty mask
+                states that the object is hidden.
+
+        Yields:
+            The index of an object, that of a frame, and the mask logits (s, s), once for each pair.
+        """
+        anchors: list[dict[int, Memory]] = [{} for _ in objects]
+        size = (self._network.side // 4,) * 2
+        for t, k in sorted((t, k) for k, masks in enumerate(objects) for t in masks):
+            self.retain({t})
+            anchors[k][t] = self.memorize(FrameMask(t, objects[k][t]))
+            yield k, t, GIVEN_LOGIT * (2 * resize_frame(objects[k][t].astype(np.float32), size) - 1)
+        owners, courses = [], []
+        for k, memories in enumerate(anchors):
+            first, ends = min(memories), pairwise([*memories, len(self._frames)])
+            spans = [(first, range(first)[::-1]), *((a, range(a + 1, b)) for a, b in ends)]
+            for start, frames in spans:
+                others = (memory for t, memory in memories.items() if t != start)
+                owners.append(k)
+                courses.append(Course(frames, [*others, memories[start]]))
+        for k, t, logits in self._walk(courses):
+            self.retain(())
+            yield owners[k], t, logits
+
+    def _walk(self, courses: Sequence[Course]) -> Iterator[tuple[int, int, np.ndarray]]:
+        """Yield the index of a course, that of a frame, and the mask logits (s, s) at each step.
 
         Objects that visit the same frame next go through the network together. Frames in which an
         object is hidden are not remembered, so that an occlusion of any length does not displace
         its last appearance.
         """
-        visited = {t for course in courses for t in course.frames}
-        self.map(self._embed, sorted(visited - set(self._embeddings.copy())))
-        # As a task, the network uses one thread, so its rounding does not depend on the cores.
-        return self.map(self._follow, [courses])[0]
-
-    def _follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
-        results: list[dict[int, np.ndarray]] = [{} for _ in courses]
         remaining = [deque(course.frames) for course in courses]
-        recent = [deque(course.recent, RECENT_FRAMES) for course in courses]
+        recent = [deque(course.recent, self._recent_frames) for course in courses]
         while any(remaining):
+            raise_if_canceled()
             t = max(remaining, key=len)[0]  # longer courses catch up with shorter ones
             batch = [k for k, frames in enumerate(remaining) if frames and frames[0] == t]
             for k in batch:
                 remaining[k].popleft()
             logits, memories = self._network.track(
                 self._embed(t),
-                [[*courses[k].anchors, *recent[k]] for k in batch],
-                [_time_consecutively(len(courses[k].anchors), len(recent[k])) for k in batch],
+                [courses[k].anchors for k in batch],
+                [recent[k] for k in batch],
                 remember=any(remaining[k] for k in batch),
             )
             for index, k in enumerate(batch):
-                results[k][t] = logits[index]
                 if remaining[k] and (logits[index] > 0).any():
                     recent[k].append(memories[index])
-        return results
-
-
-def _time_consecutively(num_anchors: int, num_recent: int) -> "Timing":
-    """Present the anchors and the recent memories as the frames just before the current one."""
-    from omni.pretrained.sam2_memory import Timing
-
-    ages = tuple(range(num_anchors + num_recent, 0, -1))
-    return Timing(ages[:num_anchors], ages[num_anchors:])
+                yield k, t, logits[index]

@@ -9,12 +9,17 @@ from omni.config import ObjectConfig
 from omni.preprocess.objects.automatic import label_moving_objects
 from omni.preprocess.objects.given import label_given_objects
 from omni.preprocess.objects.segmenter import Segmenter
-from omni.pretrained.weights import Weights, cached_weights, find_weights, optional_weights
+from omni.preprocess.pretrained.weights import (
+    Weights,
+    cached_weights,
+    find_weights,
+    optional_weights,
+)
 from omni.storage.stage import Stage
 from omni.storage.store import Store
 
 if TYPE_CHECKING:
-    from omni.pretrained.sam2 import Sam2
+    from omni.preprocess.pretrained.sam2 import Sam2
 
 __all__ = ["load_segmentation_network", "segmentation_weights", "write_object_labels"]
 
@@ -45,7 +50,7 @@ def load_segmentation_network(weights: Weights, device: str) -> "Sam2":
     """
     import torch
 
-    from omni.pretrained.sam2 import Sam2
+    from omni.preprocess.pretrained.sam2 import Sam2
 
     return Sam2(weights.path, torch.device(device), CPU_INPUT_SIDE_PX if device == "cpu" else None)
 

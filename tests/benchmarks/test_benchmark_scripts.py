@@ -10,9 +10,9 @@ import torch
 from torchvision.models.optical_flow import raft_small
 
 from omni.evaluation.datasets import load_clips
-from omni.evaluation.synthetic.clip import make_clip
-from omni.pipeline.stages import preprocess_video
+from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.preprocess.flow.raft_inference import GPU_BATCH_PAIRS
+from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +52,7 @@ def run_script(folder, tmp_path, monkeypatch):
 
 
 def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
-    monkeypatch.setattr("omni.field.initialization.initial_field.TRANSFER_STEPS", 5)
+    monkeypatch.setattr("omni.field.training.initialization.initial_field.TRANSFER_STEPS", 5)
     rows = {row["method"]: row for row in run_script("ablation.py --data tiny.npz")}
     assert len(rows) == 13 and all(0 < row["AJ"] <= 1 for row in rows.values())
     assert "| mean | strided | no pseudo-depth |" in capsys.readouterr().out
@@ -76,7 +76,7 @@ def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, mo
     rows = run_script(command, settings)
     assert [row["mode"] for row in rows] == ["first", "given"]
     assert not list(tmp_path.glob("new/*/store")) and not list(tmp_path.glob("runs/*/*.pt"))
-    monkeypatch.setattr("omni.pipeline.fitting.Trainer", None)
+    monkeypatch.setattr("omni.pipeline.stages.fitting.Trainer", None)
     assert run_script(command, settings) == rows
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omni.evaluation.synthetic.clip import make_clip
+from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow
 

@@ -65,7 +65,14 @@ class CheckpointReader(Reader):
             "config": to_dict(config),
             "num_frames": 4,
             "step": 3,
-            "history": [{"step": 1, "mean": 0.5}],
+            "history": [{"step": 1, "mean": 0.5, "median": 0.4, "within_1px": 0.9}],
+            "frames_key": "k",
+            "windows": [[0, 4]],
+            "window": 0,
+            "rate": 1.0,
+            "rollbacks": 0,
+            "halvings": 0,
+            "finished": True,
             "field": field.state_dict(),
             "sampler": {"flow": torch.ones(2), "generator": torch.ones(8, dtype=torch.uint8)},
         }
@@ -91,7 +98,8 @@ class ResumeReader(Reader):
 
         from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
-        from omni.pipeline.fitting import Fit
+        from omni.pipeline.stages.fitting import Fit
+        from omni.pipeline.stages.long_tracks import track_windows
         from omni.storage.store import Store
 
         torch.set_num_threads(1)
@@ -102,6 +110,7 @@ class ResumeReader(Reader):
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
+        track_windows(store, config, torch.device("cpu"))
         self.trainer = Fit.plan(store, config, self.path).make_trainer(store, torch.device("cpu"))
         self.initial_state = self.trainer.state()
         self.trainer._is_stopped = lambda: self.trainer.step == 1
@@ -141,8 +150,9 @@ class ResumeReader(Reader):
 
 def write_run(run):
     """Write a preprocessed run with four frames of 8x12 pixels."""
-    from omni.core.timeline import Timeline
-    from omni.storage.store import Store, serialize_timeline
+    from omni.geometry.timeline import Timeline
+    from omni.storage.manifest import serialize_timeline
+    from omni.storage.store import Store
 
     store, pairs = Store(run), [[0, 1], [1, 0], [1, 2], [2, 1], [2, 3], [3, 2]]
     pair_shape = (6 * 8 * 12,)
@@ -183,8 +193,8 @@ class ManifestReader(Reader):
 
     def read(self):
         """Access the store as training and inference do, and then as preprocessing does."""
+        from omni.correspondences.flow.graph import FlowGraph
         from omni.storage.store import Store
-        from omni.tracking.flow_graph import FlowGraph
 
         try:
             store = Store.open(self.folder / "run")
@@ -283,8 +293,8 @@ class ReportReader(Reader):
 
 class EditsReader(Reader):
     def make(self):
-        from omni.pipeline.edit_log import EditLog
-        from omni.tracking.corrections import Edit
+        from omni.pipeline.state.edit_log import EditLog
+        from omni.tracking.edits.corrections import Edit
 
         query = (0.0, 3.0, 4.0)
         EditLog(self.folder).overwrite([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
@@ -292,14 +302,14 @@ class EditsReader(Reader):
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.pipeline.edit_log import EditLog
+        from omni.pipeline.state.edit_log import EditLog
 
         print(*EditLog(self.folder).history)
 
 
 class PointsReader(Reader):
     def make(self):
-        from omni.tracking.keypoint_transfer import KeypointSet
+        from omni.apps.keypoints.transfer import KeypointSet
 
         self.path = self.folder / "points.json"
         descriptors = np.eye(4, 8, dtype=np.float32)
@@ -307,7 +317,7 @@ class PointsReader(Reader):
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.tracking.keypoint_transfer import KeypointSet
+        from omni.apps.keypoints.transfer import KeypointSet
 
         KeypointSet.load(self.path).find(np.ones((8, 6, 6), np.float32), (0, 0, 60, 60))
 

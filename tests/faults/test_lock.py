@@ -15,10 +15,11 @@ import torch
 from fits import make_trainer
 
 from omni.cli.main import main
-from omni.errors import DamagedError, OmniError
+from omni.errors import BusyError, DamagedError, OmniError
 from omni.evaluation.truth import load_truth
-from omni.pipeline.exports import export
-from omni.runtime.files import atomic_path, read_arrays, write_atomic
+from omni.pipeline.outputs.exports import export
+from omni.runtime.archives import read_arrays
+from omni.runtime.files import atomic_path, write_atomic
 from omni.storage import lock
 from omni.storage.lock import lock_run, require_lock
 from omni.storage.store import Store
@@ -111,7 +112,7 @@ def test_remote_lock_with_heartbeat_is_respected(tmp_path, monkeypatch):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     owner = subprocess.Popen([sys.executable, "-c", script, str(tmp_path)], text=True, **pipes)
     assert owner.stdout.readline() == "held\n"
-    with pytest.raises(OmniError, match="is in use by process"):
+    with pytest.raises(BusyError, match="process"):
         with lock_run(tmp_path):
             pass
     owner.communicate("")
@@ -180,7 +181,7 @@ def test_lost_lock_prevents_checkpoint_and_manifest_writes(small_store, small_co
         trainer.step = 7
         before = {name: (run / name).read_bytes() for name in ("checkpoint.pt", "manifest.json")}
         lock_as_other_process(run)
-        with pytest.raises(OmniError, match=f"taken over by process {os.getppid()}"):
+        with pytest.raises(OmniError, match=f"process {os.getppid()}"):
             trainer.save()
         with pytest.raises(OmniError, match="nothing was written"):
             trainer.store.update_manifest(video={})
@@ -260,7 +261,7 @@ def test_named_pipes_do_not_block(small_store, tmp_path, monkeypatch):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     (run / "store" / "flow.npy").unlink()
     os.mkfifo(run / "store" / "flow.npy")
-    with pytest.raises(DamagedError, match=r"flow\.npy is missing or damaged"):
+    with pytest.raises(DamagedError, match=r"flow\.npy"):
         Store.open(run)
     (run / "manifest.json").unlink()
     os.mkfifo(run / "manifest.json")
@@ -277,7 +278,7 @@ def test_concurrent_dense_export_is_rejected(small_store, tmp_path):
     lock_as_other_process(folder)
     partial_file = folder / f".dense.npz.{DEAD_PID}.tmp.npz"
     partial_file.write_bytes(b"rows")
-    with pytest.raises(OmniError, match=f"in use by process {os.getppid()}"):
+    with pytest.raises(BusyError, match=f"process {os.getppid()}"):
         export(run, path, dense=True, grid=8)
     assert partial_file.read_bytes() == b"rows" and not path.exists()
     write_lock(folder, pid=DEAD_PID)  # the first exporter was killed

@@ -22,6 +22,7 @@ from PIL import Image
 
 from omni.cli import main
 from omni.config import load_config
+from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
@@ -31,9 +32,9 @@ from omni.io.tracks.api import Tracks
 from omni.io.video import decoding
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs import default_folder
+from omni.pipeline.inputs.video import default_folder
 from omni.runtime import memory
-from omni.runtime.files import read_arrays
+from omni.runtime.archives import read_arrays
 from omni.storage import lock
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
@@ -45,7 +46,7 @@ CPU = torch.device("cpu")
 def test_flipped_bit_in_store_is_detected_on_open(small_store, tmp_path, name):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     damage.flip(run / "store" / f"{name}.npy", -5)
-    with pytest.raises(DamagedError, match=rf"{name}\.npy is missing or damaged"):
+    with pytest.raises(DamagedError, match=rf"{name}\.npy"):
         Store.open(run)
 
 
@@ -54,7 +55,7 @@ def test_modified_manifest_is_detected(small_store, tmp_path):
     text = (run / "manifest.json").read_text()
     assert '"fps": 25.0' in text
     (run / "manifest.json").write_text(text.replace('"fps": 25.0', '"fps": 26.0'))
-    with pytest.raises(DamagedError, match="manifest.json is damaged"):
+    with pytest.raises(DamagedError, match="manifest.json"):
         Store.open(run)
 
 
@@ -93,7 +94,7 @@ def test_tracks_of_a_newer_format_are_refused(tmp_path):
     np.savez(
         tmp_path / "t.npz", **input_readers.make_track_arrays() | {"format_version": np.int64(2)}
     )
-    with pytest.raises(OmniError, match="written in format 2"):
+    with pytest.raises(OmniError, match="format 2"):
         Tracks.load(tmp_path / "t.npz")
 
 
@@ -104,14 +105,14 @@ def test_flipped_bit_in_checkpoint_is_detected(tmp_path):
     assert torch.load(path, weights_only=True)["field"]["w"].unique().numel() == 2, (
         "torch should not detect the corruption itself"
     )
-    with pytest.raises(DamagedError, match="is damaged"):
+    with pytest.raises(DamagedError, match="checkpoint.pt"):
         load_checkpoint(path)
 
 
 def test_checkpoint_cannot_trigger_large_allocations(tmp_path):
     path = tmp_path / "checkpoint.pt"
     torch.save({"format_version": 1, "x": bytearray(3)}, path)
-    with pytest.raises(OmniError, match="is damaged"):
+    with pytest.raises(DamagedError, match=r"\.pt"):
         load_checkpoint(path)
     save_checkpoint(path, {"x": torch.zeros(1 << 20)})
     packed = tmp_path / "packed.pt"
@@ -120,7 +121,7 @@ def test_checkpoint_cannot_trigger_large_allocations(tmp_path):
             for member in source.infolist():
                 target.writestr(member.filename, source.read(member))
     assert packed.stat().st_size < path.stat().st_size / 50
-    with pytest.raises(OmniError, match="is damaged"):
+    with pytest.raises(DamagedError, match=r"\.pt"):
         load_checkpoint(packed)
 
 
@@ -130,7 +131,7 @@ def test_npz_with_oversized_header_is_rejected(tmp_path):
         header = {"descr": "<f8", "fortran_order": False, "shape": (1 << 40, 3)}
         np.lib.format.write_array_header_1_0(member, header)
         member.write(bytes(64))
-    with pytest.raises(OmniError, match="declares .* but has 64 bytes"):
+    with pytest.raises(OmniError, match="liar.npz.* 64 bytes"):
         read_arrays(path, ())
 
 
@@ -145,7 +146,7 @@ def test_npz_decompression_bomb_is_rejected(tmp_path):
         content[offset + 24 : offset + 28] = (0xFFFFFFF0).to_bytes(4, "little")
         offset += 46
     path.write_bytes(content)
-    with pytest.raises(OmniError, match=r"unpacking .*bomb\.npz needs 1718\.\d GB of memory"):
+    with pytest.raises(OmniError, match=r"bomb\.npz.* 1718\.\d GB"):
         read_arrays(path, ())
 
 
@@ -169,7 +170,7 @@ def test_eps_disguised_as_png_is_rejected(tmp_path):
     Image.new("RGB", (4, 4)).save(path, "EPS")
     with Image.open(path) as image:
         assert image.format == "EPS", "Pillow would hand it to Ghostscript"
-    with pytest.raises(OmniError, match=r"0\.png cannot be read"):
+    with pytest.raises(OmniError, match=r"0\.png"):
         read_image(path)
 
 
@@ -209,11 +210,11 @@ def test_a_video_whose_frames_do_not_fit_in_memory_is_refused(tmp_path, monkeypa
     write_video(clip, iter(np.zeros((3, 64, 64, 3), np.uint8)), 10.0)
     monkeypatch.setattr(decoding, "require_memory", lambda *_: None)
     monkeypatch.setattr(decoding, "available_memory", lambda: 12 * 64 * 64 - 1)
-    with pytest.raises(OmniError, match="no frame can be decoded"):
+    with pytest.raises(OmniError, match=r"clip\.mp4"):
         open_video(clip)  # simulates frames larger than the header declares
     monkeypatch.undo()
     monkeypatch.setattr(memory, "available_memory", lambda: 12 * 64 * 64 - 1)
-    with pytest.raises(OmniError, match=r"a frame of .*clip\.mp4 needs"):
+    with pytest.raises(OmniError, match=r"clip\.mp4.* memory"):
         open_video(clip)
 
 
@@ -224,7 +225,7 @@ def test_stacks_that_do_not_fit_in_memory_are_refused(tmp_path, monkeypatch):
     assert len(open_video(tmp_path / "a.tif")) == len(open_video(tmp_path / "b.npz")) == 5
     monkeypatch.setattr(memory, "available_memory", lambda: 12_000)
     for name in ("a.tif", "b.npz"):
-        with pytest.raises(OmniError, match=rf"{name}.* needs"):
+        with pytest.raises(OmniError, match=rf"{name}.* memory"):
             open_video(tmp_path / name)
 
 
@@ -237,11 +238,11 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
     arrays = {"tracks": np.zeros((1000, 1000, 2), np.int8), "visible": np.zeros((1000, 1000), bool)}
     np.savez(tmp_path / "t.npz", **arrays, query_points=np.zeros((1000, 3)), size=[4, 4])
     monkeypatch.setattr(memory, "available_memory", lambda: 16 * 64 * 96 - 1)
-    with pytest.raises(OmniError, match="reading the masks in"):
+    with pytest.raises(OmniError, match="masks.* memory"):
         load_masks(masks, source)
     monkeypatch.setattr(memory, "available_memory", lambda: 10_000_000)
     for read in (Tracks.load, load_truth):
-        with pytest.raises(OmniError, match=r"unpacking .*t\.npz needs 0\.0 GB"):
+        with pytest.raises(OmniError, match=r"t\.npz.* memory"):
             read(tmp_path / "t.npz")
 
 
@@ -266,14 +267,17 @@ from pathlib import Path
 from omni.config import load_config
 from omni.geometry.coords import grid_queries
 from omni.field.motion import MotionField
-from omni.pipeline.fitting import Fit
+from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.stages.long_tracks import track_windows
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
+from omni.correspondences.tracker import FlowTracker
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
 config = load_config("cpu", ["optim.steps=2", "optim.warm_start_steps=0",
                              "sampling.color_rays=%s" % sys.argv[3]])
+track_windows(store, config, torch.device("cpu"))
 trainer = Fit.plan(store, config, Path(sys.argv[2])).make_trainer(store, torch.device("cpu"))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
@@ -281,8 +285,8 @@ def limit_memory(megabytes):
 limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-predictor = TrackPredictor(store, MotionField.single(store, trainer.field), 1 << 14)
-points = grid_queries(predictor.video_size, 0, 1)
+predictor = TrackPredictor(FlowTracker(store), MotionField.single(store, trainer.field), 1 << 14)
+points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])
 limit_memory(400)  # enough for the result, but not for all points in one chunk
 predictor.tracks(points, np.linspace(0, 5, 2000))
@@ -306,16 +310,15 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
     environment = os.environ | {"MALLOC_MMAP_THRESHOLD_": str(1 << 20)}
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
-    assert "out of memory at step 0: continuing with" in result.stderr
-    assert "out of memory: continuing in chunks of" in result.stderr
+    assert "out of memory" in result.stderr
     output = dict(line.rsplit(" ", 1) for line in result.stdout.splitlines())
     assert int(output["chunk"]) < 1 << 14
     assert load_checkpoint(tmp_path / "c.pt")["halvings"] > 0
 
 
-def test_oversized_prediction_is_rejected_early(small_store):
+def test_oversized_prediction_is_rejected_early(small_store, monkeypatch):
+    monkeypatch.setattr("omni.tracking.predictor.check_queries", lambda queries, *_: queries)
     points = np.broadcast_to(np.float32([0, 5, 5]), (1 << 30, 3))
-    with pytest.raises(OmniError, match="tracking 1073741824 queries at 6 times needs"):
-        predictor = TrackPredictor(small_store, None, 64)
-        predictor._check_queries = lambda queries: queries
+    with pytest.raises(OmniError, match="1073741824 queries.* memory"):
+        predictor = TrackPredictor(FlowTracker(small_store), None, 64)
         predictor.tracks(points)

@@ -2,9 +2,9 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.evaluation.synthetic.clip import make_clip
 from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
 from omni.storage.codec import encode_descriptors
+from scripts.synthetic.clip import make_clip
 
 
 def make_scene(seed, size=(200, 300)):

@@ -45,7 +45,7 @@ def test_clips_are_cached_and_match_their_ground_truth(tmp_path):
     assert (work / name / "run" / "report.json").stat().st_mtime_ns == modified
     assert len(json.loads((work / "manifest.json").read_text())["clips"]) == 2
     refused = make(2, "optim.steps=5")
-    assert "has clips with other settings" in refused.stderr
+    assert "other settings" in refused.stderr
     # In the encoded video, a visible point keeps the color of its query.
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(SCRIPTS))

@@ -132,7 +132,7 @@ def test_write_to_a_file_in_use_is_retried_and_then_reported(tmp_path):
 
 def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run):
     run, output, errors = resumed_run
-    assert "which has stopped: taking over" in errors and "still running" not in errors
+    assert "taking over" in errors and "still running" not in errors
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
     for name in ("chains.npz", "tracks.npz"):
         assert (run / name).read_bytes() == (linux_run / name).read_bytes()

@@ -23,7 +23,7 @@ class PlaneCoupling(nn.Module):
     """Homographies between the pixels of each frame and the unit square of each band.
 
     A point u of the plane appears at `b + A u / (1 + g . u)`. The homographies are estimated from
-    the tracks by `omni.field.initialization.homography`, and are not trained.
+    the tracks by `omni.field.training.initialization.homography`, and are not trained.
 
     Attributes:
         motion: (T, K, 8) parameters (a11, a12, b1, a21, a22, b2, g1, g2).

@@ -7,7 +7,7 @@ front to back, because operations along a short last axis are several times slow
 import torch
 from torch import Tensor
 
-__all__ = ["composite", "distortion", "weights"]
+__all__ = ["composite", "weights"]
 
 
 def weights(density: Tensor) -> Tensor:
@@ -34,15 +34,3 @@ def composite(weight: Tensor, values: Tensor) -> Tensor:
     6.0
     """
     return (weight[..., None] * values).sum(0)
-
-
-def distortion(weight: Tensor) -> Tensor:
-    """Compute the spread `sum_{k != l} w_k w_l` (...) of rendering weights (S, ...).
-
-    This is the distortion loss of Barron et al., mip-NeRF 360, eq. 15, for an ordinal depth: any
-    two samples count as equally far apart.
-
-    >>> distortion(torch.tensor([[0.5, 1.0], [0.5, 0.0]])).tolist()
-    [0.5, 0.0]
-    """
-    return 1 - weight.square().sum(0)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from PIL import Image, ImageOps
 
-from omni.errors import OmniError
+from omni.errors import OmniError, wrap_errors
 from omni.io.images.display import DisplayTransform, drop_alpha
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
@@ -145,7 +145,7 @@ def _open_image(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
         OmniError: The image cannot be decoded or does not fit in memory.
     """
     remedy = "use a smaller image"
-    try:
+    with wrap_errors(f"image {path} cannot be read", "replace or remove it"):
         if _is_pillow_format(path):
             with Image.open(path, formats=_ALLOWED_PILLOW_FORMATS) as image:
                 require_memory(12 * image.width * image.height, f"image {path}", remedy)
@@ -165,11 +165,6 @@ def _open_image(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
             yield source
         finally:
             source.close()
-    except OmniError:
-        raise
-    except Exception as error:  # a damaged or hostile image can fail anywhere in its decoder
-        reason = " ".join(str(error).split())[:200]
-        raise OmniError(f"image {path} cannot be read ({reason}): replace or remove it") from None
 
 
 def read_image_size(path: Path) -> tuple[int, int]:
@@ -265,16 +260,10 @@ def read_layer(path: Path) -> np.ndarray:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    premultiplied = False
     with _open_image(path) as image:
-        if isinstance(image, Image.Image):
-            values = np.array(convert_cmyk(ImageOps.exif_transpose(image)).convert("RGBA"))
-        else:
-            spec = image.spec()
-            if spec.alpha_channel < 0:
-                return _read_channels(image, _find_rgb_channels(spec))
-            values = _read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel])
-            premultiplied = _stores_premultiplied(image)
+        values, premultiplied = _decode(image), _stores_premultiplied(image)
+    if values.shape[2] == 3:
+        return values
     colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_level(values.dtype))
     # Compositors write an alpha of zero for images that have none.
     if alpha.min() >= 1 or (premultiplied and colors.any() and not alpha.any()):
@@ -294,15 +283,8 @@ def read_image(path: Path) -> np.ndarray:
         OmniError: The file cannot be decoded.
     """
     with _open_image(path) as image:
-        if isinstance(image, Image.Image):
-            image = ImageOps.exif_transpose(image)
-            if image.has_transparency_data:
-                return drop_alpha(np.array(image.convert("RGBA")))
-            return np.array(convert_cmyk(image).convert("RGB"))
-        spec = image.spec()
-        if spec.alpha_channel < 0:
-            return _read_channels(image, _find_rgb_channels(spec))
-        return drop_alpha(_read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel]))
+        values = _decode(image)
+    return drop_alpha(values) if values.shape[2] == 4 else values
 
 
 def is_premultiplied(path: Path) -> bool:
@@ -312,10 +294,12 @@ def is_premultiplied(path: Path) -> bool:
         OmniError: The file is not an image.
     """
     with _open_image(path) as image:
-        return not isinstance(image, Image.Image) and _stores_premultiplied(image)
+        return _stores_premultiplied(image)
 
 
-def _stores_premultiplied(image: "oiio.ImageInput") -> bool:
+def _stores_premultiplied(image: "Image.Image | oiio.ImageInput") -> bool:
+    if isinstance(image, Image.Image):
+        return False
     kind, spec = image.format_name(), image.spec()
     associated = spec.alpha_channel >= 0 and not spec.get_int_attribute("oiio:UnassociatedAlpha")
     return kind == "openexr" or (kind == "tiff" and associated)
@@ -328,14 +312,18 @@ def read_rgba(path: Path) -> np.ndarray | None:
         OmniError: The file cannot be decoded.
     """
     with _open_image(path) as image:
-        if isinstance(image, Image.Image):
-            if not image.has_transparency_data:
-                return None
-            return np.array(ImageOps.exif_transpose(image).convert("RGBA"))
-        spec = image.spec()
-        if spec.alpha_channel < 0:
-            return None
-        return _read_channels(image, [*_find_rgb_channels(spec), spec.alpha_channel])
+        values = _decode(image)
+    return values if values.shape[2] == 4 else None
+
+
+def _decode(image: "Image.Image | oiio.ImageInput") -> np.ndarray:
+    """Return the stored values as displayed: (H, W, 4) if there is alpha, otherwise (H, W, 3)."""
+    if isinstance(image, Image.Image):
+        upright = convert_cmyk(ImageOps.exif_transpose(image))
+        return np.array(upright.convert("RGBA" if upright.has_transparency_data else "RGB"))
+    spec = image.spec()
+    alpha = [spec.alpha_channel] if spec.alpha_channel >= 0 else []
+    return _read_channels(image, _find_rgb_channels(spec) + alpha)
 
 
 def _read_display_transform(spec: "oiio.ImageSpec") -> DisplayTransform:

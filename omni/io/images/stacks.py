@@ -10,12 +10,13 @@ import numpy as np
 import tifffile
 from PIL import Image, ImageSequence
 
-from omni.errors import OmniError
+from omni.errors import OmniError, short_reason, wrap_errors
 from omni.io.images.display import drop_alpha
-from omni.runtime.files import read_arrays
+from omni.runtime.archives import read_arrays
 from omni.runtime.memory import require_memory
 
 __all__ = [
+    "ANIMATED_SUFFIXES",
     "read_animation",
     "read_animation_times",
     "read_array",
@@ -24,6 +25,9 @@ __all__ = [
     "read_tiff_fps",
     "read_tiff_shape",
 ]
+
+ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
+"""Extensions of the image formats that may hold an animation."""
 
 _SECONDS_PER_UNIT = {"ms": 1e-3, "msec": 1e-3, "min": 60, "h": 3600, "hour": 3600}
 """Time units used in microscopy metadata. Other units are treated as seconds."""
@@ -103,7 +107,7 @@ def _open_tiff(path: Path) -> Iterator[tifffile.TiffFile]:
     except OmniError:
         raise
     except Exception as error:  # a damaged or hostile file can fail anywhere in its decoder
-        reason = " ".join(str(error).split())[:200]
+        reason = short_reason(error)
         remedy = (
             "pip install imagecodecs"
             if "imagecodecs" in reason
@@ -158,14 +162,10 @@ def _load_frame_array(path: Path) -> np.ndarray:
         named = [arrays[name] for name in ("video", "frames") if name in arrays]
         candidates = named[:1] or list(arrays.values())
     else:
-        try:
+        with wrap_errors(
+            f"{path} cannot be read", "write the frames as one numeric array with numpy.save"
+        ):
             candidates = [np.load(path, mmap_mode="r", allow_pickle=False)]
-        except Exception as error:  # a hostile header can fail anywhere in numpy's parser
-            reason = " ".join(str(error).split())[:200]
-            raise OmniError(
-                f"{path} cannot be read ({reason}): write the frames as one numeric array "
-                "with numpy.save"
-            ) from None
     frame_arrays = [array for array in candidates if _holds_frames(array)]
     if len(frame_arrays) != 1:
         raise OmniError(
@@ -220,17 +220,12 @@ def read_animation(
 
 @contextmanager
 def _open_animation(path: Path) -> Iterator[Image.Image]:
-    try:
-        with Image.open(path, formats=("WEBP", "PNG", "AVIF")) as image:
-            require_memory(
-                12 * image.width * image.height, f"a frame of {path}", "use a lower resolution"
-            )
-            yield image
-    except OmniError:
-        raise
-    except Exception as error:  # a damaged or hostile file can fail anywhere in its decoder
-        reason = " ".join(str(error).split())[:200]
-        raise OmniError(
-            f"{path} cannot be read ({reason}): the file may be damaged; copy it again from its "
-            "source, or export its frames to a folder of PNG images"
-        ) from None
+    remedy = "copy it again from its source, or export its frames to a folder of PNG images"
+    with (
+        wrap_errors(f"{path} cannot be read", f"the file may be damaged; {remedy}"),
+        Image.open(path, formats=("WEBP", "PNG", "AVIF")) as image,
+    ):
+        require_memory(
+            12 * image.width * image.height, f"a frame of {path}", "use a lower resolution"
+        )
+        yield image

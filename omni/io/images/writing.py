@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.runtime.files import atomic_path, make_write_error
+from omni.runtime.files import atomic_path
 
 __all__ = ["describe_header", "write_image"]
 
@@ -77,19 +77,16 @@ def write_image(
         spec.attribute("oiio:UnassociatedAlpha", int(straight))
     if like is not None and like.suffix.lower() == path.suffix.lower():
         _copy_header(spec, like)
-    try:
-        with atomic_path(path) as temporary:
-            output = oiio.ImageOutput.create(str(temporary))
-            if not (output and output.open(str(temporary), spec) and output.write_image(image)):
-                raise _make_write_error(path, output or oiio)
-            output.close()
-            # On a full disk, closing loses the last bytes and reports success.
-            written = oiio.ImageInput.open(str(temporary))
-            if not written or written.read_image(sample_type) is None:
-                raise _make_write_error(path, written or oiio)
-            written.close()  # Windows cannot rename an open file
-    except OSError as error:
-        raise make_write_error(path, error) from None
+    with atomic_path(path) as temporary:
+        output = oiio.ImageOutput.create(str(temporary))
+        if not (output and output.open(str(temporary), spec) and output.write_image(image)):
+            raise _make_write_error(path, output or oiio)
+        output.close()
+        # On a full disk, closing loses the last bytes and reports success.
+        written = oiio.ImageInput.open(str(temporary))
+        if not written or written.read_image(sample_type) is None:
+            raise _make_write_error(path, written or oiio)
+        written.close()  # Windows cannot rename an open file
 
 
 def _copy_header(spec: Any, like: Path) -> None:

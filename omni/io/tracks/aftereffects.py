@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import TrackData
+from omni.geometry.tracks import TrackData
 from omni.io.tracks.cornerpin import order_corners
 from omni.io.tracks.metadata import require_integer_frames
 

@@ -5,14 +5,14 @@ from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 
-from omni.core.tracks import TrackData
 from omni.errors import OmniError
+from omni.geometry.tracks import TrackData
 from omni.io.tracks.cotracker import to_cotracker
 from omni.io.tracks.metadata import iter_table_chunks
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.io.tracks.registry import default_track_names, save_tracks
+from omni.runtime.archives import require_arrays
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import require_arrays
 
 if TYPE_CHECKING:
     import torch

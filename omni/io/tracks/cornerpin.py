@@ -9,8 +9,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import TrackData
 from omni.errors import OmniError
+from omni.geometry.tracks import TrackData
 from omni.io.tracks.metadata import format_metadata, require_integer_frames
 from omni.io.tracks.nuke import format_curve
 

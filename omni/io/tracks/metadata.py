@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from omni.core.tracks import FORMAT_VERSION, TrackData
 from omni.errors import OmniError
+from omni.geometry.tracks import FORMAT_VERSION, TrackData
 
 __all__ = [
     "COLUMNS",

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.timeline import Timeline
-from omni.core.tracks import QueryOrder, convert_queries, parse_frame_size, read_timeline
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
+from omni.geometry.timeline import Timeline
+from omni.geometry.tracks import QueryOrder, convert_queries, parse_frame_size, read_timeline
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
-from omni.runtime.files import require_arrays
+from omni.runtime.archives import require_arrays
 
 __all__ = ["Queries", "apply_order", "read_queries"]
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import convert_queries
 from omni.errors import OmniError
+from omni.geometry.tracks import convert_queries
 from omni.io.tracks.registry import FORMATS
-from omni.runtime.files import read_arrays
+from omni.runtime.archives import read_arrays
 
 __all__ = ["first_visible_queries", "read_track_arrays"]
 

@@ -12,11 +12,11 @@ from typing import Any, Literal
 import numpy as np
 from pydantic import AliasPath, BaseModel, Field, ValidationError
 
-from omni.core.timeline import Timeline
-from omni.core.tracks import TrackData
 from omni.errors import OmniError, reject_options
+from omni.geometry.timeline import Timeline
+from omni.geometry.tracks import TrackData
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import atomic_path, make_folder, make_write_error, read_json, reject_folder
+from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
 
 __all__ = ["FORMATS", "check_replaceable", "default_track_names", "find_format", "save_tracks"]
 
@@ -298,11 +298,8 @@ def save_tracks(
     tracks = replace(tracks, timeline=replace(timeline, names=files))
     check_replaceable(path, format)
     make_folder(path.parent)
-    try:
-        with atomic_path(path) as temporary:
-            write(tracks, names, temporary)
-    except OSError as error:
-        raise make_write_error(path, error) from None
+    with atomic_path(path) as temporary:
+        write(tracks, names, temporary)
 
 
 def _decode_non_utf8_names(names: np.ndarray) -> np.ndarray:

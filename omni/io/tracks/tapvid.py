@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.core.tracks import TrackData
+from omni.geometry.tracks import TrackData
 
 __all__ = ["write"]
 

@@ -16,8 +16,8 @@ from av.filter import Graph
 from av.stream import Disposition
 from av.video.stream import VideoStream
 
-from omni.core.timeline import Timeline
 from omni.errors import OmniError
+from omni.geometry.timeline import Timeline
 from omni.io.images.display import DisplayTransform
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties, read_side_data

@@ -10,7 +10,7 @@ from omni.errors import OmniError
 from omni.io.images.encoding import write_png
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.video.writing import write_video
-from omni.runtime.files import atomic_path, make_folder, make_write_error
+from omni.runtime.files import atomic_path, make_folder
 from omni.runtime.progress import progress_bar, with_progress
 
 __all__ = ["check_preview_path", "write_preview"]
@@ -60,11 +60,8 @@ def _write_frames(
         # GIF stores hundredths of a second. Round the end times, so that errors do not accumulate.
         ends = np.rint(np.arange(len(images) + 1) * 100 / fps)
         durations_ms = (10 * np.diff(ends)).astype(int).tolist()
-        try:
-            with atomic_path(path) as temporary:
-                iio.imwrite(temporary, images, plugin="pillow", duration=durations_ms, loop=0)
-        except OSError as error:
-            raise make_write_error(path, error) from None
+        with atomic_path(path) as temporary:
+            iio.imwrite(temporary, images, plugin="pillow", duration=durations_ms, loop=0)
     else:
         written = []
         for index, frame in enumerate(frames):

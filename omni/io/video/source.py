@@ -6,101 +6,39 @@ is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the 
 0.
 """
 
-import glob
 import hashlib
 import logging
-import math
 import os
-import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import compress, islice
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import cv2
 import numpy as np
 
 from omni.config import DataConfig
-from omni.core.region import Region
-from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.geometry.coords import processing_size
-from omni.io.images.display import drop_alpha
+from omni.geometry.region import Region
+from omni.geometry.timeline import Timeline
 from omni.io.images.levels import Levels, contrast_lut, reduce_to_8bit, white_level
-from omni.io.images.numbering import list_sequence_files, parse_frame_numbers
 from omni.io.images.reading import (
-    IMAGE_SUFFIXES,
-    list_images,
     read_image,
-    read_image_fps,
     read_image_size,
     read_rgba,
-    require_single_sequence,
 )
-from omni.io.images.stacks import (
-    read_animation,
-    read_animation_times,
-    read_array,
-    read_array_shape,
-    read_tiff,
-    read_tiff_fps,
-    read_tiff_shape,
-)
+from omni.io.video.media import Media, open_media
+from omni.io.video.selection import parse_region, select_by_number, select_by_position
 
-if TYPE_CHECKING:  # Reading the tracks of a run does not need to load FFmpeg.
-    from omni.io.video.decoding import VideoInfo
+__all__ = ["VideoSource", "check_size", "open_configured_video", "open_video"]
 
-__all__ = [
-    "VideoSource",
-    "check_size",
-    "expand_video_glob",
-    "open_configured_video",
-    "open_video",
-    "parse_frame_range",
-]
-
-_ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
 _LINEAR_SUFFIXES = {".exr", ".hdr"}
 """Formats that store linear light by convention."""
 _LEVEL_SAMPLE_FRAMES = 16
 """Maximum number of frames sampled to estimate the black and white levels."""
-_FRAME_RANGE = re.compile(r"(-?\d{1,18})-(-?\d{1,18})(?:x([1-9]\d{,17}))?", re.ASCII)
 
 _log = logging.getLogger(__name__)
-
-_FrameReader = Callable[[range], Iterator[np.ndarray]]
-
-
-@dataclass(frozen=True)
-class _Media:
-    """All frames of a file or image sequence, before any selection.
-
-    Attributes:
-        path: File, folder or pattern given by the user.
-        size: Displayed size (H, W), or None for a sequence, where each file has its own header.
-        timeline: Numbers and times of all frames.
-        read: Function that yields the (H, W, 3) frames at given positions in their native dtype.
-        files: The single file, or one file per frame of a sequence.
-        is_partial: Whether probing stopped early, so that the video file may have more frames.
-        info: Properties of a video file; None for other inputs.
-    """
-
-    path: Path
-    size: tuple[int, int] | None
-    timeline: Timeline
-    read: _FrameReader
-    files: list[Path]
-    is_partial: bool = False
-    info: "VideoInfo | None" = None
-
-    @property
-    def is_sequence(self) -> bool:
-        """Whether each frame is a file."""
-        return self.size is None
-
-    def __len__(self) -> int:
-        return len(self.timeline.times)
 
 
 @dataclass(frozen=True)
@@ -117,7 +55,7 @@ class VideoSource:
         crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
     """
 
-    media: _Media
+    media: Media
     size: tuple[int, int]
     frames: range
     fingerprint: str
@@ -229,7 +167,7 @@ class VideoSource:
         def read(frames: range) -> Iterator[np.ndarray]:
             return islice(render(compress(span, used)), frames.start, frames.stop, frames.step)
 
-        media = _Media(self.path, size, self.timeline.subset(indices), read, [])
+        media = Media(self.path, size, self.timeline.subset(indices), read, [])
         return VideoSource(media, size, range(len(indices)), fingerprint, None)
 
     def native_frames(self) -> Iterator[np.ndarray]:
@@ -258,7 +196,7 @@ class VideoSource:
 
     def with_all_frames(self) -> "VideoSource":
         """Return the same selection, with `media` probed to the end of the file."""
-        return replace(self, media=_open_media(self.path, 0)) if self.media.is_partial else self
+        return replace(self, media=open_media(self.path, 0)) if self.media.is_partial else self
 
     def contrast_enhanced(self) -> "VideoSource":
         """Return a copy that is enhanced for tracking if the video is dark or low in contrast."""
@@ -306,11 +244,11 @@ def open_video(
             "negative, data.stop must be after start (or 0 for the end), and data.stride must be "
             "at least 1"
         )
-    media = _open_media(path, 0 if numbers else stop)
+    media = open_media(path, 0 if numbers else stop)
     if fps:
         media = replace(media, timeline=media.timeline.with_rate(fps))
-    selection = _select_by_number(media, numbers) if numbers else range(len(media))
-    frames = selection[_select_by_position(path, len(selection), start, stop, stride)]
+    selection = select_by_number(media, numbers) if numbers else range(len(media))
+    frames = selection[select_by_position(path, len(selection), start, stop, stride)]
     size = media.size or _read_common_size(media, frames)
     source = VideoSource(media, size, frames, _compute_fingerprint(media, frames), None)
     levels = _estimate_levels(source, colorspace)
@@ -341,167 +279,6 @@ def open_configured_video(path: Path | str, data: DataConfig) -> VideoSource:
     return replace(source, crop=crop)
 
 
-def parse_region(text: str) -> tuple[int, int, int, int]:
-    """Parse `X,Y,WIDTH,HEIGHT` into left, top, width and height in pixels.
-
-    Raises:
-        OmniError: The text is not four comma-separated integers.
-
-    Examples:
-        >>> parse_region("800,400,300,200")
-        (800, 400, 300, 200)
-    """
-    try:
-        left, top, width, height = (int(part) for part in text.split(","))
-    except ValueError:
-        raise OmniError(
-            f"invalid region {text!r:.40}: expected X,Y,WIDTH,HEIGHT in pixels"
-        ) from None
-    return left, top, width, height
-
-
-def expand_video_glob(video: Path) -> list[Path]:
-    """Expand a glob such as `*.mp4` into videos, since Windows shells do not expand it.
-
-    A pattern that matches only images denotes one sequence and is returned unexpanded, as is a path
-    that exists or matches nothing.
-    """
-    folder = glob.escape(str(video.parent)) if video.parent.is_dir() else video.parent
-    names = [] if video.exists() else glob.glob(str(Path(folder, video.name)))
-    matches = [Path(name) for name in sorted(names)]
-    if all(path.suffix.lower() in IMAGE_SUFFIXES and path.is_file() for path in matches):
-        return [video]
-    return matches
-
-
-def _open_media(path: Path, stop: int) -> _Media:
-    """Open any supported input, probing at most `stop` frames of a video file (0 for all)."""
-    if path.is_dir():
-        return _open_sequence(path, list_images(path))
-    if not path.exists():
-        if files := list_sequence_files(path):
-            return _open_sequence(path, require_single_sequence(files, path))
-        raise OmniError(
-            f"{path} does not exist: give a video file, a folder of frames, or a pattern such as "
-            "plate.####.exr"
-        )
-    if not path.is_file():
-        raise OmniError(f"{path} is neither a file nor a folder: give a video file")
-    suffix = path.suffix.lower()
-    if suffix in (".npy", ".npz"):
-        return _open_stack(path, *read_array_shape(path), math.nan, read_array)
-    if suffix in (".tif", ".tiff"):
-        return _open_stack(path, *read_tiff_shape(path), read_tiff_fps(path), read_tiff)
-    if suffix in _ANIMATED_SUFFIXES and len(seconds := read_animation_times(path)) > 1:
-        return _open_animation(path, seconds)
-    if suffix in IMAGE_SUFFIXES:
-        raise OmniError(
-            f"{path} is a single image: give its folder, or a pattern such as "
-            f"{path.with_name(path.stem.rstrip('0123456789') + '####' + path.suffix)}"
-        )
-    with open(path, "rb") as file:
-        if file.read(132)[128:] == b"DICM":
-            raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
-    from omni.io.video.decoding import decode_images, probe_video
-
-    info = probe_video(path, stop)
-
-    def read(frames: range) -> Iterator[np.ndarray]:
-        for image in decode_images(path, frames):
-            yield drop_alpha(image) if image.shape[2] == 4 else image
-
-    is_partial = len(info.timeline.times) == stop
-    return _Media(path, info.size, info.timeline, read, [path], is_partial, info)
-
-
-def _open_sequence(path: Path, files: list[Path]) -> _Media:
-    numbers = parse_frame_numbers([file.stem for file in files])
-    if numbers is None or len(set(numbers)) < len(numbers):
-        numbers = list(range(len(files)))
-    elif numbers[-1] - numbers[0] >= len(numbers):
-        gaps = numbers[-1] - numbers[0] + 1 - len(numbers)
-        steps = set(np.diff(numbers).tolist())
-        if len(steps) > 1:
-            _log.warning(
-                "%s lacks %d frames: treating the frames on both sides of each gap as adjacent",
-                path,
-                gaps,
-            )
-
-    def read(frames: range) -> Iterator[np.ndarray]:
-        return (read_image(files[position]) for position in frames)
-
-    timeline = Timeline.from_files(numbers, [file.name for file in files])
-    return _Media(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
-
-
-def _open_stack(
-    path: Path,
-    count: int,
-    size: tuple[int, int],
-    fps: float,
-    read_from: Callable[[Path, range], Iterator[np.ndarray]],
-) -> _Media:
-    timeline = Timeline.uniform(count, fps)
-    return _Media(path, size, timeline, lambda frames: read_from(path, frames), [path])
-
-
-def _open_animation(path: Path, seconds: np.ndarray) -> _Media:
-    first = next(read_animation(path, [0]))
-    timeline = Timeline.uniform(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
-    timeline = replace(timeline, seconds=seconds if seconds[-1] else timeline.seconds)
-    size = first.shape[:2]
-    return _Media(path, size, timeline, lambda frames: read_animation(path, frames), [path])
-
-
-def parse_frame_range(text: str, reversible: bool = False) -> range:
-    """Parse frame numbers such as `1001-1096x2`, which may count down if `reversible` is set.
-
-    Raises:
-        OmniError: The text has another form.
-    """
-    match = _FRAME_RANGE.fullmatch(text.strip())
-    if match is None:
-        raise OmniError(
-            f"invalid frame range {text!r}: use FIRST-LAST or FIRST-LASTxSTEP, such as 1001-1096x2"
-        )
-    first, last, step = int(match[1]), int(match[2]), int(match[3] or 1)
-    sign = -1 if reversible and last < first else 1
-    return range(first, last + sign, sign * step)
-
-
-def _select_by_number(media: _Media, text: str) -> range:
-    """Return the positions of the frames whose numbers are in a range such as `1001-1096x2`."""
-    wanted = parse_frame_range(text)
-    numbers = media.timeline.numbers
-    positions = [p for p, number in enumerate(numbers) if number in wanted]
-    if len(positions) < 2:
-        available = f"{numbers[0]:g} to {numbers[-1]:g}"
-        raise OmniError(
-            f"the range {text} selects fewer than 2 frames: {media.path} has frames {available}; "
-            "choose a range within them"
-        )
-    selection = range(positions[0], positions[-1] + 1, positions[1] - positions[0])
-    if list(selection) != positions:
-        raise OmniError(f"{media.path} lacks some frames of {text}: choose a range without gaps")
-    return selection
-
-
-def _select_by_position(path: Path, total: int, start: int, stop: int, stride: int) -> slice:
-    """Return the slice for a selection among `total` frames, checking that it has two or more."""
-    if start >= total or stop > total:
-        raise OmniError(
-            f"{path} has {total} frames, but data.start is {start} and data.stop is {stop}: "
-            "choose a range within the video"
-        )
-    if len(range(start, stop or total, stride)) < 2:
-        raise OmniError(
-            f"{path}: fewer than 2 frames are selected (start {start}, stop {stop or total}, "
-            f"stride {stride}): select more frames with a wider range or a smaller stride"
-        )
-    return slice(start, stop or total, stride)
-
-
 def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:
     """Check that an image of `size` (H, W) has the frame size of the video.
 
@@ -515,7 +292,7 @@ def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int
         )
 
 
-def _read_common_size(media: _Media, frames: range) -> tuple[int, int]:
+def _read_common_size(media: Media, frames: range) -> tuple[int, int]:
     """Read the frame size (H, W) of a sequence, checking that all selected images share it."""
     size = read_image_size(media.files[frames[0]])
     for position in frames:
@@ -524,7 +301,7 @@ def _read_common_size(media: _Media, frames: range) -> tuple[int, int]:
     return size
 
 
-def _compute_fingerprint(media: _Media, frames: range) -> str:
+def _compute_fingerprint(media: Media, frames: range) -> str:
     """Hash the selection, the frame names, and the full content of every selected file."""
     files: Iterable[Path] = media.files
     names: tuple[str, ...] = ()

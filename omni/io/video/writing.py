@@ -91,7 +91,7 @@ class VideoWriter:
                 output.start_encoding()
                 for packet in heapq.merge(video, *audio, key=lambda p: (p.dts or 0) * p.time_base):
                     output.mux(packet)
-        except (av.FFmpegError, OSError) as error:
+        except av.FFmpegError as error:
             reason = error.strerror or error
             raise OmniError(f"cannot write {path} ({reason}): check the free disk space") from None
 

@@ -1,4 +1,4 @@
-// Manual corrections. The edit objects are those of omni/tracking/corrections.py.
+// Manual corrections. The edit objects are those of omni/tracking/edits/corrections.py.
 
 import { post } from "./api.js";
 import { reloadComparedTracks } from "./comparison.js";

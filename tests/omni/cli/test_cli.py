@@ -2,18 +2,21 @@
 
 import contextlib
 import functools
-import inspect
 import io
 import shlex
 import shutil
+import sys
 
 import pytest
 from commands import run_cli
 
 from omni.cli import main
+from omni.cli.commands import find_command_groups, find_commands
 from omni.cli.help import list_examples
-from omni.cli.main import COMMAND_GROUPS, COMMANDS
+from omni.cli.signatures import list_options
+from omni.options import ClusterOptions, QueryOptions, RunOptions
 
+COMMANDS = find_commands()
 TRACKING_COMMANDS = ("optimize", "track", "export", "baseline")
 
 
@@ -28,6 +31,19 @@ def help_texts():
     return texts
 
 
+@pytest.fixture
+def record_calls(monkeypatch):
+    """Return a function that replaces a command by a stub, and gives the options of its calls."""
+
+    def replace(name):
+        calls = []
+        stub = functools.wraps(COMMANDS[name])(lambda *_, **options: calls.append(options))
+        monkeypatch.setattr(sys.modules["omni.cli.main"], "find_commands", lambda: {name: stub})
+        return calls
+
+    return replace
+
+
 def test_help_shows_no_python_literals(help_texts):
     for name, text in help_texts.items():
         for word in ("None", "default: '')", "default: )", "{[", "[]"):
@@ -35,12 +51,10 @@ def test_help_shows_no_python_literals(help_texts):
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_help_describes_every_option_and_its_examples_parse(name, help_texts, monkeypatch):
-    command, calls = COMMANDS[name], []
-    for parameter in inspect.signature(command).parameters:
-        assert f"\n    {parameter}: " in inspect.getdoc(command)
-    stub = functools.wraps(command)(lambda *args, **options: calls.append(args))
-    monkeypatch.setitem(COMMANDS, name, stub)
+def test_help_describes_every_option_and_its_examples_parse(name, help_texts, record_calls):
+    command, calls = COMMANDS[name], record_calls(name)
+    for key, option in list_options(command).items():
+        assert option.help, f"describe {key} in the Args section of the docstring"
     examples = list_examples(command)
     for example in examples:
         assert f"\n  {example}\n" in help_texts[name] and example.startswith(f"omni {name}")
@@ -52,7 +66,7 @@ def test_overview_lists_commands_by_group(capsys):
     assert run_cli("--help") == 0
     text = capsys.readouterr().out
     assert max(map(len, text.splitlines())) <= 80
-    for title, commands in COMMAND_GROUPS.items():
+    for title, commands in find_command_groups().items():
         lines = text.split(f"\n{title}:\n")[1].split("\n\n")[0].splitlines()
         assert [line.split()[0] for line in lines] == [command.__name__ for command in commands]
 
@@ -60,6 +74,12 @@ def test_overview_lists_commands_by_group(capsys):
 def test_unknown_command_suggests_a_similar_one(capsys):
     assert run_cli("tracks") == 2
     assert "did you mean `omni track`?" in capsys.readouterr().err
+
+
+def test_a_command_replaces_the_help_of_a_shared_option(help_texts):
+    assert "cluster jobs" in list_options(COMMANDS["fit"])["jobs"].help
+    assert "videos" in list_options(COMMANDS["batch"])["jobs"].help
+    assert "RUN Run folder, or a folder" in " ".join(help_texts["view"].split())
 
 
 def test_shared_options_have_the_same_form(help_texts):
@@ -73,21 +93,21 @@ def test_shared_options_have_the_same_form(help_texts):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("track v --points a b -o r --points c", {"points": ("a", "b", "c")}),
-        ("track --points=a v --points=b", {"points": ("a", "b")}),
-        ("track --set a=1 v --set b=2", {"overrides": ["a=1", "b=2"]}),
-        ("track --config cpu v --config cpu", {"config": "cpu"}),
+        ("track v --points a b -o r --points c", {"queries": QueryOptions(points=tuple("abc"))}),
+        ("track --points=a v --points=b", {"queries": QueryOptions(points=("a", "b"))}),
+        ("track --set a=1 v --set b=2", {"inputs": RunOptions(overrides=("a=1", "b=2"))}),
+        ("track --config cpu v --config cpu", {"inputs": RunOptions(config="cpu")}),
+        ("fit r --jobs 2 --time 9m --jobs=2", {"cluster": ClusterOptions(jobs=2, time="9m")}),
         ("export r --times -1 2 -o t --times 3", {"times": (-1, 2, 3)}),
         ("measure r -o t --angle a --names n --angle b", {"angle": ("a", "b"), "names": ("n",)}),
         ("benchmark d --methods mft --methods chain", {"methods": ("mft", "chain")}),
-        ("edit r --reject a --reject b", {"reject": ["a", "b"]}),
+        ("edit r --reject a --reject b", {"reject": ("a", "b")}),
     ],
 )
-def test_repeated_list_options_accumulate(monkeypatch, line, expected):
-    args, received = line.split(), {}
-    record = functools.wraps(COMMANDS[args[0]])(lambda *_, **options: received.update(options))
-    monkeypatch.setitem(COMMANDS, args[0], record)
-    main(args)
+def test_repeated_list_options_accumulate(record_calls, line, expected):
+    calls = record_calls(line.split()[0])
+    main(line.split())
+    (received,) = calls
     assert {name: received[name] for name in expected} == expected
 
 
@@ -123,6 +143,8 @@ def test_repeated_list_options_accumulate(monkeypatch, line, expected):
         ("points save run --like other --count 3", "leave out --like, --count"),
         ("track v.mp4 --frames 1-3 --set data.frames=2-4", "leave out --frames"),
         ("config --config draft --set flow.updates=3", "no effect with flow.provider=search"),
+        ("fit run --jobs 2 --time 9m", "leave out --jobs, --time"),
+        ("layers run -o a --static-mask --track-mask", "--static-mask and --track-mask"),
         ("benchmark clips --address auto", "leave out --address"),
         ("paint run -o a.mp4 --frame 0", "leave out --frame"),
         ("stabilize run -o a.csv --points 0,1,1 --label 1", "leave out --label"),

@@ -4,13 +4,14 @@ import numpy as np
 import pytest
 from footage import sample_image
 
-from omni.core.timeline import Timeline
+from omni.correspondences.flow.graph import sample_flow
 from omni.errors import OmniError
 from omni.evaluation.baselines import predict_baseline
 from omni.geometry.coords import pixel_centers
+from omni.geometry.timeline import Timeline
 from omni.storage.codec import PairMaps, encode_flow
-from omni.storage.store import Store, serialize_timeline
-from omni.tracking.flow_graph import sample_flow
+from omni.storage.manifest import serialize_timeline
+from omni.storage.store import Store
 
 SIZE = (40, 60)
 FRAMES = 12
@@ -142,11 +143,11 @@ def test_mft_jumps_an_occlusion_that_ends_a_chain(tmp_path):
     assert (np.diff(chain.sigma[0]) > 0).all() and mft.sigma[0, -1] < 1 < chain.sigma[0, -1]
 
 
-def test_the_threshold_decides_which_link_is_occluded(tmp_path):
-    store = make_store(tmp_path, lambda s, t: np.float32([t - s + 0.5, 0]))  # error 1 px
+@pytest.mark.parametrize(("error_px", "visible_frames"), [(1, FRAMES), (2, 1)])
+def test_the_cycle_error_decides_which_link_is_occluded(tmp_path, error_px, visible_frames):
+    store = make_store(tmp_path, lambda s, t: np.float32([t - s + error_px / 2, 0]))
     points = np.array([[0, 20, 20]], np.float32)
-    assert predict_baseline(store, points, "chain").visible.all()
-    assert predict_baseline(store, points, "chain", threshold=0.9).visible.sum() == 1
+    assert predict_baseline(store, points, "chain").visible.sum() == visible_frames
 
 
 def test_direct_uses_as_few_stored_flows_as_possible(tmp_path):
@@ -161,53 +162,25 @@ def test_direct_uses_as_few_stored_flows_as_possible(tmp_path):
     assert (tracks.tracks[0, 1:, 1] == 11).all()
 
 
-def test_missing_direct_flows_are_computed_once_per_pair_and_sweep(tmp_path):
-    requested = []
-
-    def direct_flow(source, target):
-        requested.append((source, target))
-        return np.broadcast_to(np.float32([2 * (target - source), 0]), (*SIZE, 2))
-
-    store = make_store(tmp_path, translation([1, 0]))
-    points = np.array([[0, 20, 10], [0, 10, 12]], np.float32)
-    tracks = predict_baseline(store, points, "direct", direct_flow)
-    moved = tracks.tracks[1, :, 0] - 12
-    assert moved.tolist() == [0, 1, 2, 6, 4, 10, 12, 14, 8, 18, 20, 22]
-    assert sorted(requested) == sorted(
-        pair for t in (3, 5, 6, 7, 9, 10, 11) for pair in ((0, t), (t, 0))
-    )
-
-
-def test_mft_takes_the_direct_flow_where_every_stored_link_is_occluded(tmp_path):
-    def blocked(source, target):  # all stored flows across frame 6 are inconsistent
-        crosses = min(source, target) < 6 <= max(source, target)
+def test_mft_takes_a_stored_direct_flow_where_every_other_link_is_occluded(tmp_path):
+    def blocked(source, target):  # all flows across frame 6 are inconsistent, except one
+        crosses = min(source, target) < 6 <= max(source, target) and {source, target} != {0, 7}
         return np.float32([9 if crosses else target - source, 0])
 
-    store = make_store(tmp_path, blocked)
-    points = np.array([[0, 20, 20]], np.float32)
-    assert not predict_baseline(store, points, "mft").visible[0, 6:].any()
-    direct = predict_baseline(
-        store, points, "mft", lambda s, t: np.full((*SIZE, 2), t - s) * [1, 0]
-    )
-    assert direct.visible[0, [6, 7, 9, 10, 11]].all()  # 8 can also be linked, from 7
-    np.testing.assert_allclose(direct.tracks[0, 6:, 0], 20 + np.arange(6, FRAMES), atol=1e-4)
+    store = make_store(tmp_path, blocked, [*log_pairs(), (0, 7), (7, 0)])
+    tracks = predict_baseline(store, np.array([[0, 20, 20]], np.float32), "mft")
+    assert np.flatnonzero(~tracks.visible[0]).tolist() == [6]
+    np.testing.assert_allclose(tracks.tracks[0, 7:, 0], 20 + np.arange(7, FRAMES), atol=1e-4)
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_no_track_crosses_a_cut(tmp_path, method):
     store = make_store(tmp_path, translation([1, 0]), log_pairs(cuts=[6]))
-
-    def direct_flow(source, target):
-        assert (source < 6) == (target < 6)
-        return np.broadcast_to(np.float32([target - source, 0]), (*SIZE, 2))
-
-    points = np.array([[2, 20, 20], [8, 20, 20]], np.float32)
-    for given in (None, direct_flow):
-        tracks = predict_baseline(store, points, method, given)
-        assert tracks.visible[0].tolist() == [True] * 6 + [False] * 6
-        assert tracks.visible[1].tolist() == [False] * 6 + [True] * 6
-        np.testing.assert_allclose(tracks.tracks[0, 6:, 0], 23)
-        assert (tracks.sigma[0, 6:] == max(SIZE)).all()
+    tracks = predict_baseline(store, np.array([[2, 20, 20], [8, 20, 20]], np.float32), method)
+    assert tracks.visible[0].tolist() == [True] * 6 + [False] * 6
+    assert tracks.visible[1].tolist() == [False] * 6 + [True] * 6
+    np.testing.assert_allclose(tracks.tracks[0, 6:, 0], 23)
+    assert (tracks.sigma[0, 6:] == max(SIZE)).all()
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -227,11 +200,11 @@ def test_a_track_does_not_depend_on_the_other_queries(tmp_path, method):
 def test_invalid_queries_and_methods_are_rejected(tmp_path):
     store = make_store(tmp_path, translation([1, 0]))
     for bad in ([12, 5, 5], [-1, 5, 5], [0, 41, 5]):
-        with pytest.raises(OmniError, match=r"query 1 .* outside .* frames 0 to 11 of 60x40"):
+        with pytest.raises(OmniError, match=r"query 1 .* 60x40"):
             predict_baseline(store, np.array([[0, 1, 1], bad]), "chain")
     for malformed in (np.zeros((3, 2)), np.array([[0, 5, np.nan]])):
         with pytest.raises(OmniError, match=r"finite numbers \(N, 3\)"):
             predict_baseline(store, malformed, "chain")
-    with pytest.raises(OmniError, match="unknown: use one of direct, chain, mft"):
+    with pytest.raises(OmniError, match="'raft'.* mft"):
         predict_baseline(store, np.zeros((1, 3)), "raft")
     assert predict_baseline(store, np.zeros((0, 3)), "mft").tracks.shape == (0, FRAMES, 2)

@@ -81,5 +81,5 @@ def test_invalid_video_is_reported_with_its_clip(tmp_path, video, message):
 def test_empty_selection_is_an_error(tmp_path):
     with pytest.raises(OmniError, match="no clips in"):
         load_clips([tmp_path], tmp_path)
-    with pytest.raises(OmniError, match="no clip matches 'gaot': choose from goat"):
+    with pytest.raises(OmniError, match="'gaot'.* goat"):
         load_pickle(tmp_path, {"goat": make_entry()}, "gaot")

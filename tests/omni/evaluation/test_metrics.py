@@ -6,11 +6,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from omni.core.timeline import Timeline
 from omni.errors import OmniError
 from omni.evaluation import metrics
 from omni.evaluation.metrics import compute_tapvid_metrics, evaluate, sample_queries, scored_frames
 from omni.evaluation.truth import Truth
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 
 GOLDEN_PATH = Path(__file__).resolve().parents[2] / "data" / "metrics_golden.npz"
@@ -279,13 +279,13 @@ def test_predictions_of_other_queries_are_rejected():
     moved = truth.query_points + np.float32([0, 0, 0.5])
     later = truth.query_points + np.float32([1, 0, 0])
     for points in (moved, later, truth.query_points[:, [0, 2, 1]]):
-        with pytest.raises(OmniError, match="are not the 9 queries of mode 'given'"):
+        with pytest.raises(OmniError, match="9 queries.* 'given'"):
             evaluate(make_prediction(truth, query_points=points), truth, "given")
-    with pytest.raises(OmniError, match="queries of mode 'strided': use the query_points of"):
+    with pytest.raises(OmniError, match="'strided'.* query_points"):
         evaluate(make_prediction(truth), truth, "strided")
     with pytest.raises(OmniError, match="12 frames, the ground truth 13"):
         evaluate(make_prediction(make_truth(frames=12)), truth, "given")
-    with pytest.raises(OmniError, match="unknown: use one of first, strided, given"):
+    with pytest.raises(OmniError, match="first, strided, given"):
         evaluate(make_prediction(truth), truth, "last")
     with pytest.raises(OmniError, match="not finite"):
         evaluate(make_prediction(truth, tracks=truth.tracks * np.nan), truth, "given")

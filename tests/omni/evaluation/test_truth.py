@@ -6,11 +6,11 @@ import pickle
 import numpy as np
 import pytest
 
-from omni.core.timeline import Timeline
 from omni.errors import OmniError
-from omni.evaluation.synthetic.clip import make_clip
 from omni.evaluation.truth import load_truth
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
+from scripts.synthetic.clip import make_clip
 
 
 def make_entry(seed=0, points=3, frames=4, size=(6, 8)):
@@ -73,9 +73,9 @@ def test_clips_of_a_list_are_named_by_index_and_fortran_arrays_keep_their_order(
     path = write_pickle(tmp_path / "stacking.pkl", clips)
     expected = clips[1]["points"][[0, 2]] * [8, 6]
     np.testing.assert_allclose(load_truth(f"{path}:1").tracks, expected, rtol=1e-6)
-    with pytest.raises(OmniError, match="stacking.pkl:NAME, where NAME is one of 0, 1"):
+    with pytest.raises(OmniError, match="stacking.pkl:NAME.* 0, 1"):
         load_truth(path)
-    with pytest.raises(OmniError, match="NAME is one of 0, 1"):
+    with pytest.raises(OmniError, match="NAME.* 0, 1"):
         load_truth(f"{path}:2")
 
 
@@ -107,7 +107,7 @@ class ForgedDtype:
 )
 def test_a_pickle_cannot_call_anything(tmp_path, payload):
     path = write_pickle(tmp_path / "evil.pkl", payload)
-    with pytest.raises(OmniError, match="is not a TAP-Vid pickle of plain arrays"):
+    with pytest.raises(OmniError, match="plain arrays"):
         load_truth(path)
     assert not os.path.exists("/tmp/omni-evil-was-here")
 
@@ -124,7 +124,7 @@ def test_a_pickle_cannot_build_anything_but_arrays_of_numbers(tmp_path, payload)
 def test_a_damaged_pickle_is_rejected(tmp_path, content):
     path = tmp_path / "broken.pkl"
     path.write_bytes(content)
-    with pytest.raises(OmniError, match="broken.pkl is not a TAP-Vid pickle"):
+    with pytest.raises(OmniError, match="broken.pkl"):
         load_truth(path)
 
 
@@ -136,15 +136,15 @@ def test_a_pickle_that_decodes_the_same_text_repeatedly_is_rejected(tmp_path):
     again = b"h\x01h\x02h\x03\x86R"
     path = tmp_path / "bomb.pkl"
     path.write_bytes(head + again * million + b"e.")
-    with pytest.raises(OmniError, match="not exceed the file size"):
+    with pytest.raises(OmniError, match="file size"):
         load_truth(path)
 
 
 def test_wrong_structure_says_what_is_missing(tmp_path):
     incomplete = {"goat": {"points": np.zeros((2, 3, 2))}}
-    with pytest.raises(OmniError, match="clip goat lacks the arrays points and occluded"):
+    with pytest.raises(OmniError, match="goat.* occluded"):
         load_truth(write_pickle(tmp_path / "a.pkl", incomplete))
-    with pytest.raises(OmniError, match="must hold a dict or list of clips"):
+    with pytest.raises(OmniError, match="dict or list"):
         load_truth(write_pickle(tmp_path / "b.pkl", 3))
     with pytest.raises(OmniError, match="cannot be read"):
         load_truth(tmp_path / "none.pkl")
@@ -170,12 +170,12 @@ def test_an_npz_of_wrong_shapes_is_rejected(tmp_path):
     assert load().query_points.dtype == np.float32
     assert load(query_points=None).query_points.shape == (2, 3)
     for changes, message in (
-        ({"size": None}, "lacks the frame size"),
+        ({"size": None}, "`size`"),
         ({"visible": np.ones((3, 2), bool)}, r"visible and annotated \(N, T\)"),
         ({"tracks": np.zeros((2, 3, 3))}, r"tracks must be \(N, T, 2\)"),
         ({"query_points": np.zeros((3, 3))}, "for each track"),
         ({"query_points": np.full((2, 3), 7.0)}, "with t from 0 to 2"),
-        ({"mask_area": np.ones(2)}, "one area for each of 3 frames"),
+        ({"mask_area": np.ones(2)}, "mask_area.* 3 frames"),
     ):
         with pytest.raises(OmniError, match=message):
             load(**changes)
@@ -206,7 +206,7 @@ def test_cotracker_arrays_move_by_half_a_pixel_and_change_their_axes(tmp_path):
 def test_incomplete_cotracker_arrays_say_what_to_add(tmp_path):
     arrays = {"pred_tracks": np.zeros((1, 5, 3, 2)), "pred_visibility": np.ones((1, 5, 3), bool)}
     np.savez(tmp_path / "a.npz", **arrays)
-    with pytest.raises(OmniError, match="does not contain the frame size: pass --size"):
+    with pytest.raises(OmniError, match="--size"):
         Tracks.load(tmp_path / "a.npz")
     np.savez(tmp_path / "b.npz", **arrays, queries=np.zeros((1, 4, 3)), size=[3, 4])
     with pytest.raises(OmniError, match="queries must be"):

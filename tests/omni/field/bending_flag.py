@@ -4,7 +4,7 @@ import numpy as np
 import torch
 from footage import pan
 
-from omni.field.long_tracks import LongTracks
+from omni.correspondences.long_tracks import LongTracks
 from omni.geometry.coords import inside, pixel_centers, remap_image
 from omni.preprocess.flow.pairs import schedule_pairs
 

@@ -10,7 +10,9 @@ from training_helpers import both_models, make_cpu_trainer
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, load_field, save_checkpoint
 
-STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "history": [{"mean": 0.5}]}
+STATE = {"field": {"w": torch.arange(6.0).view(2, 3)}, "step": 7, "rate": 0.5, "history": []}
+STATE |= {"key": "k", "frames_key": "k", "num_frames": 6, "windows": [[0, 6]], "window": 0}
+STATE |= {"rollbacks": 0, "halvings": 0, "finished": False}
 
 
 def test_checkpoint_round_trip(tmp_path):
@@ -18,7 +20,7 @@ def test_checkpoint_round_trip(tmp_path):
     save_checkpoint(path, STATE)
     loaded = load_checkpoint(path)
     assert torch.equal(loaded["field"]["w"], STATE["field"]["w"])
-    assert (loaded["step"], loaded["history"]) == (7, [{"mean": 0.5}])
+    assert (loaded["step"], loaded["rate"]) == (7, 0.5)
     assert [p.name for p in tmp_path.iterdir()] == ["checkpoint.pt"], "no temporary file is left"
 
 

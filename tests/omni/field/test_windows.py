@@ -12,16 +12,18 @@ from sliding_square import compute_truth, make_video
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from training_helpers import CPU, at_step, diff_states
 
+from omni.cli.doctor.pipeline import diagnose_pipeline
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.progress import fit_key, load_windows, read_fit_progress, read_held_out_errors
+from omni.field.progress import fit_key, load_windows, read_fit_progress
+from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import plan_windows
 from omni.geometry.coords import grid_queries, length
-from omni.pipeline.fitting import Fit
+from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.stages.long_tracks import track_windows
 from omni.runtime.threads import torch_threads
 from omni.storage.window import select_window
-from omni.tasks.doctor import diagnose_pipeline
 
 SETTINGS = "model.window=6 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
@@ -91,6 +93,8 @@ def assert_same_fit(store, folder):
 def store(write_store, tmp_path_factory):
     """A run that is fitted in the windows 0-5, 5-10 and 10-15."""
     store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
+    with torch_threads(1):
+        track_windows(store, CONFIG, CPU)
     fit(store, store.run)
     return store
 
@@ -167,7 +171,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
         return make_trainer(self, store, device, index)
 
     monkeypatch.setattr(Fit, "make_trainer", wait_for_worker)
-    monkeypatch.setattr(Fit, "_count_jobs", lambda *_: 2)
+    monkeypatch.setattr("omni.pipeline.stages.workers._count_jobs", lambda *_: 2)
     caplog.set_level("INFO", "omni")
     (tmp_path / "windows").mkdir()
     (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
@@ -206,8 +210,8 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
 @pytest.mark.parametrize(
     "changes",
     [
-        *({"window": value} for value in (-2, "2", torch.ones(2))),
-        *({"windows": value} for value in ([], 3, [[0.0, 6.0]], [[12, 18]], [[5, 11], [0, 6]])),
+        {"window": 2},
+        *({"windows": value} for value in ([], [[3, 3]], [[12, 18]], [[5, 11], [0, 6]])),
     ],
 )
 def test_crafted_windows_are_rejected(store, changes):

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from omni.core.timeline import Timeline
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 

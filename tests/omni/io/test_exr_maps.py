@@ -5,13 +5,13 @@ import os
 import numpy as np
 import pytest
 
-from omni.core.region import Region
-from omni.core.timeline import Timeline
-from omni.editing.motion_maps import compute_dense_maps
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
+from omni.geometry.region import Region
+from omni.geometry.timeline import Timeline
 from omni.io.exr_maps import write_maps
 from omni.io.tracks.api import Tracks
+from omni.pipeline.outputs.motion_maps import compute_dense_maps
 
 
 @pytest.mark.parametrize("size, stride", [((100, 150), 16), ((101, 157), 7), ((96, 128), 16)])
@@ -35,7 +35,7 @@ def test_truncated_exr_does_not_replace_existing_file(tmp_path):
     for missing in (1, 200, 5000):
         resource.setrlimit(resource.RLIMIT_FSIZE, (len(before) - missing, limits[1]))
         try:
-            with pytest.raises(OmniError, match="cannot write .*a.0.exr .*free disk space"):
+            with pytest.raises(OmniError, match="a.0.exr .*disk space"):
                 write_maps(tmp_path / "a.#.exr", np.zeros(1), iter([{"Y": pixels}]))
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, limits)

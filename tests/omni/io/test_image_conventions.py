@@ -9,8 +9,8 @@ import pytest
 import tifffile
 from PIL import Image, ImageCms
 
+from omni.apps.paint.key_frames import read_key_frame
 from omni.io.images.reading import read_layer
-from omni.io.key_frames import read_key_frame
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
 from tests.footage import ffmpeg, write_plate

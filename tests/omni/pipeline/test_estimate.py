@@ -7,9 +7,9 @@ import pytest
 
 import omni
 from omni.config import load_config, presets
-from omni.evaluation.synthetic.clip import make_clip
 from omni.pipeline.estimate import SECONDS, Outputs, estimate_run
 from omni.preprocess.cost import Workload
+from scripts.synthetic.clip import make_clip
 
 STAGES = dict.fromkeys(("frames", "descriptors", "flow", "evidence", "objects", "cutouts"), 1.0)
 SIZE = 1080, 1920
@@ -57,7 +57,7 @@ def test_preliminary_tracks_precede_the_objects_and_are_removed(tmp_path, monkey
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr("omni.preprocess.pipeline.write_object_labels", interrupt)
+        patch.setattr("omni.preprocess.stages.write_object_labels", interrupt)
         omni.track(*arguments, queries)
     (path,) = (tmp_path / "run").glob("*.npz")
     assert path.name == "preliminary.npz"

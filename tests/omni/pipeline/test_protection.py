@@ -1,11 +1,10 @@
 """No command writes over an input."""
 
-import inspect
 import os
 import pickle
 import shutil
 from pathlib import Path
-from typing import get_args
+from typing import get_args, get_origin
 
 import numpy as np
 import pytest
@@ -13,14 +12,18 @@ from PIL import Image
 
 import omni
 from omni import OmniError
-from omni.cli.main import COMMANDS, main
-from omni.io.deeplabcut_labels import check_labels_unedited, write_labeled_frames
+from omni.apps.keypoints.deeplabcut_labels import check_labels_unedited, write_labeled_frames
+from omni.apps.keypoints.task import label_frames
+from omni.cli.commands import find_commands
+from omni.cli.main import main
+from omni.cli.signatures import call_command, list_options
 from omni.io.video.writing import write_video
 from omni.pipeline.opening import locate_run
 from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.stages import preprocess_video
+from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.storage.layout import RUN_ENTRIES
-from omni.tasks.keypoints import label_frames
+
+COMMANDS = find_commands()
 
 REFUSAL = "the input|an input|internal to a run|not part of a run"
 
@@ -34,14 +37,12 @@ INPUTS = {
     "image": ["key.png", "keys"],
     "images": ["keys"],
     "queries": ["points.csv"],
-    "tracks": ["other.npz"],
-    "prediction": ["other.npz"],
     "truth": ["truth.npz"],
     "matches": ["truth.npz"],
     "compare": ["truth.npz"],
     "like": [],  # only read by `points find`, which has no output
 }
-"""Examples of each path parameter. A new parameter without an entry fails the collection."""
+"""Examples of path options. Any other path option is tried with other.npz."""
 
 MODES = {
     "export": [{}, {"map": "stmap"}],
@@ -58,14 +59,24 @@ def holds_path(annotation):
 
 def list_cases():
     for command, function in COMMANDS.items():
-        parameters = inspect.signature(function).parameters
-        if "out" not in parameters:
+        options = list_options(function)
+        if "out" not in options:
             continue
-        for name, parameter in parameters.items():
-            if name != "out" and (holds_path(parameter.annotation) or name in ("truth", "still")):
+        for name, option in options.items():
+            if name != "out" and (holds_path(option.kind) or name in ("truth", "still")):
                 modes = MODES.get(command, [{}])
                 for mode in modes if name == "run" else modes[:1]:
-                    yield from ((command, mode, name, path) for path in INPUTS[name])
+                    yield from ((command, mode, name, path) for path in list_examples(name))
+
+
+def list_examples(name):
+    return INPUTS.get(name, ["other.npz"])
+
+
+def make_value(kind, path):
+    """Return `path` as a value of the type `kind`, or 1 if that is a number."""
+    value = Path(path) if holds_path(kind) else 1 if kind in (int, float) else path
+    return [value] if get_origin(kind) is list else value
 
 
 def snapshot():
@@ -100,20 +111,17 @@ def workspace(template, tmp_path, monkeypatch):
 @pytest.mark.parametrize(("command", "mode", "name", "path"), list(list_cases()), ids=str)
 def test_every_command_refuses_each_input_as_output(command, mode, name, path):
     function, before = COMMANDS[command], snapshot()
-    parameters = inspect.signature(function).parameters
-    required = [
-        key for key, parameter in parameters.items() if parameter.kind == parameter.POSITIONAL_ONLY
-    ]
-    values = dict(mode)
-    for key, text in ({k: INPUTS[k][0] for k in required if k in INPUTS} | {name: path}).items():
-        value = Path(text) if holds_path(parameters[key].annotation) else text
-        values[key] = [value] if key in ("videos", "datasets") else value
-    positional, outputs = [values.pop(key) for key in required], [path]
+    values = {
+        key: make_value(option.kind, path if key == name else list_examples(key)[0])
+        for key, option in list_options(function).items()
+        if key == name or option.parameter.default is option.parameter.empty
+    }
+    values, outputs = values | mode | {name: values[name]}, [path]
     if path == "run":
         outputs = ["frames", "frames/0001.png", "masks", "first.csv", *Path("run").iterdir()]
     for out in outputs:
         with pytest.raises(OmniError, match=REFUSAL):
-            function(*positional, out=Path(out), **values)
+            call_command(function, values | {"out": Path(out)})
     assert snapshot() == before
 
 

@@ -4,13 +4,15 @@ import numpy as np
 import pytest
 
 import omni
-from omni.core.region import Region
+from omni.apps.masks import propagate
+from omni.apps.paint import paint
 from omni.errors import OmniError
-from omni.evaluation.synthetic.clip import make_clip
+from omni.geometry.region import Region
 from omni.io.video.writing import write_video
-from omni.pipeline.exports import export
 from omni.pipeline.loading import load
-from omni.pipeline.stages import preprocess_video
+from omni.pipeline.outputs.exports import export
+from omni.pipeline.stages.preprocessing import preprocess_video
+from scripts.synthetic.clip import make_clip
 
 SIZE = (96, 128)
 REGION_XYWH = (40, 24, 64, 48)
@@ -60,19 +62,17 @@ def test_a_point_outside_is_refused(run):
 def test_painting_keeps_the_frame_size_and_pixels_outside_the_region(run, clip):
     painted = np.asarray(clip.video[0]).copy()
     painted[40:56, 60:80] = 255, 0, 0
-    frames = list(run.paint({0: painted}))
+    frames = list(paint(run, {0: painted}))
     assert frames[-1].shape == (*SIZE, 3)
     originals = list(run.video.native_frames())
     np.testing.assert_array_equal(frames[-1][:, :36], originals[-1][:, :36])
     assert (np.abs(frames[-1].astype(int) - originals[-1]) > 60).any()
-    warp = run.warper([0]).warp(1, 0)
-    assert warp.xy.shape == (*SIZE, 2) and not warp.coverage[:20].any()
 
 
 def test_masks_are_propagated_within_the_region(run):
     labels = np.zeros(SIZE, np.uint8)
     labels[40:56, 60:80] = 7
-    propagated = list(run.propagate({0: labels}))
+    propagated = list(propagate(run, {0: labels}))
     assert propagated[-1].shape == SIZE and (propagated[-1] == 7).any()
 
 

@@ -14,18 +14,21 @@ import pytest
 import torch
 
 import omni
+from omni.apps.paint import paint
 from omni.cli import main
 from omni.config import load_config, to_yaml
-from omni.core.timeline import Timeline
+from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
-from omni.field.trainer import Trainer
+from omni.field.training.trainer import Trainer
 from omni.geometry.coords import grid_queries
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
-from omni.pipeline.exports import export
-from omni.pipeline.loading import load, open_preprocessed
-from omni.pipeline.matches import import_matches
-from omni.pipeline.stages import fit, track, track_baseline
+from omni.pipeline.loading import load
+from omni.pipeline.optimize import track
+from omni.pipeline.outputs.exports import export
+from omni.pipeline.stages.fitting import fit
+from omni.pipeline.stages.matches import import_matches
 from omni.storage import lock
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
@@ -98,11 +101,11 @@ def test_unreadable_matches_are_rejected(run, tmp_path):
         import_matches(run, tmp_path / "missing.npz")
 
 
-def test_folder_as_output_file_is_rejected(run, tmp_path):
-
-    for write in (export, lambda run, path: track_baseline(run, path, "mft")):
-        with pytest.raises(OmniError, match="is a folder: name a file in it with -o"):
-            write(run, tmp_path)
+def test_folder_as_output_file_is_rejected(run, tmp_path, capsys):
+    for command in ("export", "baseline"):
+        with pytest.raises(SystemExit, match="2"):
+            main([command, str(run), "-o", str(tmp_path)])
+        assert "is a folder" in capsys.readouterr().err
 
 
 def test_training_uses_one_thread_and_restores_the_thread_count(run, small_config, monkeypatch):
@@ -213,10 +216,10 @@ def optimized(clip, tmp_path_factory):
     """Return a finished run, and counts of the loading and locking calls that it made."""
     calls = {group: Counter() for group in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
-        count_calls(patch, omni.pipeline.settings, "load_config", calls["run"])
-        count_calls(patch, omni.pipeline.state, "load_windows", calls["run"])
+        count_calls(patch, omni.pipeline.state.settings, "load_config", calls["run"])
+        count_calls(patch, omni.pipeline.state.status, "load_windows", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
-        count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
+        count_calls(patch, omni.pipeline.inputs.video, "load_config", calls["stages"])
         opened = omni.optimize(
             clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY_SETTINGS
         )
@@ -233,7 +236,7 @@ def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
 def test_optimize_and_load_return_equivalent_runs(optimized):
     opened, _ = optimized
     loaded = omni.load(opened.folder, "cpu")
-    assert loaded.config == opened.config and loaded.fitted[1] == opened.fitted[1] == 2
+    assert loaded.config == opened.config and loaded.fitted.step == opened.fitted.step == 2
     queries = opened.queries()
     for tracks in (opened.tracks(queries), loaded.tracks(queries)):
         assert tracks.to_bytes() == (opened.folder / "tracks.npz").read_bytes()
@@ -249,7 +252,7 @@ def test_invalid_output_frame_is_rejected_without_changing_the_run(optimized, cl
         lambda: omni.track(clip, run, None, ["output.frame=6"]),
         lambda: fit(run, None, ["output.frame=200"]),
     ):
-        with pytest.raises(OmniError, match=r"output\.frame is \d+, but .* are 0 to 5"):
+        with pytest.raises(OmniError, match=r"output\.frame .* 0 to 5"):
             call()
     after = {path: path.stat().st_mtime_ns for path in run.rglob("*") if path.is_file()}
     assert before == after
@@ -319,7 +322,7 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
     try:
         run = omni.optimize(clip, tmp_path, "cpu", settings)
         run.dense(0, 2)
-        list(run.paint({0: np.full((*run.video.size, 4), 255, np.uint8)}))
+        list(paint(run, {0: np.full((*run.video.size, 4), 255, np.uint8)}))
         assert list_mapped_files()
         del run
         assert not list_mapped_files()
@@ -359,7 +362,7 @@ def test_run_with_an_unavailable_device_can_be_read(optimized, tmp_path):
     settings = replace(optimized[0].config, device="nowhere")
     (run / "config.yaml").write_text(to_yaml(settings))
     omni.load(run, "cpu")
-    track_baseline(run, tmp_path / "mft.npz", "mft")
+    main(["baseline", str(run), "-o", str(tmp_path / "mft.npz")])
     with pytest.raises(OmniError, match="'nowhere' is not one of"):
         fit(run)
 
@@ -390,26 +393,10 @@ def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
     assert "has no fit: only tracks from optical flow" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
-    expected = TrackPredictor(Store.open(run), None, 8192).tracks(points)
+    expected = TrackPredictor(FlowTracker(Store.open(run)), None, 8192).tracks(points)
     np.testing.assert_array_equal(Tracks.load(tmp_path / "t.npz").tracks, expected.tracks)
     main(["export", str(run), "-o", str(tmp_path / "m.####.exr"), "--map", "stmap", "--grid", "8"])
     main(["visualize", str(run), "-o", str(tmp_path / "v.mp4")])
     main(["visualize", str(run)])
     assert len(open_video(run / "overlay.mp4")) == len(open_video(tmp_path / "v.mp4")) == 6
     assert len(omni.load(run, "cpu").dense(0, stride=8).tracks) == 48
-
-
-@pytest.fixture
-def fitted_run(run, small_config):
-    fit(run, replace(small_config, optim=replace(small_config.optim, steps=30)))
-    return load(run, "cpu")
-
-
-def test_warper_uses_the_field_after_a_fit(run, small_config):
-    short = replace(small_config, optim=replace(small_config.optim, steps=30))
-    opened = open_preprocessed(run, short)
-    assert opened.warper([0]).predictor.field is None
-    fit(opened)
-    warper = opened.warper([1])
-    assert warper.predictor.field is not None
-    assert [anchors.frame for anchors in warper.anchors] == [1]

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 import omni
-from omni.core.timeline import Timeline
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.queries import read_queries
-from omni.pipeline.previews import draw
+from omni.pipeline.outputs.previews import draw
 
 SIZE = (48, 64)
 

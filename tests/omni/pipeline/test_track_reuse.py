@@ -5,22 +5,22 @@ import logging
 import numpy as np
 
 import omni
-from omni.evaluation.synthetic.clip import make_clip
+from omni.correspondences.tracker import FlowTracker
 from omni.io.tracks.api import Tracks
-from omni.pipeline.long_track_cover import cover_with_long_tracks
-from omni.tracking.predictor import TrackPredictor
+from omni.pipeline.outputs.long_track_cover import cover_with_long_tracks
+from scripts.synthetic.clip import make_clip
 
 
 def test_grid_is_tracked_once_and_announced_before_the_previews(tmp_path, monkeypatch, caplog):
-    track, batches, announced = TrackPredictor._track_with_flow, [], []
+    track, batches, announced = FlowTracker.track, [], []
 
     def record(self, points, progress):
         batches.append(points.xy)
         return track(self, points, progress)
 
-    monkeypatch.setattr(TrackPredictor, "_track_with_flow", record)
+    monkeypatch.setattr(FlowTracker, "track", record)
     monkeypatch.setattr(
-        "omni.pipeline.stages.visualize", lambda *_, **__: announced.append(caplog.text)
+        "omni.pipeline.stages.tracks.visualize", lambda *_, **__: announced.append(caplog.text)
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]

@@ -31,36 +31,32 @@ def clock(monkeypatch):
     return clock
 
 
-def read_remaining():
-    return progress._RunProgress.active._predict_remaining()
-
-
 def test_remaining_time_follows_the_measured_speed_and_drops_skipped_steps(clock):
     phases = [Phase({"flow": 100}), Phase({"objects": 500}), Phase({"fit": 100}, repeats=2)]
-    with progress.show_run_progress(phases):
-        assert read_remaining() == 700
+    with progress.show_run_progress(phases) as run:
+        assert run._predict_remaining() == 700
         with progress.progress_bar("flow", 20, done=10) as bar:
             clock.now = 300
             bar.update(10)
-        assert 1.5 * 600 < read_remaining() <= 3 * 600, "three times slower than planned"
+        assert 1.5 * 600 < run._predict_remaining() <= 3 * 600, "three times slower than planned"
         with progress.progress_bar("fit", 4) as first, progress.progress_bar("fit", 4) as second:
-            before = read_remaining()
+            before = run._predict_remaining()
             assert 150 < before <= 300, "there were no objects"
             clock.now += before / 2
             first.update(3), second.update(1)
-            assert read_remaining() == pytest.approx(before / 2, rel=0.1)
-            assert "fit: 3 of 4 items, fit: 1 of 4" in progress._RunProgress.active.describe()[1]
-        assert read_remaining() == 0, "the fit stopped early"
+            assert run._predict_remaining() == pytest.approx(before / 2, rel=0.1)
+            assert "fit: 3 of 4 items, fit: 1 of 4" in run.describe()[1]
+        assert run._predict_remaining() == 0, "the fit stopped early"
 
 
 def test_a_guessed_phase_corrects_only_itself(clock):
     phases = [Phase({"flow": 100}, calibrated=False), Phase({"fit": 50})]
-    with progress.show_run_progress(phases), progress.progress_bar("flow", 2) as bar:
+    with progress.show_run_progress(phases) as run, progress.progress_bar("flow", 2) as bar:
         clock.now = 1000
         bar.update()
-        assert read_remaining() == pytest.approx(1000 + 50, rel=0.2)
+        assert run._predict_remaining() == pytest.approx(1000 + 50, rel=0.2)
         bar.update()
-        assert read_remaining() == pytest.approx(50)
+        assert run._predict_remaining() == pytest.approx(50)
 
 
 def test_a_terminal_shows_one_bar_that_names_the_step(monkeypatch):

@@ -1,11 +1,13 @@
 """Calls in a worker process: their results, errors, messages and cancellation."""
 
+import io
 import logging
 import os
 import threading
 import time
 
 import pytest
+from tqdm import tqdm
 
 from omni.errors import OmniError
 from omni.runtime import progress
@@ -46,10 +48,15 @@ def workers():
         thread.join()
 
 
-def test_results_messages_errors_and_a_crash_reach_the_caller(workers, caplog, monkeypatch):
-    bars, open_bar = [], progress.progress_bar
-    monkeypatch.setattr(progress, "progress_bar", lambda *a: bars.append(open_bar(*a)) or bars[-1])
-    assert workers.call(report) != os.getpid()
+def test_results_messages_errors_and_a_crash_reach_the_caller(workers, caplog):
+    bars = []
+
+    def open_bar(title, total, done, unit):
+        bars.append(tqdm(desc=title, total=total, initial=done, file=io.StringIO()))
+        return bars[-1]
+
+    with progress.redirect_progress(open_bar):
+        assert workers.call(report) != os.getpid()
     assert "from the worker" in caplog.text
     assert [(bar.desc, bar.n) for bar in bars] == [("counting", 5)]
     with pytest.raises(OmniError, match="bad input"):

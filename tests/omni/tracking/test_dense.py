@@ -3,9 +3,11 @@
 import numpy as np
 import pytest
 
+from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import grid_queries, length
-from omni.tracking.corrections import Edit
-from omni.tracking.dense import DenseTracker
+from omni.tracking.dense import DensePredictor
+from omni.tracking.edits.corrections import Corrections, Edit
+from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.predictor import TrackPredictor
 
 TIMES = np.arange(6)
@@ -14,7 +16,7 @@ FRAME = 2
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
+    return TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk=4096)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -28,7 +30,9 @@ def cells_of_eight_pixels():
 @pytest.fixture(scope="module")
 def pixels(predictor):
     """Track all pixels of the original video, which is twice the processing size."""
-    return DenseTracker(predictor, FRAME).tracks(grid_queries(predictor.video_size, FRAME, 1))
+    return DensePredictor(predictor, FRAME).tracks(
+        grid_queries(predictor.store.video_size, FRAME, 1)
+    )
 
 
 def test_pixels_move_with_their_layer(pixels, scene):
@@ -67,7 +71,7 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
 def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
     asked, tracks = [], predictor.tracks
     monkeypatch.setattr(predictor, "tracks", lambda q, t: asked.append(len(q)) or tracks(q, t))
-    tracker = DenseTracker(predictor, FRAME)
+    tracker = DensePredictor(predictor, FRAME)
     bands = [tracker.tracks(band) for band in np.array_split(pixels.query_points, 5)]
     np.testing.assert_allclose(np.vstack([b.tracks for b in bands]), pixels.tracks, atol=1e-3)
     assert sum(asked) < len(pixels.tracks) / 2
@@ -75,21 +79,22 @@ def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypa
 
 @pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
 def test_any_grid_and_time_is_supported(predictor, frame, stride):
-    queries, times = grid_queries(predictor.video_size, frame, stride), np.array([3.5])
-    dense = DenseTracker(predictor, frame, stride).tracks(queries, times)
+    queries, times = grid_queries(predictor.store.video_size, frame, stride), np.array([3.5])
+    dense = DensePredictor(predictor, frame, stride).tracks(queries, times)
     sparse = predictor.tracks(queries, times)
     assert np.quantile(length(dense.tracks - sparse.tracks), 0.95) < 1
 
 
 def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor):
-    labels, query = np.zeros(predictor.size, np.uint8), np.array([[FRAME, 3.5, 3.5]])
+    labels, query = np.zeros(predictor.store.size, np.uint8), np.array([[FRAME, 3.5, 3.5]])
     labels[1, 1] = 1
-    dense = DenseTracker(predictor, FRAME, labels=labels).tracks(query)
+    dense = DensePredictor(predictor, FRAME, labels=labels).tracks(query)
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
 
 
 def test_corrections_apply_to_interpolated_pixels(predictor):
     query = (float(FRAME), 21.5, 45.5)
-    corrected = predictor.with_corrections([Edit("hide", query, 3, 4)])
-    visible = DenseTracker(corrected, FRAME).tracks(np.array([query]), np.array([1, 3])).visible
+    corrections = Corrections([Edit("hide", query, 3, 4)])
+    corrected = CorrectedPredictor(predictor, corrections, DensePredictor(predictor, FRAME))
+    visible = corrected.tracks(np.array([query]), np.array([1, 3])).visible
     assert visible.tolist() == [[True, False]]

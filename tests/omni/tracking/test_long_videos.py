@@ -4,11 +4,12 @@ import numpy as np
 import pytest
 
 from omni.config import load_config
-from omni.evaluation.synthetic.clip import make_clip
+from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import grid_queries, length
 from omni.io.images.writing import write_image
 from omni.preprocess.pipeline import prepare
 from omni.tracking.predictor import TrackPredictor
+from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +31,7 @@ def make_predictor(tmp_path_factory):
         for t, frame in enumerate(np.concatenate(parts)):
             write_image(folder / f"{t:03}.png", frame)
         run, config = tmp_path_factory.mktemp("run"), load_config("draft", [])
-        return TrackPredictor(prepare(folder, run, config, progress=False), None, 4096)
+        return TrackPredictor(FlowTracker(prepare(folder, run, config, progress=False)), None, 4096)
 
     return make
 

@@ -4,9 +4,14 @@ import numpy as np
 import pytest
 import torch
 
+from omni.config import Config
+from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
-from omni.tracking.corrections import Edit
+from omni.pipeline.run import Run
+from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.explanation import explain_track
+from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.predictor import TrackPredictor
 
 TIMES = np.arange(6)
@@ -14,7 +19,7 @@ TIMES = np.arange(6)
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(fitted.trainer.store, fitted.field, chunk=4096)
+    return TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk=4096)
 
 
 def make_queries(scene, frame, square):
@@ -100,7 +105,7 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    parts, done = TrackPredictor(fitted.trainer.store, fitted.field, chunk), []
+    parts, done = TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
     # On some CPUs the field's rounding depends on the batch size, which can change a sampled color
     # by one gray level.
@@ -115,8 +120,10 @@ def test_candidate_batch_size_does_not_change_results(
 ):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CHAIN_STATES", max_states)
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", max_positions)
+    monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CHAIN_STATES", max_states)
+    monkeypatch.setattr(
+        "omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", max_positions
+    )
     parts = predictor.tracks(queries)
     np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
@@ -124,7 +131,7 @@ def test_candidate_batch_size_does_not_change_results(
 
 def test_progress_is_reported_within_a_chunk(predictor, scene, monkeypatch):
     """In a long video, a single chunk can take minutes."""
-    monkeypatch.setattr("omni.tracking.predictor.MAX_CANDIDATE_POSITIONS", 1)
+    monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", 1)
     queries, done = make_queries(scene, 0, True), []
     predictor.tracks(queries, progress=done.append)
     assert len(queries) > 1 and done == [1] * len(queries)
@@ -134,7 +141,7 @@ def test_progress_is_reported_within_a_chunk(predictor, scene, monkeypatch):
 def test_progress_is_reported_during_chaining(predictor, scene, method):
     """Chaining takes half of the time, so omitting it would distort the time estimate."""
     queries, done, before = make_queries(scene, 0, True), [], []
-    with predictor.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
+    with predictor.flow.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
         getattr(predictor, method)(queries, progress=done.append)
     assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
     assert sum(done) == len(queries)
@@ -169,20 +176,30 @@ def test_query_order_is_preserved(predictor, scene):
 def test_flow_alone_moves_a_query_between_frames_along_its_path(small_store, scene, time):
     xy = make_queries(scene, 0, True)[:, :0:-1] / 2
     queries = small_store.region.make_queries(time, scene.track(xy, 0, time))
-    result = TrackPredictor(small_store, None, chunk=4096).tracks(queries)
+    result = TrackPredictor(FlowTracker(small_store), None, chunk=4096).tracks(queries)
     expected = 2 * np.stack([scene.track(xy, 0, t) for t in TIMES], 1)
     assert np.median(np.linalg.norm(result.tracks - expected, axis=-1)) < 0.2
     assert np.linalg.norm(expected[:, 2] - expected[:, 1], axis=-1).min() > 2, "there is motion"
 
 
-def test_views_share_the_scene_and_leave_the_predictor_unchanged(predictor):
+def test_corrections_leave_the_wrapped_predictor_unchanged(predictor):
     query = (0.0, 20.0, 44.0)
-    view = predictor.with_corrections([Edit("hide", query, 2, 3)])
+    view = CorrectedPredictor(predictor).with_corrections([Edit("hide", query, 2, 3)])
     assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
-    assert view.explain(query).invisible_reason[2] == "hidden manually"
+    assert explain_track(view, query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()
     assert predictor.tracks([query]).visible.all()
-    assert view.camera is predictor.camera
+
+
+def test_an_added_step_refines_the_tracks_and_decides_their_visibility(small_store, scene):
+    class OccludeLastFrames:
+        def refine(self, queries, tracks):
+            tracks.confidence[:, 4:] = tracks.visibility[:, 4:] = 0
+
+    flow = FlowTracker(small_store)
+    flow.steps.append(OccludeLastFrames())
+    visible = TrackPredictor(flow, None, 64).tracks(make_queries(scene, 0, True)).visible
+    assert visible[:, :4].mean() > 0.9 and not visible[:, 4:].any()
 
 
 def test_no_queries_give_no_tracks(predictor):
@@ -190,7 +207,7 @@ def test_no_queries_give_no_tracks(predictor):
 
 
 def test_grid_tracks_are_in_row_major_order(predictor):
-    result = predictor.tracks(grid_queries(predictor.video_size, 0, 16))
+    result = predictor.tracks(grid_queries(predictor.store.video_size, 0, 16))
     assert result.tracks.shape == (12, 6, 2)
     np.testing.assert_allclose(result.tracks[:5, 0, 0], [8, 24, 40, 56, 8], atol=0.05)
 
@@ -198,11 +215,11 @@ def test_grid_tracks_are_in_row_major_order(predictor):
 @pytest.mark.parametrize(
     "query, message",
     [
-        ([-0.1, 5, 5], "outside the time.*frames 0 to 5"),
-        ([5.5, 5, 5], "outside the time"),
-        ([0, -0.5, 5], "outside the frame.*64x48"),
-        ([0, 48.5, 5], "outside the frame"),
-        ([0, 5, 64.5], "outside the frame"),
+        ([-0.1, 5, 5], "0 to 5"),
+        ([5.5, 5, 5], "0 to 5"),
+        ([0, -0.5, 5], "64x48"),
+        ([0, 48.5, 5], "64x48"),
+        ([0, 5, 64.5], "64x48"),
         ([0, 5, np.nan], "finite"),
         ([0, 5], "finite numbers \\(N, 3\\)"),
     ],
@@ -231,15 +248,15 @@ def test_the_square_lies_in_front_of_the_background(predictor, scene):
 def test_tracking_works_without_a_field(fitted, scene):
     queries = make_queries(scene, 0, True)
     expected, visible = compute_truth(scene, queries)
-    result = TrackPredictor(fitted.trainer.store, None, 4096).tracks(queries)
+    result = TrackPredictor(FlowTracker(fitted.trainer.store), None, 4096).tracks(queries)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2
 
 
-def test_velocity_matches_the_true_motion(predictor, scene):
+def test_velocity_matches_the_true_motion(small_store, scene):
     queries = make_queries(scene, 2, False).astype(np.float32)
     times = np.array([0.0, 1.5, 5.0])
-    velocity = predictor.velocity(queries, times)
+    velocity = Run(small_store.run, Config(device="cpu")).velocity(queries, times)
     xy = queries[:, :0:-1] / 2
     for m, (time, low, high) in enumerate(zip(times, (0, 1, 4.9), (0.1, 2, 5), strict=True)):
         ends = [2 * scene.move(xy, 2, t, False) for t in (low, high)]
@@ -260,7 +277,9 @@ def test_points_under_a_static_overlay_are_not_visible(tmp_path, write_store):
     frames[:, :, :20] = 5
     pairs = [(t, t + step) for t in range(8) for step in (1, -1) if 0 <= t + step < 8]
     flows = {(i, j): np.full((64, 96, 2), (4 * (i - j), 0), np.float32) for i, j in pairs}
-    predictor = TrackPredictor(write_store(tmp_path / "run", frames, pairs, flows), None, 4096)
+    predictor = TrackPredictor(
+        FlowTracker(write_store(tmp_path / "run", frames, pairs, flows)), None, 4096
+    )
     tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # original pixels
     np.testing.assert_allclose(tracks.tracks[0, :, 0], 84 - 8 * np.arange(8), atol=1)
     assert tracks.visible[0].tolist() == [True] * 6 + [False] * 2

@@ -9,13 +9,15 @@ from PIL import Image
 
 import omni
 from omni.config import Config, TrackingConfig
+from omni.correspondences.interface import CAMERA, FrameQueries
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.selection.selector import generate_candidates
+from omni.correspondences.tracker import FlowTracker
 from omni.field.progress import fit_key
 from omni.geometry.coords import grid_queries
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.selection.candidates import CAMERA
 
 
 def track_grid(store, **settings):
@@ -41,7 +43,7 @@ def test_thresholds_change_flags_but_not_positions(small_store, name):
 
 
 def test_smoothing_reduces_acceleration(small_store):
-    camera = TrackPredictor(small_store, None, 64).camera
+    camera = SceneAnalysis(small_store).camera
 
     def measure_acceleration(smoothing):
         xy = small_store.region.to_processing(track_grid(small_store, smoothing=smoothing).tracks)
@@ -51,10 +53,12 @@ def test_smoothing_reduces_acceleration(small_store):
 
 
 def test_disabled_reconstruction_uses_global_affine_motion(store):
-    predictor = TrackPredictor(store, None, 64, settings=TrackingConfig(reconstruction=False))
-    ((candidates, _),) = predictor.candidates(np.array([[0, 36.0, 12.0]]))
-    stabilized = predictor.camera.stabilize(np.array([[[6.0, 18.0]]])).repeat(6, axis=1)
-    expected = predictor.camera.restore(stabilized, np.arange(6))[:, :, None]
+    analysis = FlowTracker(store, TrackingConfig(reconstruction=False)).scene
+    ((candidates, _),) = generate_candidates(
+        analysis, FrameQueries(np.array([0]), np.float32([[6, 18]]))
+    )
+    stabilized = analysis.camera.stabilize(np.array([[[6.0, 18.0]]])).repeat(6, axis=1)
+    expected = analysis.camera.restore(stabilized, np.arange(6))[:, :, None]
     assert np.abs(candidates.xy[:, :, candidates.source == CAMERA] - expected).max() < 1e-3
     assert not list(store.folder.glob("structure-*"))
     track_grid(store)

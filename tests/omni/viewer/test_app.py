@@ -20,8 +20,8 @@ import omni
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.edit_log import EditLog
-from omni.pipeline.stages import preprocess_video
+from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.state.edit_log import EditLog
 from omni.storage.store import Store
 from omni.viewer import server
 from omni.viewer.app import Application

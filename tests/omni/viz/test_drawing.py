@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from omni.core.timeline import Timeline
 from omni.errors import OmniError
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.viz.animation import encode_animation
 from omni.viz.tracks import draw_tracks, track_colors

@@ -5,10 +5,10 @@ import numpy as np
 import pytest
 from flow_images import make_faint_cells, make_texture, translate
 
-from omni.evaluation.synthetic.clip import make_clip
 from omni.preprocess.flow.dis import DisFlow, SearchFlow, _refine_coarse_to_fine
 from omni.preprocess.flow.frame import Frame
 from omni.runtime.threads import single_threaded_opencv
+from scripts.synthetic.clip import make_clip
 
 
 @pytest.mark.parametrize("provider", [DisFlow(), SearchFlow()])

@@ -75,7 +75,7 @@ def preprocess_pan(provider, folder, monkeypatch):
     """Preprocess five 128 x 192 frames that move 6 px each, at half that size."""
     frames = [make_texture((128, 256))[:, 6 * t : 6 * t + 192] for t in range(5)]
     np.save(folder / "pan.npy", frames)
-    monkeypatch.setattr(pipeline, "resolve_provider", lambda *_: provider)
+    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: provider)
     settings = ["data.resolution=64", "descriptors.provider=none", "objects.provider=none"]
     return pipeline.prepare(folder / "pan.npy", folder / "run", load_config("cpu", settings))
 

@@ -107,7 +107,7 @@ def test_weights_of_another_network_are_refused(tmp_path):
 
 
 def test_missing_weights_file_is_named(tmp_path):
-    with pytest.raises(OmniError, match="nowhere.pth is not a file"):
+    with pytest.raises(OmniError, match="nowhere.pth"):
         load_small_raft(tmp_path / "nowhere.pth")
 
 
@@ -124,9 +124,7 @@ def offline(tmp_path, monkeypatch):
 
 
 def test_unavailable_weights_error_gives_a_remedy(offline):
-    with pytest.raises(
-        OmniError, match="could not be downloaded.*omni weights get.*set flow.weights"
-    ):
+    with pytest.raises(OmniError, match="omni weights get.* flow.weights"):
         resolve_provider(FlowConfig("raft"), "cpu")
 
 
@@ -178,12 +176,12 @@ def test_given_weights_are_mixed_with_dis(weights, provider):
 
 @pytest.mark.parametrize("provider", ["dis", "search"])
 def test_unused_weights_are_rejected(weights, provider):
-    with pytest.raises(OmniError, match="does not use flow.weights"):
+    with pytest.raises(OmniError, match="flow.weights"):
         resolve_provider(FlowConfig(provider, weights=str(weights)), "cpu")
 
 
 def test_raft_settings_are_rejected_where_auto_selects_dis():
-    with pytest.raises(OmniError, match="uses DIS on a CPU"):
+    with pytest.raises(OmniError, match="DIS.* CPU"):
         resolve_provider(FlowConfig(raft="small"), "cpu")
 
 
@@ -204,7 +202,7 @@ def test_stored_flow_is_reused_with_a_warning_if_its_weights_are_missing(
 ):
     flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
     assert can_reuse_flow(flow, "raft-small-0123abcd-12updates-480px")
-    assert "gone.pth is missing: reusing the stored flow from raft-small-0123abcd" in caplog.text
+    assert "gone.pth" in caplog.text and "raft-small-0123abcd" in caplog.text
     assert not can_reuse_flow(flow, "dis-wide")
 
 

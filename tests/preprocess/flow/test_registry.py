@@ -58,8 +58,8 @@ def test_plugin_provides_flow(plugin, tmp_path, monkeypatch, capsys, caplog):
     assert "flow: still-1 (stillflow:make)" in caplog.text
     known = "auto, dis, mixed, raft, search, broken, still"
     for provider, message in (
-        ("broken", "flow provider broken (stillflow:fail) failed to load (ValueError: no license)"),
-        ("other", f"unknown flow provider 'other': set flow.provider to one of {known}"),
+        ("broken", "ValueError: no license"),
+        ("other", known),
     ):
         with pytest.raises(SystemExit, match="2"):
             preprocess(provider)

@@ -11,13 +11,13 @@ from simulated.devices import simulated
 
 from omni import OmniError
 from omni.config import load_config
-from omni.pipeline.checks import keep_preprocessing_settings
+from omni.pipeline.inputs.checks import keep_preprocessing_settings
 from omni.preprocess.objects.discovery import discover_objects
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pipeline import prepare
-from omni.pretrained.sam2 import Sam2
-from omni.pretrained.weights import Weights, find_weights
+from omni.preprocess.pretrained.sam2 import Sam2
+from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.runtime.threads import torch_threads
 from omni.storage.stage import Stage
 
@@ -59,7 +59,7 @@ def iou(first, second):
 def encoded(sam2, monkeypatch):
     """Use a small SAM 2 input and short windows; return a growing list of the encoded images."""
     monkeypatch.setattr("omni.preprocess.objects.stage.CPU_INPUT_SIDE_PX", SIDE_PX)
-    monkeypatch.setattr("omni.pretrained.sam2.GPU_INPUT_SIDE_PX", SIDE_PX)
+    monkeypatch.setattr("omni.preprocess.pretrained.sam2.GPU_INPUT_SIDE_PX", SIDE_PX)
     monkeypatch.setattr("omni.preprocess.objects.windows.MAX_WINDOW_FRAMES", 6)
     images, embed = [], Sam2.embed
 
@@ -139,8 +139,8 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
 
 @pytest.mark.slow
 def test_each_shot_has_its_own_limited_objects(tmp_path, encoded, monkeypatch):
-    monkeypatch.setattr("omni.preprocess.pipeline.find_cuts", lambda frames: [4])
-    monkeypatch.setattr("omni.preprocess.pipeline.assign_shot_ids", lambda frames, cuts: [0, 1])
+    monkeypatch.setattr("omni.preprocess.job.find_cuts", lambda frames: [4])
+    monkeypatch.setattr("omni.preprocess.stages.assign_shot_ids", lambda frames, cuts: [0, 1])
     labels = segment(tmp_path, render_balls(18)[0][10:], "objects.limit=1")
     assert [np.unique(frame).tolist() for frame in labels] == 4 * [[0, 1]] + 4 * [[0, 2]]
 

@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omni.field.model.rendering import distortion, weights
+from omni.field.model.rendering import weights
 
 
 @given(st.lists(st.floats(0, 1e6), min_size=1, max_size=12))
@@ -21,9 +21,3 @@ def test_an_opaque_sample_hides_the_rest_and_keeps_the_gradient_finite():
     weight = weights(density)
     (weight @ torch.arange(4.0)).backward()
     assert weight.tolist() == [0, 1, 0, 0] and density.grad.tolist() == [-1, 0, 0, 0]
-
-
-def test_distortion_equals_a_double_loop():
-    weight = weights(torch.rand(7, 3))
-    expected = sum(weight[k] * weight[m] for k in range(7) for m in range(7) if k != m)
-    torch.testing.assert_close(distortion(weight), expected)

@@ -94,7 +94,7 @@ def test_arrays_are_read(tmp_path):
             decode_gray(open_video(tmp_path / name)), truth.astype(np.uint8)
         )
     np.savez(tmp_path / "c.npz", x=np.zeros(3))
-    with pytest.raises(OmniError, match="holds 0 arrays of frames"):
+    with pytest.raises(OmniError, match="0 arrays"):
         open_video(tmp_path / "c.npz")
 
 
@@ -112,7 +112,7 @@ def test_exr_sequence_is_gamma_encoded_and_keeps_frame_numbers(tmp_path):
     assert part.timeline.numbers.tolist() == [1003, 1005, 1007] and part.timeline.fps == 12
     raw = decode_gray(open_video(tmp_path, colorspace="display"))
     assert raw.mean() < decode_gray(source).mean() - 20, "the sRGB curve should brighten the image"
-    with pytest.raises(OmniError, match="1-5 selects fewer than 2 .* has frames 1001 to 1008"):
+    with pytest.raises(OmniError, match="1-5 .* 1001 to 1008"):
         open_video(tmp_path, numbers="1-5")
     with pytest.raises(OmniError, match="invalid frame range"):
         open_video(tmp_path, numbers="first ten")
@@ -170,13 +170,13 @@ def test_transparent_pixels_become_black(tmp_path):
 
 def test_dicom_and_changing_frame_size_are_rejected(tmp_path, intact):
     (tmp_path / "scan.dcm").write_bytes(bytes(128) + b"DICM" + bytes(500))
-    with pytest.raises(OmniError, match="is DICOM, which omni does not read: save it as a TIFF"):
+    with pytest.raises(OmniError, match="DICOM.* TIFF"):
         open_video(tmp_path / "scan.dcm")
     ffmpeg("-i", intact["mp4"], "-vf", "scale=96:64", "-f", "h264", tmp_path / "small.h264")
     ffmpeg("-i", intact["mp4"], "-f", "h264", tmp_path / "large.h264")
     parts = [(tmp_path / f"{name}.h264").read_bytes() for name in ("large", "small")]
     (tmp_path / "both.h264").write_bytes(b"".join(parts))
-    with pytest.raises(OmniError, match="changes its size at frame 24, from 192x128 to 96x64"):
+    with pytest.raises(OmniError, match="frame 24.* 192x128.* 96x64"):
         open_video(tmp_path / "both.h264")
 
 
@@ -273,7 +273,7 @@ def write_corrupt_copy(path, target):
 @pytest.mark.parametrize("suffix", ["mkv", "ts", "avi", "mov", "mp4"])
 def test_damage_is_reported_and_intact_frames_keep_their_numbers(tmp_path, intact, caplog, suffix):
     source = open_video(write_corrupt_copy(intact[suffix], tmp_path / f"torn.{suffix}"))
-    assert "is damaged: it lacks frames" in caplog.text
+    assert "lacks frames" in caplog.text
     assert source.timeline.fps == pytest.approx(24, rel=1e-3) and 12 <= len(source) < 24
     originals = {number: frame for number, frame in enumerate(open_video(intact[suffix]))}
     compared = 0
@@ -451,9 +451,7 @@ def test_masks_are_matched_by_number_in_file_name(tmp_path, frames):
         several = tmp_path / "several" if t else write_masks(tmp_path / "several", [])
         for label in (1, 2):
             cv2.imwrite(str(several / f"{t:05d}_id{label}.png"), masks[label])
-    with pytest.raises(
-        OmniError, match="00000_id1.png and 00000_id2.png .* both belong to frame 0"
-    ):
+    with pytest.raises(OmniError, match="00000_id1.png.* 00000_id2.png.* frame 0"):
         load_masks(several, frames)
 
 

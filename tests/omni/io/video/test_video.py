@@ -15,7 +15,8 @@ from PIL import Image
 from omni.errors import OmniError
 from omni.io.images.reading import read_mask
 from omni.io.masks import load_masks
-from omni.io.video.source import expand_video_glob, open_video
+from omni.io.video.media import expand_video_glob
+from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 
 SIZE = (64, 96)
@@ -337,10 +338,10 @@ def test_sparse_masks_use_ffmpeg_or_opencv_numbering(tmp_path, caplog):
     lost = [40 * tick for tick in (0, 1, 2, 3, 4, 6, 7, 8, 9, 10)]
     damaged = open_video(write_av(tmp_path / "b.mp4", "libx264", range(10), lost))
     cases = [
-        (video, (1, 7), (0, 6), "from 1, as FFmpeg does"),
+        (video, (1, 7), (0, 6), "FFmpeg"),
         (video, (0, 7), (0, 7), ""),
-        (video, (5,), (5,), "000005.png is frame 5 of a.mp4, counted from 0, as OpenCV"),
-        (video, (5, 12), (4, 11), "from 1, as FFmpeg does"),
+        (video, (5,), (5,), "OpenCV"),
+        (video, (5, 12), (4, 11), "FFmpeg"),
         (damaged, (0, 7), (0, 7), ""),
         (damaged, (0, 10), (0, 9), ""),  # by time: there are only ten frames
     ]

@@ -1,0 +1,20 @@
+from .config import Config as Config
+from .config import load_config as load_config
+from .correspondences.imported.adapters import CoTrackerAdapter as CoTrackerAdapter
+from .correspondences.imported.adapters import TapirAdapter as TapirAdapter
+from .errors import OmniError as OmniError
+from .field.motion import MotionField as MotionField
+from .io.flo import Flow as Flow
+from .io.tracks.api import Tracks as Tracks
+from .pipeline.batch.cluster import Cluster as Cluster
+from .pipeline.loading import load as load
+from .pipeline.optimize import optimize as optimize
+from .pipeline.optimize import track as track
+from .pipeline.outputs.exports import export as export
+from .pipeline.outputs.exports import export_maps as export_maps
+from .pipeline.outputs.previews import visualize as visualize
+from .pipeline.points import track_points as track_points
+from .pipeline.run import Run as Run
+from .pipeline.stages.fitting import fit as fit
+
+__version__: str

@@ -1,0 +1,155 @@
+"""Describe the named points of a run by their appearance, and search a run for such points."""
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+import numpy as np
+
+from omni.apps.keypoints.transfer import KeypointMatch, KeypointSet, sample_descriptors
+from omni.errors import OmniError
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.io.tracks.api import Tracks
+from omni.pipeline import Run
+from omni.preprocess import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.progress import progress_bar
+from omni.storage.codec import decode_descriptors
+
+__all__ = [
+    "extract_keypoints",
+    "extract_point_features",
+    "load_extractor",
+    "locate_points",
+    "select_frames",
+    "track_named_points",
+]
+
+CROP_MARGIN_FRACTION = 0.35
+"""Padding of the crop around the keypoints, as a fraction of their extent."""
+
+MAX_SEARCH_FRAMES = 100
+"""Maximum number of frames searched with the stored low-resolution features."""
+
+NUM_REFINED_FRAMES = 5
+"""Number of best frames searched again with features extracted from a crop."""
+
+PATCHES_PER_CROP = 1024
+"""Approximate number of feature patches per crop."""
+
+Box = tuple[int, int, int, int]
+"""Left, top, right and bottom of a crop, in pixels."""
+
+
+@validate_arguments
+def track_named_points(run: Run) -> tuple[list[str], Tracks]:
+    """Return the names and tracks of the points named in the viewer or with `omni edit`.
+
+    Raises:
+        OmniError: The run has no named points.
+    """
+    named = {edit.text: edit.query for edit in run.edits.active if edit.kind == "name"}
+    points = np.array(list(named.values()), np.float32).reshape(-1, 3)
+    accepted = ~run.predictor.corrections.is_rejected(points)
+    names = [name for name, keep in zip(named, accepted, strict=True) if name and keep]
+    if not names:
+        raise OmniError(f"no track of {run.folder} has a name: name tracks in `omni view` first")
+    return names, run.tracks(np.array([named[name] for name in names], np.float32))
+
+
+def load_extractor(run: Run) -> FeatureExtractor:
+    """Load the feature extractor of a run's descriptors, or raise `OmniError` if it has none."""
+    weights = None if run.store.descriptors is None else descriptor_weights(run.config.descriptors)
+    if weights is None:
+        raise OmniError(
+            "finding points requires DINOv2 descriptors: run `omni weights get dinov2`, then "
+            f"preprocess {run.folder} again with --set descriptors.provider=dinov2"
+        )
+    return load_feature_extractor(weights, str(run.device))
+
+
+def extract_keypoints(run: Run) -> KeypointSet:
+    """Build a keypoint template from the named points of a run.
+
+    Each descriptor comes from the point's query frame. The spatial layout comes from the frame with
+    the most queries.
+    """
+    names, tracks = track_named_points(run)
+    extractor, frames = load_extractor(run), np.rint(tracks.query_points[:, 0]).astype(int)
+    features = np.concatenate(
+        [
+            extract_point_features(tracks.tracks[:, t], image, extractor)[frames == t]
+            for t, image in select_frames(_read_enhanced_frames(run), frames.tolist()).items()
+        ]
+    )
+    order = np.argsort(np.argsort(frames, kind="stable"), kind="stable")
+    layout_frame = int(np.bincount(frames).argmax())
+    return KeypointSet(
+        tuple(names), tracks.tracks[:, layout_frame].astype(np.float64), features[order]
+    )
+
+
+def extract_point_features(
+    xy: np.ndarray, image: np.ndarray, extractor: FeatureExtractor
+) -> np.ndarray:
+    """Extract (N, C) descriptors at (N, 2) points from a crop around them."""
+    box = _find_padded_box(xy, image)
+    return sample_descriptors(_extract_crop_features(image, box, extractor), box, xy)
+
+
+def locate_points(
+    points: KeypointSet, run: Run, frames: Sequence[int] | None, extractor: FeatureExtractor
+) -> tuple[int, KeypointMatch]:
+    """Return the index of the frame that best matches the keypoints, and the matches in it."""
+    store = run.store
+    assert store.descriptors is not None
+    (left, top), (height, width) = store.region.corner, store.region.extent
+    full_box = left, top, left + width, top + height
+    candidates = np.arange(store.num_frames) if frames is None else np.asarray(frames)
+    sampled = evenly_spaced_indices(len(candidates), MAX_SEARCH_FRAMES)
+    coarse_results = []
+    with progress_bar("looking for points", len(sampled), unit="frames") as bar:
+        for t in candidates[sampled].tolist():
+            matches = points.find(decode_descriptors(store.descriptors[t]), full_box)
+            coarse_results.append((matches.similarity.mean(), t, matches))
+            bar.update()
+    coarse_results.sort(key=lambda result: -result[0])
+    best = {t: matches for _, t, matches in coarse_results[:NUM_REFINED_FRAMES]}
+    refined_results = []
+    for t, image in select_frames(_read_enhanced_frames(run), best).items():
+        box = _find_padded_box(best[t].xy, image)
+        matches = points.find(_extract_crop_features(image, box, extractor), box)
+        refined_results.append((matches.similarity.mean(), t, matches))
+    _, frame, matches = max(refined_results, key=lambda result: result[0])
+    return frame, matches
+
+
+def select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[int, np.ndarray]:
+    """Read the requested frames into a mapping ordered by frame index."""
+    wanted = set(frames)
+    return {t: image for t, image in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
+
+
+def _extract_crop_features(image: np.ndarray, box: Box, extractor: FeatureExtractor) -> np.ndarray:
+    """Extract a (C, h, w) feature map from a crop of an (H, W, 3) uint8 image."""
+    left, top, right, bottom = box
+    crop = np.ascontiguousarray(image[top:bottom, left:right])
+    scale = np.sqrt(PATCHES_PER_CROP / (crop.shape[0] * crop.shape[1]))
+    return extractor.extract(crop, (round(scale * crop.shape[0]), round(scale * crop.shape[1])))
+
+
+def _find_padded_box(xy: np.ndarray, image: np.ndarray) -> Box:
+    """Return the padded bounding box of (N, 2) points within an image."""
+    height, width = image.shape[:2]
+    low, high = xy.min(0), xy.max(0)
+    margin = CROP_MARGIN_FRACTION * (high - low).max() + 16
+    left, top = np.clip(low - margin, 0, (width - 32, height - 32)).astype(int).tolist()
+    right, bottom = np.minimum(high + margin, (width, height)).astype(int).tolist()
+    return left, top, max(right, left + 32), max(bottom, top + 32)
+
+
+def _read_enhanced_frames(run: Run) -> Iterable[np.ndarray]:
+    """Read the contrast-enhanced source frames, or upscale stored ones if the video is missing."""
+    try:
+        return iter(run.video.contrast_enhanced())
+    except OmniError:
+        return map(run.store.to_video_size, run.store.frames)

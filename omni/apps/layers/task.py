@@ -1,0 +1,324 @@
+"""The `omni layers` task: write each object and the clean background as RGBA layers."""
+
+import json
+import logging
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import combinations
+from os import SEEK_END
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Any, Literal
+
+import numpy as np
+
+from omni.apps.layers.depth_order import find_occlusions, order_by_occlusion
+from omni.apps.layers.matting import extract_objects
+from omni.apps.layers.object_surfaces import (
+    ObjectSurface,
+    find_object_surfaces,
+    render_canonical_image,
+    sort_by_depth,
+)
+from omni.apps.shared.inpainting.inpainter import InpaintedFrame
+from omni.apps.shared.inpainting.removal import Removal
+from omni.apps.shared.masks.annotations import select_objects
+from omni.apps.shared.masks.shadows import label_shadows
+from omni.apps.shared.output import EditOutput
+from omni.errors import OmniError
+from omni.geometry.labels import find_bounding_box
+from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.numbering import format_frame_path
+from omni.io.images.writing import write_image
+from omni.io.video.source import VideoSource
+from omni.pipeline import Objects, Run, locate_run, protect_inputs
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import make_folder, make_write_error, report_read_errors, write_atomic
+from omni.runtime.progress import progress_bar, with_progress
+
+__all__ = ["MANIFEST_NAME", "export_layers"]
+
+MANIFEST_NAME = "layers.json"
+CANONICAL_FOLDER = "canonical"
+BACKGROUND = 0
+_CODECS = {"png": None, "exr": None, "prores": "prores"}
+_LAYER_FILE = re.compile(r"(?:background|object_(?P<label>\d+))\.(?:mov|[-\d]+\.(?:png|exr))")
+
+log = logging.getLogger(__name__)
+
+
+@validate_arguments
+def export_layers(
+    run: Run | Path | str,
+    out: Path | str,
+    masks: Path | str | None = None,
+    objects: Objects = (),
+    label: int | None = None,
+    with_shadow: bool = False,
+    format: Literal["auto", "png", "exr", "prores"] = "auto",
+    static_mask: bool | None = None,
+    video: Path | str | None = None,
+    device: str | None = None,
+) -> dict[str, Any]:
+    """Split a video into RGBA objects and a clean background, whose composite reproduces it.
+
+    Args:
+        run: Open run, run folder, or a video whose run is opened or created.
+        out: Output folder. It receives the layers, their canonical images and `layers.json`.
+        masks: A single mask, which is propagated to all frames, or a folder or video of masks. Each
+            label becomes a layer. Defaults to the masks drawn in the viewer, or else to the run's
+            objects.
+        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
+        label: Export only this object, and leave the others in the background.
+        with_shadow: Move each object's shadow from the background to the object's layer.
+        format: PNG or EXR sequences, or ProRes 4444. `auto` is EXR for floating-point sources and
+            PNG otherwise.
+        static_mask: True keeps the masks in place and False tracks them. By default, a single mask
+            over a fixed logo is detected and kept static.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
+
+    Returns:
+        The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
+        A layer's `in_front_of` lists the objects that occlusions show to be behind it; the order
+        of other objects is a guess, about which a warning is logged.
+        `unseen_fraction` is the fraction of the masked pixels that no frame reveals.
+
+    Raises:
+        OmniError: There are no objects, the masks are empty or nearly full, the label is unknown,
+            the output would overwrite an input, layers of another export would remain in the
+            folder, or a file cannot be read or written.
+    """
+    out = Path(out)
+    if isinstance(run, Run):
+        video, device = video or run.video.path, device or str(run.device)
+        run = run.folder
+    _check_folder(out, run, masks, video)
+    folder, source = locate_run(run, video)
+    dtype = next(source.native_frames()).dtype
+    if format == "auto":
+        format = "exr" if dtype.kind == "f" else "png"
+    known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
+    _reject_stale_layers(out, source, format, known_labels)
+    background = EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
+    opened, labels, others = select_objects(
+        run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
+    )
+    if num_unmasked := len(source) - len(labels):
+        log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
+    motion = opened.predictor.field
+    surfaces = [] if motion is None else find_object_surfaces(motion, opened.store.region, labels)
+    if not surfaces:
+        log.warning(
+            "%s has no fitted field, so there are no canonical images: run `omni fit`", folder
+        )
+    behind = _order_objects(labels, surfaces)
+    order = list(behind)
+    stills = [_describe_canonical(opened, surface, format) for surface in surfaces]
+    _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
+    owners = label_shadows(opened, labels) if with_shadow else labels
+    removal = Removal(opened, owners, others)
+    entries: dict[int, dict[str, Any]] = {
+        k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
+        for k in (BACKGROUND, *order)
+    }
+    for k, entry in entries.items():
+        entry["in_front_of"] = sorted(behind.get(k, ()))
+    make_folder(out)
+    try:
+        (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
+        with TemporaryFile(dir=out) as file:
+            spool = _Spool(file, source.size)
+            inpainted = removal.render(range(len(source)))
+            frames = _split_frames(
+                source, inpainted, labels, owners, order, surfaces, background, spool
+            )
+            with progress_bar("separating", len(source), unit="frames") as bar:
+                background.write(with_progress(report_read_errors(frames), bar.update))
+            with progress_bar(
+                "layers", len(order) * len(source) + len(surfaces), unit="images"
+            ) as bar:
+                for k in order:
+                    output = EditOutput(out / entries[k]["path"], source, "matted", _CODECS[format])
+                    images = map(partial(spool.read, k), range(len(source)))
+                    output.write(with_progress(images, bar.update))
+                for surface, still in with_progress(zip(surfaces, stills, strict=True), bar.update):
+                    _write_canonical(out / still["path"], opened, surface, labels, spool, dtype)
+                    entries[surface.label]["canonical"].append(still)
+    except OSError as error:
+        raise make_write_error(out, error) from None
+    manifest = _describe_export(source, format) | {
+        "unseen_fraction": removal.unseen_fraction,
+        "layers": list(entries.values()),
+    }
+    write_atomic(out / MANIFEST_NAME, f"{json.dumps(manifest, indent=2)}\n".encode())
+    return manifest
+
+
+def _order_objects(
+    labels: Mapping[int, np.ndarray], surfaces: list[ObjectSurface]
+) -> dict[int, set[int]]:
+    """Return the result of `order_by_occlusion`, with a warning if part of it is a guess."""
+    behind = order_by_occlusion(sort_by_depth(labels, surfaces), find_occlusions(labels))
+    if guessed := [f"{a} and {b}" for a, b in combinations(behind, 2) if a not in behind[b]]:
+        log.warning(
+            "no occlusion shows the depth order of the objects %s, so their order in %s is a "
+            "guess: check it before you move a layer or put something between them",
+            ", ".join(guessed[:5]) + ", ..." * (len(guessed) > 5),
+            MANIFEST_NAME,
+        )
+    return behind
+
+
+@dataclass
+class _Spool:
+    """RGBA frames (H, W, 4) by label and frame index, cropped and kept in a temporary file.
+
+    All layers of a frame are computed together, but encoded one after another.
+    """
+
+    file: IO[bytes]
+    size: tuple[int, int]
+    index: dict[tuple[int, int], tuple[int, tuple[slice, slice]]] = field(default_factory=dict)
+
+    def add(self, label: int, t: int, image: np.ndarray) -> None:
+        """Store a frame."""
+        box = find_bounding_box(image[..., 3] > 0)
+        self.index[label, t] = self.file.seek(0, SEEK_END), box
+        self.file.write(image[box].astype(np.float32).tobytes())
+
+    def read(self, label: int, t: int) -> np.ndarray:
+        """Return a frame, which is transparent if it was never stored."""
+        image = np.zeros((*self.size, 4), np.float32)
+        if (label, t) in self.index:
+            offset, box = self.index[label, t]
+            self.file.seek(offset)
+            crop = image[box]
+            crop[:] = np.frombuffer(self.file.read(crop.nbytes), np.float32).reshape(crop.shape)
+        return image
+
+
+def _split_frames(
+    source: VideoSource,
+    inpainted: Iterator[InpaintedFrame],
+    labels: Mapping[int, np.ndarray],
+    owners: Mapping[int, np.ndarray],
+    order: list[int],
+    surfaces: list[ObjectSurface],
+    output: EditOutput,
+    spool: _Spool,
+) -> Iterator[np.ndarray]:
+    """Yield the background frames for `output`, and spool the objects and the canonical views."""
+    views = {t for surface in surfaces if surface.label == BACKGROUND for t in surface.frames}
+    frames = source.native_rgba_frames() if source.has_alpha else source.native_frames()
+    opaque = np.ones(source.size, bool)
+    for t, (frame, clean) in enumerate(zip(frames, inpainted, strict=True)):
+        # Mattes are only valid in the color space in which they were solved.
+        original = output.to_output_colors(frame)
+        background = output.to_output_colors(np.dstack([clean.image, frame[..., 3:]]))
+        alpha = frame[..., 3] / white_level(frame.dtype) if source.has_alpha else opaque
+        if t in labels:
+            for label, image in extract_objects(original, background, labels[t], order, owners[t]):
+                image[..., 3] *= alpha
+                spool.add(label, t, image)
+        if t in views:
+            spool.add(BACKGROUND, t, np.dstack([background, alpha]))
+        yield np.dstack([clean.image, opaque])
+
+
+def _write_canonical(
+    path: Path,
+    run: Run,
+    surface: ObjectSurface,
+    labels: Mapping[int, np.ndarray],
+    spool: _Spool,
+    source_dtype: np.dtype,
+) -> None:
+    """Write the canonical image of a surface."""
+    motion = run.predictor.field
+    assert motion is not None
+    image = render_canonical_image(motion, surface, labels, partial(spool.read, surface.label))
+    if path.suffix == ".exr":
+        image[..., :3] *= image[..., 3:]
+    else:
+        dtype = np.dtype(np.uint8 if source_dtype == np.uint8 else np.uint16)
+        image = saturate_cast(image * white_level(dtype), dtype)
+    make_folder(path.parent)
+    write_image(path, image)
+
+
+def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[str, Any]:
+    """Return the manifest entry of a surface's canonical image."""
+    span, suffix = surface.span, "exr" if format == "exr" else "png"
+    first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
+    path = f"{CANONICAL_FOLDER}/{_name_layer(surface.label)}.{first:04d}-{last:04d}.{suffix}"
+    return {"path": path, "first_frame": first, "last_frame": last}
+
+
+def _check_folder(out: Path, run: Path | str, *inputs: object) -> None:
+    """Protect the inputs from every layer that may be written, before the labels are known."""
+    folders = [CANONICAL_FOLDER, _name_layer(BACKGROUND)]
+    folders += [path.name for path in out.glob("object_*") if path.is_dir()]
+    images = (f"{folder}/*.{suffix}" for folder in folders for suffix in ("png", "exr"))
+    for name in ("", MANIFEST_NAME, _make_path(BACKGROUND, "prores"), "object_*.mov", *images):
+        protect_inputs(out / name, run, *inputs)
+    for path in filter(Path.is_file, (out / name for name in ("", *folders))):
+        raise OmniError(f"{path} is a file: give another folder for the layers with -o")
+
+
+def _reject_stale_layers(
+    out: Path,
+    source: VideoSource,
+    format: str,
+    labels: Collection[int] | None,
+    stills: Collection[Path] | None = None,
+) -> None:
+    """Raise `OmniError` if `out` holds layer files that this export would not replace.
+
+    The object `labels` and the paths of the canonical `stills` are None while they are unknown.
+    Files are recognized by name, because an interrupted export has no manifest.
+    """
+    patterns = ["*.mov", "background/*", "object_*/*"]
+    if stills is not None:
+        patterns.append(f"{CANONICAL_FOLDER}/*")
+    found = {
+        path: int(match["label"] or BACKGROUND)
+        for pattern in patterns
+        for path in out.glob(pattern)
+        if (match := _LAYER_FILE.fullmatch(path.name))
+        and path.parent in (out, out / CANONICAL_FOLDER, out / path.name.partition(".")[0])
+    }
+    planned = {
+        format_frame_path(out / _make_path(label, format), number)
+        for label in {BACKGROUND, *(found.values() if labels is None else labels)}
+        for number in source.timeline.numbers
+    }
+    if stale := found.keys() - planned.union(stills or ()):
+        raise OmniError(
+            f"{out} holds layers of another export, such as {min(stale).relative_to(out)}, which "
+            "would be mixed with the new ones: give another folder with -o, or move them away"
+        )
+
+
+def _name_layer(label: int) -> str:
+    return "background" if label == BACKGROUND else f"object_{label}"
+
+
+def _make_path(label: int, format: str) -> str:
+    """Return the file or the sequence pattern of a layer, relative to the output folder."""
+    name = _name_layer(label)
+    return f"{name}.mov" if format == "prores" else f"{name}/{name}.%04d.{format}"
+
+
+def _describe_export(source: VideoSource, format: str) -> dict[str, Any]:
+    """Return the entries of the manifest that all layers share."""
+    return {
+        "width": source.size[1],
+        "height": source.size[0],
+        "fps": float(source.timeline.playback_fps),
+        "first_frame": int(source.timeline.numbers[0]),
+        "last_frame": int(source.timeline.numbers[-1]),
+        "alpha": "premultiplied" if format == "exr" else "straight",
+    }

@@ -1,0 +1,9 @@
+"""Compute object masks for every frame.
+
+`propagation` extends given masks, optionally with a soft `matte`, and `preview` does so for the
+viewer. `segmentation` writes the moving objects, with a `drawing` of their labels.
+"""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

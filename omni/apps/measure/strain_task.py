@@ -1,0 +1,254 @@
+"""The `omni measure --strain` task: full-field displacement and strain of a surface."""
+
+import io
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import cv2
+import numpy as np
+
+from omni.apps.measure.correlation import SubsetMatcher
+from omni.apps.measure.deformation import (
+    StrainMeasure,
+    compute_strain,
+    fit_gradients,
+    window_radius,
+)
+from omni.apps.measure.drawing import draw_heatmap
+from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
+from omni.errors import OmniError
+from omni.geometry.coords import pixel_centers
+from omni.io.exr_maps import check_exr_pattern, write_maps
+from omni.io.video.previews import check_preview_path, write_preview
+from omni.pipeline import Run, check_frames, locate_run, open_run, protect_inputs
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import write_atomic
+from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import map_in_order
+
+__all__ = ["compute_strain_maps", "measure_strain"]
+
+SUBSET_SIZE_PX = 33
+"""Side length of the square subsets used for digital image correlation."""
+
+MIN_ZNCC = 0.8
+"""Minimum zero-mean normalized cross-correlation of a valid match."""
+
+
+@validate_arguments
+def measure_strain(
+    run: Path | str,
+    out: Path | str,
+    region: tuple[int, int, int, int] | None = None,
+    reference: int = 0,
+    step: int = 8,
+    window: int = 40,
+    tensor: StrainMeasure = "green-lagrange",
+    video: Path | str | None = None,
+    device: str | None = None,
+) -> dict[str, np.ndarray]:
+    """Measure and write the displacement and strain of a surface in every frame.
+
+    Args:
+        run: Run folder, or a video whose run is opened or created.
+        out: Output data (`.npz`, `.csv`, `.parquet`), per-frame maps (`NAME.####.exr`), or a video
+            or image sequence with a heatmap of the major principal strain.
+        region: Left, top, width and height of the area in pixels. Defaults to the whole frame.
+        reference: Index of the undeformed frame.
+        step: Spacing of the measurement grid in pixels.
+        window: Side length of the strain window in pixels.
+        tensor: Strain measure, `green-lagrange` or `small`.
+        video: Path of the source video, if it has moved since the run was created.
+        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
+
+    Returns:
+        (T, R, C) maps by name, on a grid of R rows and C columns; see `compute_strain_maps`.
+
+    Raises:
+        OmniError: An option is invalid, the video has only one frame, or a file cannot be read or
+            written.
+    """
+    protect_inputs(out, run, video)
+    out, suffix = Path(out), Path(out).suffix.lower()
+    for option, value in (("step", step), ("window", window)):
+        if value < 1:
+            raise OmniError(f"invalid --{option} {value}: use a positive whole number of pixels")
+    if suffix == ".exr":
+        check_exr_pattern(out)
+    elif suffix not in (*TABLE_SUFFIXES, ".npz"):
+        check_preview_path(out)
+    _, source = locate_run(run, video)
+    check_frames([reference], source)
+    points = _make_grid(region, source.size, step)
+    if len(source) < 2:
+        raise OmniError(f"{source.path} has one frame: measuring strain needs at least two")
+    opened = open_run(run, source, device=device)
+    with progress_bar("strain", len(source), unit="frames") as bar:
+        per_frame = list(
+            with_progress(
+                compute_strain_maps(opened, points, reference, window, tensor), bar.update
+            )
+        )
+    maps = {name: np.stack([frame_maps[name] for frame_maps in per_frame]) for name in per_frame[0]}
+    numbers = source.timeline.numbers
+    metadata = {
+        "made_by": "omni",
+        "reference": float(numbers[reference]),
+        "step_px": step,
+        "window_px": (2 * window_radius(window, step) + 1) * step,
+        "tensor": tensor,
+        "axes": "x to the right, y up; positions from the upper left corner",
+    }
+    if suffix == ".npz":
+        buffer = io.BytesIO()
+        arrays: dict[str, Any] = {
+            "points": points,
+            "frames": numbers,
+            "facts": json.dumps(metadata),
+        }
+        np.savez_compressed(buffer, **(arrays | maps))
+        write_atomic(out, buffer.getvalue())
+    elif suffix in TABLE_SUFFIXES:
+        write_table(out, _tabulate_maps(points, numbers, maps), metadata)
+    elif suffix == ".exr":
+        write_maps(out, numbers, _upsample_maps(points, maps, source.size))
+    else:
+        major_strain = maps["largest"]
+        limits = (
+            tuple(np.nanpercentile(major_strain, (1, 99)))
+            if np.isfinite(major_strain).any()
+            else (0, 1)
+        )
+        deformed_points = points + np.stack([maps["u"], -maps["v"]], -1)
+        drawn = (
+            draw_heatmap(frame, positions, values, step, limits, "largest strain")
+            for frame, positions, values in zip(source, deformed_points, major_strain, strict=True)
+        )
+        write_preview(out, drawn, source.timeline.playback_fps, numbers)
+    return maps
+
+
+@validate_arguments
+def compute_strain_maps(
+    run: Run,
+    points: np.ndarray,
+    reference: int,
+    window: int,
+    tensor: StrainMeasure = "green-lagrange",
+) -> Iterator[dict[str, np.ndarray]]:
+    """Compute displacement and strain on a grid for each frame.
+
+    Args:
+        run: Run whose source video is available.
+        points: (R, C, 2) evenly spaced pixel centers in the reference frame.
+        reference: Index of the undeformed frame.
+        window: Side length of the strain window in pixels.
+        tensor: Strain measure, `green-lagrange` or `small`.
+
+    Yields:
+        (R, C) arrays by name: the displacements `u` (right) and `v` (up) in pixels, and the
+        attributes of `Strain`. They are NaN where the surface is occluded or a subset leaves the
+        image.
+
+    Raises:
+        OmniError: The points are not such a grid, the frame does not exist, or the video cannot be
+            read.
+    """
+    check_frames([reference], run.store)
+    _check_grid(points, run.store.video_size)
+    step, processed = float(points[0, 1, 0] - points[0, 0, 0]), run.store.region.contains(points)
+    queries = np.insert(points[processed][:, ::-1], 0, reference, axis=1)
+    with progress_bar("tracking the grid", len(queries), unit="tracks") as bar:
+        tracks = run.predictor.tracks(queries, progress=bar.update)
+    gray_frames = [
+        cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in run.video.contrast_enhanced()
+    ]
+    matcher = SubsetMatcher(gray_frames[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
+
+    def measure_frame(t: int) -> dict[str, np.ndarray]:
+        start, visible = points.astype(np.float32), processed.copy()
+        start[processed], visible[processed] = tracks.tracks[:, t], tracks.visible[:, t]
+        gradient = fit_gradients(start - points, visible, 2) / step + np.eye(2)
+        gradient = np.where(np.isfinite(gradient), gradient, np.eye(2)).reshape(-1, 2, 2)
+        positions, zncc = matcher.find(gray_frames[t], start.reshape(-1, 2), gradient)
+        known = visible & (zncc.reshape(visible.shape) > MIN_ZNCC)
+        displacement = (positions.reshape(points.shape) - points) * (1, -1)
+        strain = compute_strain(displacement, known, step, window, tensor)
+        u, v = np.moveaxis(np.where(known[..., None], displacement, np.nan), -1, 0)
+        return {"u": u, "v": v, **vars(strain)}
+
+    return map_in_order(measure_frame, range(len(gray_frames)))
+
+
+def _check_grid(points: np.ndarray, size: tuple[int, int]) -> None:
+    """Raise `OmniError` unless `_make_grid` could have returned the points for an (H, W) frame."""
+    margin = SUBSET_SIZE_PX // 2
+    if points.ndim == 3 and points.shape[2] == 2 and min(points.shape[:2]) >= 3:
+        step = points[0, 1, 0] - points[0, 0, 0]
+        regular = points[0, 0] + step * (pixel_centers(points.shape[:2]) - 0.5)
+        fits = (points > margin) & (points < np.subtract(size[::-1], margin))
+        if step > 0 and (fits & (points == regular) & (points % 1 == 0.5)).all():
+            return
+    raise OmniError(
+        f"invalid points of shape {points.shape}: use an (R, C, 2) grid of at least 3 x 3 evenly "
+        f"spaced pixel centers (x, y), more than {margin} px from the edges of the frame"
+    )
+
+
+def _make_grid(
+    region: tuple[int, int, int, int] | None, size: tuple[int, int], step: int
+) -> np.ndarray:
+    """Return an (R, C, 2) grid of pixel centers in a region whose subsets fit inside the frame.
+
+    Raises:
+        OmniError: The region extends outside the frame or is too small.
+    """
+    left, top, width, height = region or (0, 0, *size[::-1])
+    margin = SUBSET_SIZE_PX // 2
+    low = max(left, margin), max(top, margin)
+    high = min(left + width, size[1] - margin), min(top + height, size[0] - margin)
+    x, y = (np.arange(a, b, step) + 0.5 for a, b in zip(low, high, strict=True))
+    if left < 0 or top < 0 or left + width > size[1] or top + height > size[0]:
+        raise OmniError(
+            f"--region {left},{top},{width},{height} extends outside the {size[1]} x "
+            f"{size[0]} frame: give X,Y,WIDTH,HEIGHT inside the frame"
+        )
+    if min(len(x), len(y)) < 3:
+        raise OmniError(
+            f"the region contains {len(x)} x {len(y)} grid points, but 3 x 3 are needed: "
+            "enlarge --region or reduce --step"
+        )
+    return np.stack(np.meshgrid(x, y), -1)
+
+
+def _tabulate_maps(
+    points: np.ndarray, numbers: np.ndarray, maps: dict[str, np.ndarray]
+) -> dict[str, np.ndarray]:
+    """Flatten (T, R, C) maps into table columns with one row per frame and grid point."""
+    count = points[..., 0].size
+    x, y = (np.tile(points[..., axis].ravel(), len(numbers)) for axis in range(2))
+    column_names = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
+    values = {
+        column_names.get(name, f"strain_{name}"): array.ravel() for name, array in maps.items()
+    }
+    return {"frame": np.repeat(numbers, count), "x_px": x, "y_px": y, **values}
+
+
+def _upsample_maps(
+    points: np.ndarray, maps: dict[str, np.ndarray], size: tuple[int, int]
+) -> Iterator[dict[str, np.ndarray]]:
+    """Yield each frame's maps at full resolution, with a channel `A` that is 1 where valid."""
+    step, start = points[0, 1, 0] - points[0, 0, 0], points[0, 0]
+    x, y = np.moveaxis((pixel_centers(size) - start) / step, -1, 0).astype(np.float32)
+    for t in range(len(maps["u"])):
+        frame = {name: values[t] for name, values in maps.items()}
+        known = np.isfinite(frame["largest"]) & np.isfinite(frame["u"])
+        frame["A"] = np.ones(known.shape)
+        yield {
+            name: cv2.remap(
+                np.where(known, values, 0).astype(np.float32), x, y, cv2.INTER_LINEAR, borderValue=0
+            )
+            for name, values in frame.items()
+        }

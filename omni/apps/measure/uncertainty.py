@@ -1,0 +1,189 @@
+"""Propagate tracking errors through filtering and differentiation.
+
+The errors along a track are modeled as a first-order autoregressive process. Shapes: N points, T
+frames.
+"""
+
+import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
+from scipy.ndimage import convolve1d, distance_transform_edt
+
+from omni.apps.measure.filtering import frame_interval, impulse_response, low_pass
+from omni.geometry.coords import length
+from omni.geometry.covariance import standard_deviations
+
+__all__ = ["compute_covariance_roots", "find_lowest_cutoff", "propagate_errors"]
+
+CORRELATION_TIME_FRAMES = 6.0
+"""Exponential decay time of the autocorrelation of tracking errors, from synthetic clips."""
+
+CUBIC_RESIDUAL_KERNEL = np.array([1, -4, 6, -4, 1]) / 6
+"""Kernel for the deviation of a sample from the cubic through its four neighbors."""
+
+JITTER_EXPONENT = 0.3
+"""Errors of derivatives scale with this power of the ratio of observed to expected jitter."""
+
+MIN_JITTER_RATIO = 0.03
+"""Floor added to the ratio of observed to expected jitter."""
+
+JITTER_WINDOW_FRAMES = 7
+"""Length of the window in which jitter is measured."""
+
+JUMP_RATIO = 20.0
+"""A residual this many times both the median and the expected jitter is a tracking jump."""
+
+CANDIDATE_CUTOFFS = np.geomspace(0.02, 0.3, 25)
+"""Cutoffs tried by the automatic selection, in cycles per frame."""
+
+RESIDUAL_TOLERANCE = 1.5
+"""Accepted ratio of observed to expected mean squared residual, allowing for sampling noise."""
+
+
+def propagate_errors(
+    raw: np.ndarray, roots: np.ndarray, times: np.ndarray, cutoffs: np.ndarray
+) -> np.ndarray:
+    """Compute the covariances (3, N, T, 2, 2) of position, velocity and acceleration.
+
+    Each frame is treated as part of an evenly spaced track with the local frame interval.
+
+    Args:
+        raw: (N, T, 2) unfiltered positions, NaN where occluded.
+        roots: (N, T, 2, 2) square roots of their covariances.
+        times: (T,) timestamps.
+        cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
+    """
+    jitter, jump = (values[..., None, None] for values in _measure_roughness(raw, roots, times))
+    intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
+    visible, result = np.isfinite(raw[..., 0]), np.full((3, *roots.shape), np.nan)
+    for cutoff, interval in set(zip(cutoffs[visible], intervals[visible], strict=True)):
+        selected = visible & (cutoffs == cutoff) & (intervals == interval)
+        weights = impulse_response(cutoff * interval)
+        # Jitter counts as far as the filter passes it: the central weight is the mean gain.
+        noise = jitter ** (JITTER_EXPONENT * weights.max())
+        for order in range(3):
+            scaled = roots * np.maximum(noise if order else 1.0, jump)
+            result[order][selected] = _filter_covariance(scaled, weights)[selected]
+            weights = _differentiate_kernel(weights) / interval
+    return result
+
+
+def _local_intervals(times: np.ndarray) -> np.ndarray:
+    """Return the even spacing (T,) at which `_differentiate` would amplify tracking drift equally.
+
+    Values are rounded to quarter octaves around the median interval, so that few are distinct.
+    """
+    median = frame_interval(times)
+    if len(times) < 3:
+        return np.full(len(times), median)
+    before, after = np.diff(times)[:-1], np.diff(times)[1:]
+    local = (before + after) / (np.sqrt(2) * np.hypot(before / after, after / before))
+    return np.pad(median * 2 ** (np.round(4 * np.log2(local / median)) / 4), 1, mode="edge")
+
+
+def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the distance (N, T) of each position from the cubic through its four neighbors.
+
+    This is the fourth divided difference, scaled to the noise gain of `CUBIC_RESIDUAL_KERNEL`.
+    """
+    residuals = np.full(positions.shape[:2], np.nan)
+    if len(times) >= len(CUBIC_RESIDUAL_KERNEL):
+        windows = sliding_window_view(times, len(CUBIC_RESIDUAL_KERNEL))
+        weights = 1 / (
+            windows[:, :, None] - windows[:, None] + np.eye(len(CUBIC_RESIDUAL_KERNEL))
+        ).prod(-1)
+        weights *= np.linalg.norm(CUBIC_RESIDUAL_KERNEL) / np.linalg.norm(
+            weights, axis=1, keepdims=True
+        )
+        neighbors = sliding_window_view(positions, len(CUBIC_RESIDUAL_KERNEL), axis=1)
+        residuals[:, 2:-2] = length(np.einsum("ntck,tk->ntc", neighbors, weights))
+    return residuals
+
+
+def _differentiate_kernel(weights: np.ndarray) -> np.ndarray:
+    """Convolve a filter kernel with a central difference."""
+    padded = np.pad(weights, 2)
+    return (padded[:-2] - padded[2:]) / 2
+
+
+def _filter_covariance(roots: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    """Return the (N, T, 2, 2) covariances of positions filtered with the kernel `weights`.
+
+    The error in each frame is its covariance square root, `roots` (N, T, 2, 2), times an
+    autoregressive process with unit variance.
+    """
+    decay = np.exp(-1 / CORRELATION_TIME_FRAMES)
+    total = np.zeros_like(roots)
+    state = np.zeros_like(roots)
+    frames = np.arange(roots.shape[1]) - len(weights) // 2
+    for k, weight in enumerate(weights):
+        state = decay * state + weight * roots.take(frames + k, 1, mode="clip")
+        total += (1 - decay**2) * state @ state
+    return total + decay**2 * state @ state
+
+
+def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np.ndarray:
+    """Return the symmetric square roots of (N, T, 2, 2) covariances.
+
+    Positions that are not `visible` (N, T) take the covariance of the nearest visible frame. They
+    are excluded from filtering, so their large errors must not affect their neighbors.
+    """
+    nearest = [distance_transform_edt(~mask, return_indices=True)[1][0] for mask in visible]
+    covariances = covariances[np.arange(len(covariances))[:, None], nearest]
+    xx, yy, xy = covariances[..., :1, :1], covariances[..., 1:, 1:], covariances[..., :1, 1:]
+    sqrt_determinant = np.sqrt((xx * yy - xy**2).clip(0))
+    return (covariances + sqrt_determinant * np.eye(2)) / np.sqrt(
+        xx + yy + 2 * sqrt_determinant
+    ).clip(1e-300)
+
+
+def _measure_roughness(
+    positions: np.ndarray, roots: np.ndarray, times: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Compare the observed jitter of tracks with the jitter that their covariances predict.
+
+    A predicted standard deviation does not distinguish drift from jitter and can miss brief
+    tracking failures. Residuals from a local cubic reveal both.
+
+    Returns:
+        The (N, T) local RMS ratio of observed to expected residuals, 1 where unknown, and the (N,
+        T) ratio at tracking jumps, 0 elsewhere.
+    """
+    residuals = _cubic_residuals(positions, times)
+    ratio = np.ma.masked_invalid(residuals) / length(
+        standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL))
+    )
+    median_ratio = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
+    known, ratio = 1.0 - np.ma.getmaskarray(ratio), ratio.filled(0)
+    squares, count = (
+        convolve1d(values, np.ones(JITTER_WINDOW_FRAMES), 1) for values in (ratio**2, known)
+    )
+    jitter = np.where(count > 0, MIN_JITTER_RATIO + np.sqrt(squares / count.clip(1)), 1)
+    return jitter, ratio * (ratio > JUMP_RATIO * median_ratio)
+
+
+def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
+    """Find the strongest low-pass filter that removes no more than the expected tracking noise.
+
+    Each track gets the lowest such cutoff. The highest of these is returned, in cycles per unit of
+    time, so that no track is oversmoothed; 0 (no filter) if a point moves too fast for any cutoff.
+
+    Source: the discrepancy principle (Morozov, 1966).
+    """
+    chosen, limits = 0.0, []
+    for cutoff in CANDIDATE_CUTOFFS:
+        weights = -impulse_response(cutoff)
+        weights[len(weights) // 2] += 1
+        # Variance that this filter removes from tracking noise of unit variance.
+        removed_variance = _filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0]
+        limits.append(RESIDUAL_TOLERANCE * removed_variance)
+    for track, track_sigma in zip(raw, sigma[..., None], strict=True):
+        # Filtering spreads errors into the query frame, whose own sigma is near zero.
+        error = np.maximum(track_sigma, np.median(track_sigma[np.isfinite(track[:, 0])]))
+        for cutoff, limit in zip(CANDIDATE_CUTOFFS / frame_interval(times), limits, strict=True):
+            residuals = (track - low_pass(track[None], times, cutoff)[0][0]) / error
+            if np.nanmean(residuals**2) <= limit:
+                break
+        else:
+            return 0.0
+        chosen = max(chosen, float(cutoff))
+    return chosen

@@ -1,0 +1,11 @@
+"""Propagate paint from key frames to the whole video.
+
+`key_frames` turns images into paint layers, with `difference` for edited copies of a frame.
+`surfaces` tracks a `mesh` on each surface under the paint, `surface_warp` decides where it is
+visible, and `painting` renders the frames. `task` does so from file to file, and `preview` for the
+viewer.
+"""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

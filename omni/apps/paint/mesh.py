@@ -1,0 +1,194 @@
+"""Fit a smoothly deforming mesh to a grid of tracks.
+
+A global transform is refined from coarse to fine with robustly averaged residuals, as in Lee et
+al., "Scattered Data Interpolation with Multilevel B-Splines", 1997. The mesh thereby follows bends
+and creases, which are continuous, but not the tracks that slide away with a reflection or occluder.
+
+Shapes: T frames, R x C nodes. Positions are in processing pixels.
+"""
+
+from functools import partial
+
+import cv2
+import numpy as np
+from scipy.ndimage import gaussian_filter1d, grey_closing
+
+from omni.apps.shared.camera.motion_models import MotionModel, constrains_model, fit_transform
+from omni.geometry.coords import length, transform_points
+from omni.geometry.robust import geman_mcclure
+
+__all__ = ["blur", "fit_global_motion", "fit_planar_motion", "refine_mesh"]
+
+MAX_FIT_POINTS = 400
+"""Approximate number of tracks from which a global transform is estimated."""
+
+MIN_DEPTH_RATIO = 0.1
+"""Smallest ratio between the divisors of a homography, which keeps its horizon off the mesh."""
+
+NUM_PLANE_ITERATIONS = 8
+"""Number of reweighting steps of a planar fit."""
+
+PLANE_SIGMA_FRAMES = 8.0
+"""Gaussian sigma of the time over which a track's distance from the plane is averaged."""
+
+FADE_SIGMA_FRAMES = 2.0
+"""Gaussian sigma of the time over which a track enters or leaves a planar fit."""
+
+MIN_RESIDUAL_PX = 0.1
+"""Lower bound of the typical residual of a global transform."""
+
+LEVEL_SIGMAS_CELLS = (8, 4, 4, 2, 2, 2, 1.5, 1.5, 1.2, 1.2, 1.2, 1.2)
+"""Gaussian sigma with which the residuals are averaged in each refinement step."""
+
+NUM_COARSE_LEVELS = 5
+"""Number of those steps after which outliers are identified."""
+
+OUTLIER_FACTOR = 2.5
+"""Scale of the robust loss, relative to the typical residual around a track."""
+
+OUTLIER_SIGMA_CELLS = 2.0
+"""Smallest Gaussian sigma over which that residual is averaged."""
+
+DAMPING_WEIGHT = 0.05
+"""Weight of leaving a node in place, relative to a neighborhood of fully reliable tracks."""
+
+ISLAND_WIDTH_CELLS = 13
+"""Width up to which a region of outliers between inliers is taken for a reflection or window."""
+
+WEIGHT_SIGMA_FRAMES = 1.0
+"""Gaussian smoothing of the residuals that set the weights over time, which prevents jitter."""
+
+
+def blur(values: np.ndarray, sigma: float) -> np.ndarray:
+    """Apply a Gaussian filter to an image that is zero beyond its border."""
+    return cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_CONSTANT)
+
+
+def fit_global_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Move a mesh by one robust affine transform per frame, or a simpler one for a line or a dot.
+
+    Args:
+        nodes: (R, C, 2) positions in the key frame.
+        tracks: (T, R, C, 2) tracked positions.
+        weight: (T, R, C) reliability of the tracks; zero only for nodes without a track.
+
+    Returns:
+        (T, R, C, 2) positions of the nodes.
+    """
+    index = _sample_tracks(weight)
+    source, mesh = nodes[index].astype(float), np.empty_like(tracks)
+    models: list[MotionModel] = ["affine", "similarity", "translation"]
+    model = next(name for name in models if constrains_model(source, name))
+    sigma = np.full(len(source), MIN_RESIDUAL_PX)
+    for t in range(len(tracks)):
+        matrix = fit_transform(source, tracks[t][index], sigma, weight[t][index], model, np.eye(3))
+        mesh[t] = transform_points(matrix, nodes)
+    return mesh
+
+
+def fit_planar_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Move a mesh by one homography per frame; see `fit_global_motion`.
+
+    Each track is judged over many frames. On a surface that is not flat, independent robust fits
+    would jump from one face to another.
+    """
+    mesh, index = fit_global_motion(nodes, tracks, weight), _sample_tracks(weight)
+    if not constrains_model(nodes[index], "perspective"):
+        return mesh
+    centered = nodes.astype(float) - nodes.mean((0, 1))
+    basis = np.dstack([centered / np.abs(centered).max(), np.ones(nodes.shape[:2])])
+    rows, columns = index
+    targets, weight = tracks[:, rows, columns], weight[:, rows, columns]
+    # The geometric mean fades a track out before it is lost.
+    weight = np.exp(gaussian_filter1d(np.log(weight + 1e-12), FADE_SIGMA_FRAMES, axis=0))
+    tilts = np.zeros((len(tracks), 2))
+    smooth = partial(gaussian_filter1d, sigma=PLANE_SIGMA_FRAMES, axis=0)
+    for _ in range(NUM_PLANE_ITERATIONS):
+        distance = length(mesh[:, rows, columns] - targets)
+        typical = np.quantile(distance, 0.5, 1, weights=weight, method="inverted_cdf")
+        distance /= np.maximum(typical, MIN_RESIDUAL_PX)[:, None]
+        lasting = np.sqrt(smooth(weight * distance**2) / smooth(weight))
+        robust = weight * geman_mcclure(lasting, OUTLIER_FACTOR)
+        # A passing occluder drags every track for a while, so gross errors also count per frame.
+        robust *= geman_mcclure(distance, 2 * OUTLIER_FACTOR)
+        for t in range(len(mesh)):
+            mesh[t], tilts[t] = _step_homography(
+                basis, index, targets[t], robust[t], mesh[t], tilts[t]
+            )
+    return mesh
+
+
+def _step_homography(
+    basis: np.ndarray,
+    index: tuple[np.ndarray, ...],
+    target: np.ndarray,
+    weight: np.ndarray,
+    mesh: np.ndarray,
+    tilt: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Take a Gauss-Newton step on a homography whose last row is `(*tilt, 1)`.
+
+    It maps the centered homogeneous nodes `basis` (R, C, 3) to `mesh` (R, C, 2). The N nodes
+    `index` have a `target` (N, 2) and a `weight` (N,). Returns the new mesh and tilt.
+    """
+    root = np.sqrt(weight)[:, None]
+    design = root * basis[index] / (1 + basis[index][:, :2] @ tilt)[:, None]
+    by_tilt = np.vstack([-axis[:, None] * design[:, :2] for axis in mesh[index].T])
+    jacobian = np.hstack([np.kron(np.eye(2), design), by_tilt])
+    tilt = tilt + np.linalg.lstsq(jacobian, (root * (target - mesh[index])).T.ravel())[0][-2:]
+    # Limiting the tilt is continuous over time, unlike falling back to an affine transform.
+    limit = (1 - MIN_DEPTH_RATIO) / (1 + MIN_DEPTH_RATIO)
+    tilt /= max(1, np.abs(basis[..., :2] @ tilt).max() / limit)
+    divided = basis / (1 + basis[..., :2] @ tilt)[..., None]
+    return divided @ np.linalg.lstsq(root * divided[index], root * target)[0], tilt
+
+
+def _sample_tracks(weight: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return the rows and columns of at most `MAX_FIT_POINTS` tracked nodes."""
+    tracked = np.random.default_rng(0).permutation(np.argwhere(weight[0] > 0))
+    return tuple(tracked[:MAX_FIT_POINTS].T)
+
+
+def refine_mesh(
+    mesh: np.ndarray, tracks: np.ndarray, weight: np.ndarray, tolerance: float
+) -> np.ndarray:
+    """Deform a mesh (T, R, C, 2) toward the tracks; see `fit_global_motion`.
+
+    `tolerance` is the smallest scale of the robust loss, in pixels.
+    """
+    coarse = _descend_levels(
+        mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS]
+    )
+    error = np.average(length(tracks - coarse), 0, weight + 1e-12)
+    agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
+    # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
+    width = ISLAND_WIDTH_CELLS
+    around = grey_closing(np.pad(agreement, width), (width, width))[width:-width, width:-width]
+    weight = weight * (1 + agreement - around) ** 4
+    return _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS)
+
+
+def _descend_levels(
+    mesh: np.ndarray,
+    tracks: np.ndarray,
+    weight: np.ndarray,
+    tolerance: float,
+    sigmas: tuple[float, ...],
+) -> np.ndarray:
+    """Add the robustly averaged residuals to a mesh, once for each Gaussian sigma."""
+    mesh, tracked = mesh.copy(), weight[0] > 0
+    for sigma in sigmas:
+        residual = tracks - mesh
+        distance = length(residual)
+        distance = np.maximum(distance, gaussian_filter1d(distance, WEIGHT_SIGMA_FRAMES, axis=0))
+        damping = DAMPING_WEIGHT * blur(tracked.astype(np.float32), sigma) / sigma**2 + 1e-3
+        radius = max(sigma, OUTLIER_SIGMA_CELLS)
+        for t in range(len(mesh)):
+            # The harmonic mean is small wherever a fair share of the tracks agrees with the mesh.
+            closeness = blur(weight[t] / (distance[t] + tolerance / OUTLIER_FACTOR), radius)
+            robust = weight[t] * geman_mcclure(
+                distance[t] * closeness / (blur(weight[t], radius) + 1e-12), OUTLIER_FACTOR
+            )
+            total = blur(robust, sigma) + damping
+            mesh[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
+    return mesh

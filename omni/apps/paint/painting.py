@@ -1,0 +1,202 @@
+"""Propagate paint from key frames to the other frames of a video.
+
+Paint is stored as premultiplied RGBA, warped to each frame, and composited over it.
+"""
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+
+import numpy as np
+
+from omni.apps.paint.key_frames import PaintLayer, extract_paint_layers
+from omni.apps.paint.mesh import blur
+from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
+from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
+from omni.apps.shared.messages import describe_frames
+from omni.errors import OmniError
+from omni.geometry.coords import inside, remap_image
+from omni.io.images.levels import saturate_cast
+from omni.pipeline import Run
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.threads import map_in_order
+
+__all__ = ["Painter", "composite_over", "paint"]
+
+log = logging.getLogger(__name__)
+
+ILLUMINATION_SIGMAS_PER_HEIGHT = 24
+"""Frame height divided by the Gaussian sigma with which illumination is estimated."""
+
+REPORTED_FLOW_FRACTION = 0.25
+"""Fraction of the visible paint that has to follow flow for a frame to be reported."""
+
+MIN_GAIN = 0.25
+"""Lower bound of the brightness factor applied to paint."""
+
+MAX_GAIN = 4.0
+"""Upper bound of the brightness factor applied to paint."""
+
+
+@validate_arguments
+def paint(
+    run: Run,
+    images: Mapping[int, np.ndarray],
+    keep_light: bool = False,
+    layer: bool = False,
+    rigid: bool = False,
+) -> Iterator[np.ndarray]:
+    """Propagate paint from one or more frames to the whole video.
+
+    Paint from several frames is blended by temporal distance and visibility. Logs a warning with
+    the frames in which optical flow had to replace the field.
+
+    Args:
+        run: Run of the video, with or without a fit.
+        images: Paint by frame index: (H, W, 4) layers with straight alpha, or edited (H, W, 3)
+            copies of the frames, whose changed pixels are the paint; uint8, uint16 or float32.
+        keep_light: Whether to apply brightness changes of the surface to the paint.
+        layer: Whether to return only the paint instead of compositing it over the video.
+        rigid: Whether to move each connected patch of paint by one homography, as on a sign.
+
+    Returns:
+        An iterator over (H, W, 3) frames in the video's native dtype or, with `layer`, over
+        premultiplied (H, W, 4) float32 layers.
+
+    Raises:
+        OmniError: A frame does not exist, an image is invalid, nothing is painted, or the video
+            cannot be read.
+
+    Examples:
+        >>> edited = next(iter(run.video)).copy()  # doctest: +SKIP
+        >>> edited[100:150, 200:260] = 255, 0, 0  # doctest: +SKIP
+        >>> frames = list(paint(run, {0: edited}))  # doctest: +SKIP
+    """
+    for frame, image in images.items():
+        if not np.isfinite(image).all():
+            raise OmniError(f"images[{frame}] contains NaN or infinity: replace them")
+    layers = extract_paint_layers(images, run.video)
+    return Painter(run, layers, rigid).render_video(keep_light, layer)
+
+
+class Painter:
+    """Paint that is attached to the surfaces under it. Creating a painter tracks them.
+
+    Args:
+        run: Run of the video.
+        layers: Paint of one or more key frames.
+        rigid: Move each connected patch of paint by one homography.
+        max_tracks: Approximate limit on the number of tracks under the paint of a key frame.
+    """
+
+    def __init__(
+        self,
+        run: Run,
+        layers: Sequence[PaintLayer],
+        rigid: bool = False,
+        max_tracks: int = MAX_TRACKS,
+    ):
+        self._layers = {key.frame: key for key in layers}
+        self._run, self._store, self._warper = run, run.store, SurfaceWarper(run)
+        self._surfaces = {
+            t: list(track_surfaces(run, t, key.layer[..., 3] > 0, rigid, max_tracks))
+            for t, key in self._layers.items()
+        }
+
+    def render_video(self, keep_light: bool = False, layer: bool = False) -> Iterator[np.ndarray]:
+        """Render all frames of the run's video, in parallel and in order; see `paint`."""
+        video = self._run.video
+
+        def render_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
+            t, frame = item
+            warped = self.render(t, frame, keep_light)
+            return warped if layer else composite_over(warped, frame)
+
+        if by_flow := self.find_flow_frames():
+            log.warning(
+                "optical flow moves the parts of the paint that the field explains badly; "
+                "check these frames: %s",
+                describe_frames(video, by_flow),
+            )
+        return map_in_order(render_frame, enumerate(video.native_frames()))
+
+    def find_flow_frames(self) -> dict[int, float]:
+        """Return the fraction of the visible paint that falls back to flow, by frame index.
+
+        Only frames with a large fraction are included, and none if there is no field.
+        """
+        if not self._run.fitted:
+            return {}
+        shots = self._store.shots
+        by_flow, total = np.zeros((2, len(shots)))
+        for surface in chain.from_iterable(self._surfaces.values()):
+            visible = (surface.visibility > 0.5) & inside(surface.xy, self._store.size)
+            visible &= surface.active & (shots == shots[surface.frame])[:, None, None]
+            by_flow += (visible & ~surface.by_field).sum((1, 2))
+            total += visible.sum((1, 2))
+        frames = np.flatnonzero(by_flow > REPORTED_FLOW_FRACTION * total).tolist()
+        return {t: by_flow[t] / total[t] for t in frames if t not in self._layers}
+
+    def render(self, t: int, background: np.ndarray, keep_light: bool = False) -> np.ndarray:
+        """Warp the paint to a frame, blending key frames by visibility and temporal distance.
+
+        A key frame gets only its own paint.
+
+        Args:
+            t: Index of the target frame.
+            background: (H, W, 3) unpainted target frame.
+            keep_light: Apply the brightness changes of the underlying surface to the paint.
+
+        Returns:
+            (H, W, 4) float32 premultiplied RGBA.
+        """
+        if t in self._layers:
+            return self._layers[t].layer
+        if len(self._layers) == 1:
+            return self._warp_layer(next(iter(self._layers)), t, background, keep_light)[0]
+        total = np.zeros((*background.shape[:2], 4), np.float32)
+        weight, max_coverage = np.zeros((2, *background.shape[:2], 1), np.float32)
+        for frame in self._layers:
+            layer, coverage = self._warp_layer(frame, t, background, keep_light)
+            layer_weight = coverage / (1 + abs(t - frame))
+            total += layer_weight * layer
+            weight += layer_weight * coverage
+            np.maximum(max_coverage, coverage, out=max_coverage)
+        return total * (max_coverage / np.maximum(weight, 1e-12))
+
+    def _warp_layer(
+        self, frame: int, t: int, background: np.ndarray, keep_light: bool
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Return the visible paint (H, W, 4) of a key frame in `t`, and its coverage (H, W, 1)."""
+        key = self._layers[frame]
+        total, coverage = (np.zeros((*background.shape[:2], n), np.float32) for n in (4, 1))
+        for surface in self._surfaces[frame]:
+            if (warp := self._warper.warp(surface, t)) is None:
+                continue
+            layer = remap_image(key.layer, warp.xy) * warp.coverage[..., None]
+            if keep_light:
+                layer[..., :3] *= _estimate_gain(warp, key.plate, background)[..., None]
+            # Unlike compositing, adding leaves no seam between adjacent surfaces.
+            layer += total[warp.box]
+            total[warp.box] = layer / np.maximum(layer[..., 3:], 1)
+            coverage[warp.box] = np.minimum(coverage[warp.box] + warp.coverage[..., None], 1)
+        return total, coverage
+
+
+def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray) -> np.ndarray:
+    """Return the brightness of a frame relative to the key frame `plate`, in the warp's box."""
+    sigma = len(background) / ILLUMINATION_SIGMAS_PER_HEIGHT
+
+    def estimate_illumination(image: np.ndarray) -> np.ndarray:
+        values = image.astype(np.float32).mean(-1) * warp.coverage
+        return blur(values, sigma) + 1e-3 * values.max()
+
+    before, after = map(estimate_illumination, (remap_image(plate, warp.xy), background[warp.box]))
+    return np.clip(after / np.maximum(before, 1e-6), MIN_GAIN, MAX_GAIN)
+
+
+def composite_over(layer: np.ndarray, background: np.ndarray) -> np.ndarray:
+    """Composite a premultiplied (H, W, 4) layer over an (H, W, 3) frame, keeping its dtype."""
+    alpha = layer[..., 3:]
+    mixed = layer[..., :3] + background.astype(np.float32) * (1 - alpha)
+    return np.where(alpha > 1e-3, saturate_cast(mixed, background.dtype), background)

@@ -1,0 +1,66 @@
+"""Remove objects and their shadows from an open run, given masks as arrays."""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import numpy as np
+
+from omni.apps.shared.inpainting.inpainter import InpaintedFrame
+from omni.apps.shared.inpainting.removal import Removal
+from omni.apps.shared.masks.shadows import label_shadows
+from omni.pipeline import Masks, Run, check_frames, prepare_masks
+from omni.runtime.arguments import validate_arguments
+
+__all__ = ["InpaintedFrame", "add_shadows", "inpaint"]
+
+
+@validate_arguments
+def inpaint(
+    run: Run, masks: Masks, frames: Iterable[int] | None = None, others: Masks | None = None
+) -> Iterator[InpaintedFrame]:
+    """Remove masked objects by filling them in from other frames, surface by surface.
+
+    Logs a warning with the frames that are largely synthesized, and with those in which optical
+    flow had to replace the field.
+
+    Args:
+        run: Open run.
+        masks: Masks by frame index, positive on the object, with the video's aspect ratio. Frames
+            without a mask are assumed not to show the object.
+        frames: Indices of the frames to render. Defaults to all frames.
+        others: Labels of objects that stay, by frame index. Like the run's own objects, they are
+            copied only to where their motion shows them to be hidden.
+
+    Returns:
+        An iterator over the results of the requested frames.
+
+    Raises:
+        OmniError: A mask or frame index is invalid, or the video cannot be read.
+
+    Examples:
+        >>> images = [frame.image for frame in inpaint(run, masks)]  # doctest: +SKIP
+    """
+    holes = prepare_masks(masks, run.store, labels=False)
+    kept = prepare_masks(others, run.store) if others else None
+    indices = range(run.store.num_frames) if frames is None else list(frames)
+    check_frames(indices, run.store)
+    return Removal(run, holes, kept).render(indices)
+
+
+@validate_arguments
+def add_shadows(run: Run, masks: Masks) -> Mapping[int, np.ndarray]:
+    """Extend masks to the shadows that their objects cast, for example before `inpaint`.
+
+    A shadow is found where other frames of the shot show the same surface lit.
+
+    Args:
+        run: Open run.
+        masks: Masks or labels by frame index, as for `omni.apps.masks.propagate`. Frames without a
+            mask are assumed not to show the objects.
+
+    Returns:
+        (H, W) uint8 labels of the same frames, in which each shadow has its object's label.
+
+    Raises:
+        OmniError: A mask or frame index is invalid.
+    """
+    return label_shadows(run, prepare_masks(masks, run.store))

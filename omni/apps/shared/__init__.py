@@ -1,0 +1,1 @@
+"""What several applications need. They import each other only through this package."""

@@ -1,0 +1,220 @@
+"""Choose the sources of each frame, and fill its holes from them."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache, partial
+
+import cv2
+import numpy as np
+
+from omni.apps.shared.inpainting.band_alignment import BandViews, HoleBands
+from omni.apps.shared.inpainting.blur import match_blur
+from omni.apps.shared.inpainting.flow_alignment import FlowAligner
+from omni.apps.shared.inpainting.footage import Footage, Hole, Images
+from omni.apps.shared.inpainting.fusion import Fusion
+from omni.apps.shared.inpainting.known_objects import KnownObjects
+from omni.apps.shared.inpainting.seam import blend_seam
+from omni.apps.shared.inpainting.spatial import synthesize_texture
+from omni.geometry.coords import remap_image
+from omni.geometry.labels import dilate, find_bounding_box
+from omni.io.images.levels import saturate_cast
+from omni.tracking import CorrectedPredictor
+
+__all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
+
+CONTEXT_CELLS = 10
+"""Width of the surroundings by which the sources of a hole are aligned and judged."""
+
+SOURCE_GAPS = (1, 2, 4, 7, 11, 17, 27, 44)
+"""Frame offsets of the regular sources, in both directions."""
+
+NUM_EXTRA_SOURCES = 8
+"""Number of evenly spaced frames tried when the regular sources leave a hole."""
+
+NUM_PROBE_PIXELS = 800
+"""Approximate number of missing pixels that are looked up in the masks of all frames."""
+
+
+@dataclass(frozen=True)
+class InpaintedFrame:
+    """A frame with the masked objects removed.
+
+    Attributes:
+        image: (H, W, 3) result in the dtype of the input, unchanged outside the dilated mask.
+        unseen: (H, W) bool mask of the pixels that no frame reveals. Their texture is synthesized.
+        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because the field
+            explains their surroundings worse or does not cover them.
+    """
+
+    image: np.ndarray
+    unseen: np.ndarray
+    by_flow: np.ndarray
+
+
+class Inpainter:
+    """Video inpainter that fills masked regions from other frames of the same shot.
+
+    Args:
+        frames: T video frames (H, W, 3).
+        masks: T binary masks (H, W) of the objects to remove.
+        predictor: Source of the flows and, if it has one, of the field.
+        shots: (T,) shot of each frame.
+        objects: Sources of labels of the objects that stay. Each returns the uint8 labels (H, W) of
+            a frame, which are 0 elsewhere.
+    """
+
+    def __init__(
+        self,
+        frames: Images,
+        masks: Images,
+        predictor: CorrectedPredictor,
+        shots: np.ndarray,
+        objects: Sequence[Callable[[int], np.ndarray]] = (),
+    ):
+        self._footage, self._shots = Footage(frames, masks, predictor.region), shots
+        self._objects = [
+            KnownObjects(self._footage, predictor.flow_graph, partial(self._sample_labels, read))
+            for read in objects
+        ]
+        self._flow = FlowAligner(self._footage, predictor.flow_graph)
+        self._views = None if predictor.field is None else BandViews(self._footage, predictor.field)
+        self._get_frame = lru_cache(4 * len(frames).bit_length())(self._render_frame)
+
+    def inpaint(self, t: int) -> InpaintedFrame:
+        """Inpaint the frame with index `t`. The result does not depend on earlier calls."""
+        result, _ = self._get_frame(int(t))
+        return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
+
+    def _sample_labels(self, read: Callable[[int], np.ndarray], t: int) -> np.ndarray:
+        """Return the labels (h, w) at the centers of the cells of frame `t`."""
+        centers = self._footage.cell_px * self._footage.grid
+        return remap_image(read(t), centers, None, cv2.INTER_NEAREST)
+
+    def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
+        """Return the result, and the depth bands (h, w) with which the masked cells were filled."""
+        footage, frame, mask = self._footage, self._footage.frames[t], self._footage.masks[t] > 0
+        result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
+        dilated = dilate(mask, footage.margin_px)
+        labels = np.zeros(footage.size, np.uint8)
+        for hole in self._find_holes(t):
+            fusion, unseen = self._collect_candidates(hole, labels[hole.box])
+            box, (fill, rendered, by_flow) = hole.pixel_box, fusion.render()
+            original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
+            region = dilated[box] & hole.to_pixels(hole.cells)
+            fill = np.where(rendered[..., None], fill, original)
+            if (missing := region & ~rendered).any():
+                image = np.where(region[..., None], fill, original)
+                excluded = dilated[box] & ~region
+                for objects in self._objects:
+                    excluded |= hole.to_pixels(objects.find_foreign(hole))
+                fill[missing] = synthesize_texture(image, missing, excluded)[missing]
+            context = rendered & ~dilated[box]
+            fill = match_blur(fill, original, ~dilate(~context, 2))
+            fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
+            result.image[box][region] = saturate_cast(fill[region], frame.dtype)
+            result.unseen[box] |= region & hole.to_pixels(unseen)
+            result.by_flow[box] |= region & by_flow & ~result.unseen[box]
+        return result, labels
+
+    def _find_holes(self, t: int) -> Iterator[Hole]:
+        """Split the mask of a frame into parts that are far enough apart to be filled alone."""
+        masked = self._footage.get_masked(t)
+        count, groups = cv2.connectedComponents(dilate(masked, CONTEXT_CELLS // 2).view(np.uint8))
+        for group in range(1, count):
+            cells = masked & (groups == group)
+            box = find_bounding_box(cells, CONTEXT_CELLS)
+            yield Hole(self._footage, t, box, cells[box])
+
+    def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Fusion, np.ndarray]:
+        """Return the candidates for a hole, and the mask of its cells that no frame reveals.
+
+        The frontmost depth band of each cell is written to `labels` (R, C).
+        """
+        t, fusion = hole.t, Fusion(hole, self._objects)
+        shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
+        position = shot.index(t)
+        sides = [
+            list(dict.fromkeys(side[:gap][-1] for gap in SOURCE_GAPS))
+            for side in (shot[:position][::-1], shot[position + 1 :])
+            if side
+        ]
+        regular = [s for side in sides for s in side]
+        bands, by_bands = None, []
+        if sides and self._views and (volume := self._views.find_volume(t)) is not None:
+            bands = HoleBands(self._views, volume, hole, regular)
+            by_bands = [partial(bands.align, labels=proposal) for proposal in bands.proposals]
+            labels[hole.cells] = bands.proposals[0][hole.cells]
+        for align in (*by_bands, partial(self._flow.align_by_chain, hole)):
+            for side in sides:
+                fusion.add_sources(align(side), hole.cells)
+        fusion.add_skipped()
+        if fusion.missing.any():
+            masks = (self._footage.get_masked(s)[hole.box] for s in shot)
+            extra = find_extra_sources(masks, fusion.missing, {position})
+            sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
+            fusion.add_sources(self._flow.align_by_plane(hole, sources), fusion.missing)
+            fusion.add_skipped()
+        unseen = fusion.missing
+        if unseen.any():
+            parents = [shot[k] for k in find_parents(position, len(shot))]
+            self._inherit_texture(fusion, parents, bands)
+        return fusion, unseen
+
+    def _inherit_texture(self, fusion: Fusion, parents: list[int], bands: HoleBands | None) -> None:
+        """Offer the inpainted frames `parents` for the cells that are still missing."""
+        missing = fusion.missing
+        for s in parents:
+            parent, filled = self._get_frame(s)
+            # The bands keep an object that passes in the parent out of the background.
+            if bands and bands.views.find_volume(s) == bands.volume:
+                alignments = bands.align([s], bands.proposals[0], filled)
+            else:
+                alignments = self._flow.align_by_plane(fusion.hole, [s])
+            for alignment in alignments:
+                fusion.add_completed(alignment, parent.image, missing)
+
+
+def find_parents(t: int, count: int) -> list[int]:
+    """Return the frames from which frame `t` of `count` inherits synthesized texture.
+
+    The frames are ordered by bisection. A point that stays hidden during an interval is thus
+    synthesized once, in the frame of the interval that comes first in this order, and every frame
+    depends on only O(log count) others.
+
+    >>> [find_parents(t, 5) for t in range(5)]
+    [[], [0, 2], [0, 4], [2, 4], [0]]
+    """
+    first, last = 0, count - 1
+    if t in (first, last):
+        return [first] if t else []
+    while (middle := (first + last) // 2) != t:
+        first, last = (first, middle) if t < middle else (middle, last)
+    return [first, last]
+
+
+def find_extra_sources(
+    masks: Iterable[np.ndarray], missing: np.ndarray, tried: set[int]
+) -> set[int]:
+    """Choose frames from the whole video that may show pixels that the usual sources do not.
+
+    Aligning every pair of frames would take quadratic time. Evenly spaced frames serve a moving
+    camera; the frames whose masks have moved off the pixels serve a static one.
+
+    Args:
+        masks: T masks (H, W) bool.
+        missing: (H, W) bool, the pixels to fill.
+        tried: Indices of the frames to exclude.
+    """
+    rows, columns = np.argwhere(missing)[:: 1 + int(missing.sum()) // NUM_PROBE_PIXELS].T
+    free = np.array([~mask[rows, columns] for mask in masks])
+    chosen = set(np.linspace(0, len(free) - 1, NUM_EXTRA_SOURCES).astype(int).tolist())
+    free[list(tried)] = False
+    weight = np.ones(len(rows))
+    for _ in range(NUM_EXTRA_SOURCES // 2):
+        best = int((free @ weight).argmax())
+        if free[best].any():
+            chosen.add(best)
+            # Discount the pixels that this frame reveals, so that the next one reveals others.
+            weight[free[best]] *= 0.1
+            free[best] = False
+    return chosen - tried

@@ -1,0 +1,89 @@
+"""Inpaint the frames of a run's video, and report those that need checking."""
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+
+import numpy as np
+
+from omni.apps.shared.inpainting.inpainter import InpaintedFrame, Inpainter
+from omni.apps.shared.inpainting.known_objects import find_other_objects
+from omni.apps.shared.messages import describe_frames
+from omni.geometry.labels import PackedLabels, resize_nearest
+from omni.pipeline import Run
+from omni.runtime.spooling import spool_frames
+from omni.runtime.threads import map_in_order
+from omni.storage.store import UNKNOWN_LABEL
+
+__all__ = ["Removal"]
+
+MIN_REPORTED_FRACTION = 0.2
+"""Fraction of a mask that must be synthesized, or filled by flow, for its frame to be reported."""
+
+log = logging.getLogger(__name__)
+
+
+class Removal:
+    """The removal of masked objects from the video of a run.
+
+    Args:
+        run: Run that provides the video and its motion.
+        masks: (H, W) masks of the objects by frame index. Other frames do not show them.
+        others: (H, W) uint8 labels by frame index of objects that stay, besides the run's own.
+    """
+
+    def __init__(
+        self,
+        run: Run,
+        masks: Mapping[int, np.ndarray],
+        others: Mapping[int, np.ndarray] | None = None,
+    ):
+        self._run, self._store, self._others = run, run.store, others or {}
+        self._empty = np.zeros(run.store.video_size, np.uint8)
+        self._holes = PackedLabels(
+            (t, masks.get(t, self._empty) > 0) for t in range(run.store.num_frames)
+        )
+        self._unseen_pixels = self._masked_pixels = 0
+
+    @property
+    def unseen_fraction(self) -> float:
+        """Fraction of the masked pixels rendered so far that no frame reveals."""
+        return self._unseen_pixels / max(1, self._masked_pixels)
+
+    def render(self, indices: Sequence[int]) -> Iterator[InpaintedFrame]:
+        """Yield the frames at `indices`, then warn of those whose fill is doubtful."""
+        video, predictor, store = self._run.video, self._run.predictor, self._store
+        objects = [self._read_given_objects] if self._others else []
+        objects += [] if store.labels is None else [self._read_run_objects]
+        by_flow, unseen = {}, {}
+        with spool_frames(video.native_frames(), len(video)) as frames:
+            inpainter = Inpainter(frames, self._holes, predictor, store.shots, objects)
+            for t, result in zip(indices, map_in_order(inpainter.inpaint, indices), strict=True):
+                hole = self._holes[t] > 0  # the filled region is dilated; count only the mask
+                area, num_unseen = int(hole.sum()), int(result.unseen[hole].sum())
+                self._masked_pixels += area
+                self._unseen_pixels += num_unseen
+                if num_unseen > MIN_REPORTED_FRACTION * area:
+                    unseen[t] = num_unseen / area
+                if (num_by_flow := result.by_flow[hole].sum()) > MIN_REPORTED_FRACTION * area:
+                    by_flow[t] = num_by_flow / area
+                yield result
+        if unseen:
+            log.warning(
+                "much of the mask is not visible in any frame and was synthesized; "
+                "check these frames: %s",
+                describe_frames(video, unseen),
+            )
+        if by_flow and predictor.field is not None:
+            log.warning(
+                "optical flow filled the parts of the mask that the field explains badly; "
+                "check these frames: %s",
+                describe_frames(video, by_flow),
+            )
+
+    def _read_given_objects(self, t: int) -> np.ndarray:
+        labels = self._others.get(t, self._empty)
+        return labels * (labels != UNKNOWN_LABEL)
+
+    def _read_run_objects(self, t: int) -> np.ndarray:
+        labels, region = find_other_objects(self._store, t, self._holes[t]), self._store.region
+        return region.paste(resize_nearest(labels, region.extent))

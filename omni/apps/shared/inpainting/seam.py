@@ -1,0 +1,40 @@
+"""Join a filled region to the frame around it."""
+
+import cv2
+import numpy as np
+
+from omni.apps.shared.inpainting.spatial import spread
+from omni.geometry.labels import dilate
+
+__all__ = ["blend_seam"]
+
+FADE_MARGINS = 2.0
+"""Distance over which the mismatch at the seam falls to 1/e, in multiples of the margin."""
+
+
+def blend_seam(
+    fill: np.ndarray, frame: np.ndarray, mask: np.ndarray, context: np.ndarray, margin: int
+) -> np.ndarray:
+    """Blend a fill into a frame without eroding the objects next to the mask.
+
+    The margin around the mask is replaced to remove the object's soft edge. A pixel of it is kept
+    if it continues what lies beyond the margin, such as a post in front of the object.
+
+    Args:
+        fill: (H, W, 3) float32 image without the object.
+        frame: (H, W, 3) float32 image with the object.
+        mask: (H, W) bool mask of the object.
+        context: (H, W) bool mask of the pixels beyond the margin that `fill` predicts.
+        margin: Width of the margin in pixels.
+    """
+    dilated = dilate(mask, margin)
+    depth = cv2.distanceTransform(dilated.view(np.uint8), cv2.DIST_L2, 3).clip(max=sum(mask.shape))
+    fade = np.exp(-depth / (FADE_MARGINS * margin))
+    outer, inner = spread(frame, ~dilated), spread(frame, mask)
+    own, filled, to_object = (
+        cv2.blur(cv2.transform(np.square(a - b), np.ones((1, 3))), (3, 3))
+        for a, b in ((frame, outer), (fill, outer), (frame, inner))
+    )
+    keep = (np.minimum(filled, 2 * to_object) / (own + 1e-12) - 1).clip(0, 1) * ~mask
+    fill = fill + fade[..., None] * spread(frame - fill, context)
+    return fill + keep[..., None] * (frame - fill)

@@ -1,0 +1,108 @@
+"""Fill parts of a single image from their surroundings."""
+
+from collections.abc import Callable
+
+import cv2
+import numpy as np
+import patchmatch
+
+from omni.geometry.labels import dilate, find_bounding_box
+
+__all__ = ["inpaint_spatial", "spread", "synthesize_texture"]
+
+PATCH_RADIUS_PX = 3
+"""Radius of the patches that texture is made of. Thinner gaps are interpolated."""
+
+MAX_SYNTHESIS_PIXELS = 40_000
+"""Larger regions are synthesized at a lower resolution, which bounds the time."""
+
+COARSE_WEIGHT = 0.05
+"""Weight of each pyramid level of `spread` relative to the next finer one."""
+
+OUTLIER_PERCENT = 0.5
+"""Percentage of the darkest and of the brightest values that quantization clips."""
+
+
+def spread(values: np.ndarray, weight: np.ndarray, smoothing: int = 0) -> np.ndarray:
+    """Average weighted values with a heavy-tailed kernel, which also fills the gaps between them.
+
+    Args:
+        values: (H, W) or (H, W, C) float32 values.
+        weight: (H, W) nonnegative weights. If all are zero, so is the result.
+        smoothing: Number of the finest pyramid levels to leave out.
+    """
+    weight = weight.astype(np.float32)
+    levels = [cv2.merge([*(channel * weight for channel in cv2.split(values)), weight])]
+    while max(levels[-1].shape[:2]) > 3:
+        levels.append(cv2.pyrDown(levels[-1]))
+    total = levels.pop()
+    for index, level in reversed(list(enumerate(levels))):
+        total = cv2.pyrUp(total, dstsize=level.shape[1::-1])
+        if index >= smoothing:
+            total = cv2.scaleAdd(total, COARSE_WEIGHT, level)
+    *sums, norm = cv2.split(total)
+    norm = norm + 1e-30
+    return cv2.merge([channel / norm for channel in sums])
+
+
+def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray) -> np.ndarray:
+    """Fill pixels with nearby texture at 8-bit precision (Barnes et al., PatchMatch, 2009).
+
+    The arguments and the result are those of `inpaint_spatial`.
+    """
+    thick = ~dilate(~missing, PATCH_RADIUS_PX)
+    excluded = excluded & ~missing
+    if not thick.any() or (missing | excluded).all() or not patchmatch.patchmatch_available:
+        return inpaint_spatial(image, missing, excluded)
+    image = inpaint_spatial(image, missing, excluded)
+    box = find_bounding_box(thick, 8 * PATCH_RADIUS_PX + round(np.sqrt(thick.sum()) / 2))
+    crop, missing = image[box], (missing & dilate(thick, 2 * PATCH_RADIUS_PX))[box]
+    scale = min(1.0, np.sqrt(MAX_SYNTHESIS_PIXELS / missing.sum()))
+    small, hole, ignored = (
+        cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
+        for values in (crop, missing, excluded[box])
+    )
+    quantized, restore = _quantize(small, hole > 0, ignored > 0)
+    filled = patchmatch.inpaint(
+        quantized, hole > 0, global_mask=(ignored > 0) & (hole == 0), patch_size=PATCH_RADIUS_PX
+    )
+    filled = cv2.resize(filled, missing.shape[::-1], interpolation=cv2.INTER_CUBIC)
+    crop[missing] = restore(filled[missing])
+    return image
+
+
+def inpaint_spatial(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray) -> np.ndarray:
+    """Fill pixels smoothly at 8-bit precision (Telea, 2004).
+
+    Args:
+        image: (H, W, 3) float32 image with any value range.
+        missing: (H, W) bool mask of the pixels to fill.
+        excluded: (H, W) bool mask of the pixels not to copy from, such as moving objects.
+
+    Returns:
+        The filled (H, W, 3) image.
+    """
+    quantized, restore = _quantize(image, missing, excluded)
+    unknown = missing if (missing | excluded).all() else missing | excluded
+    filled = cv2.inpaint(quantized, unknown.astype(np.uint8), 5, cv2.INPAINT_TELEA)
+    return np.where(missing[..., None], restore(filled), image)
+
+
+def _quantize(
+    image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
+) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Return an image as uint8, and the function that converts such levels back to float32.
+
+    In linear footage, a highlight can be a thousand times as bright as the surroundings of the
+    missing pixels. The levels are therefore logarithmic above the brightness of those surroundings.
+    """
+    usable = ~missing if (missing | excluded).all() else ~(missing | excluded)
+    known = image[usable] if usable.any() else image
+    rim = image[usable & dilate(missing, PATCH_RADIUS_PX)]
+    darkest, dark, brightest = np.percentile(rim if rim.size else known, [5, 25, 95])
+    low, high = np.percentile(known, [OUTLIER_PERCENT, 100 - OUTLIER_PERCENT])
+    low, high = float(min(low, darkest)), float(max(high, brightest))
+    knee = max(2 * float(max(abs(dark), dark - low)), 1e-4 * (high - low), 1e-12)
+    step = max(float(np.log1p((high - low) / knee)), 1e-12) / 255
+    quantized = np.rint(np.log1p((image.clip(low, high) - low) / knee) / step).astype(np.uint8)
+    return quantized, lambda levels: low + knee * np.expm1(step * levels.astype(np.float32))

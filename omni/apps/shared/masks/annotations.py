@@ -1,0 +1,161 @@
+"""Read what the user selected: `--masks`, `--object`, `--label` and drawings in the viewer."""
+
+import logging
+from collections.abc import Callable, Mapping
+from functools import reduce
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+
+from omni.apps.shared.masks.logos import covers_static_logo
+from omni.apps.shared.masks.video import propagate_labels
+from omni.errors import OmniError
+from omni.geometry.labels import PackedLabels
+from omni.io.video.source import VideoSource
+from omni.pipeline import (
+    EditLog,
+    Objects,
+    Run,
+    RunStage,
+    get_labels,
+    open_run,
+    require_label,
+    resolve_masks,
+)
+from omni.storage.store import UNKNOWN_LABEL
+
+__all__ = ["list_viewer_images", "open_labeled_run", "read_viewer_masks", "select_objects"]
+
+MAX_MASKED_FRACTION = 0.9
+"""Masks that cover more of the frame are rejected, because too little background remains."""
+
+log = logging.getLogger(__name__)
+
+
+def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:
+    """Return the paths of the paint layers or masks drawn in the viewer, by frame index.
+
+    Raises:
+        OmniError: The run has no image of this kind.
+    """
+    paths = EditLog(folder).image_paths(kind)
+    if not paths:
+        option = "--image" if kind == "paint" else "--masks or --object"
+        raise OmniError(
+            f"no {kind} is saved in {folder}: pass {option}, or draw in `omni view {folder}`"
+        )
+    return paths
+
+
+def read_viewer_masks(folder: Path) -> dict[int, np.ndarray]:
+    """Read the (H, W) uint8 label maps drawn in the viewer, by frame index."""
+    list_viewer_images(folder, "mask")  # raises if there are none
+    return EditLog(folder).read_masks()
+
+
+def open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
+    """Preprocess a run without fitting it, and check that it has an object with this label.
+
+    Raises:
+        OmniError: The run cannot be opened, or it has no such object.
+    """
+    run = open_run(path, video, RunStage.PREPROCESS, device)
+    require_label(get_labels(run.store), label)
+    return run
+
+
+def select_objects(
+    run: Path | str,
+    folder: Path,
+    source: VideoSource,
+    masks: Path | str | None,
+    objects: Objects,
+    label: int | None,
+    static_mask: bool | None,
+    device: str | None,
+    default_to_all: bool = False,
+    on_validated: Callable[[], object] = lambda: None,
+) -> tuple[Run, PackedLabels, PackedLabels | None]:
+    """Validate a selection of objects, then complete the run and track the masks if necessary.
+
+    `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
+    stands for all of the run's objects. `on_validated` is called before the fit and the tracking.
+    See `inpaint_video` for the other arguments.
+
+    Returns:
+        The run; (H, W) uint8 labels by frame index, which are 0 outside the selected objects; and
+        the labels of the objects that `label` leaves out, unless the run has them itself.
+
+    Raises:
+        OmniError: The masks are missing, empty or nearly full, or the label does not exist.
+    """
+    label_maps: Mapping[int, np.ndarray] | None
+    label_maps = resolve_masks(masks, objects, source, folder, device)
+    is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
+    is_unmasked = label_maps is None and not EditLog(folder).image_paths("mask")
+    if is_unmasked and (default_to_all or label is not None):
+        label_maps, is_sparse = _read_run_objects(run, source, label, device)
+    label_maps = label_maps or read_viewer_masks(folder)
+    require_label(label_maps.values(), label)
+    selected = _keep_selected(label_maps, label)
+    if static_mask:  # the union is what must leave some background
+        selected = PackedLabels([(0, reduce(np.maximum, selected.values()))])
+    masked_fraction = float(np.mean([(labels > 0).mean() for labels in selected.values()]))
+    if not 0 < masked_fraction < MAX_MASKED_FRACTION:
+        problem = "cover nearly everything" if masked_fraction else "are empty"
+        origin = "from --object" if objects else f"in {masks or folder}"
+        raise OmniError(f"the masks {origin} {problem}: mask only the objects")
+    on_validated()
+    opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
+    if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
+        mask = next(iter(selected.values()))
+        selected = PackedLabels((t, mask) for t in range(len(source)))
+    elif static_mask is False or is_sparse:
+        tracked = propagate_labels(opened, source.contrast_enhanced(), label_maps)
+        label_maps = PackedLabels(enumerate(tracked))
+        selected = _keep_selected(label_maps, label)
+    if label is None or (is_unmasked and not is_sparse):
+        return opened, selected, None
+    others = ((t, k * ((k != label) & (k != UNKNOWN_LABEL))) for t, k in label_maps.items())
+    return opened, selected, PackedLabels(others)
+
+
+def _read_run_objects(
+    run: Path | str, source: VideoSource, label: int | None, device: str | None
+) -> tuple[PackedLabels, bool]:
+    """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
+    if label is not None:
+        store = open_labeled_run(run, source, label, device).store
+    elif (store := open_run(run, source, RunStage.PREPROCESS, device).store).labels is None:
+        store = open_run(run, source, RunStage.OBJECTS, device).store
+    label_maps = PackedLabels(
+        (t, store.labels_to_video_size(labels))
+        for t, labels in enumerate(get_labels(store))
+        if (labels != UNKNOWN_LABEL).any()
+    )
+    if not any(labels.any() for labels in label_maps.values()):
+        raise OmniError(
+            f"no moving objects were found in {source.path}: select one with --object or --masks"
+        )
+    return label_maps, len(label_maps) < len(source)
+
+
+def _keep_selected(label_maps: Mapping[int, np.ndarray], label: int | None) -> PackedLabels:
+    """Set the unknown pixels to 0 and, if `label` is given, the other objects too."""
+    return PackedLabels(
+        (t, labels * (labels != UNKNOWN_LABEL if label is None else labels == label))
+        for t, labels in label_maps.items()
+    )
+
+
+def _is_logo_mask(masks: Mapping[int, np.ndarray], source: VideoSource) -> bool:
+    """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
+    if len(masks) != 1:
+        return False
+    sampled = set(np.linspace(0, len(source) - 1, 12).astype(int).tolist())
+    frames = (frame for t, frame in enumerate(source) if t in sampled)
+    is_logo = covers_static_logo(next(iter(masks.values())) > 0, frames)
+    if is_logo:
+        log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")
+    return is_logo

@@ -1,0 +1,114 @@
+"""Separate moving objects from the background by their optical flow.
+
+A homography models the background motion between two frames. Pixels whose flow deviates from it
+move independently. This distinguishes objects that have similar colors.
+"""
+
+from collections.abc import Iterator
+
+import cv2
+import numpy as np
+from scipy.ndimage import gaussian_filter1d
+
+from omni.apps.shared.masks.refinement import discount_logits
+from omni.correspondences import FlowGraph
+from omni.geometry.coords import inside, length, pixel_centers
+
+__all__ = [
+    "compute_motion_logits",
+    "iterate_residuals",
+    "suppress_boundary_logits",
+]
+
+GRID_STEP_PX = 2
+"""Spacing of the grid on which flow is sampled, in processing pixels."""
+
+FLOW_TOLERANCE_PX = 1.5
+"""Largest forward-backward error of reliable flow, and the RANSAC inlier threshold."""
+
+MAX_FIT_POINTS = 800
+"""Number of background pixels sampled to fit a homography."""
+
+MIN_FIT_POINTS = 50
+"""Minimum number of reliable pixels for a homography or histogram."""
+
+MIN_INLIER_FRACTION = 0.4
+"""Homographies with a lower fraction of inliers are discarded."""
+
+NUM_BINS = 24
+"""Number of logarithmic histogram bins from `MIN_RESIDUAL_PX` to `MAX_RESIDUAL_PX`."""
+
+MIN_RESIDUAL_PX = 0.25
+
+MAX_RESIDUAL_PX = 64.0
+
+MAX_MOTION_LOGIT = 4.0
+"""Largest magnitude of the logit that motion contributes."""
+
+
+def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> np.ndarray:
+    """Compute foreground logits from the motion of each pixel relative to the background.
+
+    Args:
+        t: Index of the frame.
+        flow_graph: Stored flows.
+        logits: (H, W) float32 coarse foreground logits.
+
+    Returns:
+        Logits on a grid with spacing `GRID_STEP_PX`; 0 where flow is unreliable or uninformative.
+    """
+    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
+    size = grid.shape[:2]
+    region = cv2.resize(logits, size[::-1], interpolation=cv2.INTER_AREA).ravel() > 0
+    residual = np.full(region.shape, -1, np.float32)
+    for _, reliable, distance in iterate_residuals(
+        t, flow_graph, grid.reshape(-1, 2), np.flatnonzero(~region)
+    ):
+        residual = np.where(reliable, np.maximum(residual, distance), residual)
+    bins = np.log2(np.clip(residual, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX) * (
+        (NUM_BINS - 1) / np.log2(MAX_RESIDUAL_PX / MIN_RESIDUAL_PX)
+    )
+    bins, known = bins.astype(int), residual >= 0
+    if min((known & region).sum(), (known & ~region).sum()) < MIN_FIT_POINTS:
+        return np.zeros(size, np.float32)
+    foreground, background = (
+        gaussian_filter1d(np.bincount(bins[selection], minlength=NUM_BINS) / selection.sum(), 1)
+        for selection in (known & region, known & ~region)
+    )
+    ratio = np.log((foreground + 1e-3) / (background + 1e-3)).clip(
+        -MAX_MOTION_LOGIT, MAX_MOTION_LOGIT
+    )
+    return discount_logits(np.where(known, ratio[bins], 0).astype(np.float32), region).reshape(size)
+
+
+def suppress_boundary_logits(logits: np.ndarray) -> np.ndarray:
+    """Zero a 2D grid of motion logits next to sign changes, where flow is unreliable."""
+    kernel = np.ones((3, 3), np.uint8)
+    return np.maximum(cv2.erode(logits, kernel), 0) + np.minimum(cv2.dilate(logits, kernel), 0)
+
+
+def iterate_residuals(
+    t: int, flow_graph: FlowGraph, points: np.ndarray, background: np.ndarray
+) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
+    """Compare each stored flow from frame `t` with a homography fitted to `points[background]`.
+
+    Yields:
+        The frame gap, an (N,) mask of reliable flow, and the (N,) residuals in pixels.
+    """
+    samples = background[
+        np.linspace(0, len(background) - 1, min(MAX_FIT_POINTS, len(background))).astype(int)
+    ]
+    for other in (t + step for gap in flow_graph.gaps for step in (-gap, gap)):
+        if not (0 <= other < flow_graph.num_frames and flow_graph.has_pair(t, other)):
+            continue
+        flow_xy, error = flow_graph.advect(t, other, points)
+        reliable = (error < FLOW_TOLERANCE_PX) & inside(flow_xy, flow_graph.size)
+        fitted = samples[reliable[samples]]
+        if len(fitted) < MIN_FIT_POINTS:
+            continue
+        homography, inliers = cv2.findHomography(
+            points[fitted], flow_xy[fitted], cv2.RANSAC, FLOW_TOLERANCE_PX
+        )
+        if homography is not None and inliers.mean() >= MIN_INLIER_FRACTION:
+            expected = cv2.perspectiveTransform(points[None], homography)[0]
+            yield abs(other - t), reliable, length(flow_xy - expected)

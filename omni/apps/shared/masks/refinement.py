@@ -1,0 +1,133 @@
+"""Align coarse masks with the edges of an image.
+
+Color models of foreground and background (GrabCut, Rother et al., 2004) are combined with the
+coarse mask by edge-aware weighted least squares smoothing (Farbman et al., 2008).
+"""
+
+import cv2
+import numpy as np
+from scipy.sparse.linalg import LinearOperator, cg
+
+__all__ = ["discount_logits", "refine_logits"]
+
+NUM_COLOR_SAMPLES = 20_000
+"""Approximate number of pixels to which the color models are fitted."""
+
+MIN_COLOR_SAMPLES = 50
+"""Minimum number of samples in each of foreground and background."""
+
+NUM_COLOR_BINS = 32
+"""Number of bins per channel in the color lookup table."""
+
+MAX_COLOR_LOGIT = 4.0
+"""Largest magnitude of the logit that color contributes."""
+
+DENSITY_FLOOR = 1e-12 / (2 * np.pi) ** 1.5
+"""Added to both color densities, so that colors that fit neither model get a logit of 0."""
+
+DATA_WEIGHT = 0.07
+"""Weight of the data term relative to the smoothness term."""
+
+EDGE_SENSITIVITY = 2.0
+"""Decay rate of the smoothness weight with the normalized squared color difference."""
+
+SOLVER_TOLERANCE = 1e-2
+"""Relative residual at which the conjugate gradient solver stops."""
+
+MAX_SOLVER_ITERATIONS = 40
+
+
+def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
+    """Refine coarse foreground logits with the colors and edges of an image.
+
+    Args:
+        image: (H, W, 3) uint8 RGB image.
+        logits: (H, W) float32 coarse foreground logits.
+
+    Returns:
+        (H, W) float32 refined logits.
+    """
+    unary = logits + _compute_color_logits(image, logits)
+    lab = cv2.cvtColor(image, cv2.COLOR_RGB2LAB).astype(np.float32)
+    horizontal, vertical = (np.square(np.diff(lab, axis=axis)).sum(-1) for axis in (1, 0))
+    scale = EDGE_SENSITIVITY / max(1.0, float(horizontal.mean() + vertical.mean()))
+    horizontal, vertical = (np.exp(-scale * contrast) + 1e-3 for contrast in (horizontal, vertical))
+    diagonal = np.full(logits.shape, DATA_WEIGHT, np.float32)
+    diagonal[:, :-1] += horizontal
+    diagonal[:, 1:] += horizontal
+    diagonal[:-1] += vertical
+    diagonal[1:] += vertical
+
+    def multiply_system(values: np.ndarray) -> np.ndarray:
+        """Multiply by the system matrix, which couples each pixel to its four neighbors."""
+        x = values.reshape(logits.shape)
+        result = diagonal * x
+        result[:, :-1] -= horizontal * x[:, 1:]
+        result[:, 1:] -= horizontal * x[:, :-1]
+        result[:-1] -= vertical * x[1:]
+        result[1:] -= vertical * x[:-1]
+        return result.ravel()
+
+    system_shape = (logits.size, logits.size)
+    solution, _ = cg(
+        LinearOperator(system_shape, multiply_system, dtype=np.float32),
+        DATA_WEIGHT * unary.ravel(),
+        x0=unary.ravel(),
+        M=LinearOperator(system_shape, lambda x: x.ravel() / diagonal.ravel(), dtype=np.float32),
+        rtol=SOLVER_TOLERANCE,
+        maxiter=MAX_SOLVER_ITERATIONS,
+    )
+    return solution.reshape(logits.shape).astype(np.float32)
+
+
+def discount_logits(logits: np.ndarray, region: np.ndarray) -> np.ndarray:
+    """Scale the logits of a cue by how well it separates foreground from background.
+
+    The factor is Youden's J statistic, squared because neighboring pixels are correlated.
+
+    Args:
+        logits: Foreground logits of any shape.
+        region: Approximate bool foreground mask of the same shape, neither empty nor full.
+    """
+    youden_index = float((logits[region] > 0).mean() - (logits[~region] > 0).mean())
+    return logits * max(0.0, youden_index) ** 2
+
+
+def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
+    """Compute (H, W) logits from Gaussian mixtures of the foreground and background colors."""
+    step = max(1, round(np.sqrt(logits.size / NUM_COLOR_SAMPLES)))
+    samples = np.ascontiguousarray(image[::step, ::step])
+    region = (logits[::step, ::step] > 0).astype(np.uint8)
+    if not MIN_COLOR_SAMPLES <= region.sum() <= region.size - MIN_COLOR_SAMPLES:
+        return np.zeros_like(logits)
+    background, foreground = np.zeros((1, 65)), np.zeros((1, 65))
+    cv2.setRNGSeed(0)
+    # With zero iterations, GrabCut only fits the mixtures.
+    cv2.grabCut(samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK)
+    levels = (np.arange(NUM_COLOR_BINS) + 0.5) * (256 / NUM_COLOR_BINS)
+    colors = np.stack(np.meshgrid(levels, levels, levels, indexing="ij"), -1).reshape(-1, 3)
+    ratio = np.log(
+        (_evaluate_mixture(foreground, colors) + DENSITY_FLOOR)
+        / (_evaluate_mixture(background, colors) + DENSITY_FLOOR)
+    )
+    red, green, blue = np.moveaxis(image // (256 // NUM_COLOR_BINS), -1, 0).astype(np.int32)
+    color_logits = ratio.clip(-MAX_COLOR_LOGIT, MAX_COLOR_LOGIT).astype(np.float32)[
+        (red * NUM_COLOR_BINS + green) * NUM_COLOR_BINS + blue
+    ]
+    return discount_logits(color_logits, logits > 0)
+
+
+def _evaluate_mixture(mixture: np.ndarray, colors: np.ndarray) -> np.ndarray:
+    """Return the (N,) density of (N, 3) colors under a (1, 65) GrabCut model of five Gaussians."""
+    from scipy.stats import Covariance, multivariate_normal  # slow to import
+
+    weights, means, covariances = np.split(mixture[0], (5, 20))
+    total = np.zeros(len(colors))
+    for weight, mean, covariance in zip(
+        weights, means.reshape(5, 3), covariances.reshape(5, 3, 3), strict=True
+    ):
+        if weight > 0:
+            # A Cholesky factor also accepts the nearly singular covariances of gray images.
+            factor = Covariance.from_cholesky(np.linalg.cholesky(covariance))
+            total += weight * multivariate_normal.pdf(colors, mean, factor)
+    return total

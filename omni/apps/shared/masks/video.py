@@ -1,0 +1,150 @@
+"""Label every frame of a video from annotated ones, and cache SAM 2's output in the run."""
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from omni.apps.shared.masks.propagation import MaskPropagator
+from omni.correspondences import FlowGraph
+from omni.errors import OmniError
+from omni.geometry.coords import resize_frame
+from omni.io.video.source import VideoSource
+from omni.pipeline import (
+    Run,
+    RunStage,
+    inference_device,
+    is_preprocessed,
+    open_run,
+    resolve_settings,
+)
+from omni.preprocess import Sam2, Segmenter, optional_weights, published_name
+from omni.runtime.archives import load_cached_arrays, save_cached_arrays
+from omni.runtime.device import choose_device
+from omni.runtime.files import read_json
+from omni.runtime.hashing import digest
+from omni.runtime.progress import progress_bar
+from omni.runtime.spooling import spool_frames
+from omni.runtime.threads import map_in_order
+from omni.storage.layout import RunPaths
+
+__all__ = ["compute_logits", "load_logits", "make_flow_propagator", "propagate_labels"]
+
+RECENT_FRAMES = 15
+"""Length of SAM 2's memory, as in its training. Preprocessing uses a shorter and faster one."""
+
+
+def propagate_labels(
+    run: Run | Path,
+    video: VideoSource,
+    masks: Mapping[int, np.ndarray],
+    unknown: int | None = None,
+    device: str | None = None,
+) -> Iterator[np.ndarray]:
+    """Label every frame, using SAM 2 if it is available and optical flow otherwise.
+
+    Args:
+        run: Open run, or a run folder. The video is preprocessed into it only if flow is needed.
+        video: Contrast-enhanced source video.
+        masks: (H, W) uint8 labels by frame index.
+        unknown: Label for uncertain pixels. If None, they get the most likely label.
+        device: Compute device, unless the run is open. Defaults to the run's setting.
+
+    Returns:
+        An iterator over (H, W) uint8 labels, which are 0 outside the processed region.
+
+    Raises:
+        OmniError: The masks show no object.
+    """
+    region = video.region(0)
+    propagator = MaskPropagator({t: region.crop(labels) for t, labels in masks.items()})
+    if not (num_objects := len(propagator.values) - 1):
+        raise OmniError("the masks are empty: mark an object inside the processed region")
+    cache: Path | None
+    if isinstance(run, Run):
+        cache, sam_device = run.folder, run.device
+    else:
+        cache = run if is_preprocessed(run, video) else None
+        sam_device = choose_device(inference_device(resolve_settings(run), device))
+    if cache is None or not load_logits(propagator, len(video), sam_device, cache):
+        if weights := optional_weights("sam2"):
+            network, frames = Sam2(weights.path, sam_device), map(region.crop, video)
+            with progress_bar("tracking masks", len(video) * num_objects, unit="masks") as bar:
+                for _ in compute_logits(propagator, network, frames, len(video), cache):
+                    bar.update()
+        else:
+            if not isinstance(run, Run):
+                run = open_run(run, video, RunStage.PREPROCESS, device)
+            propagator = make_flow_propagator(run, masks)
+
+    def label_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
+        t, frame = item
+        return region.paste(propagator.labels(t, region.crop(frame), unknown))
+
+    return map_in_order(label_frame, enumerate(video))
+
+
+def make_flow_propagator(run: Run, masks: Mapping[int, np.ndarray]) -> MaskPropagator:
+    """Build a propagator of (H, W) uint8 labels that can do without SAM 2, by flow and pins."""
+    cropped = {t: run.store.region.crop(labels) for t, labels in masks.items()}
+    return MaskPropagator(cropped, FlowGraph(run.store), run.predictor.control_points())
+
+
+def load_logits(
+    propagator: MaskPropagator, num_frames: int, device: torch.device, run: Path
+) -> bool:
+    """Fill `propagator.sam_logits` from the cache of a run folder; return whether it had them."""
+    cached = load_cached_arrays(RunPaths(run).mask_logits, _hash_inputs(propagator, device, run))
+    logits = cached.get("logits", np.empty(0))
+    if logits.ndim != 4 or logits.shape[:2] != (num_frames, len(propagator.values) - 1):
+        return False
+    propagator.sam_logits.update(enumerate(logits))
+    return True
+
+
+def compute_logits(
+    propagator: MaskPropagator,
+    network: Sam2,
+    frames: Iterable[np.ndarray],
+    num_frames: int,
+    run: Path | None,
+) -> Iterator[None]:
+    """Fill `propagator.sam_logits` with SAM 2, yielding once for each object in each frame.
+
+    Args:
+        propagator: Propagator with the annotated masks.
+        network: SAM 2.
+        frames: All (H, W, 3) uint8 RGB frames of the processed region.
+        num_frames: Number of frames.
+        run: Run folder that caches the result. None disables the cache.
+
+    Raises:
+        OmniError: The temporary folder has no room for the frames.
+    """
+    objects, size = propagator.list_object_masks(), (network.side, network.side)
+    key = "" if run is None else _hash_inputs(propagator, network.device, run)
+    incomplete = defaultdict[int, dict[int, np.ndarray]](dict)
+    with spool_frames((resize_frame(frame, size) for frame in frames), num_frames) as resized:
+        segmenter = Segmenter(resized, lambda: network, recent_frames=RECENT_FRAMES)
+        for index, t, logits in segmenter.propagate(objects):
+            incomplete[t][index] = logits.astype(np.float16)
+            if len(incomplete[t]) == len(objects):
+                found = incomplete.pop(t)
+                propagator.sam_logits[t] = np.stack([found[k] for k in sorted(found)])
+            yield
+    if run is not None:
+        stacked = np.stack([propagator.sam_logits[t] for t in range(num_frames)])
+        save_cached_arrays(RunPaths(run).mask_logits, key, {"logits": stacked})
+
+
+def _hash_inputs(propagator: MaskPropagator, device: torch.device, run: Path) -> str:
+    """Hash the inputs of SAM 2: weights, device type, masks and video."""
+    objects = [
+        {t: hashlib.sha256(np.packbits(mask).data).hexdigest() for t, mask in masks.items()}
+        for masks in propagator.list_object_masks()
+    ]
+    video = read_json(RunPaths(run).manifest)["stages"].get("frames")
+    return digest(published_name("sam2"), device.type, objects, video)

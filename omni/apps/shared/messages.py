@@ -1,0 +1,31 @@
+"""Lines that several commands print."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from omni.io.video.source import VideoSource
+
+__all__ = ["describe_frames", "format_percent", "print_unseen"]
+
+
+def format_percent(fraction: float) -> str:
+    """Format a fraction without rounding a positive value to zero.
+
+    >>> [format_percent(fraction) for fraction in (0, 0.0003, 0.25)]
+    ['0.0 %', 'less than 0.1 %', '25.0 %']
+    """
+    return "less than 0.1 %" if 0 < fraction < 0.001 else f"{100 * fraction:.1f} %"
+
+
+def print_unseen(out: Path, fraction: float) -> None:
+    """Print the fraction of the masked area that had to be synthesized."""
+    print(f"{out}: {format_percent(fraction)} of the masked area is not visible in any frame")
+
+
+def describe_frames(video: "VideoSource", fractions: Mapping[int, float]) -> str:
+    """List frames and name the worst one, given the affected fraction by frame index."""
+    worst, format_frames = max(fractions, key=fractions.__getitem__), video.timeline.format_frames
+    where = f"worst in frame {format_frames([worst])}: " if len(fractions) > 1 else ""
+    return f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"

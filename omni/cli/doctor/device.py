@@ -1,0 +1,321 @@
+"""Compare a GPU with the CPU on a generated clip, for `omni doctor --gpu`.
+
+Most checks give both devices the same parameters and inputs, so their results may differ only by
+rounding. Whole fits draw different random samples, and are compared loosely.
+"""
+
+import importlib.util
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.cli.doctor.findings import Finding
+from omni.config import Config, FlowConfig, load_config
+from omni.correspondences.tracker import FlowTracker
+from omni.errors import OmniError
+from omni.evaluation.example import render_example
+from omni.field.checkpoint import load_field
+from omni.field.model.encodings import GridEncoding, TcnnGridEncoding
+from omni.field.motion import MotionField
+from omni.field.training.optimizer import make_optimizer
+from omni.field.training.sampling import Batch
+from omni.field.training.trainer import Trainer
+from omni.field.training.update import CapturedUpdate, Update, term_weights
+from omni.geometry.coords import length
+from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.stages.long_tracks import track_windows
+from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.registry import resolve_provider
+from omni.preprocess.pipeline import prepare
+from omni.preprocess.pretrained.weights import find_weights
+from omni.storage.store import Store
+from omni.tracking.predictor import TrackPredictor
+
+__all__ = ["check_device"]
+
+CLIP_FRAMES = 8
+CLIP_SIZE = (96, 128)
+
+SETTINGS = """
+    device=cpu data.resolution=0 flow.provider=dis descriptors.provider=none objects.provider=none
+    sampling.num_tracks=600 sampling.held_out=0.2 optim.warm_start_steps=60 optim.steps=30
+""".split()
+
+MODELS = {
+    "grid couplings and voxels": [],
+    "MLP couplings and hash grid": """
+        model.conditioner=mlp model.couplings=3 model.hidden=32 model.volume=hash
+        model.hash_log2_size=14 optim.lr_warm_start=0.003 optim.lr_bijection=0.0003
+        optim.lr_volume=0.003
+    """.split(),
+}
+"""Further settings of each fit."""
+
+TIMED_STEPS = 10
+
+GRID_SHAPE = (8, 19)
+"""Levels and base-2 logarithm of the table size of the compared hash grids: dense and hashed."""
+
+MAX_VALUE_ERROR = 2e-3
+"""Allowed relative difference of losses and features."""
+
+MAX_GRADIENT_ERROR = 0.02
+"""Allowed relative difference of gradients, which rounding can move across a cell's border."""
+
+MAX_TRACK_ERROR_PX = 0.1
+TRACK_PERCENTILE = 90
+"""Allowed distance between tracks at this percentile. Rounding can flip a choice of surface."""
+
+FIT_TOLERANCE = (1.5, 0.1)
+"""Factor on the CPU's held-out error, and margin in pixels, that another fit may reach."""
+
+FLOW_TOLERANCE = (0.05, 0.1)
+"""Allowed mean difference of half-precision flow: a fraction of its length, and pixels."""
+
+ADVICE = "use --set device=cpu for now, and paste this output into a bug report"
+
+_CPU = torch.device("cpu")
+
+
+def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterator[Finding]:
+    """Run the tracker, two fits and RAFT on a device and on the CPU, and report the differences.
+
+    A check that crashes yields a problem, and the others still run.
+
+    Args:
+        device: Device to check. The CPU is compared with itself.
+        overrides: Settings of RAFT, such as `flow.weights=FILE`.
+
+    Raises:
+        OmniError: An override is invalid or not a flow setting.
+    """
+    if others := [text for text in overrides if not text.strip().startswith("flow.")]:
+        raise OmniError(f"--set {others[0]} has no effect on this check: give only flow settings")
+    flow = load_config(overrides=[*overrides, "flow.provider=raft"]).flow
+    with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        comparison = _Comparison(device, Path(folder))
+        checks: dict[str, Callable[[], Iterator[Finding]]] = {
+            "device": partial(_describe_device, device),
+            "tracker": comparison.check_tracker,
+            **{name: partial(comparison.check_fit, name) for name in MODELS},
+            "tiny-cuda-nn": partial(_check_tiny_cuda_nn, device),
+            "RAFT": partial(comparison.check_flow, flow),
+        }
+        for name, check in checks.items():
+            try:
+                for finding in check():
+                    yield replace(finding, message=f"{name}: {finding.message}")
+            except Exception as error:  # drivers and extensions can raise any exception
+                yield Finding("problem", f"{name}: {_describe_crash(error)}", ADVICE)
+
+
+@dataclass
+class _Comparison:
+    """The checks that share a clip, which is preprocessed on the CPU in `folder`."""
+
+    device: torch.device
+    folder: Path
+
+    @cached_property
+    def video(self) -> np.ndarray:
+        """Frames (T, H, W, 3) of the clip."""
+        return render_example(CLIP_FRAMES, CLIP_SIZE)
+
+    @cached_property
+    def store(self) -> Store:
+        """The preprocessed clip."""
+        np.save(path := self.folder / "clip.npy", self.video)
+        return prepare(path, self.folder / "run", load_config("", SETTINGS), progress=False)
+
+    @property
+    def queries(self) -> np.ndarray:
+        """A grid of queries (N, 3) in the middle frame."""
+        return self.store.region.grid_queries(CLIP_FRAMES // 2, min(CLIP_SIZE) // 8)
+
+    def check_tracker(self) -> Iterator[Finding]:
+        """Compare the tracks that the selection network chooses from the same flows."""
+        trackers = (FlowTracker(self.store, device=device) for device in (_CPU, self.device))
+        expected, actual = (
+            TrackPredictor(flow, None, len(self.queries)).select(self.queries) for flow in trackers
+        )
+        yield _compare_tracks("tracks", actual.xy, expected.xy)
+
+    def check_fit(self, model: str) -> Iterator[Finding]:
+        """Compare the results from one checkpoint, and then two independent fits."""
+        config = load_config("", [*SETTINGS, *MODELS[model]])
+        reference = self._fit(config, _CPU, f"{model} reference.pt")
+        cpu_error, cpu_speed = reference.evaluate()["mean"], _measure_speed(reference)
+        yield from self._check_checkpoint(reference)
+        _reset_peak_memory(self.device)
+        trainer = self._fit(config, self.device, f"{model}.pt")
+        error, (factor, margin) = trainer.evaluate()["mean"], FIT_TOLERANCE
+        limit = factor * cpu_error + margin
+        yield _judge(
+            error <= limit and not trainer.diverged,
+            f"held-out error {error:.2f} px (CPU {cpu_error:.2f}, limit {limit:.2f}), "
+            f"{trainer.rollbacks} rollbacks",
+        )
+        speed = f"{_measure_speed(trainer):.1f} steps/s (CPU {cpu_speed:.1f})"
+        yield Finding("ok", speed + _describe_memory(self.device))
+        if isinstance(trainer.update, CapturedUpdate):
+            if trainer.update.capture_failed:
+                yield Finding("note", "CUDA graph not captured", "fits are correct, but slower")
+            else:
+                yield Finding("ok", "CUDA graph captured")
+
+    def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
+        track_windows(self.store, config, device)
+        trainer = Fit.plan(self.store, config, self.folder / name).make_trainer(self.store, device)
+        trainer.run()
+        return trainer
+
+    def _check_checkpoint(self, trainer: Trainer) -> Iterator[Finding]:
+        """Compare the loss and the gradients of one batch, and the tracks, of a saved field."""
+        store, config, batch = self.store, trainer.config, trainer.sampler.draw()
+        losses, gradients, tracks = [], [], []
+        for device in (self.device, _CPU):
+            field = load_field(trainer.path, store.num_frames, store.size, device)[0]
+            tracks.append(MotionField.single(store, field).track(self.queries).xy)
+            optimizer = make_optimizer(field.requires_grad_(), config.optim)
+            moved = Batch(*(value.to(device) for value in vars(batch).values()))
+            weights = term_weights(config.loss, 1.0)
+            losses.append(Update(field, optimizer).compute_gradients(moved, weights)[0]["total"])
+            groups = (group["params"] for group in optimizer.param_groups)
+            gradients.append([_join_gradients(parameters) for parameters in groups])
+        yield _compare_tensors("losses of one batch", losses[:1], losses[1:], MAX_VALUE_ERROR)
+        yield _compare_tensors("gradients", gradients[0], gradients[1], MAX_GRADIENT_ERROR)
+        yield _compare_tracks("tracks of one checkpoint", tracks[0], tracks[1])
+
+    def check_flow(self, config: FlowConfig) -> Iterator[Finding]:
+        """Compare RAFT's prediction for a batch of two pairs, one of them with an initial flow."""
+        if not config.weights:
+            try:
+                find_weights(f"raft-{config.raft}")
+            except OmniError as error:
+                reason, _, remedy = str(error).rpartition("): ")
+                yield Finding("note", f"not checked, because {reason})", remedy)
+                return
+        _reset_peak_memory(self.device)
+        video, flows, seconds = self.video, [], []
+        flow_init = np.ones((*CLIP_SIZE, 2), np.float32)
+        pairs = [(video[0], video[1], None), (video[1], video[3], flow_init)]
+        for device in (self.device, _CPU):
+            provider = resolve_provider(config, str(device))
+            assert isinstance(provider, RaftFlow)
+            network = provider.network  # refinement runs on the host, and would hide its errors
+            if device != _CPU:
+                network.predict(pairs)  # the first call loads the kernels
+            start = time.perf_counter()
+            flows.append(np.stack(network.predict(pairs)))
+            seconds.append(time.perf_counter() - start)
+        distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
+        limit = fraction * length(flows[1]).mean() + margin
+        yield _judge(distance <= limit, f"flows differ by {distance:.2g} px (limit {limit:.2g})")
+        speed = f"{seconds[0]:.2f} s for two pairs (CPU {seconds[1]:.2f}) with {provider.name}"
+        yield Finding("ok", speed + _describe_memory(self.device))
+
+
+def _check_tiny_cuda_nn(device: torch.device) -> Iterator[Finding]:
+    """Compare the features and gradients of tiny-cuda-nn's hash grid with PyTorch's on the CPU."""
+    if device.type != "cuda" or importlib.util.find_spec("tinycudann") is None:
+        yield Finding("note", "not used on this device; PyTorch computes the hash grid")
+        return
+    with torch.cuda.device(device):
+        fast = TcnnGridEncoding(*GRID_SHAPE)
+    plain, generator = GridEncoding(*GRID_SHAPE), torch.Generator().manual_seed(0)
+    plain.params.detach().uniform_(-1, 1, generator=generator)
+    fast.load_state_dict(plain.state_dict())
+    points = torch.rand(4096, 3, generator=generator)
+    # Gradients of this size occur in a fit, and half precision would round them to zero.
+    upstream = 1e-8 * torch.randn(len(points), plain.width, generator=generator)
+    features, gradients = [], []
+    for grid in (fast, plain):
+        inputs = points.to(grid.params.device, copy=True).requires_grad_()
+        features.append(grid(inputs))
+        features[-1].backward(upstream.to(inputs.device))
+        gradients.append([_join_gradients([tensor]) for tensor in (grid.params, inputs)])
+    yield _compare_tensors("features", features[:1], features[1:], MAX_VALUE_ERROR)
+    yield _compare_tensors("gradients", gradients[0], gradients[1], MAX_GRADIENT_ERROR)
+
+
+def _join_gradients(tensors: Sequence[Tensor]) -> Tensor:
+    """Concatenate the gradients of tensors, with zeros for those that have none."""
+    return torch.cat(
+        [(torch.zeros_like(t) if t.grad is None else t.grad).flatten() for t in tensors]
+    )
+
+
+@torch.no_grad()
+def _compare_tensors(
+    subject: str, actual: Sequence[Tensor], expected: Sequence[Tensor], limit: float
+) -> Finding:
+    """Judge the largest relative difference in the L1 norm, which a few outliers barely affect."""
+    pairs = zip(actual, expected, strict=True)
+    errors = [(a.cpu() - b).abs().sum() / b.abs().sum().clamp(min=1e-30) for a, b in pairs]
+    error = float(torch.stack(errors).max())
+    return _judge(error <= limit, f"{subject} differ by {error:.4%} (limit {limit:.1%})")
+
+
+def _compare_tracks(subject: str, actual: np.ndarray, expected: np.ndarray) -> Finding:
+    distance = length(actual - expected)
+    error = np.percentile(distance, TRACK_PERCENTILE)
+    return _judge(
+        error <= MAX_TRACK_ERROR_PX,
+        f"{subject} differ by {error:.2g} px at the {TRACK_PERCENTILE}th percentile "
+        f"(limit {MAX_TRACK_ERROR_PX}), at most by {distance.max():.2g} px",
+    )
+
+
+def _judge(agrees: bool, message: str) -> Finding:
+    return Finding("ok", message) if agrees else Finding("problem", message, ADVICE)
+
+
+def _measure_speed(trainer: Trainer) -> float:
+    """Return the steps per second of a finished fit, whose kernels are loaded and captured."""
+    start = time.perf_counter()
+    for _ in range(TIMED_STEPS):
+        trainer.train_step()
+    trainer.field.gain.sum().item()  # waits for the device
+    return TIMED_STEPS / (time.perf_counter() - start)
+
+
+def _describe_device(device: torch.device) -> Iterator[Finding]:
+    message = f"{device} is compared with the CPU; torch {torch.__version__}"
+    if device.type == "cuda":
+        major, minor = torch.cuda.get_device_capability(device)
+        message += f", CUDA {torch.version.cuda}, {torch.cuda.get_device_name(device)}"
+        message += f", compute capability {major}.{minor}"
+    yield Finding("ok", message)
+
+
+def _reset_peak_memory(device: torch.device) -> None:
+    if device.type == "cuda":
+        torch.cuda.reset_peak_memory_stats(device)
+
+
+def _describe_memory(device: torch.device) -> str:
+    """Return a clause on the memory of a GPU. MPS records no peak, but keeps what it has used."""
+    if device.type == "cuda":
+        return f", peak memory {torch.cuda.max_memory_allocated(device) / 1e6:.0f} MB"
+    if device.type == "mps":
+        return f", reserved memory {torch.mps.driver_allocated_memory() / 1e6:.0f} MB"
+    return ""
+
+
+def _describe_crash(error: Exception) -> str:
+    """Describe an exception in one line, with the innermost place in omni that it passed."""
+    frame, line = [
+        (frame, line)
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").startswith("omni.")
+    ][-1]
+    text = " ".join(str(error).split())[:300]
+    return f"crashed in {frame.f_globals['__name__']}:{line} ({type(error).__name__}: {text})"

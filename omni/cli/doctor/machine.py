@@ -1,0 +1,148 @@
+"""Check the installed packages and the hardware. This works even if torch does not import."""
+
+import importlib.metadata
+import importlib.util
+import os
+import platform
+import shutil
+import subprocess
+import sys
+from collections.abc import Generator, Iterator
+from pathlib import Path
+
+from omni.cli.doctor.findings import Finding
+from omni.errors import short_reason
+from omni.runtime.device import has_unusable_gpu
+from omni.runtime.memory import available_memory
+
+__all__ = ["examine_machine"]
+
+_PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
+_OPENCV_PACKAGES = (
+    "opencv-python",
+    "opencv-python-headless",
+    "opencv-contrib-python",
+    "opencv-contrib-python-headless",
+)
+_LOW_DISK_BYTES = 5e9
+_LOW_MEMORY_BYTES = 3e9
+
+
+def examine_machine(folder: Path) -> Generator[Finding, None, bool]:
+    """Yield findings on package versions, OpenCV, GPUs, memory and the disk that holds `folder`.
+
+    The generator's return value is whether PyTorch can be imported.
+    """
+    yield _check_versions()
+    yield _check_opencv()
+    torch_problem = _check_torch()
+    if torch_problem is None:
+        yield from _check_gpus()
+    else:
+        yield torch_problem
+    yield _check_memory()
+    yield _check_disk(folder)
+    return torch_problem is None
+
+
+def _check_versions() -> Finding:
+    versions = [f"{name} {_installed_version(name) or 'missing'}" for name in _PACKAGES.split()]
+    message = f"Python {platform.python_version()} on {platform.platform()}; {', '.join(versions)}"
+    if any(name.endswith("missing") for name in versions):
+        return Finding("problem", message, "reinstall omni-motion to restore the missing packages")
+    return Finding("ok", message)
+
+
+def _installed_version(name: str) -> str | None:
+    try:
+        return importlib.metadata.version(name)
+    except importlib.metadata.PackageNotFoundError:
+        return None
+
+
+def _check_opencv() -> Finding:
+    installed = [
+        f"{name} {_installed_version(name)}"
+        for name in _OPENCV_PACKAGES
+        if _installed_version(name)
+    ]
+    if len(installed) > 1:
+        names = " ".join(item.split()[0] for item in installed)
+        return Finding(
+            "problem",
+            f"OpenCV is installed {len(installed)} times ({', '.join(installed)}): they overwrite "
+            "each other's files",
+            f"pip uninstall -y {names} && pip install opencv-python",
+        )
+    repair = "pip install --force-reinstall opencv-python"
+    try:
+        import cv2
+
+        cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
+    except (ImportError, AttributeError) as error:
+        return Finding("problem", f"OpenCV does not work ({error})", repair)
+    return Finding("ok", f"OpenCV {cv2.__version__} with DIS optical flow")
+
+
+def _check_torch() -> Finding | None:
+    """Return a problem if PyTorch cannot be imported, otherwise None."""
+    try:
+        import torch  # noqa: F401 - a broken installation can fail in many ways
+    except Exception as error:
+        message = f"torch does not import ({short_reason(error)})"
+        return Finding("problem", message, "pip install --force-reinstall torch torchvision")
+    return None
+
+
+def _check_gpus() -> Iterator[Finding]:
+    import torch
+
+    if not torch.cuda.is_available():
+        if has_unusable_gpu():
+            message = f"an NVIDIA GPU is present, but torch {torch.__version__} cannot use it"
+            yield Finding(
+                "problem", message, "install the torch build for this driver: pytorch.org"
+            )
+        else:
+            yield Finding("note", "no CUDA device", "the cpu preset is used")
+        return
+    for index in range(torch.cuda.device_count()):
+        properties = torch.cuda.get_device_properties(index)
+        free, total = (size / 2**30 for size in torch.cuda.mem_get_info(index))
+        message = f"cuda:{index} {properties.name}, {free:.1f} of {total:.1f} GiB free"
+        advice = "other programs use its memory: see nvidia-smi" if free < total / 2 else ""
+        yield Finding("note" if advice else "ok", message, advice)
+    if importlib.util.find_spec("tinycudann") is None:
+        yield Finding("note", "tiny-cuda-nn is not installed", "optional; see environment.yml")
+    elif not _command_succeeds(sys.executable, "-c", "import tinycudann"):
+        yield Finding("problem", "tiny-cuda-nn does not import", "build it for this GPU and torch")
+    else:
+        yield Finding("ok", "tiny-cuda-nn")
+
+
+def _command_succeeds(*command: str) -> bool:
+    try:
+        return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+
+
+def _check_memory() -> Finding:
+    free, cores = available_memory(), os.cpu_count()
+    message = f"{free / 1e9:.1f} GB of memory available, {cores} cores"
+    if free < _LOW_MEMORY_BYTES:
+        return Finding("note", message, "use --config cpu and a lower data.resolution")
+    return Finding("ok", message)
+
+
+def _check_disk(folder: Path) -> Finding:
+    existing = next(p for p in (folder, *folder.absolute().parents) if p.exists())
+    free = shutil.disk_usage(existing).free
+    message = f"{free / 1e9:.1f} GB free at {existing.absolute()}"
+    if not os.access(existing, os.W_OK):
+        return Finding("problem", f"{existing} is read-only", "choose another run folder with -o")
+    if free < _LOW_DISK_BYTES:
+        return Finding(
+            "note", message, "a 100-frame video needs about 1 GB: free disk space or use -o"
+        )
+    return Finding("ok", message)

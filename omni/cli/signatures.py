@@ -1,0 +1,101 @@
+"""Read the options of a command from its signature and docstring; see `omni.options`."""
+
+import inspect
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, is_dataclass
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin
+
+from tyro.conf import UseAppendAction
+
+__all__ = ["Option", "call_command", "list_options"]
+
+
+@dataclass(frozen=True)
+class Option:
+    """One option or positional argument of a command.
+
+    Attributes:
+        parameter: The parameter of the command, or the field of a group of options.
+        kind: Its type, without annotations and without None.
+        flag: Long form, such as `--max-sigma`; empty for a positional argument.
+        aliases: Short forms, such as `-o`.
+        metavar: Placeholder for the value; empty to let tyro choose one.
+        help: Description on one line; empty if there is none.
+        repeatable: Whether each occurrence adds one value, as with `--set`.
+    """
+
+    parameter: inspect.Parameter
+    kind: Any
+    flag: str
+    aliases: tuple[str, ...]
+    metavar: str
+    help: str
+    repeatable: bool
+
+
+def list_options(command: Callable[..., Any]) -> dict[str, Option]:
+    """Return the options of a command by parameter name, with each group replaced by its fields."""
+    return _list_options(command, {})
+
+
+def call_command(command: Callable[..., Any], values: Mapping[str, Any]) -> Any:
+    """Call a command with values named as in `list_options`. Missing ones keep their defaults."""
+    positional, keywords = [], {}
+    for name, parameter in inspect.signature(command, eval_str=True).parameters.items():
+        if is_dataclass(parameter.annotation):
+            keywords[name] = call_command(cast(type, parameter.annotation), values)
+        elif name in values and parameter.kind is parameter.POSITIONAL_ONLY:
+            positional.append(values[name])
+        elif name in values:
+            keywords[name] = values[name]
+    return command(*positional, **keywords)
+
+
+def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dict[str, Option]:
+    """List the options of a command or group. The descriptions in `replaced` take precedence."""
+    docstring = re.sub(r"\n {8,}", " ", inspect.getdoc(owner) or "")
+    descriptions = {**dict(re.findall(r"^ {4}(\w+): (.*)", docstring, re.MULTILINE)), **replaced}
+    options: dict[str, Option] = {}
+    for name, parameter in inspect.signature(owner, eval_str=True).parameters.items():
+        if is_dataclass(parameter.annotation):
+            options |= _list_options(cast(type, parameter.annotation), descriptions)
+        else:
+            options[name] = _read_option(parameter, descriptions.get(name))
+    return options
+
+
+def _read_option(parameter: inspect.Parameter, description: str | None) -> Option:
+    if parameter.annotation is parameter.empty:
+        has_type = parameter.default not in (parameter.empty, None)
+        parameter = parameter.replace(annotation=type(parameter.default) if has_type else str)
+    hint = parameter.annotation
+    kind, *metadata = get_args(hint) if get_origin(hint) is Annotated else (hint,)
+    if get_origin(kind) in (Union, UnionType):
+        kind = next(member for member in get_args(kind) if member is not NoneType)
+    settings = {  # those of `tyro.conf.arg`, of which the outermost takes precedence
+        key: value
+        for item in metadata
+        for key in ("name", "aliases", "metavar", "help")
+        if (value := getattr(item, key, None))
+    }
+    if parameter.default is None:  # Tyro's own placeholder would mention None.
+        settings.setdefault("metavar", _name_value(kind))
+    flag = "--" + settings.get("name", parameter.name).replace("_", "-")
+    return Option(
+        parameter,
+        kind,
+        flag="" if parameter.kind is parameter.POSITIONAL_ONLY else flag,
+        aliases=tuple(settings.get("aliases", ())),
+        metavar=settings.get("metavar", ""),
+        help=description or settings.get("help", ""),
+        repeatable=UseAppendAction in metadata,
+    )
+
+
+def _name_value(kind: Any) -> str:
+    """Return a placeholder for a value of a type, such as `N`, `PATH` or `h264|hevc`."""
+    if get_origin(kind) is Literal:
+        return "|".join(map(str, get_args(kind)))
+    return "N" if kind is int else kind.__name__.upper()

@@ -1,1 +1,0 @@
-"""Data types shared by all packages: tracks, timelines and records of arrays."""

@@ -1,0 +1,17 @@
+"""Track points with optical flow alone. These long tracks supervise the field.
+
+`tracker.FlowTracker` takes each query through these steps:
+
+1. `flow` chains the stored flows through the video, from the query and from its neighbors.
+2. `selection` picks a position in each frame among these chains and the reprojections of the static
+   scene, which `scene` reconstructs.
+3. `steps` refine the track, all through `interface.Step`: by re-detection, by the cutout of its
+   object, and by the tracks that were `imported` from another tracker.
+4. `smoothing` fits a spline to the positions.
+
+`appearance` compares the colors along a track for several of them.
+"""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -1,0 +1,276 @@
+"""The stored optical flows as a graph whose nodes are frames.
+
+A link moves a point along one flow. Its forward-backward error is evaluated at the point itself,
+which is more accurate than a lookup in the stored error map.
+
+Shapes: N points, K source frames, T frames. Positions are in processing pixels.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import numpy as np
+
+from omni.geometry.bilinear import sample_flows
+from omni.geometry.coords import length
+from omni.storage.codec import (
+    COARSE_SPACING_PX,
+    CONSISTENCY_BY_CODE,
+    FLOW_SCALE,
+    unpack_consistency,
+)
+from omni.storage.store import UNKNOWN_LABEL, Store
+
+__all__ = ["FlowGraph", "sample_flow"]
+
+JACOBIAN_STEP_PX = 1.5
+"""Half-width of the central differences of the flow, wide enough to suppress quantization noise."""
+
+RELIABLE_ERROR_PX = 1.5
+"""Forward-backward error below which a pixel's flow is reliable."""
+
+MIN_RELIABLE_FRACTION = 1 / 6
+"""Fraction of reliable pixels above which a flow connects its two frames."""
+
+RELIABILITY_STRIDE_PX = 4
+"""Spacing of the pixels sampled to estimate the reliable fraction."""
+
+MIN_COMPONENT_FRAMES = 4
+"""Connected components with fewer frames are interruptions that longer flows may bridge."""
+
+CONFIDENCE_DECAY_PX2 = 8.0
+"""Sum of squared forward-backward errors at which a composed flow's confidence falls to 1/e."""
+
+_STENCIL = JACOBIAN_STEP_PX * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)
+_CENTER = _STENCIL[:1]
+
+
+class FlowLinks(NamedTuple):
+    """Result of moving N points from each of K source frames into one target frame.
+
+    Attributes:
+        xy: (K, N, 2) positions in the target frame.
+        error: (K, N) forward-backward errors in pixels.
+        sigma: (K, N) standard deviations in pixels, predicted from the frame gap and the error.
+        stretch: (K, N) RMS factor by which the Jacobian J scales an isotropic error, `|J|_F /
+            sqrt(2)`. It is 1 for rotations and high at motion boundaries.
+        occluded: (K, N) mask of the points that the double-cycle test finds occluded in the target.
+    """
+
+    xy: np.ndarray
+    error: np.ndarray
+    sigma: np.ndarray
+    stretch: np.ndarray
+    occluded: np.ndarray
+
+
+class FlowGraph:
+    """Access to a store's flows by frame pair.
+
+    Args:
+        store: Preprocessed frames and flows.
+        frames: Range of consecutive frames to use, renumbered from 0. Defaults to all frames.
+
+    Attributes:
+        size: Processing size (h, w).
+        num_frames: Number of frames.
+        gaps: Frame gaps of the stored flows, in ascending order.
+        release: Function that frees the memory of the flows read so far; see `Store.release`.
+    """
+
+    def __init__(self, store: Store, frames: slice = slice(None)):
+        self._flow, self.release = store.flow, store.release
+        self._shots, pairs = store.shots[frames], store.pairs - (frames.start or 0)
+        self.size, self.num_frames, self._consistency = (
+            store.size,
+            len(self._shots),
+            store.consistency,
+        )
+        within = np.flatnonzero(((pairs >= 0) & (pairs < self.num_frames)).all(1)).tolist()
+        self._index = {tuple(pairs[k].tolist()): k for k in within}
+        self.gaps = sorted({abs(target - source) for source, target in self._index})
+        self._masks = None if store.masks is None else store.masks[frames]
+        self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
+
+    def has_pair(self, source: int, target: int) -> bool:
+        """Return whether the flow between two frames is stored in both directions."""
+        return (source, target) in self._index and (target, source) in self._index
+
+    def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
+        """Return the forward and backward flow of a stored pair, in the format of `sample_flow`."""
+        forward, backward = self._index[source, target], self._index[target, source]
+        return self._flow[forward], self._flow[backward]
+
+    def advect(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Move points (N, 2) along the stored flow from frame `source` to frame `target`.
+
+        Returns:
+            (N, 2) positions in the target frame and (N,) forward-backward errors in pixels.
+        """
+        forward, backward = self.load_pair(source, target)
+        motion = sample_flow(forward, xy, self._get_spacing(forward))
+        target_xy = xy + motion
+        cycle = motion + sample_flow(backward, target_xy, self._get_spacing(backward))
+        return target_xy, length(cycle)
+
+    def advect_to_nearest_frame(self, times: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Move points (N, 2) at fractional times (N,) to their nearest frames, at constant speed.
+
+        Points between two frames without flow, as at a cut, stay in place.
+        """
+        nearest, moved = np.rint(times).astype(int), xy.copy()
+        pairs = np.column_stack([nearest, nearest + np.sign(times - nearest).astype(int)])
+        for source, target in np.unique(pairs, axis=0).tolist():
+            if self.has_pair(source, target):
+                rows = np.flatnonzero((pairs == (source, target)).all(1))
+                fraction = np.abs(times - nearest)[rows, None]
+                for _ in range(3):  # the flow is stored at the position that is sought
+                    motion = self.advect(source, target, moved[rows])[0] - moved[rows]
+                    moved[rows] = xy[rows] - fraction * motion
+        return moved
+
+    def compose(
+        self, source: int, target: int, xy: np.ndarray, longest: int | None = None
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Move points between any two frames by composing stored flows, longest gap first.
+
+        Args:
+            source: Index of the frame that contains the points.
+            target: Index of the frame to move them to.
+            xy: (N, 2) positions in the source frame.
+            longest: Longest frame gap to use. Defaults to no limit.
+
+        Returns:
+            (N, 2) positions in the target frame and their (N,) confidence in [0, 1]. The confidence
+            is 0 if no flows connect the frames, as across a cut.
+        """
+        xy, squared_error = xy.astype(np.float32), np.zeros(len(xy), np.float32)
+        step = 1 if target > source else -1
+        while source != target:
+            max_gap = min(longest or self.num_frames, abs(target - source))
+            ahead = [source + step * gap for gap in self.gaps if gap <= max_gap]
+            stored = [frame for frame in ahead if self.has_pair(source, frame)]
+            if not stored:
+                return xy, np.zeros(len(xy), np.float32)
+            xy, error = self.advect(source, stored[-1], xy)
+            squared_error, source = squared_error + error**2, stored[-1]
+        return xy, np.exp(-squared_error / CONFIDENCE_DECAY_PX2)
+
+    def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
+        """Move points (K, N, 2) from K source frames into frame `target` in one vectorized pass.
+
+        All pairs must be stored. Batching matters in long videos, where each step has few points
+        and the per-call overhead dominates.
+        """
+        forward = np.array([[self._index[source, target]] for source in sources])
+        backward = np.array([[self._index[target, source]] for source in sources])
+        motion, right, down, left, up = self._sample_pairs(forward, xy, _STENCIL)
+        target_xy = xy + motion
+        error = length(motion + self._sample_pairs(backward, target_xy, _CENTER)[0])
+        jacobian = np.stack([right - left, down - up]) / np.float32(2 * JACOBIAN_STEP_PX)
+        jacobian[0, ..., 0] += 1
+        jacobian[1, ..., 1] += 1
+        stretch = length(np.moveaxis(length(jacobian), 0, -1)) / np.float32(np.sqrt(2))
+        start, (_, width), spacing = self._consistency.locate(forward)
+        row, column = self.locate_pixels(xy)
+        code = self._consistency.values[start + row // spacing * width + column // spacing]
+        coefficients = np.array(
+            [self._sigma[abs(target - source)] for source in sources], np.float32
+        )
+        sigma = coefficients[:, :1] + coefficients[:, 1:] * error
+        return FlowLinks(target_xy, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
+
+    def _sample_pairs(self, pairs: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
+        """Sample the flows with indices `pairs` (K, 1); see `sample_flows`."""
+        start, shape, spacing = self._flow.locate(pairs)
+        values, layout = self._flow.values, np.hstack([start, *shape, spacing])
+        return sample_flows(values, _get_unit(values), layout, xy, offsets)
+
+    def find_components(self, skipped: np.ndarray) -> np.ndarray:
+        """Group the frames into components within which points can be tracked.
+
+        Adjacent frames are connected if enough of their flow is cycle consistent, so a typical
+        video is one component. Longer flows can bridge skipped frames, other shots and brief
+        interruptions, such as a person passing the lens. They do not connect isolated frames, which
+        may only look alike because of a repetitive texture.
+
+        Args:
+            skipped: (T,) mask of low-contrast frames, as in a fade or flash.
+
+        Returns:
+            (T,) integer component labels.
+        """
+        labels = np.cumsum([not self._is_reliable(t - 1, t) for t in range(self.num_frames)])
+        for _ in range(2):
+            for shot in np.unique(self._shots):
+                frames = np.flatnonzero(~skipped & (self._shots == shot)).tolist()
+                for first, second in pairwise(frames):
+                    if second > first + 1 and self._is_bridged(first, second):
+                        labels[labels == labels[second]] = labels[first]
+            skipped = skipped | (np.bincount(labels)[labels] < MIN_COMPONENT_FRAMES)
+        self.release()
+        return labels
+
+    def _get_spacing(self, field: np.ndarray) -> int:
+        """Return the pixel spacing of a stored flow or consistency map."""
+        return 1 if field.shape[:2] == self.size else COARSE_SPACING_PX
+
+    def _is_bridged(self, first: int, second: int) -> bool:
+        """Return whether a reliable flow spans the frames from `first` to `second`."""
+        return any(
+            self._is_reliable(target - gap, target)
+            for gap in self.gaps
+            for target in range(second, min(first + gap, self.num_frames - 1) + 1)
+        )
+
+    def _is_reliable(self, source: int, target: int) -> bool:
+        """Return whether a pair is stored and enough of its pixels are cycle consistent."""
+        if not self.has_pair(source, target):
+            return False
+        code = self._consistency[self._index[source, target]]
+        stride = RELIABILITY_STRIDE_PX // self._get_spacing(code)
+        consistency = unpack_consistency(code[::stride, ::stride])
+        return bool(
+            (consistency.valid & (consistency.error < RELIABLE_ERROR_PX)).mean()
+            > MIN_RELIABLE_FRACTION
+        )
+
+    def lookup_labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Look up the uint8 mask labels at positions (..., 2); `UNKNOWN_LABEL` without masks.
+
+        `frames` is one frame index, or an array of indices that broadcasts against the positions.
+        """
+        if self._masks is None:
+            return np.full(xy.shape[:-1], UNKNOWN_LABEL, np.uint8)
+        return np.asarray(self._masks[(frames, *self.locate_pixels(xy))])
+
+    def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the row and column indices of positions (..., 2), clamped to the frame."""
+        height, width = self.size
+        row, column = (
+            np.clip(xy[..., axis], 0, size - 1).astype(np.int64)
+            for axis, size in ((1, height), (0, width))
+        )
+        return row, column
+
+
+def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarray:
+    """Sample a flow bilinearly, reading only the needed pixels of a memory-mapped array.
+
+    Args:
+        flow: (h, w, 2) flow, either encoded as int16 (see `decode_flow`) or in float32 pixels.
+        xy: (N, 2) positions. The border is replicated beyond the outermost pixel centers.
+        spacing: Distance in pixels between adjacent samples of `flow`.
+
+    Returns:
+        (N, 2) float32 displacements in pixels.
+    """
+    layout = np.array([[0, *flow.shape[:2], spacing]])
+    values, points = flow.reshape(-1, 2), xy.reshape(1, -1, 2)
+    return sample_flows(values, _get_unit(flow), layout, points, _CENTER).reshape(xy.shape)
+
+
+def _get_unit(flow: np.ndarray) -> float:
+    """Return the pixels per unit of a flow, which is either encoded as int16 or in pixels."""
+    return 1 / FLOW_SCALE if flow.dtype == np.int16 else 1

@@ -1,0 +1,84 @@
+"""The long tracks that supervise the fit, and their split into training and validation tracks.
+
+Shapes: M tracks, T frames. Positions are in processing pixels.
+"""
+
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+
+from omni.geometry.coords import inside, tolerance_scale
+from omni.geometry.records import ArrayRecord
+
+__all__ = ["MAX_VALUE_PX", "MIN_SUPERVISION_SIGMA_PX", "LongTracks", "Supervision"]
+
+MIN_CONFIDENCE = 0.02
+"""Confidence below which a position does not supervise the field."""
+
+MIN_SUPERVISION_SIGMA_PX = 0.25
+"""Lower bound on the standard deviation of a supervising track."""
+
+MAX_VALUE_PX = 1e6
+"""Upper bound on the magnitude of a position or a standard deviation."""
+
+
+@dataclass
+class LongTracks(ArrayRecord):
+    """Tracks that provide correspondences between any two frames.
+
+    Attributes:
+        xy: (M, T, 2) positions.
+        sigma: (M, T) standard deviations in pixels.
+        confidence: (M, T) probability that the point is visible and its position is right.
+    """
+
+    xy: Tensor
+    sigma: Tensor
+    confidence: Tensor
+
+    @property
+    def is_confident(self) -> Tensor:
+        """(M, T) mask of the positions that are more likely right than not."""
+        return self.confidence > 0.5
+
+    def is_plausible(self, num_frames: int) -> bool:
+        """Return whether untrusted tracks have valid shapes and ranges, and a start each."""
+        shape = (*self.xy.shape[:1], num_frames)
+        return bool(
+            self.xy.shape == (*shape, 2)
+            and self.sigma.shape == self.confidence.shape == shape
+            and len(self.xy)
+            and (self.xy.abs() < MAX_VALUE_PX).all()
+            and ((self.sigma >= MIN_SUPERVISION_SIGMA_PX) & (self.sigma < MAX_VALUE_PX)).all()
+            and (self.confidence >= 0).all()
+            and (self.confidence.amax(1) == 1).all()
+        )
+
+    def compute_weights(self, size: tuple[int, int]) -> Tensor:
+        """Return the weight (M, T) in [0, 1] of each position, in frames of `size` (h, w).
+
+        Doubtful positions keep some weight, because they are all that is known of fast limbs.
+        """
+        usable = (self.confidence > MIN_CONFIDENCE) & inside(self.xy, size)
+        deviation = (1 + (self.sigma / tolerance_scale(size)).square()).sqrt()
+        return (usable * self.confidence / deviation).sqrt()
+
+    def hold_out(self, fraction: float, seed: int) -> "Supervision":
+        """Set a random fraction of the tracks aside, but never all of them."""
+        order = torch.randperm(len(self.xy), generator=torch.Generator().manual_seed(seed)).numpy()
+        count = int(fraction * len(order))
+        return Supervision(self.subset(order[count:]), self.subset(order[:count]))
+
+
+@dataclass(frozen=True)
+class Supervision:
+    """The long tracks of one window.
+
+    Attributes:
+        training: Tracks that initialize and train the field.
+        held_out: Tracks that only validate it. There may be none.
+    """
+
+    training: LongTracks
+    held_out: LongTracks

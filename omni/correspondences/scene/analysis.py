@@ -1,0 +1,72 @@
+"""Properties of a video that the tracker needs for every query.
+
+Shapes: T frames, h x w processing pixels.
+"""
+
+from functools import cached_property
+
+import numpy as np
+
+from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.scene.reconstruction import ReconstructionCache
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.preprocess.global_motion import estimate_global_motion
+from omni.preprocess.static_overlay import find_overlay
+from omni.storage.store import Store
+
+__all__ = ["SceneAnalysis"]
+
+BLANK_CONTRAST_GRAY_LEVELS = 2.0
+"""Contrast below which a frame contains only noise and compression artifacts."""
+
+LOW_CONTRAST_FRACTION = 0.75
+"""Fraction of the median contrast below which a frame counts as part of a fade or flash."""
+
+
+class SceneAnalysis:
+    """Properties of a video that do not depend on the query, computed on first use.
+
+    Args:
+        store: Preprocessed frames and flows.
+        reconstruct: Whether the static scene has parallax, instead of global affine motion only.
+
+    Attributes:
+        store: Preprocessed frames and flows.
+        flow_graph: The stored flows.
+    """
+
+    def __init__(self, store: Store, reconstruct: bool = True):
+        self.store, self.flow_graph, self._reconstruct = store, FlowGraph(store), reconstruct
+
+    @cached_property
+    def camera(self) -> GlobalAffineMotion:
+        """Global affine motion of the video."""
+        threshold = self.store.meta("evidence")["threshold"]
+        return GlobalAffineMotion(estimate_global_motion(self.store, threshold), self.store.size)
+
+    @cached_property
+    def reconstructions(self) -> ReconstructionCache:
+        """Reconstructions of the static scene."""
+        return ReconstructionCache(self.store, self.camera, affine_only=not self._reconstruct)
+
+    @cached_property
+    def components(self) -> np.ndarray:
+        """(T,) connected component of each frame; see `FlowGraph.find_components`."""
+        threshold = LOW_CONTRAST_FRACTION * np.median(self._contrast)
+        return self.flow_graph.find_components(self._contrast < threshold)
+
+    @property
+    def blank_frames(self) -> np.ndarray:
+        """(T,) mask of the frames without content, such as black frames between two fades."""
+        return self._contrast < BLANK_CONTRAST_GRAY_LEVELS
+
+    @cached_property
+    def overlay(self) -> np.ndarray:
+        """(h, w) mask of static overlays: letterbox bars, borders and logos."""
+        mask = find_overlay(self.store.frames)
+        return np.zeros(self.store.size, bool) if mask is None else mask
+
+    @cached_property
+    def _contrast(self) -> np.ndarray:
+        """(T,) standard deviation of each frame, in gray levels."""
+        return np.array([frame[::4, ::4].std((0, 1)).max() for frame in self.store.frames])

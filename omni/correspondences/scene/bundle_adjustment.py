@@ -1,0 +1,322 @@
+"""Estimate cameras and static points by projective bundle adjustment.
+
+The model is projective, so focal length and zoom need not be known. Frame t shows the point `X =
+(x, y, 1, p)` at `P_t X`, where (x, y) lies on a reference plane and p is the parallax relative to
+that plane.
+
+Source: R. Hartley and A. Zisserman, "Multiple View Geometry in Computer Vision", 2004: plane plus
+parallax (13.3) and bundle adjustment (A6.3).
+
+Shapes: N points, T frames. Normalized coordinates have their origin at the image center and the
+short side as their unit. `_PX` constants apply at a 256 px short side.
+"""
+
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+import torch
+
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import REFERENCE_SIDE_PX, length
+from omni.geometry.frame_weights import sample_weighted_frames
+from omni.runtime.threads import torch_threads
+
+__all__ = [
+    "PARALLAX",
+    "estimate_structure",
+    "make_affine_cameras",
+    "project",
+    "to_normalized",
+    "to_pixels",
+    "triangulate",
+]
+
+NUM_KEYFRAMES = 24
+"""Number of cameras optimized jointly with the points. The others are resectioned afterward."""
+
+BUNDLE_ITERATIONS = 12
+"""Gauss-Newton iterations of bundle adjustment."""
+
+REFINEMENT_ITERATIONS = 10
+"""Gauss-Newton iterations for triangulating a point or resectioning a camera."""
+
+ROBUST_SCALE_RANGE_PX = 16.0, 1.0
+"""Scale of the robust loss in the first and last iteration. It rejects moving and lost points."""
+
+PARALLAX_PRIOR_PRECISION = 0.1
+"""Precision of the Gaussian prior on a point's parallax. Parallaxes are scaled to unit variance."""
+
+MAX_PARALLAX = 20.0
+"""Largest absolute parallax."""
+
+MIN_DEPTH = 0.05
+"""Smallest projective depth in front of a camera. The reference plane is at about 1."""
+
+PLANAR_INLIER_FRACTION = 0.85
+"""The scene counts as planar if homographies explain this fraction of the observations to within
+one pixel, as with a static or rotating camera or a distant scene."""
+
+CAMERA_DAMPING = 3e-3
+"""Damping of camera updates, relative to the mean diagonal of their normal equations. It is needed
+because the scale of a projective camera is unconstrained."""
+
+PARALLAX = 3
+"""Index of the parallax in a point (x, y, 1, p), and of the camera column that multiplies it."""
+
+FREE_COORDINATES = [0, 1, PARALLAX]
+"""Indices of the point coordinates that are optimized."""
+
+
+def estimate_structure(
+    observed: np.ndarray, weight: np.ndarray, motion: GlobalAffineMotion, frame_weights: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Estimate cameras (T, 3, 4) and points (N, 4) from normalized observations (N, T, 2).
+
+    An object that moves in front of a static background also looks like parallax, so a planar model
+    is preferred unless it fits poorly. Parallax is initialized by a rank-1 factorization of the
+    residuals of the global affine motion.
+    """
+    count, size, known = observed.shape[1], motion.size, weight > 0
+    cameras, points = make_affine_cameras(motion), np.zeros((len(observed), 4))
+    points[:, 2] = 1
+    plane = to_normalized(motion.stabilize(to_pixels(observed, size)), size)
+    points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
+    keyframes = sample_weighted_frames(frame_weights, NUM_KEYFRAMES)
+    planar = _bundle_adjust(points, cameras, observed, weight, keyframes)
+    inliers = length(observed - project(*planar)) * REFERENCE_SIDE_PX < 1
+    if np.average(inliers, weights=known * frame_weights) > PLANAR_INLIER_FRACTION:
+        return planar
+    residual = np.where(known[..., None], observed - project(cameras, points), 0).reshape(
+        len(points), -1
+    )
+    # Limit the influence of lost chains: cap each chain's residual norm at 0.1 short sides.
+    residual *= np.minimum(1, 0.1 / np.maximum(length(residual), 1e-9))[:, None]
+    parallax, values, directions = np.linalg.svd(residual, full_matrices=False)
+    points[:, PARALLAX], cameras[:, :2, PARALLAX] = (
+        parallax[:, 0] * values[0],
+        directions[0].reshape(count, 2),
+    )
+    return _bundle_adjust(points, cameras, observed, weight, keyframes)
+
+
+def triangulate(
+    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, weight: np.ndarray
+) -> np.ndarray:
+    """Refine points (N, 4) to fit normalized observations (N, T, 2) by fixed cameras (T, 3, 4).
+
+    `weight` (N, T) holds inverse variances. The initial parallax is the mean of its prior.
+    """
+    prior = points[:, PARALLAX].copy()
+    for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
+        residuals = _Residuals.compute(points, cameras, observed, weight, robust_scale)
+        jacobian = residuals.point_jacobian(cameras)
+        normal, rhs = residuals.point_normal_equations(jacobian, points[:, PARALLAX] - prior)
+        points = _update_points(points, np.linalg.solve(normal, rhs[..., None])[..., 0])
+    return points
+
+
+def make_affine_cameras(motion: GlobalAffineMotion) -> np.ndarray:
+    """Convert global affine motion to (T, 3, 4) cameras without parallax."""
+    count, size = len(motion.maps), motion.size
+    corners = to_pixels(np.array([[0.0, 0], [1, 0], [0, 1]])[:, None].repeat(count, 1), size)
+    origin, right, down = to_normalized(motion.restore(corners, np.arange(count)), size)
+    cameras = np.zeros((count, 3, 4))
+    cameras[:, :2, :3] = np.stack([right - origin, down - origin, origin], -1)
+    cameras[:, 2, 2] = 1
+    return cameras
+
+
+@dataclass(frozen=True)
+class _Residuals:
+    """Robustly weighted reprojection errors of N points in T frames.
+
+    Attributes:
+        projected: (N, T, 2) projections in normalized coordinates.
+        factor: (N, T, 1) square root of the weight, divided by the projective depth. It scales
+            derivatives of homogeneous coordinates to the units of `value`.
+        value: (N, T, 2) observed minus projected positions, in robustly weighted standard
+            deviations.
+    """
+
+    projected: np.ndarray
+    factor: np.ndarray
+    value: np.ndarray
+
+    @classmethod
+    def compute(
+        cls,
+        points: np.ndarray,
+        cameras: np.ndarray,
+        observed: np.ndarray,
+        weight: np.ndarray,
+        robust_scale: float,
+    ) -> Self:
+        """Compute reprojection errors with Geman-McClure weights.
+
+        Args:
+            points: (N, 4) scene points.
+            cameras: (T, 3, 4) projection matrices.
+            observed: (N, T, 2) observations in normalized coordinates.
+            weight: (N, T) inverse variances of the observations, in 1/px^2 at a 256 px short side.
+            robust_scale: Scale of the robust loss, in pixels at a 256 px short side.
+        """
+        homogeneous = _project_homogeneous(cameras, points)
+        projected = homogeneous[..., :2] / homogeneous[..., 2:]
+        error = length(observed - projected) * REFERENCE_SIDE_PX / robust_scale
+        sqrt_weight = (np.sqrt(weight) * REFERENCE_SIDE_PX / (1 + error**2))[..., None]
+        return cls(
+            projected=projected,
+            factor=sqrt_weight / homogeneous[..., 2:],
+            value=sqrt_weight * (observed - projected),
+        )
+
+    def point_jacobian(self, cameras: np.ndarray) -> np.ndarray:
+        """Compute the weighted Jacobian (N, T, 2, 3) with respect to x, y and parallax."""
+        jacobian = (
+            cameras[:, :2, FREE_COORDINATES]
+            - self.projected[..., None] * cameras[:, 2:, FREE_COORDINATES]
+        )
+        return jacobian * self.factor[..., None]
+
+    def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
+        """Compute the weighted Jacobian (N, T, 2, 12) with respect to the camera matrix."""
+        jacobian, row = np.zeros((*self.projected.shape, 12)), points[:, None] * self.factor
+        jacobian[..., 0, :4] = jacobian[..., 1, 4:8] = row
+        jacobian[..., 8:] = -self.projected[..., None] * row[..., None, :]
+        return jacobian
+
+    def point_normal_equations(
+        self, jacobian: np.ndarray, prior_residual: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Build each point's normal matrix (N, 3, 3) and right-hand side (N, 3).
+
+        `prior_residual` (N,) is the current parallax minus its prior mean.
+        """
+        jacobian = jacobian.reshape(len(self.projected), -1, 3).transpose(0, 2, 1)
+        normal = jacobian @ jacobian.transpose(0, 2, 1) + np.diag(
+            [1e-6, 1e-6, PARALLAX_PRIOR_PRECISION]
+        )
+        rhs = (jacobian @ self.value.reshape(len(self.projected), -1, 1))[..., 0]
+        rhs[:, 2] -= PARALLAX_PRIOR_PRECISION * prior_residual
+        return normal, rhs
+
+    def camera_normal_equations(self, jacobian: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Build each camera's damped normal matrix (T, 12, 12) and right-hand side (T, 12)."""
+        jacobian = jacobian.transpose(1, 3, 0, 2).reshape(jacobian.shape[1], 12, -1)
+        normal = jacobian @ jacobian.transpose(0, 2, 1)
+        damping = CAMERA_DAMPING * np.trace(normal, axis1=1, axis2=2) / 12 + 1e-3
+        values = self.value.transpose(1, 0, 2).reshape(len(jacobian), -1, 1)
+        return normal + damping[:, None, None] * np.eye(12), (jacobian @ values)[..., 0]
+
+
+def _bundle_adjust(
+    points: np.ndarray,
+    cameras: np.ndarray,
+    observed: np.ndarray,
+    weight: np.ndarray,
+    keyframes: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Refine cameras (T, 3, 4) and points (N, 4) to fit normalized observations (N, T, 2).
+
+    Only the keyframes are optimized jointly with the points. The other cameras are interpolated and
+    then refined with the points fixed.
+    """
+    cameras, active = cameras.copy(), cameras[keyframes]
+    for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
+        # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
+        scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
+        points, active = points / scale, active * scale
+        residuals = _Residuals.compute(
+            points, active, observed[:, keyframes], weight[:, keyframes], robust_scale
+        )
+        points, active = _schur_step(points, active, residuals)
+    cameras[keyframes] = active
+    others = np.setdiff1d(np.arange(len(cameras)), keyframes)
+    for start in range(0, len(others), NUM_KEYFRAMES):
+        batch = others[start : start + NUM_KEYFRAMES]
+        after = np.searchsorted(keyframes, batch)
+        fraction = ((batch - keyframes[after - 1]) / (keyframes[after] - keyframes[after - 1]))[
+            :, None, None
+        ]
+        active = (1 - fraction) * cameras[keyframes[after - 1]] + fraction * cameras[
+            keyframes[after]
+        ]
+        for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
+            residuals = _Residuals.compute(
+                points, active, observed[:, batch], weight[:, batch], robust_scale
+            )
+            normal, rhs = residuals.camera_normal_equations(residuals.camera_jacobian(points))
+            active = _update_cameras(active, np.linalg.solve(normal, rhs[..., None]))
+        cameras[batch] = active
+    return cameras, points
+
+
+def _schur_step(
+    points: np.ndarray, cameras: np.ndarray, residuals: _Residuals
+) -> tuple[np.ndarray, np.ndarray]:
+    """Take one joint Gauss-Newton step on points (N, 4) and cameras (T, 3, 4).
+
+    The Schur complement eliminates the points, which leaves a small system for the cameras.
+    """
+    point_jacobian, camera_jacobian = (
+        residuals.point_jacobian(cameras),
+        residuals.camera_jacobian(points),
+    )
+    point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
+    camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
+    coupling: np.ndarray = np.empty((len(points), 3, len(cameras), 12))
+    np.matmul(point_jacobian.swapaxes(2, 3), camera_jacobian, out=coupling.swapaxes(1, 2))
+    coupling = coupling.reshape(len(points), 3, -1)
+    gain = np.linalg.inv(point_normal) @ coupling
+    # Rounding depends on the thread count and on memory alignment. Torch controls both, which makes
+    # the result bitwise reproducible.
+    gain_matrix, coupling_matrix = (
+        torch.tensor(blocks.reshape(-1, camera_rhs.size)) for blocks in (gain, coupling)
+    )
+    reduced_rhs = torch.tensor(camera_rhs.ravel() - np.einsum("nkc,nk->c", gain, point_rhs))
+    with torch_threads(1):
+        reduced = (
+            torch.block_diag(*torch.from_numpy(camera_normal)) - gain_matrix.T @ coupling_matrix
+        )
+        step = torch.linalg.solve(reduced, reduced_rhs).numpy()
+    points = _update_points(
+        points, np.linalg.solve(point_normal, (point_rhs - coupling @ step)[..., None])[..., 0]
+    )
+    return points, _update_cameras(cameras, step)
+
+
+def _update_points(points: np.ndarray, step: np.ndarray) -> np.ndarray:
+    """Add a step (N, 3) in x, y and parallax to points (N, 4)."""
+    x, y, parallax = (points[:, FREE_COORDINATES] + step).T
+    return np.stack([x, y, points[:, 2], parallax.clip(-MAX_PARALLAX, MAX_PARALLAX)], -1)
+
+
+def _update_cameras(cameras: np.ndarray, step: np.ndarray) -> np.ndarray:
+    """Add a step to cameras (T, 3, 4) and normalize their scale."""
+    cameras = cameras + step.reshape(cameras.shape)
+    # sqrt(3) is the norm of the identity camera, so depths stay near 1.
+    return cameras * (np.sqrt(3) / np.linalg.norm(cameras, axis=(1, 2), keepdims=True))
+
+
+def _project_homogeneous(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
+    """Project points (..., 4) to homogeneous coordinates (..., T, 3) with positive depth."""
+    homogeneous = (points @ cameras.reshape(-1, 4).T).reshape(*points.shape[:-1], len(cameras), 3)
+    homogeneous[..., 2] = np.maximum(homogeneous[..., 2], MIN_DEPTH)
+    return homogeneous
+
+
+def project(cameras: np.ndarray, points: np.ndarray) -> np.ndarray:
+    """Project points (..., 4) to normalized coordinates (..., T, 2)."""
+    homogeneous = _project_homogeneous(cameras, points)
+    return homogeneous[..., :2] / homogeneous[..., 2:]
+
+
+def to_normalized(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Convert pixels (..., 2) to offsets from the image center in units of the short side."""
+    return (xy.astype(np.float64) - np.divide(size[::-1], 2)) / min(size)
+
+
+def to_pixels(normalized: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Convert normalized coordinates (..., 2) back to pixels."""
+    return normalized * min(size) + np.divide(size[::-1], 2)

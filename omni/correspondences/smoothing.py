@@ -1,0 +1,213 @@
+"""Fit a robust cubic B-spline to each track, to remove jitter and interpolate between frames.
+
+There is one control point per frame, because fewer would lose fast turns. All tracks are solved as
+one banded system, in time linear in the video's length.
+
+Shapes: N tracks, T frames, C = T + 2 control points, M times, D diagonals.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+from scipy.linalg import solveh_banded
+from scipy.ndimage import spline_filter1d
+
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.coords import length
+from omni.geometry.splines import bspline_weights
+
+__all__ = ["Trajectories", "fit_splines", "interpolate_frames", "smooth_positions"]
+
+SIGMA_FLOOR_PX = 0.3
+"""Added in quadrature to each position's standard deviation, which bounds its weight."""
+
+QUERY_WEIGHT = 100.0
+"""Weight of the query itself: its position is given, not measured."""
+
+ACCELERATION_HUBER_PX = 0.3
+"""Second difference above which the penalty is linear. Real turns are sharp and rare, whereas
+jitter is small and frequent."""
+
+RESIDUAL_HUBER_SIGMAS = 1.5
+"""Residual, in standard deviations, above which the data term is linear."""
+
+NUM_ITERATIONS = 5
+"""Iterations of reweighted least squares."""
+
+BASIS_STENCIL = np.array([1, 4, 1]) / 6
+"""Weights of three consecutive control points at the frame of the middle one."""
+
+SECOND_DIFFERENCE = np.array([1, -2, 1])
+"""Weights of the second difference of three consecutive control points."""
+
+
+@dataclass(frozen=True)
+class Trajectories:
+    """Continuous trajectories, represented as cubic B-splines in stabilized coordinates.
+
+    Attributes:
+        control: (N, C, 2) control points.
+        camera: Global motion, which is added back on evaluation so that camera shake is not
+            smoothed.
+    """
+
+    control: np.ndarray
+    camera: GlobalAffineMotion
+
+    def at(self, times: np.ndarray) -> np.ndarray:
+        """Evaluate all trajectories at times (M,) in frames; return (N, M, 2) processing pixels."""
+        index, weight = self._weights(times)
+        parts = (self.control[:, index[:, k]] * weight[:, k, None] for k in range(4))
+        return self.camera.restore(sum(parts).astype(np.float32), times)
+
+    def at_per_point(self, times: np.ndarray) -> np.ndarray:
+        """Evaluate each trajectory at its own time (N,); return (N, 2) processing pixels."""
+        index, weight = self._weights(times)
+        control = self.control[np.arange(len(times))[:, None], index]
+        stabilized = np.einsum("nk,nkd->nd", weight, control).astype(np.float32)
+        return self.camera.restore(stabilized[None], times)[0]
+
+    def _weights(self, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the indices and weights (M, 4) of the control points that affect each time."""
+        tensor = torch.as_tensor(np.asarray(times, np.float64))
+        index, weight = bspline_weights(tensor, 1, self.control.shape[1])
+        return index.numpy(), weight.numpy()
+
+
+def interpolate_frames(values: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Interpolate per-frame values (N, T) linearly at times (M,), giving (N, M).
+
+    >>> interpolate_frames(np.array([[0.0, 1.0, 3.0]]), np.array([0.5, 2.0])).tolist()
+    [[0.5, 3.0]]
+    """
+    before = np.clip(np.floor(times).astype(int), 0, values.shape[1] - 2)
+    fraction = np.clip(times - before, 0, 1)
+    return (1 - fraction) * values[:, before] + fraction * values[:, before + 1]
+
+
+def smooth_positions(
+    xy: np.ndarray,
+    sigma: np.ndarray,
+    frames: np.ndarray,
+    query: np.ndarray,
+    camera: GlobalAffineMotion,
+    smoothing: float,
+    timestamps: np.ndarray | None = None,
+) -> Trajectories:
+    """Fit one smooth trajectory per point to its per-frame position estimates.
+
+    The weights are inverse standard deviations, not inverse variances. Errors in consecutive frames
+    are correlated, and a run of uncertain positions is still more accurate than a spline through
+    reliable ones far away in time.
+
+    Args:
+        xy: (N, T, 2) estimated positions.
+        sigma: (N, T) standard deviations of the estimates, in pixels.
+        frames: (N,) query frames.
+        query: (N, 2) query positions, which are exact.
+        camera: Global motion of the video.
+        smoothing: Weight of the acceleration penalty.
+        timestamps: (T,) recording times in any unit; None for evenly spaced frames.
+    """
+    query_index, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SIGMA_FLOOR_PX, sigma)
+    xy = xy.copy()
+    xy[query_index], weight[query_index] = query, QUERY_WEIGHT
+    return fit_splines(xy, weight, camera, smoothing, timestamps)
+
+
+def fit_splines(
+    xy: np.ndarray,
+    weight: np.ndarray,
+    camera: GlobalAffineMotion,
+    smoothing: float,
+    timestamps: np.ndarray | None = None,
+) -> Trajectories:
+    """Fit splines with Huber penalties on both the residuals and the accelerations.
+
+    Minimizes `sum_t w_t rho(|B_t c - x_t|) + smoothing * sum_i rho(|D2_i c|)` over the control
+    points c by iteratively reweighted least squares.
+
+    Sources: P-splines (Eilers and Marx, 1996); l1 trend filtering (Kim et al., 2009).
+
+    Args:
+        xy: (N, T, 2) measured positions in processing pixels.
+        weight: (N, T) positive inverse variances.
+        camera: Global motion, which is removed before smoothing.
+        smoothing: Positive weight of the acceleration penalty.
+        timestamps: (T,) recording times in any unit; None for evenly spaced frames.
+
+    Returns:
+        The fitted trajectories. A track with any non-finite input is NaN throughout.
+    """
+    # All tracks are solved together, so a NaN in one must not spread to the others.
+    frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
+    xy, weight = np.where(finite, camera.stabilize(xy), 0), np.where(finite[..., 0], weight, 1)
+    data_weight, penalty_weight = np.ones_like(weight), np.ones_like(weight)
+    stencil = _roughness_stencil(timestamps)
+    for _ in range(NUM_ITERATIONS):
+        w = (weight * data_weight).astype(np.float64)
+        rhs, measured = np.zeros((len(xy), frames + 2, 2)), w[..., None] * xy
+        for k, coefficient in enumerate(BASIS_STENCIL):
+            rhs[:, k : k + frames] += coefficient * measured
+        control = _solve_banded(
+            _build_normal_bands(w, BASIS_STENCIL)
+            + smoothing * _build_normal_bands(penalty_weight, stencil),
+            rhs,
+        )
+        residual = length(_apply_stencil(BASIS_STENCIL, control) - xy)
+        data_weight = np.minimum(
+            1, RESIDUAL_HUBER_SIGMAS / np.maximum(residual * np.sqrt(weight), 1e-9)
+        )
+        penalty_weight = np.minimum(
+            1,
+            ACCELERATION_HUBER_PX
+            / np.maximum(length(_apply_stencil(stencil[..., None], control)), 1e-9),
+        )
+    return Trajectories(np.where(finite, control, np.nan), camera)
+
+
+def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
+    """Return second-difference weights, (3,) or (3, T), that vanish at constant velocity.
+
+    With uniform weights, the longer step across a dropped frame would be smoothed like jitter.
+    """
+    intervals = np.diff([] if timestamps is None else timestamps)
+    if np.allclose(intervals, intervals[:1]) or not (intervals > 0).all():
+        return SECOND_DIFFERENCE
+    # Differences of the control points of the spline that interpolates the timestamps.
+    steps = spline_filter1d(np.pad(intervals, 1, mode="edge"))
+    stencil = np.stack([steps[1:], -steps[1:] - steps[:-1], steps[:-1]])
+    return stencil * np.linalg.norm(SECOND_DIFFERENCE) / np.linalg.norm(stencil, axis=0)
+
+
+def _apply_stencil(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:
+    """Apply a three-tap stencil along control points (N, T + 2, 2), giving (N, T, 2)."""
+    frames = control.shape[1] - 2
+    return sum(coefficient * control[:, k : k + frames] for k, coefficient in enumerate(stencil))
+
+
+def _build_normal_bands(weight: np.ndarray, stencil: np.ndarray) -> np.ndarray:
+    """Build the main and upper diagonals (N, T + 2, 3) of `sum_t w_t s_t s_t^T`.
+
+    Here w is `weight` (N, T), and s_t is the stencil placed at control points t to t + 2.
+    """
+    count, frames = weight.shape
+    bands = np.zeros((count, frames + 2, len(stencil)))
+    for k, coefficient in enumerate(stencil):
+        for d, other in enumerate(stencil[k:]):
+            bands[:, k : k + frames, d] += coefficient * other * weight
+    return bands
+
+
+def _solve_banded(bands: np.ndarray, rhs: np.ndarray) -> np.ndarray:
+    """Solve N banded positive definite systems `A x = rhs` at once.
+
+    Args:
+        bands: (N, C, D) diagonals, where entry (i, d) is `A[i, i + d]`.
+        rhs: (N, C, 2) right-hand sides.
+    """
+    # The systems are independent, so stacking them gives one system with the same bandwidth.
+    stacked = bands.reshape(-1, bands.shape[2]).T
+    solution = solveh_banded(stacked, rhs.reshape(-1, 2), lower=True, check_finite=False)
+    return solution.reshape(rhs.shape)

@@ -1,0 +1,187 @@
+"""Track points in an object's cutout, and combine the result with whole-frame tracks.
+
+A cutout shows one segmented object without its background and occluders. Its tracks are better
+where the mask is right, but masks can be wrong, so they compete with the whole-frame tracks by
+confidence. Every decision depends on one query alone.
+
+Shapes: N points, T frames of the video, S frames of a cutout. Positions are in processing pixels.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.ndimage import gaussian_filter1d
+
+from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, CUTOUT, FrameQueries, Selection
+from omni.correspondences.selection.selector import THREAD_BYTES
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
+from omni.geometry.cutout import Cutout
+from omni.geometry.gaps import bridge_gaps
+from omni.runtime.threads import count_threads, run_tasks
+
+__all__ = ["CutoutStep", "ObjectTracker", "assign_objects", "combine_tracks"]
+
+MASK_TOLERANCE_PX = 2.0
+"""Distance from a mask within which a point counts as on the object, at a 256 px short side."""
+
+OCCLUDED_SIGMA_PX = 16.0
+"""Standard deviation of a position while the whole object is occluded, at a 256 px short side."""
+
+PROTECTED_CONFIDENCE = 0.8
+"""Mean confidence above which a whole-frame track yields only to a more confident cutout track."""
+
+CHOICE_SIGMA_FRAMES = 3.0
+"""Gaussian smoothing of the confidence difference that decides between the two tracks."""
+
+_PROBE_OFFSETS = np.stack(np.meshgrid((-1, 0, 1), (-1, 0, 1)), -1).reshape(-1, 2)
+
+
+@dataclass(frozen=True)
+class ObjectTracker:
+    """Runs a flow tracker on one cutout, in the coordinates of the whole video.
+
+    Attributes:
+        cutout: Geometry of the cutout.
+        labels: (T, h, w) object labels of the video.
+        flow_graph: Flows between the cutout's frames.
+        select: Returns the smoothed tracks of queries, in the cutout's own frames and pixels.
+    """
+
+    cutout: Cutout
+    labels: np.ndarray
+    flow_graph: FlowGraph
+    select: Callable[[FrameQueries], Selection]
+
+    @property
+    def scale(self) -> float:
+        """Processing pixels per pixel at a 256 px short side."""
+        return min(self.labels.shape[1:]) / REFERENCE_SIDE_PX
+
+    def measure_coverage(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return the fraction (...) of the neighborhood of points (..., 2) that is on the mask."""
+        height, width = self.labels.shape[1:]
+        hits = np.zeros(xy.shape[:-1], np.float32)
+        for offset in _PROBE_OFFSETS * max(1.0, MASK_TOLERANCE_PX * self.scale):
+            probe = np.nan_to_num(xy + offset).clip(0, (width - 1, height - 1)).astype(int)
+            hits += self.labels[frames, probe[..., 1], probe[..., 0]] == self.cutout.label
+        return hits * inside(xy, (height, width)) / len(_PROBE_OFFSETS)
+
+    def contains(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the points whose frame and position are inside the crop."""
+        index = np.searchsorted(self.cutout.frames[:-1], frames)
+        in_crop = inside(self.cutout.to_cutout(xy, index), self.flow_graph.size)
+        return (self.cutout.frames[index] == frames) & in_crop
+
+    def track(self, queries: FrameQueries) -> Selection:
+        """Track points that `contains` accepts through all T frames.
+
+        Positions off the mask get zero confidence. Those in frames that the cutout omits are
+        interpolated linearly.
+        """
+        cutout, shape = self.cutout, (len(queries), len(self.labels))
+        index = np.searchsorted(cutout.frames, queries.frames)
+        local = self.select(FrameQueries(index, cutout.to_cutout(queries.xy, index)))
+        path = cutout.to_processing(local.xy, np.arange(len(cutout.frames)))
+        on_mask = self.measure_coverage(cutout.frames, path) > 0
+
+        def expand(values: np.ndarray, fill: float = 0) -> np.ndarray:
+            expanded = np.full((*shape, *values.shape[2:]), fill, np.float32)
+            expanded[:, cutout.frames] = values
+            return expanded
+
+        return Selection(
+            xy=bridge_gaps(expand(path), expand(np.ones_like(on_mask)) > 0),
+            confidence=expand(local.confidence * on_mask),
+            visibility=expand(local.visibility * on_mask),
+            sigma=expand(local.sigma / cutout.zoom, OCCLUDED_SIGMA_PX * self.scale),
+            source=np.full((*shape, 2), CUTOUT, np.uint8),
+        )
+
+    def combine(self, queries: FrameQueries, whole: Selection) -> Selection:
+        """Combine the whole-frame tracks of queries on this object with the cutout's tracks."""
+        times = np.arange(len(self.labels))
+        in_span = (times >= self.cutout.frames[0]) & (times <= self.cutout.frames[-1])
+        coverage = self.measure_coverage(times, whole.xy)
+        at_border = self.measure_coverage(queries.frames, queries.xy) < 0.5
+        cutout = self.track(queries)
+        return combine_tracks(whole, cutout, coverage > 0, at_border, in_span, self.scale)
+
+
+@dataclass(frozen=True)
+class CutoutStep:
+    """Tracks the queries that lie on an object in its cutout as well.
+
+    Attributes:
+        objects: Trackers of the objects that have a cutout.
+    """
+
+    objects: Sequence[ObjectTracker]
+
+    def refine(self, queries: FrameQueries, tracks: Selection) -> None:
+        """Combine `tracks` in place with those from the cutouts; see `combine_tracks`."""
+
+        def combine(part: tuple[ObjectTracker, np.ndarray]) -> tuple[np.ndarray, Selection]:
+            tracker, rows = part
+            return rows, tracker.combine(queries.subset(rows), tracks.subset(rows))
+
+        parts = assign_objects(self.objects, queries.frames, queries.xy)
+        for rows, combined in list(run_tasks(combine, parts, count_threads(THREAD_BYTES))):
+            tracks.update(rows, np.ones(combined.sigma.shape, bool), combined)
+
+
+def assign_objects(
+    objects: Sequence[ObjectTracker], frames: np.ndarray, xy: np.ndarray
+) -> list[tuple[ObjectTracker, np.ndarray]]:
+    """Assign points (N, 2) in `frames` (N,) to the objects that cover most of their neighborhood.
+
+    Returns:
+        Each object that has points, with their indices. Background points are omitted.
+    """
+    coverage = [item.measure_coverage(frames, xy) * item.contains(frames, xy) for item in objects]
+    owner = np.argmax([np.zeros(len(xy)), *coverage], 0) - 1
+    return [(objects[k], np.flatnonzero(owner == k)) for k in np.unique(owner[owner >= 0])]
+
+
+def combine_tracks(
+    whole: Selection,
+    cutout: Selection,
+    on_mask: np.ndarray,
+    at_border: np.ndarray,
+    in_span: np.ndarray,
+    scale: float,
+) -> Selection:
+    """Take the more confident position in each frame, and average both where they agree.
+
+    A whole-frame position off the mask has usually been dragged away by the background, so it is
+    vetoed. Three exceptions guard against wrong masks: both tracks agree there; the whole-frame
+    track is confident throughout; or the query lies just outside the mask and its whole-frame track
+    is the more confident one.
+
+    Args:
+        whole: Tracks from whole-frame flow.
+        cutout: Tracks of the same queries in the cutout.
+        on_mask: (N, T) whether each whole-frame position lies on the object's mask.
+        at_border: (N,) whether each query lies mostly outside the mask.
+        in_span: (T,) mask of the frames from the object's first appearance to its last.
+        scale: Processing pixels per pixel at a 256 px short side.
+    """
+    whole_mean, cutout_mean = (tracks.confidence[:, in_span].mean(1) for tracks in (whole, cutout))
+    agree = length(whole.xy - cutout.xy) < AGREEMENT_RADIUS_PX * scale
+    protected = (whole_mean > cutout_mean) & (at_border | (whole_mean > PROTECTED_CONFIDENCE))
+    contested = in_span & ~protected[:, None]
+    vetoed = contested & ~on_mask & ~agree
+    # Smoothing the advantage keeps a track from alternating between two distant hypotheses.
+    advantage = cutout.confidence - whole.confidence * ~vetoed
+    advantage = gaussian_filter1d(advantage, CHOICE_SIGMA_FRAMES, axis=1)
+    use_cutout = vetoed | (contested & (advantage >= 0) & (cutout.confidence > 0))
+    rows = np.arange(len(agree))
+    combined = whole.subset(rows)
+    combined.update(rows, use_cutout, cutout)
+    combined.source[use_cutout, 1] = whole.source[use_cutout, 0]
+    weight = whole.sigma / (whole.sigma + cutout.sigma)
+    averaged = whole.xy + weight[..., None] * (cutout.xy - whole.xy)
+    blend = agree & (cutout.confidence > 0) & ~(protected & at_border)[:, None]
+    combined.xy[blend] = averaged[blend]
+    return combined

@@ -1,0 +1,256 @@
+"""Combine the tracks from optical flow with those of another tracker.
+
+The imported tracks around a query give it a second track; see `transfer_motion`. Where the two
+agree, they are averaged by inverse variance, so a noisy tracker leaves accurate flow as it is.
+Elsewhere the more probable one wins, judged by its own confidence and by the query's appearance.
+
+Shapes: N points, M imported tracks, K neighbors, T frames. Positions are in processing pixels.
+`_PX` constants apply at a 256 px short side.
+"""
+
+from functools import lru_cache
+
+import numpy as np
+from scipy.spatial import cKDTree
+from scipy.special import expit, logit
+
+from omni.correspondences.imported.transfer import (
+    Neighborhood,
+    Transfer,
+    measure_agreement,
+    transfer_motion,
+)
+from omni.correspondences.imported.verification import (
+    compare_patches,
+    sample_patches,
+    verify_tracks,
+)
+from omni.correspondences.interface import (
+    CONFIDENCE_RADIUS_PX,
+    IMPORTED,
+    FrameQueries,
+    Selection,
+    estimate_inlier_probability,
+)
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, tolerance_scale
+from omni.io.tracks.api import Tracks
+from omni.runtime.threads import chunk_slices
+from omni.storage.store import Store
+
+__all__ = ["ImportedStep"]
+
+NUM_NEIGHBORS = 12
+"""Number of nearest tracks from which a point's motion is estimated."""
+
+NEIGHBOR_SCALE_PX = 4.0
+"""Distance at which a neighbor has a weight of about 1. Weights fall with its square."""
+
+COLOR_SCALE = 20.0
+"""Color difference, in gray levels, at which two patches are as likely as not to be one surface."""
+
+OTHER_OBJECT_WEIGHT = 0.1
+"""Factor on the weight of a neighbor with another object label. Masks can be wrong."""
+
+GATE_SIGMAS = 3.0
+"""Distance, in joint standard deviations, within which two positions are the same hypothesis."""
+
+OWN_VISIBILITY_WEIGHT = 0.25
+"""Weight of the visibility from flow, relative to that of an imported track at the query itself."""
+
+MIN_PROBABILITY = 0.02
+"""No source is taken to be more certain than one minus this."""
+
+MAX_BATCH_POSITIONS = 2**13
+"""Points times frames that are estimated at once, at about 3 kB each."""
+
+_REFERENCE_SIZE = REFERENCE_SIDE_PX, REFERENCE_SIDE_PX
+
+
+class ImportedStep:
+    """Refines the tracks from optical flow by those of another tracker.
+
+    Args:
+        tracks: Tracks in original pixels, of which those that pass `verify_tracks` are used.
+        store: Preprocessed video, or a window of it.
+    """
+
+    def __init__(self, tracks: Tracks, store: Store):
+        tracks = verify_tracks(tracks, store).tracks
+        self._frames, self._labels, self._size = store.frames, store.labels, store.size
+        self._unit = tolerance_scale(store.size)
+        xy, sigma = store.region.to_processing(tracks.tracks), tracks.sigma
+        self._tracked, self._point = np.isfinite(sigma), np.isinf(sigma).cumsum(1, np.int32)
+        self._located = self._tracked & np.isfinite(xy).all(-1)
+        self._visible = self._located & tracks.visible
+        self._xy = np.where(self._located[..., None], xy, 0).astype(np.float32)
+        self._sigma = np.where(self._tracked, sigma * store.region.scale, 1).astype(np.float32)
+        self._index_frame = lru_cache(64)(self._build_index)
+
+    def choose_points(self, limit: int, rng: np.random.Generator) -> tuple[np.ndarray, np.ndarray]:
+        """Return the frames (N,) and positions (N, 2) of one point on each of up to `limit` tracks.
+
+        Each is the visible position that is nearest to the middle of the video.
+        """
+        usable = self._visible & inside(self._xy, self._size)
+        rows = rng.permutation(np.flatnonzero(usable.any(1)))[:limit]
+        distance = np.abs(np.arange(usable.shape[1]) - usable.shape[1] // 2)
+        frames = np.where(usable[rows], distance, np.inf).argmin(1)
+        return frames, self._xy[rows, frames]
+
+    def refine(self, queries: FrameQueries, tracks: Selection) -> None:
+        """Combine `tracks` in place with the motion of the imported tracks around the queries."""
+        frames, xy = queries.frames, queries.xy
+        rows, times = np.arange(len(xy)), np.arange(len(self._frames))
+        pending = times != frames[:, None]
+        self._refine_pending(tracks, rows, frames, xy, pending)
+        # Where the tracker was run on several spans, a point continues with the next one's tracks.
+        for step in (1, -1) if self._point.any() else ():
+            active, start = rows, frames
+            while len(active):
+                ahead = (times - start[:, None]) * step
+                reached = ahead * (~pending[active] & (tracks.confidence[active] > 0.5))
+                moved = (reached.max(1) > 0) & (pending[active] & (ahead > 0)).any(1)
+                active, start = active[moved], reached.argmax(1)[moved]
+                self._refine_pending(tracks, active, start, tracks.xy[active, start], pending)
+
+    def _refine_pending(
+        self,
+        tracks: Selection,
+        rows: np.ndarray,
+        frames: np.ndarray,
+        xy: np.ndarray,
+        pending: np.ndarray,
+    ) -> None:
+        """Refine the tracks `rows` from their positions in `frames`, and clear `pending` there."""
+        for frame in np.unique(frames).tolist():
+            group, (_, candidates, times) = (
+                np.flatnonzero(frames == frame),
+                self._index_frame(frame),
+            )
+            if not len(candidates):
+                continue
+            for batch in chunk_slices(len(group), max(1, MAX_BATCH_POSITIONS // len(times))):
+                index = np.ix_(rows[group[batch]], times)
+                flow = Selection(*(values[index] for values in vars(tracks).values()))
+                combined, covered = self._combine(flow, frame, xy[group[batch]])
+                flow.update(np.arange(len(covered)), covered & pending[index], combined)
+                for name, values in vars(tracks).items():
+                    values[index] = getattr(flow, name)
+                pending[index] &= ~covered
+
+    def _build_index(self, frame: int) -> tuple[cKDTree, np.ndarray, np.ndarray]:
+        """Return a tree of the tracks visible in a frame, their rows, and the frames they cover."""
+        rows = np.flatnonzero(self._visible[:, frame])
+        covered = self._tracked[rows] & (self._point[rows] == self._point[rows, frame, None])
+        return cKDTree(self._xy[rows, frame]), rows, np.flatnonzero(covered.any(0))
+
+    def _find_neighbors(self, frame: int, xy: np.ndarray) -> tuple[Neighborhood, np.ndarray]:
+        """Return the tracks around points (N, 2), and weights (N, K) from that frame alone."""
+        tree, candidates, times = self._index_frame(frame)
+        nearest = tree.query(xy, range(1, min(NUM_NEIGHBORS, len(candidates)) + 1))[1]
+        rows = candidates[nearest]
+        index, start = (rows[..., None], times), self._xy[rows, frame]
+        same = self._point[index] == self._point[rows, frame, None]
+        variance = self._sigma[index] ** 2 + self._sigma[rows, frame, None] ** 2
+        neighbors = Neighborhood(
+            offset=(start - xy[:, None]) / self._unit,
+            motion=(self._xy[index] - start[:, :, None]) / self._unit,
+            variance=variance / self._unit**2,
+            tracked=self._tracked[index] & same,
+            located=self._located[index] & same,
+            visible=self._visible[index] & same,
+            elapsed=np.abs(times - frame),
+        )
+        points = np.concatenate([xy[:, None], start], 1)
+        patches = sample_patches(self._frames[frame], points)
+        # A noisy track that seems to be at the point may not be, so it must not outweigh the rest.
+        distance = np.hypot(length(neighbors.offset), 2 * self._sigma[rows, frame] / self._unit)
+        weight = 1 / (0.1 + (distance / NEIGHBOR_SCALE_PX) ** 2)
+        weight *= _match_probability(compare_patches(patches[:, 1:], patches[:, :1]))
+        if self._labels is not None:
+            pixels = points.clip(0, np.subtract(self._size[::-1], 1)).astype(int)
+            labels = self._labels[frame, pixels[..., 1], pixels[..., 0]]
+            weight *= np.where(labels[:, 1:] == labels[:, :1], 1, OTHER_OBJECT_WEIGHT)
+        return neighbors, weight
+
+    def _combine(self, flow: Selection, frame: int, xy: np.ndarray) -> tuple[Selection, np.ndarray]:
+        """Return the combined tracks of points (N, 2) in a frame, and where (N, T) they apply."""
+        times, query = self._index_frame(frame)[2], sample_patches(self._frames[frame], xy)
+
+        def match_query(path: np.ndarray) -> np.ndarray:
+            patches = [sample_patches(self._frames[t], path[:, k]) for k, t in enumerate(times)]
+            return _match_probability(compare_patches(np.stack(patches, 1), query[:, None]))
+
+        neighbors, weight = self._find_neighbors(frame, xy)
+        flow_match = match_query(flow.xy)
+        weight *= measure_agreement(
+            neighbors,
+            (flow.xy - xy[:, None]) / self._unit,
+            flow.sigma / self._unit,
+            flow.confidence * flow_match,
+        )
+        transfer = transfer_motion(neighbors, weight)
+        position = (xy[:, None] + transfer.motion * self._unit).astype(np.float32)
+        ratio = match_query(position) / flow_match
+        combined = _combine_estimates(flow, transfer, position, ratio, self._size)
+        return combined, np.asarray(neighbors.tracked.any(1))
+
+
+def _combine_estimates(
+    flow: Selection,
+    transfer: Transfer,
+    xy: np.ndarray,
+    match_ratio: np.ndarray,
+    size: tuple[int, int],
+) -> Selection:
+    """Average two estimates where they agree, and take the more probable one elsewhere.
+
+    Args:
+        flow: Tracks from optical flow.
+        transfer: Estimate from the imported tracks.
+        xy: (N, T, 2) positions of that estimate.
+        match_ratio: (N, T) how much better the query's colors match `xy` than the flow's positions.
+        size: Processing size (h, w).
+    """
+    unit = tolerance_scale(size)
+    sigma = transfer.sigma * unit
+    correct = transfer.support * estimate_inlier_probability(transfer.sigma, _REFERENCE_SIZE)
+    flow_correct = flow.confidence / np.maximum(flow.visibility, MIN_PROBABILITY)
+    # Flow that has lost a point reports it as occluded, and then says nothing about its position.
+    flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - transfer.visibility))
+    appearance = np.log(match_ratio) * transfer.visibility
+    preference = expit(_log_odds(correct) - _log_odds(flow_correct) + appearance)
+    gate = np.minimum(GATE_SIGMAS * np.hypot(sigma, flow.sigma), CONFIDENCE_RADIUS_PX * unit)
+    agree = (length(xy - flow.xy) < gate) & (correct > MIN_PROBABILITY)
+    wins = ~agree & (preference > 0.5) & (correct > MIN_PROBABILITY)
+    weight = np.where(agree, flow.sigma**2 / (flow.sigma**2 + sigma**2), wins)
+    # The flow's visibility counts only as far as it was judged at the right position.
+    vote = transfer.proximity * correct
+    own = OWN_VISIBILITY_WEIGHT * np.select([agree, wins], [1, 1 - vote], 1 - preference)
+    prior = np.where(wins, 0.5, flow.visibility)
+    visibility = prior + vote / (vote + own + 1e-9) * (transfer.visibility - prior)
+    confidence = np.where(
+        agree | wins,
+        visibility * np.maximum(correct, agree * flow_correct),
+        np.minimum(flow.confidence, visibility) * (1 - preference * vote),
+    )
+    replaced = weight > 0.5
+    return Selection(
+        xy=flow.xy + weight[..., None] * (xy - flow.xy),
+        confidence=confidence,
+        visibility=visibility,
+        sigma=np.where(agree, flow.sigma * np.sqrt(1 - weight), np.where(wins, sigma, flow.sigma)),
+        source=np.where(
+            replaced[..., None],
+            np.dstack([np.full_like(flow.source[..., 0], IMPORTED), flow.source[..., 0]]),
+            flow.source,
+        ),
+    )
+
+
+def _match_probability(color_error: np.ndarray) -> np.ndarray:
+    return 1 / (1 + (color_error / COLOR_SCALE) ** 2)
+
+
+def _log_odds(probability: np.ndarray) -> np.ndarray:
+    return logit(np.clip(probability, MIN_PROBABILITY, 1 - MIN_PROBABILITY))

@@ -1,0 +1,144 @@
+"""Track points with optical flow alone: select among candidates, then refine step by step.
+
+To add a step, write a class with the method `Step.refine`, and list it in `FlowTracker.steps`.
+
+Shapes: N points, T frames. Positions are in processing pixels.
+"""
+
+from copy import deepcopy
+from dataclasses import replace
+from functools import cached_property
+
+import numpy as np
+import torch
+
+from omni.config import TrackingConfig
+from omni.correspondences.interface import FrameQueries, Selection, Step
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.selection.network import SelectionNetwork, load_default_network
+from omni.correspondences.selection.selector import select_tracks
+from omni.correspondences.smoothing import Trajectories, smooth_positions
+from omni.correspondences.steps.cutouts import CutoutStep, ObjectTracker
+from omni.correspondences.steps.imported import ImportedStep
+from omni.correspondences.steps.redetection import RedetectionStep
+from omni.io.tracks.api import Tracks
+from omni.runtime.progress import Progress, no_progress
+from omni.storage.store import Store
+
+__all__ = ["CachedFlowTracker", "FlowTracker", "SelectionCache"]
+
+SelectionCache = dict[bytes, Selection]
+"""Results of `FlowTracker.track`, keyed by the frames and positions of their queries."""
+
+
+class FlowTracker:
+    """Tracks points through a preprocessed video. Nothing is loaded or computed before its use.
+
+    Args:
+        store: Preprocessed frames and flows.
+        settings: Tracking settings. Defaults to `TrackingConfig()`.
+        matches: Another tracker's tracks in original pixels, if any.
+        device: Device of the selection network and of re-detection. Defaults to the CPU.
+        network: Selection network on that device. Defaults to the shipped one.
+
+    Attributes:
+        scene: Properties of the video that all queries share.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        settings: TrackingConfig | None = None,
+        matches: Tracks | None = None,
+        device: torch.device | None = None,
+        network: SelectionNetwork | None = None,
+    ):
+        self.store, self.settings, self.matches = store, settings or TrackingConfig(), matches
+        self.device, self._network = device or torch.device("cpu"), network
+        self.scene = SceneAnalysis(store, self.settings.reconstruction)
+
+    @cached_property
+    def steps(self) -> list[Step]:
+        """The steps that refine the selected tracks, in order, without those that lack input."""
+        store, steps = self.store, list[Step]()
+        if self.settings.redetection and len(store.described_frames):
+            steps.append(RedetectionStep(store, self.scene.flow_graph, self.device))
+        if self.objects:
+            steps.append(CutoutStep(self.objects))
+        if self.matches is not None:
+            steps.append(ImportedStep(self.matches, store))
+        return steps
+
+    def track(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
+        """Estimate the position of each query in every frame, without smoothing.
+
+        Args:
+            queries: Points to track.
+            progress: Called with the number of newly finished points, possibly from several
+                threads.
+        """
+        tracks = select_tracks(self.scene, self.network, queries, progress)
+        for step in self.steps:
+            step.refine(queries, tracks)
+        return tracks
+
+    def track_smoothly(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
+        """Apply `track` and then `smooth`."""
+        return self.smooth(queries, self.track(queries, progress))
+
+    def smooth(self, queries: FrameQueries, tracks: Selection) -> Selection:
+        """Return `tracks` with the positions of `fit_trajectories`, and exact at the queries."""
+        xy = self.fit_trajectories(queries, tracks).at(np.arange(self.store.num_frames))
+        xy[np.arange(len(queries)), queries.frames] = queries.xy
+        return replace(tracks, xy=xy)
+
+    def fit_trajectories(self, queries: FrameQueries, tracks: Selection) -> Trajectories:
+        """Fit a spline to each track, which removes jitter and is defined between frames."""
+        return smooth_positions(
+            tracks.xy,
+            tracks.sigma,
+            queries.frames,
+            queries.xy,
+            self.scene.camera,
+            self.settings.smoothing,
+            self.store.timeline.time_based_numbers,
+        )
+
+    @property
+    def network(self) -> SelectionNetwork:
+        """Network that selects among the candidates."""
+        return load_default_network(self.device) if self._network is None else self._network
+
+    @cached_property
+    def objects(self) -> list[ObjectTracker]:
+        """Trackers of the objects that have a cutout, which is tracked like a video of its own."""
+        labels, objects = self.store.objects, []
+        for cutout, store in self.store.open_cutouts():
+            assert labels is not None
+            own = FlowTracker(store, self.settings, device=self.device)
+            objects.append(ObjectTracker(cutout, labels, own.scene.flow_graph, own.track_smoothly))
+        return objects
+
+
+class CachedFlowTracker(FlowTracker):
+    """Wraps a flow tracker so that it tracks the same batch of queries only once.
+
+    Args:
+        tracker: Tracker of the queries that are not in the cache.
+        cache: Earlier results of this tracker, or of one with the same arguments. It is extended.
+    """
+
+    def __init__(self, tracker: FlowTracker, cache: SelectionCache):
+        super().__init__(
+            tracker.store, tracker.settings, tracker.matches, tracker.device, tracker.network
+        )
+        self.scene, self._tracker, self._cache = tracker.scene, tracker, cache
+
+    def track(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
+        """Return a copy of the cached tracks, since later steps modify them."""
+        key = queries.frames.tobytes() + queries.xy.tobytes()
+        if key in self._cache:
+            progress(len(queries))
+        else:
+            self._cache[key] = self._tracker.track(queries, progress)
+        return deepcopy(self._cache[key])

@@ -1,0 +1,150 @@
+"""Find the clusters of tracks that each move by one sequence of homographies.
+
+Motion hypotheses are grown from small groups of tracks, and those that together explain the most
+tracks are kept, as in greedy facility location. Clusters follow motion rather than objects: a room
+needs several planes.
+
+Shapes: T frames, N tracks. Positions are in pixels at a 256 px short side.
+"""
+
+import numpy as np
+
+from omni.field.training.initialization.homography import fit_homographies, project, to_matrices
+
+__all__ = ["UNASSIGNED", "cluster_tracks"]
+
+UNASSIGNED = -1
+"""Cluster index of the tracks that no cluster explains."""
+
+HYPOTHESES_PER_CLUSTER = 5
+"""Number of motion hypotheses, relative to the maximum number of clusters."""
+
+SEED_TRACKS = 20
+"""Number of tracks from which a hypothesis is grown."""
+
+MIN_CLUSTER_TRACKS = 8
+MAX_FITTED_TRACKS = 200
+"""Number of tracks to which a hypothesis is fitted at most."""
+
+TOLERANCE_PX2_PER_FRAME = 0.28
+"""Squared residual that halves a track's score, per frame since its query."""
+
+MAX_DRIFT_FRAMES = 16
+"""Frame gap beyond which the tolerance stops growing."""
+
+INLIER_SCORE = 0.55
+"""Score above which a track is used to grow a hypothesis."""
+
+MEMBER_SCORE = 0.3
+"""Score above which a track can be assigned to a cluster."""
+
+MIN_GAIN_FRACTION = 0.0015
+"""Increase of the mean score for which another cluster is added."""
+
+SCORE_MARGIN = 0.05
+"""Increase of a track's score that is ignored, so that noise does not split a plane."""
+
+OTHER_OBJECT_FACTOR = 0.7
+"""Factor on the score of a track on another segmented object; not 0, as masks can be wrong."""
+
+REFINEMENTS = 3
+"""Rounds of refitting, both when growing a hypothesis and after selecting the clusters."""
+
+
+def cluster_tracks(
+    xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, max_clusters: int, seed: int
+) -> np.ndarray:
+    """Assign tracks to clusters.
+
+    Args:
+        xy: (T, 2, N) float32 track positions.
+        weight: (T, N) weights in [0, 1], which are largest in each track's query frame.
+        objects: (N,) label of the segmented object that each track starts on, or 0.
+        max_clusters: Maximum number of clusters.
+        seed: Seed of the random search.
+
+    Returns:
+        (N,) cluster indices, consecutive from 0, or `UNASSIGNED`. If no motion is found, all tracks
+        form one cluster.
+    """
+    search = _MotionSearch(xy, weight, objects, np.random.default_rng(seed))
+    scores = search.select(search.propose(HYPOTHESES_PER_CLUSTER * max_clusters), max_clusters)
+    for _ in range(REFINEMENTS):
+        scores = [search.score(members, iterations=5) for members in search.assign(scores)]
+    groups = search.assign(scores)
+    cluster = np.full(len(objects), UNASSIGNED if groups else 0)
+    for index, members in enumerate(groups):
+        cluster[members] = index
+    return cluster
+
+
+class _MotionSearch:
+    """Scores motion hypotheses on all tracks; see `cluster_tracks` for the arguments."""
+
+    def __init__(
+        self, xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, rng: np.random.Generator
+    ):
+        self.xy, self.weight, self.objects, self.rng = xy, weight, objects, rng
+        self.query_frames = weight.argmax(0)
+        self.queries = xy[self.query_frames, :, np.arange(len(objects))]
+        gap = np.abs(np.arange(len(xy))[:, None] - self.query_frames)
+        self.tolerance = TOLERANCE_PX2_PER_FRAME * gap.clip(1, MAX_DRIFT_FRAMES).astype(np.float32)
+        observed = weight * (gap > 0)
+        self.frame_weight = observed / (observed.sum(0) + 1e-6)
+        # Any motion explains a track that is visible only briefly.
+        self.importance = np.minimum(observed.sum(0) / min(3, len(xy) / 4), 1)
+
+    def score(self, members: np.ndarray, iterations: int) -> np.ndarray:
+        """Fit a motion to the tracks `members`, and return every track's score (N,) in [0, 1]."""
+        members = self.rng.permutation(members)[:MAX_FITTED_TRACKS]
+        motion = to_matrices(
+            fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
+        )
+        canonical = project(np.linalg.inv(motion)[self.query_frames], self.queries[..., None])
+        squared = np.square(project(motion, canonical[..., 0].T) - self.xy).sum(1)
+        score = (self.frame_weight / (1 + squared / self.tolerance)).sum(0)
+        same_object = self.objects == np.bincount(self.objects[members]).argmax()
+        return np.where(same_object, score, OTHER_OBJECT_FACTOR * score)
+
+    def propose(self, count: int) -> list[np.ndarray]:
+        """Grow hypotheses around poorly explained tracks, and return their scores (N,)."""
+        best, novelty, scores = np.zeros(len(self.objects)), np.ones(len(self.objects)), []
+        for _ in range(min(count, len(best) // SEED_TRACKS + 1)):
+            priority = self.importance * (1 - best.clip(max=1)) ** 3 * novelty + 1e-12
+            group = self._find_similar(self.rng.choice(len(best), p=priority / priority.sum()))
+            novelty[group] *= 0.3
+            score = self.score(group, iterations=1)
+            for _ in range(REFINEMENTS):
+                inliers = np.flatnonzero((score > INLIER_SCORE) & (self.importance > 0.5))
+                if len(inliers) < MIN_CLUSTER_TRACKS:
+                    break
+                score = self.score(inliers, iterations=2)
+            scores.append(score)
+            best = np.maximum(best, score)
+        return scores
+
+    def select(self, scores: list[np.ndarray], count: int) -> list[np.ndarray]:
+        """Greedily keep up to `count` hypotheses that increase the tracks' best scores the most."""
+        best, selected = np.full(len(self.objects), MEMBER_SCORE), list[np.ndarray]()
+        while len(selected) < count:
+            gain = (np.maximum(np.array(scores) - best - SCORE_MARGIN, 0) * self.importance).mean(1)
+            if gain.max() < MIN_GAIN_FRACTION:
+                break
+            selected.append(scores[gain.argmax()])
+            best = np.maximum(best, selected[-1])
+        return selected
+
+    def assign(self, scores: list[np.ndarray]) -> list[np.ndarray]:
+        """Return the tracks that each hypothesis explains best, omitting groups that are small."""
+        threshold = np.where(self.importance > 0.3, MEMBER_SCORE, np.inf)
+        winner = np.argmax([*scores, threshold], 0)
+        groups = (np.flatnonzero(winner == k) for k in range(len(scores)))
+        return [members for members in groups if len(members) >= MIN_CLUSTER_TRACKS]
+
+    def _find_similar(self, track: int) -> np.ndarray:
+        """Return the tracks that are close to one, move like it, and are visible along with it."""
+        frame, covisible = self.query_frames[track], self.weight * self.weight[:, track, None]
+        offset, overlap = self.xy - self.xy[..., track, None], covisible.sum(0) + 0.01
+        drift = (np.linalg.norm(offset - offset[frame], axis=1) * covisible).sum(0) / overlap
+        cost = np.linalg.norm(offset[frame], axis=0) / 8 + drift + 5 / overlap
+        return np.lexsort([cost, self.weight[frame] < 0.1])[:SEED_TRACKS]

@@ -1,0 +1,149 @@
+"""Build the initial field of a window from its long tracks.
+
+Shapes: T frames, h x w processing pixels.
+"""
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.config import Config
+from omni.correspondences.long_tracks import LongTracks
+from omni.field.model.bijection import Bijection
+from omni.field.model.field import Field
+from omni.field.model.volume import HashVolume, VoxelGrid
+from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_map
+from omni.field.training.initialization.fusion import find_occupied_knots, fuse_depth_maps
+from omni.field.training.initialization.homography import project, to_matrices
+from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.field.training.initialization.warm_start import warm_start
+from omni.field.training.optimizer import make_adam
+from omni.field.training.sampling import count_rays
+from omni.field.training.schedules import learning_rate
+from omni.geometry.coords import tolerance_scale
+from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import map_in_order, raise_if_canceled
+
+__all__ = ["initialize_field"]
+
+MARGIN_PX = 20
+"""Margin of a band's unit square around its tracks, at a 256 px short side."""
+
+MIN_EXTENT_PX = 256
+"""Smallest side of that square, which keeps the grid cells of small objects larger than the
+spacing of their tracks."""
+
+MAX_RADIUS = 1.5
+"""Largest distance of that square's border from its center, relative to the frame's long side."""
+
+RIGID_RESIDUAL_PX = 1.0
+"""Deviation from a plane at which a band has unit stiffness. Bands that deviate less are stiffer,
+so that they do not deform to follow the noise of their tracks."""
+
+STIFFNESS_RANGE = (1.0, 100.0)
+
+PLANAR_STIFFNESS = 5.0
+"""Further factor on the stiffness of a band with a single knot."""
+
+TRANSFER_STEPS = 200
+TRANSFER_RATE = 0.02
+"""Steps and learning rate with which a hash grid learns the fused voxels."""
+
+TRANSFER_PIXELS_PER_RAY = 256
+"""Area of a frame per ray of those steps."""
+
+MAX_TRANSFER_RAYS_FACTOR = 4
+"""Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
+so they then need less memory than a training step."""
+
+
+def initialize_field(
+    frames: np.ndarray,
+    objects: np.ndarray | None,
+    tracks: LongTracks,
+    config: Config,
+    device: torch.device,
+) -> tuple[Field, Tensor]:
+    """Estimate a pseudo-depth, fit the motion to the tracks, and fuse the frames into a volume.
+
+    Args:
+        frames: (T, h, w, 3) uint8 frames of one shot.
+        objects: (T, h, w) labels of the segmented objects, or None.
+        tracks: At least one track through these frames.
+        config: Settings of the run.
+        device: Device to train on.
+
+    Returns:
+        The field and the uint8 pseudo-depth (T, h, w) of every pixel, on that device.
+    """
+    size = frames.shape[1], frames.shape[2]
+    torch.manual_seed(config.seed)
+    pseudo_depth = estimate_pseudo_depth(tracks, frames, objects, config)
+    bijection = _make_bijection(pseudo_depth, size, config).to(device)
+    depth = torch.from_numpy(pseudo_depth.depth).to(device)
+    depth = warm_start(bijection, tracks, depth, size, config)
+    located = DepthTracks(
+        tracks.xy.numpy().swapaxes(0, 1), pseudo_depth.weight, depth.cpu().numpy()
+    )
+    with progress_bar("initial volume", len(frames), unit="frames") as bar:
+        maps = map_in_order(
+            lambda t: estimate_depth_map(t, frames, objects, bijection, located), range(len(frames))
+        )
+        depth_maps = np.stack(list(with_progress(maps, bar.update)))
+        voxels = fuse_depth_maps(bijection, frames, depth_maps, located)
+        field = Field(size, config.model.samples, bijection, voxels)
+        field.occupancy.copy_(
+            find_occupied_knots(bijection, voxels, depth_maps, len(field.occupancy))
+        )
+    field.to(device)
+    if config.model.volume == "hash":
+        field.volume = _transfer_volume(field, voxels, config)
+    return field, torch.from_numpy(depth_maps).to(device)
+
+
+def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Config) -> Bijection:
+    """Create a bijection that moves each band like its plane."""
+    scale, num_knots = tolerance_scale(size), pseudo_depth.knots[-1].stop
+    bijection = Bijection(len(pseudo_depth.weight), num_knots, config.model)
+    bands, planes, radius = bijection.bands, bijection.planes, MAX_RADIUS * max(size) / scale
+    corners = (np.array([(0, 0), (1, 0), (0, 1), (1, 1)]) * size[::-1] / scale).T
+    for group, knots in zip(pseudo_depth.groups, pseudo_depth.knots, strict=True):
+        best = pseudo_depth.weight[:, group.members].argmax(0)
+        points = np.percentile(group.points[best, :, np.arange(len(best))], (0.5, 99.5), axis=0)
+        if knots.stop == num_knots:  # every ray ends in this band
+            to_plane = np.linalg.inv(to_matrices(group.motion))
+            points = np.vstack([points, *project(to_plane, corners).mT])
+        low, high = np.clip([points.min(0), points.max(0)], -radius, radius)
+        extent = np.maximum(high - low + 2 * MARGIN_PX, MIN_EXTENT_PX)
+        to_pixels = [1, 1, scale, 1, 1, scale, 1 / scale, 1 / scale]
+        planes.motion[:, knots] = torch.from_numpy(group.motion * to_pixels).float()[:, None]
+        planes.boxes[knots,] = scale * torch.tensor([*(low + high - extent) / 2, *extent]).float()
+        bands.limits[knots,] = torch.tensor([knots[0], knots[-1]]).float()
+        bands.labels[knots,] = group.label
+        factor = PLANAR_STIFFNESS if len(knots) == 1 else 1
+        stiffness = (RIGID_RESIDUAL_PX / (group.residual + 1e-3)) ** 2
+        bands.stiffness[knots,] = float(np.clip(stiffness, *STIFFNESS_RANGE)) * factor
+    return bijection
+
+
+@torch.enable_grad()
+def _transfer_volume(field: Field, voxels: VoxelGrid, config: Config) -> HashVolume:
+    """Train a hash grid to reproduce the voxels along random rays of the field."""
+    device, (height, width) = field.gain.device, field.size
+    volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
+    optimizer = make_adam({"volume": (volume.parameters(), TRANSFER_RATE)})
+    frames = torch.arange(field.num_frames, device=device)[:, None]
+    generator = torch.Generator(device).manual_seed(config.seed)
+    max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
+    shape = field.num_frames, min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
+    for step in range(TRANSFER_STEPS):
+        raise_if_canceled()
+        x, y, jitter = torch.rand(3, *shape, generator=generator, device=device)
+        with torch.no_grad():
+            points = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
+            target = voxels(points.canonical)
+        optimizer.zero_grad()
+        (volume(points.canonical) - target).abs().sum().backward()
+        optimizer.param_groups[0]["lr"] = TRANSFER_RATE * learning_rate(step, TRANSFER_STEPS)
+        optimizer.step()
+    return volume

@@ -1,0 +1,79 @@
+"""The loss terms of one training batch.
+
+Each entry of `compute_losses` is weighted by the `Term` of its name in `omni.config.LossConfig`,
+and is logged to TensorBoard as `loss/NAME`.
+
+Shapes: T frames, N correspondences and P pixels per frame, S samples per ray.
+"""
+
+import torch
+from torch import Tensor
+
+from omni.field.model import rendering
+from omni.field.model.bijection import Bijection
+from omni.field.model.field import MIN_TRAINED_WEIGHT, Field
+from omni.field.training import losses
+from omni.field.training.sampling import Batch, Residuals
+from omni.geometry.coords import tolerance_scale
+
+__all__ = ["compute_losses", "measure_acceleration"]
+
+ACCELERATION_STRIDE = 4
+"""The acceleration loss is evaluated on every fourth ray, as in the code of OmniMotion."""
+
+PX_PER_KNOT = 8.0
+"""Length of one knot of depth in the acceleration loss, at a 256 px short side."""
+
+
+def compute_losses(field: Field, batch: Batch) -> tuple[dict[str, Tensor], Residuals]:
+    """Render a batch, and compare it with the measured correspondences and colors.
+
+    Returns:
+        The unweighted scalar terms by their names in `LossConfig`, and the residuals.
+    """
+    scale, count = tolerance_scale(field.size), batch.target.shape[1]
+    matched, pixels = slice(count), slice(count, None)
+    frames = torch.arange(field.num_frames, device=batch.xy.device)[:, None]
+    rays = field.cast(batch.xy, frames, batch.jitter)
+    weight, canonical = rays.weight[..., matched], rays.canonical[:, :, matched]
+    mapped = field.bijection.inverse(canonical, batch.target)[..., :2]
+    # Composite the penalties, not the positions: a mix of two wrong surfaces must not match.
+    trained = weight * (weight > MIN_TRAINED_WEIGHT)
+    flow = (trained * losses.flow((mapped - batch.target_xy) / scale)).sum(0)
+    color = rendering.composite(rays.weight, rays.color)[:, pixels]
+    photometric = losses.photometric(color, batch.color)
+    depth = losses.depth_prior(rays.weight[..., pixels], rays.depth[..., pixels], batch.depth)
+    surface = canonical.take_along_dim(weight.max(0, keepdim=True).indices[..., None], 0)[0]
+    terms = {
+        "flow": (batch.weight * flow).mean(),
+        "photometric": photometric.mean(),
+        "acceleration": measure_acceleration(field.bijection, surface, batch.probe, scale),
+        "smoothness": field.bijection.measure_roughness(),
+        "depth": depth.mean(),
+        "distortion": losses.distortion(rays.weight).mean(),
+    }
+    return terms, Residuals(flow.detach(), photometric.detach())
+
+
+def measure_acceleration(
+    bijection: Bijection, canonical: Tensor, frames: Tensor, scale: float
+) -> Tensor:
+    """Return the mean 3D acceleration of canonical points, whether they are visible or not.
+
+    The dominant motion of each band is left out, so that camera shake costs nothing.
+
+    Args:
+        bijection: Map of a field.
+        canonical: (T, N, 3) canonical points.
+        frames: (T, N) frames in which to measure.
+        scale: `tolerance_scale` of the frames.
+    """
+    num_frames = len(bijection.planes.motion)
+    if num_frames < 3:
+        return canonical.new_zeros(())
+    points = canonical.detach()[:, ::ACCELERATION_STRIDE]
+    middle = frames[:, ::ACCELERATION_STRIDE].clamp(1, num_frames - 2)
+    path = bijection.deform(points, torch.stack([middle - 1, middle, middle + 1]))
+    extent = bijection.planes.boxes[:, 2:][bijection.bands.find_knot(points[..., 2])] / scale
+    units = torch.cat([extent, torch.full_like(extent[..., :1], PX_PER_KNOT)], -1)
+    return losses.acceleration(*(path * units)).mean()

@@ -1,0 +1,333 @@
+"""Draw training rays from every frame: on long tracks, on stored flow, and on pixels.
+
+Each kind of ray has its own `HardMiner`. Flows are memory-mapped on a CPU, and copied to the GPU if
+they fit. Sampling runs on the model's device without synchronizing with the host.
+
+Shapes: T frames, N correspondences and P pixels per frame. Row t of a batch holds rays of
+frame t. Positions are in processing pixels.
+"""
+
+import logging
+import math
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.config import Config, SamplingConfig
+from omni.correspondences.long_tracks import LongTracks
+from omni.field.training.mining import HardMiner
+from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.runtime.device import free_device_memory
+from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
+from omni.storage.store import Store
+
+__all__ = ["Batch", "Correspondences", "RaySampler", "Residuals", "TrackSampler", "count_rays"]
+
+log = logging.getLogger(__name__)
+
+MIN_RAY_FACTOR = 0.25
+"""Lower bound on the factor by which small frames reduce the number of rays."""
+
+FLOW_TILE_PX = 8
+COLOR_TILE_PX = 4
+"""Side lengths of the tiles in which errors are averaged for hard mining."""
+
+HARDEST_ERROR_PX = 3.0
+"""Position error above which an example is not mined more often, at a 256 px short side."""
+
+HARDEST_COLOR_ERROR = 0.1
+"""The same for colors in [0, 1]."""
+
+TARGETS_PER_TRACK = 64
+"""Number of target frames that are drawn in advance for each track."""
+
+MAX_OCCLUDED_GAP_FRAMES = 2
+"""Longest gap at which plausible flow of occluded points is used, as in OmniMotion."""
+
+GENERATOR_STATE_BYTES = 16, 44, torch.Generator().get_state().numel()
+"""Sizes of the random generator state on CUDA, on MPS and on a CPU."""
+
+
+class Correspondences(NamedTuple):
+    """Measured motion of N points of every frame.
+
+    Attributes:
+        example: (T, N) track or tile that each was drawn from.
+        xy: (T, N, 2) source positions.
+        target: (T, N) target frames.
+        target_xy: (T, N, 2) target positions.
+        weight: (T, N) weights in the flow loss; 0 if the measurement is unreliable.
+    """
+
+    example: Tensor
+    xy: Tensor
+    target: Tensor
+    target_xy: Tensor
+    weight: Tensor
+
+
+@dataclass
+class Batch:
+    """The rays of one step: those on tracks, then those on flow, then P rays on pixels.
+
+    Attributes:
+        index: (T, N + P) track or tile that each ray was drawn from.
+        xy: (T, N + P, 2) positions of the rays.
+        jitter: (T, N + P) offsets of their samples in depth, in [-0.5, 0.5].
+        target: (T, N) target frames of the correspondences.
+        target_xy: (T, N, 2) their measured target positions.
+        weight: (T, N) their weights in the flow loss.
+        depth: (T, P) pseudo-depth of the pixels.
+        color: (T, P, 3) their colors in [0, 1].
+        probe: (T, N) random frames in which the acceleration is measured.
+    """
+
+    index: Tensor
+    xy: Tensor
+    jitter: Tensor
+    target: Tensor
+    target_xy: Tensor
+    weight: Tensor
+    depth: Tensor
+    color: Tensor
+    probe: Tensor
+
+
+class Residuals(NamedTuple):
+    """Errors of a batch, for hard mining.
+
+    Attributes:
+        position: (T, N) errors of the correspondences, in pixels at a 256 px short side.
+        color: (T, P) errors of the colors.
+    """
+
+    position: Tensor
+    color: Tensor
+
+
+def count_rays(sampling: SamplingConfig, size: tuple[int, int]) -> list[int]:
+    """Return the rays per frame on tracks, on flow and on pixels, for frames of `size` (h, w).
+
+    >>> count_rays(SamplingConfig(track_rays=100, flow_rays=10, color_rays=1000), (512, 900))
+    [400, 40, 4000]
+    """
+    factor = max((min(size) / REFERENCE_SIDE_PX) ** 2, MIN_RAY_FACTOR)
+    counts = sampling.track_rays, sampling.flow_rays, sampling.color_rays
+    return [math.ceil(factor * count) for count in counts]
+
+
+class TrackSampler:
+    """Sampler of correspondences from long tracks.
+
+    Half of the targets are the frame in which the track is most certain, usually that of its query.
+
+    Args:
+        tracks: At least one track.
+        size: Processing size (h, w).
+        mining: Fraction of hard examples.
+        generator: Random generator, on the device of the batches.
+    """
+
+    def __init__(
+        self, tracks: LongTracks, size: tuple[int, int], mining: float, generator: torch.Generator
+    ):
+        weight, device, self._generator = tracks.compute_weights(size), generator.device, generator
+        quantiles = (torch.arange(TARGETS_PER_TRACK // 2) + 0.5) / (TARGETS_PER_TRACK // 2)
+        cumulative = (weight + 1e-9).cumsum(1)
+        spread = torch.searchsorted(cumulative, quantiles * cumulative[:, -1:])
+        best = weight.argmax(1, keepdim=True).expand_as(spread)
+        self._targets = torch.cat([spread, best], 1).to(device)
+        self._xy, self._weight = tracks.xy.flatten(0, 1).to(device), weight.contiguous().to(device)
+        self.miner = HardMiner(self._weight.T.contiguous(), mining)
+
+    def draw(self, count: int, max_gap: int | None = None) -> Correspondences:
+        """Draw `count` correspondences per frame, over at most `max_gap` frames if it is given."""
+        track, num_frames = self.miner.draw(count, self._generator), self._weight.shape[1]
+        source = torch.arange(num_frames, device=track.device)[:, None]
+        choice = torch.randint(
+            TARGETS_PER_TRACK, track.shape, generator=self._generator, device=track.device
+        )
+        target = self._targets.take(track * TARGETS_PER_TRACK + choice)
+        if max_gap is not None:
+            nearby = source + (target - source).sign() * (1 + choice % max_gap)
+            target = torch.where((target - source).abs() > max_gap, nearby, target)
+        start, end = track * num_frames + source, track * num_frames + target
+        weight = self._weight.take(end) * (self._weight.take(start) > 0) * (target != source)
+        xy, target_xy = (self._xy.index_select(0, k.flatten()) for k in (start, end))
+        shape = *track.shape, 2
+        return Correspondences(track, xy.view(shape), target, target_xy.view(shape), weight)
+
+
+class RaySampler:
+    """Sampler of training batches.
+
+    Args:
+        store: Preprocessed video.
+        config: Settings of the run.
+        tracks: Training tracks.
+        generator: Random generator, on the device of the batches.
+
+    Attributes:
+        depth_maps: (T, h, w) uint8 pseudo-depth of the pixels, to be set after the initialization.
+        halvings: Number of times that the batch was halved after running out of memory.
+    """
+
+    def __init__(
+        self, store: Store, config: Config, tracks: LongTracks, generator: torch.Generator
+    ):
+        self.config, self.generator, self.halvings = config, generator, 0
+        self._size, device, mining = store.size, generator.device, config.sampling.mining
+        self._tracks = TrackSampler(tracks, store.size, mining, generator)
+        self.depth_maps = torch.zeros(store.frames.shape[:3], dtype=torch.uint8, device=device)
+        self._miners = {"tracks": self._tracks.miner}
+        for name, tile in (("flow", FLOW_TILE_PX), ("color", COLOR_TILE_PX)):
+            tiles = np.prod([-(-side // tile) for side in store.size])
+            self._miners[name] = HardMiner(
+                torch.ones(store.num_frames, int(tiles), device=device), mining
+            )
+        # Frames have priority on the GPU, because they are read the most.
+        arrays = [store.frames.reshape(-1, 3), store.consistency.values, store.flow.values]
+        arrays += [] if store.chained is None else [store.chained.values]
+        self._frames, self._consistency, self._flow, *self._chained = _move_to_device(
+            arrays, device
+        )
+        self._pairs = torch.from_numpy(store.pairs).to(device)
+        self._spacing = torch.from_numpy(store.flow.spacing).to(device)
+        self._starts = torch.tensor(store.flow.starts, device=device)
+        self._source = torch.arange(store.num_frames, device=device)[:, None]
+        # Distant pairs are fewer in a sparse set, but would dominate an exhaustive one.
+        gaps = (self._pairs[:, 1] - self._pairs[:, 0]).abs()
+        self._pair_weights = ((self._pairs[:, 0] == self._source) / gaps.sqrt()).cumsum(1)
+
+    @property
+    def counts(self) -> list[int]:
+        """Rays per frame on tracks, on flow and on pixels."""
+        counts = count_rays(self.config.sampling, self._size)
+        return [max(1, count >> self.halvings) for count in counts]
+
+    def draw(self) -> Batch:
+        """Draw a training batch."""
+        num_tracks, num_flows, num_pixels = self.counts
+        parts = zip(self._tracks.draw(num_tracks), self._draw_flow(num_flows), strict=True)
+        matches = Correspondences(*(torch.cat(pair, 1) for pair in parts))
+        tile, x, y = self._draw_pixels("color", COLOR_TILE_PX, num_pixels)
+        index = torch.cat([matches.example, tile], 1)
+        pixel = (self._source * self._size[0] + y) * self._size[1] + x
+        return Batch(
+            index=index,
+            xy=torch.cat([matches.xy, torch.stack([x, y], -1) + 0.5], 1),
+            jitter=self._draw_uniform(*index.shape) - 0.5,
+            target=matches.target,
+            target_xy=matches.target_xy,
+            weight=matches.weight,
+            depth=self.depth_maps.take(pixel).float(),
+            color=_gather(self._frames, pixel) / 255,
+            probe=(self._draw_uniform(*matches.target.shape) * len(index)).long(),
+        )
+
+    def record_residuals(self, batch: Batch, residuals: Residuals) -> None:
+        """Update the hard mining statistics with the errors of a batch."""
+        errors = [residuals.position / HARDEST_ERROR_PX, residuals.color / HARDEST_COLOR_ERROR]
+        valid = torch.cat([batch.weight, torch.ones_like(residuals.color)], 1) > 0
+        parts = (v.split(self.counts, 1) for v in (batch.index, torch.cat(errors, 1), valid))
+        for miner, *arguments in zip(self._miners.values(), *parts, strict=True):
+            miner.record(*arguments)
+
+    def state_dict(self) -> dict[str, Tensor]:
+        """Return the hard mining statistics, the pseudo-depths and the random generator state."""
+        errors = {name: miner.error for name, miner in self._miners.items()}
+        return errors | {"depth_maps": self.depth_maps, "generator": self.generator.get_state()}
+
+    def load_state_dict(self, state: dict[str, Tensor]) -> None:
+        """Restore the output of `state_dict`.
+
+        A generator state from another type of device is only used as a seed, so later batches
+        differ from those of an uninterrupted fit.
+
+        Raises:
+            ValueError: The state is invalid or belongs to another video.
+            RuntimeError: PyTorch rejects the generator state.
+        """
+        for name, miner in self._miners.items():
+            miner.restore(state[name])
+        depth, generator = state["depth_maps"], state["generator"]
+        if depth.shape != self.depth_maps.shape or depth.dtype != torch.uint8:
+            raise ValueError("the pseudo-depths do not match the frames")
+        self.depth_maps.copy_(depth)
+        if generator.shape != self.generator.get_state().shape:
+            if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_STATE_BYTES:
+                raise ValueError("invalid random generator state")
+            self.generator.manual_seed(zlib.crc32(bytes(generator.tolist())))
+        else:
+            self.generator.set_state(generator)
+
+    def _draw_uniform(self, *shape: int) -> Tensor:
+        return torch.rand(shape, generator=self.generator, device=self._source.device)
+
+    def _draw_pixels(self, miner: str, tile_px: int, count: int) -> tuple[Tensor, Tensor, Tensor]:
+        """Draw tiles (T, count), and return them with the column and the row of a pixel in each."""
+        tile, (height, width) = self._miners[miner].draw(count, self.generator), self._size
+        columns, (dx, dy) = -(-width // tile_px), self._draw_uniform(2, *tile.shape)
+        x = ((tile % columns + dx) * tile_px).long().clamp(max=width - 1)
+        y = ((tile // columns + dy) * tile_px).long().clamp(max=height - 1)
+        return tile, x, y
+
+    def _draw_flow(self, count: int) -> Correspondences:
+        """Draw pixels, each with one of the stored flows that leave its frame."""
+        tile, x, y = self._draw_pixels("flow", FLOW_TILE_PX, count)
+        quantile = self._draw_uniform(*tile.shape) * self._pair_weights[:, -1:]
+        pair = torch.searchsorted(self._pair_weights, quantile, right=True)
+        pair = pair.clamp(max=len(self._pairs) - 1)
+        (source, target), spacing = self._pairs[pair].unbind(-1), self._spacing[pair]
+        column, row = x // spacing, y // spacing
+        index = self._starts[pair] + row * ((self._size[1] - 1) // spacing + 1) + column
+        code, check = (
+            _gather(self._flow, index),
+            unpack_consistency(_gather(self._consistency, index)),
+        )
+        threshold = self.config.flow.cycle_threshold
+        weight = (1 - check.error / threshold).clamp(min=0)
+        weight = torch.maximum(
+            weight, 0.5 * (check.occluded & ((target - source).abs() <= MAX_OCCLUDED_GAP_FRAMES))
+        )
+        weight = weight * check.valid
+        for maps in self._chained:  # a chain replaces the direct flow that was rejected
+            chained = _gather(maps, index)
+            code = torch.where(chained == NO_FLOW, code, chained)
+            weight = torch.maximum(weight, 0.5 * (chained[..., 0] != NO_FLOW))
+        xy = torch.stack([column, row], -1) * spacing[..., None] + 0.5
+        weight = weight * (source == self._source)  # a frame may have no flow
+        return Correspondences(tile, xy, target, xy + code / FLOW_SCALE, weight)
+
+
+def _gather(values: Tensor, index: Tensor) -> Tensor:
+    """Select rows of an array on its own device, and move them to the device of `index`."""
+    rows = values.index_select(0, index.flatten().to(values.device))
+    return rows.to(index.device).view(*index.shape, *values.shape[1:])
+
+
+def _move_to_device(arrays: Sequence[np.ndarray], device: torch.device) -> list[Tensor]:
+    """Copy arrays to the device in order, using at most half of its free memory.
+
+    Arrays that do not fit remain memory-mapped.
+    """
+    tensors = [torch.from_numpy(array) for array in arrays]
+    if device.type == "cpu":
+        return tensors
+    budget = free_device_memory(device) // 2
+    for index, tensor in enumerate(tensors):
+        if tensor.nbytes <= budget:
+            tensors[index], budget = tensor.to(device), budget - tensor.nbytes
+        else:
+            size_gb = tensor.nbytes / 1e9
+            log.warning(
+                "not enough memory on %s for %.1f GB of training data; reading it from disk",
+                device,
+                size_gb,
+            )
+    return tensors

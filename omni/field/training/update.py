@@ -1,0 +1,227 @@
+"""One optimization step, run eagerly or as a CUDA graph.
+
+A step consists of thousands of small operations, so kernel launches dominate its time on a GPU.
+Capturing them in a CUDA graph removes that overhead.
+"""
+
+import logging
+from collections.abc import Mapping
+
+import torch
+from torch import Tensor
+
+from omni.config import LossConfig, Term
+from omni.field.model.field import Field
+from omni.field.training.objective import compute_losses
+from omni.field.training.sampling import Batch, Residuals
+from omni.field.training.schedules import ramp
+from omni.runtime.memory import is_out_of_memory
+
+__all__ = ["CapturedUpdate", "Update", "term_weights"]
+
+log = logging.getLogger(__name__)
+
+WARMUP_STEPS = 3
+"""Updates before a capture, during which libraries allocate their buffers."""
+
+LOSS_RTOL = 1e-3
+"""Allowed relative difference between eager and captured losses. GPU sums are nondeterministic."""
+
+PARAMETER_RTOL = 0.1
+"""Allowed relative difference between eager and captured parameter changes.
+
+It is large because Adam amplifies rounding errors in gradients that are close to zero.
+"""
+
+Snapshot = dict[Tensor, tuple[Tensor, dict[str, Tensor]]]
+"""Maps each parameter to copies of its value and its optimizer state."""
+
+
+class Update:
+    """An optimization step in eager mode.
+
+    Args:
+        field: Field to train.
+        optimizer: Fused Adam optimizer of the field.
+    """
+
+    def __init__(self, field: Field, optimizer: torch.optim.Optimizer):
+        self.field, self.optimizer = field, optimizer
+
+    def __call__(
+        self, batch: Batch, weights: Mapping[str, float], rate: float
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+        """Update the parameters, unless the loss or a gradient is not finite.
+
+        Args:
+            batch: Rays of every frame.
+            weights: Weight of each loss term.
+            rate: Learning rate multiplier.
+
+        Returns:
+            The loss terms and their total, the residuals for hard mining, and a
+                boolean tensor that is true if the parameters were updated.
+        """
+        terms, residual, finite = self.compute_gradients(batch, weights)
+        self.set_rate(rate)
+        self.apply(finite)
+        return terms, residual, finite
+
+    def compute_gradients(
+        self, batch: Batch, weights: Mapping[str, float | Tensor]
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+        """Run the forward and backward pass, and return the same values as `__call__`."""
+        self.optimizer.zero_grad(set_to_none=True)
+        terms, residual = compute_losses(self.field, batch)
+        loss = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
+        # Summing over frames makes the gradient of each frame independent of their number.
+        (self.field.num_frames * loss).backward()
+        sums = [p.grad.sum() for p in self.field.parameters() if p.grad is not None]
+        finite = torch.stack([loss.detach(), *sums]).isfinite().all()
+        values = {name: value.detach() for name, value in terms.items()}
+        return values | {"total": loss.detach()}, residual, finite
+
+    def set_rate(self, rate: float) -> None:
+        """Set each learning rate to `rate` times its base value, in place if it is a tensor."""
+        for group in self.optimizer.param_groups:
+            if isinstance(group["lr"], Tensor):
+                group["lr"].fill_(group["base"] * rate)
+            else:
+                group["lr"] = group["base"] * rate
+
+    def apply(self, finite: Tensor) -> None:
+        """Step the optimizer, unless the boolean tensor `finite` is false."""
+        # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
+        vars(self.optimizer)["found_inf"] = (~finite).float()
+        self.optimizer.step()
+        self.field.bijection.project()
+
+
+class CapturedUpdate:
+    """An `Update` that runs as a CUDA graph, recaptured whenever the batch shape changes.
+
+    If the capture fails or the graph gives different results, it logs this and falls back to eager
+    mode.
+
+    Args:
+        update: Eager update with a capturable optimizer.
+    """
+
+    def __init__(self, update: Update):
+        self.update = update
+        self._graph: torch.cuda.CUDAGraph | None = None
+        self.capture_failed = False
+
+    def __call__(
+        self, batch: Batch, weights: Mapping[str, float], rate: float
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+        """Update the parameters like `Update`. The next call overwrites the returned tensors."""
+        arguments = batch, weights, rate
+        with torch.cuda.device(batch.xy.device):  # streams and graphs use the current device
+            if self.capture_failed:
+                return self.update(*arguments)
+            if self._graph is None or self._batch.xy.shape != batch.xy.shape:
+                self._graph = None  # free its memory before capturing again
+                if not self._capture_and_verify(batch, weights):
+                    self._graph, self.capture_failed = None, True
+                    return self.update(*arguments)
+            return self._replay(*arguments)
+
+    def _replay(
+        self, batch: Batch, weights: Mapping[str, float], rate: float
+    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+        """Copy the inputs into the graph's static tensors and replay it."""
+        assert self._graph is not None
+        for name, value in vars(batch).items():
+            getattr(self._batch, name).copy_(value)
+        for name, weight in weights.items():
+            self._weights[name].fill_(weight)
+        self.update.set_rate(rate)
+        self._graph.replay()
+        return self._results
+
+    def _capture_and_verify(self, batch: Batch, weights: Mapping[str, float]) -> bool:
+        """Capture the graph, and return whether two replays match two eager updates.
+
+        The field and optimizer are restored afterward. The check uses the full learning rate,
+        because steps during the warm-up are too small to reveal a broken graph.
+        """
+        arguments, before = (batch, weights, 1.0), self._take_snapshot()
+        try:
+            losses, deltas = [], []
+            for update in (self.update, self._replay):
+                if update is not self.update:
+                    # A graph keeps its memory, so eager updates after it would need twice as much.
+                    self._capture(*arguments)
+                self._restore_snapshot(before)
+                update(*arguments)
+                losses.append(float(update(*arguments)[0]["total"]))
+                deltas.append(self._compute_deltas(before))
+        except RuntimeError as error:  # some operation does not support capture
+            torch.cuda.synchronize()
+            if is_out_of_memory(error):  # the trainer retries with a smaller batch
+                raise
+            log.info("CUDA graph capture failed (%s); using eager mode", error)
+            return False
+        finally:
+            self._restore_snapshot(before)
+        same = [
+            bool((a - b).norm() <= PARAMETER_RTOL * a.norm()) for a, b in zip(*deltas, strict=True)
+        ]
+        if abs(losses[1] - losses[0]) <= LOSS_RTOL * abs(losses[0]) and all(same):
+            return True
+        verdict = "match" if all(same) else "differ"
+        message = "CUDA graph is inaccurate (loss %g vs. %g, parameters %s); using eager mode"
+        log.warning(message, *losses, verdict)
+        return False
+
+    def _capture(self, batch: Batch, weights: Mapping[str, float], rate: float) -> None:
+        """Allocate static inputs, warm up on a side stream, and capture one update."""
+        optimizer, device = self.update.optimizer, batch.xy.device
+        self._batch = Batch(*(value.clone() for value in vars(batch).values()))
+        self._weights = {name: torch.tensor(float(w), device=device) for name, w in weights.items()}
+        for group in optimizer.param_groups:
+            group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
+        inputs = self._batch, self._weights
+        stream = torch.cuda.Stream()
+        stream.wait_stream(torch.cuda.current_stream())
+        with torch.cuda.stream(stream):
+            for _ in range(WARMUP_STEPS):
+                _, _, is_finite = self.update.compute_gradients(*inputs)
+                self.update.apply(is_finite)
+        torch.cuda.current_stream().wait_stream(stream)
+        optimizer.zero_grad(set_to_none=True)
+        self._graph = torch.cuda.CUDAGraph()
+        with torch.cuda.graph(self._graph):
+            self._results = self.update.compute_gradients(*inputs)
+            self.update.apply(self._results[2])
+
+    def _take_snapshot(self) -> Snapshot:
+        """Copy all parameters and their optimizer state, which is empty before the first update."""
+        state = self.update.optimizer.state
+        # `state[p]` would create entries for parameters without gradients.
+        return {
+            p: (p.detach().clone(), {n: v.clone() for n, v in state.get(p, {}).items()})
+            for p in self.update.field.parameters()
+        }
+
+    @torch.no_grad()
+    def _compute_deltas(self, snapshot: Snapshot) -> list[Tensor]:
+        """Return the change of each parameter group since the snapshot, as a flat vector."""
+        groups = [group["params"] for group in self.update.optimizer.param_groups]
+        return [torch.cat([(p - snapshot[p][0]).flatten() for p in group]) for group in groups]
+
+    @torch.no_grad()
+    def _restore_snapshot(self, snapshot: Snapshot) -> None:
+        """Restore a snapshot in place, because the graph refers to fixed memory addresses."""
+        state = self.update.optimizer.state
+        for parameter, (value, moments) in snapshot.items():
+            parameter.copy_(value)
+            for name, moment in state.get(parameter, {}).items():
+                moment.copy_(moments[name]) if name in moments else moment.zero_()
+
+
+def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
+    """Return the weight of each loss term at the given fraction of the fit."""
+    terms = {name: term for name, term in vars(config).items() if isinstance(term, Term)}
+    return {name: ramp(term, fraction) for name, term in terms.items()}

@@ -1,0 +1,448 @@
+"""Point trajectories, their `.npz` representation, and validation of queries.
+
+Shapes: N points, T times. Positions are (x, y) in original pixels; queries are (t, y, x).
+"""
+
+import html
+import io
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Literal, Self
+
+import numpy as np
+
+from omni.errors import OmniError, short_repr
+from omni.geometry.coords import inside, rescale
+from omni.geometry.covariance import covariance
+from omni.geometry.region import Region
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.geometry.timeline import Timeline
+from omni.runtime.archives import require_arrays
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.memory import require_memory
+
+__all__ = [
+    "ARRAY_DTYPES",
+    "ENTRY_BYTES",
+    "QueryOrder",
+    "TrackData",
+    "check_queries",
+    "check_times",
+    "convert_queries",
+    "parse_frame_size",
+    "read_timeline",
+]
+
+FORMAT_VERSION = 1
+
+ARRAY_DTYPES = {
+    "tracks": "<f4",
+    "visible": "|b1",
+    "visibility": "<f4",
+    "confidence": "<f4",
+    "sigma": "<f4",
+}
+ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
+"""Names and file dtypes of the arrays that have an entry per point and time."""
+
+ENTRY_BYTES = 28
+"""Memory needed per point and frame to load a tracks file, regardless of its dtypes."""
+
+QueryOrder = Literal["tyx", "txy"]
+"""Convention of queries: omni's (t, y, x), or CoTracker's (t, x, y) with integer pixel centers."""
+
+_MAX_SUMMARIZED_TRACKS = 10_000
+"""Approximate number of tracks from which the statistics of `repr` are computed."""
+
+_MAX_NOTEBOOK_TRACKS = 500
+"""Maximum number of tracks drawn in the notebook preview."""
+
+
+@dataclass(frozen=True, repr=False)
+class TrackData:
+    """Point trajectories with visibility and uncertainty.
+
+    The file format writers take this class. Its public subclass `omni.Tracks` adds `save`.
+
+    Attributes:
+        tracks: (N, T, 2) float32 positions (x, y) in original pixels.
+        visible: (N, T) bool flags, obtained by thresholding `visibility` and `confidence`.
+        visibility: (N, T) float32 probability that the point is visible.
+        confidence: (N, T) float32 probability that the point is visible and its error is below 6
+            px, measured at a short side of 256 px.
+        sigma: (N, T) float32 position uncertainty in pixels: the root mean square of the standard
+            deviations along x and y.
+        query_points: (N, 3) float32 queries (t, y, x).
+        size: (H, W) of the original video.
+        timeline: The T times with their source frame numbers and timestamps.
+        aspect: (N, T) float32 ratio of the standard deviations along x and y; 1 by default.
+        correlation: (N, T) float32 correlation of the errors along x and y; 0 by default.
+        output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
+            from a run use it to protect the run's inputs and internal files.
+    """
+
+    tracks: np.ndarray
+    visible: np.ndarray
+    visibility: np.ndarray
+    confidence: np.ndarray
+    sigma: np.ndarray
+    query_points: np.ndarray
+    size: tuple[int, int]
+    timeline: Timeline
+    aspect: np.ndarray = field(default_factory=lambda: np.ones((), np.float32))
+    correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
+    output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
+
+    def __post_init__(self) -> None:
+        for name in ("aspect", "correlation"):
+            if np.shape(values := getattr(self, name)) != self.sigma.shape:
+                object.__setattr__(self, name, np.broadcast_to(values, self.sigma.shape))
+
+    @property
+    def covariance(self) -> np.ndarray:
+        """Covariance matrices (N, T, 2, 2) of the position errors, in square pixels."""
+        return covariance(self.sigma, self.aspect, self.correlation)
+
+    @property
+    def fps(self) -> float:
+        """Frames per second of the video; NaN if unknown."""
+        return self.timeline.fps
+
+    @property
+    def arrays(self) -> dict[str, np.ndarray]:
+        """All arrays of shape (N, T, ...), by name."""
+        return {name: getattr(self, name) for name in ARRAY_DTYPES}
+
+    def to_arrays(self) -> dict[str, Any]:
+        """Return the arrays of the `.npz` format by name."""
+        return {
+            **{
+                name: np.asarray(values, ARRAY_DTYPES[name]) for name, values in self.arrays.items()
+            },
+            "query_points": np.asarray(self.query_points, np.float32),
+            "size": np.asarray(self.size, np.int64),
+            **_timeline_arrays(self.timeline),
+            "format_version": np.array(FORMAT_VERSION, np.int64),
+        }
+
+    def to_labeled_arrays(self) -> dict[str, tuple[tuple[str, ...], np.ndarray]]:
+        """Return `(dimension names, array)` pairs by name, for xarray and Zarr."""
+        return {
+            **{name: (("track", "time", "xy")[: v.ndim], v) for name, v in self.arrays.items()},
+            "query_points": (("track", "tyx"), self.query_points),
+            "time": (("time",), self.timeline.times),
+            "frame": (("time",), self.timeline.numbers),
+            "seconds": (("time",), self.timeline.seconds),
+        }
+
+    def to_bytes(self) -> bytes:
+        """Serialize the tracks deterministically as an uncompressed `.npz`."""
+        buffer = io.BytesIO()
+        np.savez(buffer, **self.to_arrays())
+        return buffer.getvalue()
+
+    def __repr__(self) -> str:
+        """Summarize the tracks in one line."""
+        count, times = self.visible.shape
+        height, width = self.size
+        sample = self.subset(slice(None, None, 1 + count // _MAX_SUMMARIZED_TRACKS))
+        percent_visible = 100 * sample.visible.mean() if sample.visible.size else 0
+        sigma = np.nanmedian(sample.sigma) if np.isfinite(sample.sigma).any() else np.nan
+        return (
+            f"<{count} tracks at {times} times of a video of {width} x {height} pixels, "
+            f"{percent_visible:.0f} % visible, median sigma {sigma:.2f} px>"
+        )
+
+    def _repr_html_(self) -> str:
+        """Draw the visible parts of the trajectories as an SVG preview for notebooks."""
+        height, width = self.size
+        lines = []
+        for index in evenly_spaced_indices(len(self.tracks), _MAX_NOTEBOOK_TRACKS):
+            path, visible = self.tracks[index], self.visible[index]
+            steps = [
+                f"{'ML'[int(t > 0 and visible[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
+                for t in np.flatnonzero(visible)
+            ]
+            hue = 360 * self.query_points[index, 1] / height
+            lines.append(f'<path d="{"".join(steps)}" stroke="hsl({hue:.0f} 80% 45%)"/>')
+        return (
+            f"{html.escape(repr(self)[1:-1])}<br>"
+            f'<svg viewBox="0 0 {width} {height}" width="480" fill="none" stroke-linecap="round" '
+            f'stroke-width="{height / 200:.2f}" style="border: 1px solid">{"".join(lines)}</svg>'
+        )
+
+    def select_times(self, index: np.ndarray) -> Self:
+        """Select times by index or boolean mask.
+
+        Raises:
+            OmniError: The index is out of range.
+        """
+        index = _check_index(index, self.tracks.shape[1], "times")
+        values: dict[str, Any] = {name: array[:, index] for name, array in self.arrays.items()}
+        return replace(self, timeline=self.timeline.subset(index), **values)
+
+    def subset(self, index: slice | np.ndarray) -> Self:
+        """Select points by index, slice or boolean mask.
+
+        Raises:
+            OmniError: The index is out of range.
+        """
+        index = _check_index(index, len(self.tracks), "tracks")
+        arrays = (*ARRAY_DTYPES, "query_points")
+        return replace(self, **{name: getattr(self, name)[index] for name in arrays})
+
+    @validate_arguments
+    def resized(self, size: tuple[int, int]) -> Self:
+        """Rescale positions and their covariances to frames of another `size` (H, W).
+
+        Raises:
+            OmniError: `size` is not two positive integers.
+        """
+        if min(size) < 1:
+            raise OmniError(f"size must be a positive height and width, not {size}")
+        if size == self.size:
+            return self
+        scale_y, scale_x = size[0] / self.size[0], size[1] / self.size[1]
+        # Scaling the axes leaves the correlation unchanged. This form also tolerates NaN sigmas.
+        aspect = self.aspect * np.float32(scale_x / scale_y)
+        gain = np.float32(scale_y) * np.sqrt((1 + aspect**2) / (1 + self.aspect**2))
+        points = self.query_points.copy()
+        points[:, :0:-1] = rescale(points[:, :0:-1], self.size, size)
+        return replace(
+            self,
+            tracks=rescale(self.tracks, self.size, size),
+            sigma=self.sigma * gain,
+            aspect=aspect,
+            query_points=points,
+            size=size,
+        )
+
+    @validate_arguments
+    def to_images(self, frame: float | None = None) -> dict[str, np.ndarray]:
+        """Arrange the tracks that start on a grid in one frame as images of that frame.
+
+        The images have one entry per grid point of the whole frame, so (H', W') is the size of the
+        video if every pixel was tracked. The spacing of the grid is inferred from the queries.
+
+        Args:
+            frame: Index of the frame in which the tracks start. Defaults to that of the first.
+
+        Returns:
+            `tracks` (H', W', T, 2), `visible`, `sigma` and the other arrays (H', W', T),
+            `query_points` (H', W', 3), and `mask` (H', W'), which is true where there is a track.
+            Elsewhere, the arrays hold NaN or False.
+
+        Raises:
+            OmniError: No track starts in the frame, or the queries do not lie on a grid.
+        """
+        starts = self.query_points[:, 0]
+        index = np.flatnonzero(starts == (starts[:1] if frame is None else np.float32(frame)))
+        if not len(index):
+            frames = ", ".join(f"{t:g}" for t in np.unique(starts)) or "none"
+            raise OmniError(f"no track starts in frame {frame}: choose among {frames:.200}")
+        yx = self.query_points[index, 1:].astype(np.float64)
+        offsets = yx - yx[0]
+        if not (inside(yx[:, ::-1], self.size).all() and (offsets % 1 == 0).all()):
+            raise OmniError("the queries do not lie on a grid of pixels: use dense tracks")
+        stride = int(np.gcd.reduce(offsets.astype(int), axis=None)) or 1
+        cells = (yx // stride).astype(int)
+        counts = np.ceil((self.size - yx[0] % stride) / stride).astype(int)
+        mask = np.zeros(np.maximum(counts, cells.max(0) + 1), bool)
+        require_memory(
+            2 * ENTRY_BYTES * mask.size * self.visible.shape[1],
+            "arranging the tracks as images",
+            "keep fewer times with `select_times`",
+        )
+        mask[*cells.T] = True
+        images = {"mask": mask}
+        for name, values in (self.arrays | {"query_points": self.query_points}).items():
+            empty = False if values.dtype == bool else np.nan
+            images[name] = np.full((*mask.shape, *values.shape[1:]), empty, values.dtype)
+            images[name][*cells.T] = values[index]
+        return images
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[Self]) -> Self:
+        """Join one or more sets of tracks that have the same timeline and frame size."""
+        if len(parts) == 1:
+            return parts[0]
+        arrays: dict[str, Any] = {
+            name: np.concatenate([getattr(part, name) for part in parts])
+            for name in (*ARRAY_DTYPES, "query_points")
+        }
+        return replace(parts[0], **arrays)
+
+    @classmethod
+    def from_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> Self:
+        """Create tracks from the untrusted arrays of an `.npz` file.
+
+        Args:
+            path: File name for error messages.
+            data: Arrays by name. `tracks`, `visible`, `query_points` and `size` are required.
+
+        Raises:
+            OmniError: The format version differs, or arrays are missing or malformed.
+        """
+        require_arrays(path, data, ("tracks", "visible", "query_points", "size"))
+        version = data.get("format_version", np.int64(FORMAT_VERSION))
+        if version.shape == () and version != FORMAT_VERSION:
+            raise OmniError(
+                f"{path} was written in format {version}, but this version of omni reads only "
+                f"format {FORMAT_VERSION}: export the tracks again"
+            )
+        tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
+        if any(name not in data or data[name].dtype != kind for name, kind in ARRAY_DTYPES.items()):
+            advice = "use fewer tracks at once"
+            require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", advice)
+        arrays: dict[str, Any] = {"visibility": visible}
+        if "sigma" not in data:
+            arrays["sigma"] = np.full(visible.shape, np.nan, np.float32)
+        arrays |= {"confidence": data.get("visibility", visible)}
+        arrays |= {name: data[name] for name in ARRAY_DTYPES if name in data}
+        shapes = {(*array.shape, 2) for name, array in arrays.items() if name != "tracks"}
+        if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
+            other_names = ", ".join(list(ARRAY_DTYPES)[1:])
+            raise OmniError(
+                f"{path}: tracks must be (N, T, 2), {other_names} (N, T), query_points (N, 3); "
+                f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
+            )
+        return cls(
+            **{
+                name: values.astype(ARRAY_DTYPES[name], copy=False)
+                for name, values in arrays.items()
+            },
+            query_points=points.astype(np.float32, copy=False),
+            size=parse_frame_size(path, data["size"]),
+            timeline=read_timeline(path, data, tracks.shape[1]),
+        )
+
+
+def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
+    """Convert a timeline to its arrays in the `.npz` format."""
+    return {
+        "times": timeline.times,
+        "frame_numbers": timeline.numbers,
+        "positions": timeline.positions,
+        "seconds": timeline.seconds,
+        "names": timeline.names,
+        "fps": np.array(timeline.fps),
+        "first_number": np.array(timeline.first, np.float64),
+    }
+
+
+def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> Timeline:
+    """Read a timeline of `count` times from untrusted arrays, with defaults for missing ones.
+
+    Raises:
+        OmniError: An array has the wrong shape, or the frame rate is invalid.
+    """
+    fps = np.ravel(data.get("fps", np.nan))
+    if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
+        raise OmniError(f"{path}: fps must be a positive number, not {short_repr(fps.tolist())}")
+    defaults = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
+    keys = ("times", "frame_numbers", "positions", "seconds", "names")
+    columns = [data.get(name, defaults[name]) for name in keys]
+    if any(array.shape != (count,) for array in columns):
+        raise OmniError(f"{path}: {', '.join(keys)} must have one entry for each time ({count})")
+    times, numbers, positions, seconds = (array.astype(np.float64) for array in columns[:4])
+    first = np.ravel(data.get("first_number", numbers))  # optional, like all timeline arrays
+    names, start = columns[4].astype(str), float(first[0]) if len(first) else 0.0
+    numbered = "frame_numbers" in data
+    return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start, numbered)
+
+
+@validate_arguments
+def convert_queries(query_points: np.ndarray, order: QueryOrder = "tyx") -> np.ndarray:
+    """Convert (N, 3) or (1, N, 3) queries to (N, 3) float32 (t, y, x) in omni's pixel convention.
+
+    Raises:
+        OmniError: The queries have another shape, or a value is not finite.
+
+    Examples:
+        >>> convert_queries([[[2, 40, 30]]], "txy").tolist()
+        [[2.0, 30.5, 40.5]]
+    """
+    points = np.asarray(query_points, np.float32)
+    if points.ndim == 3 and len(points) == 1:
+        points = points[0]
+    if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
+        raise OmniError(
+            f"queries must be finite numbers (N, 3) or (1, N, 3) in the order {', '.join(order)}; "
+            f"got shape {query_points.shape}"
+        )
+    return points[:, [0, 2, 1]] + np.array([0, 0.5, 0.5], np.float32) if order == "txy" else points
+
+
+def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> np.ndarray:
+    """Validate queries and return them as an (N, 3) float32 array.
+
+    Args:
+        query_points: (N, 3) or (1, N, 3) queries (t, y, x) in frames and original pixels.
+        num_frames: Number of frames in the video.
+        region: Processed region of the video.
+
+    Raises:
+        OmniError: The shape is wrong, or a query is not finite or outside the video or region.
+    """
+    points = convert_queries(query_points)
+    out_of_time = (points[:, 0] < 0) | (points[:, 0] > num_frames - 1)
+    out_of_frame = ~inside(points[:, :0:-1], region.video)
+    out_of_region = ~region.contains(points[:, :0:-1])
+    (x, y), (height, width) = region.corner, region.extent
+    video_bounds = (
+        f"the video has frames 0 to {num_frames - 1} of {region.video[1]}x{region.video[0]}"
+    )
+    region_bounds = f"only {x},{y},{width},{height} (x, y, width, height) is processed"
+    for invalid, domain, bounds in (
+        (out_of_time, "time range", video_bounds),
+        (out_of_frame, "frame", video_bounds),
+        (out_of_region, "region", region_bounds),
+    ):
+        if invalid.any():
+            index = int(np.flatnonzero(invalid)[0])
+            query = f"query {index} {points[index].tolist()} (t, y, x)"
+            raise OmniError(f"{query} lies outside the {domain}: {bounds}")
+    return points
+
+
+def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
+    """Validate times in frames and return them as a (T,) float64 array.
+
+    Raises:
+        OmniError: The times have another shape, are not finite, or are outside the video.
+    """
+    times = np.asarray(times, np.float64)
+    if times.ndim != 1:
+        raise OmniError(f"times must have shape (T,), not {times.shape}")
+    if len(times) and not (times.min() >= 0 and times.max() <= num_frames - 1):
+        raise OmniError(
+            f"times {times.min():g} to {times.max():g} reach beyond the video, which has "
+            f"frames 0 to {num_frames - 1}"
+        )
+    return times
+
+
+def _check_index(index: Any, count: int, item_name: str) -> Any:
+    """Validate an index into `count` items; a single integer keeps its axis."""
+    if isinstance(index, slice):
+        return index
+    try:
+        return np.arange(count)[index].reshape(-1)
+    except (IndexError, ValueError) as error:
+        raise OmniError(f"invalid index into {count} {item_name}: {error}") from None
+
+
+def parse_frame_size(path: Path | str, values: np.ndarray) -> tuple[int, int]:
+    """Convert an untrusted array from the file `path` to a frame size (H, W).
+
+    Raises:
+        OmniError: The array is not two numbers between 1 and 65535.
+    """
+    sides = np.ravel(values)
+    if len(sides) != 2 or not (np.isfinite(sides) & (sides >= 1) & (sides < 1 << 16)).all():
+        raise OmniError(
+            f"{path}: size must be the height and width of the frames in pixels, "
+            f"not {short_repr(sides.tolist())}"
+        )
+    return int(sides[0]), int(sides[1])

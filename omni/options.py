@@ -1,0 +1,237 @@
+"""Options that several commands share, each defined once with its help.
+
+A command is a function whose parameters are its options. To take a shared option, annotate a
+parameter with one of these types. A parameter that is annotated with a dataclass stands for all of
+its fields, which the `Attributes:` section of the dataclass describes. The `Args:` section of the
+command's docstring describes its own options, and replaces the help of a shared one.
+"""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from tyro.conf import UseAppendAction, arg
+
+from omni.errors import OmniError, reject_options
+
+if TYPE_CHECKING:
+    import numpy as np
+
+    from omni.pipeline.batch.cluster import Cluster
+
+PRESETS_HELP = (
+    "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
+    "omnimotion (OmniMotion as published by Wang et al., 2023, for a GPU), omnimotion-cpu (the "
+    "same, scaled down)."
+)
+
+# Options that mean the same in every command.
+VideoPath = Annotated[
+    Path,
+    arg(metavar="VIDEO", help="Video file, folder of frames, or pattern such as shot.####.exr."),
+]
+RunFolder = Annotated[
+    Path, arg(metavar="RUN", help="Run folder created by `omni optimize` or `omni track`.")
+]
+MovedVideo = Annotated[Path | None, arg(help="Path of the run's source video, if it has moved.")]
+Device = Annotated[
+    str | None,
+    arg(
+        metavar="DEVICE",
+        help="Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).",
+    ),
+]
+ConfigSource = Annotated[
+    str | None,
+    arg(
+        metavar="NAME|FILE",
+        help="Preset or YAML file (default: the run's saved settings; for a new run, a preset that "
+        f"suits the device). {PRESETS_HELP}",
+    ),
+]
+Overrides = Annotated[
+    UseAppendAction[tuple[str, ...]],
+    arg(
+        name="set",
+        metavar="KEY=VALUE",
+        help="Override one setting, such as data.resolution=384. `omni config` lists them all.",
+    ),
+]
+Objects = Annotated[
+    UseAppendAction[tuple[str, ...]],
+    arg(
+        name="object",
+        metavar="T,Y,X",
+        help="Select an object instead of giving --masks: a point T,Y,X on it or a box "
+        "T,Y0,X0,Y1,X1 around it, as frame index (0 is the first processed frame) and pixels. "
+        "Repeat the option for more objects, which get the labels 1, 2, and so on.",
+    ),
+]
+
+# Options that have the same form in every command, which describes them itself.
+OutputFile = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
+OptionalOutput = Annotated[Path | None, arg(aliases=["-o"])]
+TracksFile = Annotated[Path, arg(metavar="TRACKS")]
+FrameRange = Annotated[str, arg(metavar="FIRST-LAST")]
+FrameNumbers = Annotated[tuple[int, ...], arg(metavar="N ...")]
+FrameSize = Annotated[tuple[int, int] | None, arg(metavar="HEIGHT WIDTH")]
+Region = Annotated[str, arg(metavar="X,Y,W,H")]
+Names = Annotated[tuple[str, ...], arg(metavar="NAME ...")]
+Rate = Annotated[float | None, arg(metavar="RATE")]
+
+
+@dataclass(frozen=True)
+class QueryOptions:
+    """The points to track.
+
+    Attributes:
+        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
+            or an .npz file with the array query_points.
+        points: Points to track, each as frame index (0 is the first processed frame), y and x in
+            pixels.
+    """
+
+    queries: Path | None = None
+    points: Annotated[tuple[str, ...], arg(metavar="T,Y,X ...")] = ()
+
+    def select(self) -> "np.ndarray | Path | None":
+        """Return the parsed `--points`, the `--queries` file, or None if neither is given.
+
+        Raises:
+            OmniError: Both options are given, or a point is malformed.
+        """
+        from omni.pipeline.queries import parse_points
+
+        if self.queries and self.points:
+            raise OmniError("--queries and --points cannot be combined: give one of them")
+        return parse_points(self.points) if self.points else self.queries
+
+
+@dataclass(frozen=True)
+class RunOptions:
+    """The settings of a run, its objects, and the part of the video that it covers.
+
+    Attributes:
+        masks: Object masks that keep tracks on their objects: a folder, a video or one image
+            (default: the masks that the run already has). A single image belongs to the frame
+            numbered in its file name, or to the first processed frame if the name has no number.
+            `none` drops the run's masks or clicks and returns to automatic objects.
+        frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
+            sequences use the numbers in their file names; videos start at 0 (default: all).
+        region: Process only this rectangle, in pixels. Results still use full-frame coordinates
+            (default: the whole frame).
+        colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
+            values before tracking (default: auto).
+    """
+
+    config: ConfigSource = None
+    overrides: Overrides = ()
+    masks: Path | None = None
+    objects: Objects = ()
+    frames: FrameRange = ""
+    region: Region = ""
+    colorspace: Literal["auto", "display", "linear"] | None = None
+
+    def to_arguments(self) -> dict[str, Any]:
+        """Return the arguments `config`, `overrides`, `masks` and `objects` of `omni.optimize`.
+
+        Raises:
+            OmniError: `--set` changes a setting whose own option is also given.
+        """
+        overrides = list(self.overrides)
+        keys = {text.partition("=")[0].strip() for text in overrides}
+        for name in ("frames", "region", "colorspace"):
+            if value := getattr(self, name):
+                if f"data.{name}" in keys:
+                    raise OmniError(f"--set data.{name} is also given: leave out --{name}")
+                overrides.append(f"data.{name}={value}")
+        return dict(config=self.config, overrides=overrides, masks=self.masks, objects=self.objects)
+
+
+@dataclass(frozen=True)
+class ClusterOptions:
+    """Where jobs run, and the resources of each.
+
+    Attributes:
+        engine: Run on this machine, on an existing Ray cluster, or as a Slurm job array (default:
+            local).
+        jobs: Number of cluster jobs at once (default: as many as fit on Ray, 8 on Slurm).
+        address: Address of the Ray cluster (default: detected).
+        gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
+            GPUs, otherwise 0).
+        cpus_per_job: CPU cores per job (default: 4 on Slurm, otherwise divided evenly).
+        memory_per_job: Memory per cluster job, such as 16G (default: set by the cluster).
+        time: Time limit per Slurm job, such as 90m or 12:00:00. A job that reaches it is requeued
+            and resumes (default: 4h).
+        partition: Slurm partition (default: set by the cluster).
+    """
+
+    engine: Literal["local", "ray", "slurm"] | None = None
+    jobs: int | None = None
+    address: Annotated[str | None, arg(metavar="ADDRESS")] = None
+    gpus_per_job: Annotated[float | None, arg(metavar="N")] = None
+    cpus_per_job: int | None = None
+    memory_per_job: Annotated[str | None, arg(metavar="SIZE")] = None
+    time: Annotated[str | None, arg(metavar="DURATION")] = None
+    partition: Annotated[str | None, arg(metavar="NAME")] = None
+
+    def open(self) -> "Cluster | None":
+        """Return the cluster that shares the work on one video, or None for this machine.
+
+        Raises:
+            OmniError: An option is invalid, or does not apply to the engine.
+        """
+        if self.engine in (None, "local"):
+            reject_options("--engine is neither ray nor slurm", **vars(self) | {"engine": None})
+            return None
+        from omni.pipeline.batch.cluster import Cluster
+
+        return Cluster(**vars(self) | {"jobs": self.jobs or 0})
+
+    def to_batch_arguments(self) -> dict[str, Any]:
+        """Return the arguments `jobs`, `engine`, `address` and `resources` of `run_batch`.
+
+        Raises:
+            OmniError: An option is invalid, or does not apply to the engine.
+        """
+        from omni.pipeline.batch.resources import Resources
+        from omni.pipeline.batch.schedulers import check_engine
+
+        jobs, engine = self.jobs or 0, self.engine or "local"
+        resources = Resources(
+            self.gpus_per_job, self.cpus_per_job, self.memory_per_job, self.time, self.partition
+        )
+        check_engine(jobs, engine, self.address, resources)
+        return dict(jobs=jobs, engine=engine, address=self.address, resources=resources)
+
+
+@dataclass(frozen=True)
+class FormatOptions:
+    """How tracks are written to a file.
+
+    Attributes:
+        format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
+            CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
+            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
+            array layout).
+        names: Track names, one per track.
+        first_frame: Renumber the frames so that the source video starts at this number.
+        fps: Frame rate to record in the output (default: the video's).
+        images: Folder of the video's frames, for programs such as COLMAP that identify frames by
+            file name.
+        max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
+            many pixels.
+        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files.
+    """
+
+    format: Annotated[str, arg(metavar="NAME")] = ""
+    names: Names = ()
+    first_frame: int | None = None
+    fps: Rate = None
+    images: Path | None = None
+    max_sigma: Annotated[float | None, arg(metavar="PIXELS")] = None
+    visible_only: bool = False
+
+    def to_arguments(self) -> dict[str, Any]:
+        """Return the keyword arguments of `Tracks.save`."""
+        return vars(self) | {"names": self.names or None}

@@ -1,0 +1,446 @@
+"""Process a list of videos with independent workers that coordinate through the file system.
+
+There is no scheduler. A worker claims a clip by locking its run folder and records the result
+there. Any number of machines that share the disk can therefore work on one batch, and a clip whose
+worker is killed is resumed by another one.
+
+    RUNS/batch.json         clips and settings
+    RUNS/NAME/outcome.json  state, number of attempts and error message
+    RUNS/NAME/log.txt       log of the clip
+"""
+
+import csv
+import json
+import logging
+import secrets
+import time
+import traceback
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+from pydantic import BaseModel, TypeAdapter, ValidationError
+
+from omni.config import load_config
+from omni.errors import BusyError, OmniError
+from omni.pipeline.batch.predictions import Experiment, predict_clip
+from omni.pipeline.inputs.clicks import Click
+from omni.pipeline.inputs.video import default_folder
+from omni.pipeline.optimize import optimize, track
+from omni.pipeline.protection import ProtectedInputs
+from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.hashing import digest
+from omni.runtime.memory import available_memory
+from omni.runtime.threads import torch_threads
+from omni.storage.layout import RunPaths
+from omni.storage.lock import is_locked, lock_run
+
+__all__ = [
+    "Batch",
+    "Outcome",
+    "Task",
+    "format_json",
+    "format_summary",
+    "plan_batch",
+    "read_batch",
+    "read_outcomes",
+    "read_task_list",
+    "run_worker",
+    "write_batch",
+]
+
+log = logging.getLogger(__name__)
+
+Command = Literal["track", "optimize", "benchmark"]
+
+POLL_INTERVAL_SECONDS = 2.0
+"""Delay before a worker checks locked clips or the free memory again."""
+
+MIN_FREE_MEMORY_BYTES = 2 << 30
+"""Free memory that a worker waits for before it starts a clip."""
+
+MAX_MEMORY_WAIT_SECONDS = 60
+"""Time after which a worker starts a clip even if memory is low."""
+
+_BATCH_FILE = "batch.json"
+
+
+@dataclass(frozen=True)
+class Task:
+    """The inputs of one clip in a batch.
+
+    Attributes:
+        video: Path of the video.
+        run: Path of the run folder.
+        masks: Path of the object masks, or empty.
+        queries: Path of the query file, or empty.
+        frames: Frame range such as `1001-1096`, or empty for all frames.
+        objects: Values of `--object` separated by spaces, or empty.
+    """
+
+    video: str
+    run: str
+    masks: str = ""
+    queries: str = ""
+    frames: str = ""
+    objects: str = ""
+
+
+@dataclass(frozen=True)
+class Batch:
+    """A list of clips and the command to run on them.
+
+    Attributes:
+        clips: Clips to process.
+        command: Command to run. For `benchmark`, each clip's `queries` is its ground truth.
+        config: Preset name or YAML file. None selects a preset for the device.
+        overrides: Settings of the form `section.key=value`.
+        keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
+        retries: Number of times that a failed clip is retried.
+        token: Identifier of this invocation. Failures of earlier invocations are retried.
+        experiment: Fields of the `Experiment` that `benchmark` runs.
+    """
+
+    clips: list[Task]
+    command: Command = "optimize"
+    config: str | None = None
+    overrides: list[str] = field(default_factory=list)
+    keep: Literal["tracks", "all"] = "all"
+    retries: int = 1
+    token: str = field(default_factory=lambda: secrets.token_hex(8))
+    experiment: dict[str, Any] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if self.command not in get_args(Command):
+            raise OmniError(f"invalid --command {self.command}: use track or optimize")
+        if self.keep not in ("tracks", "all"):
+            raise OmniError(f"invalid --keep {self.keep}: use tracks or all")
+        if not isinstance(self.retries, int) or self.retries < 0:
+            raise OmniError(f"invalid --retries {self.retries}: use 0 or a positive integer")
+
+    def hash_task(self, clip: Task) -> str:
+        """Hash the command, paths and settings that determine a clip's result."""
+        if self.command == "benchmark":
+            return self.token  # A benchmark has its own cache and lists only missing clips.
+        threads = ("threads=", "flow.workers=")
+        settings = [text for text in self.overrides if not text.startswith(threads)]
+        return digest(self.command, asdict(clip), self._config_text, settings)
+
+    @cached_property
+    def _config_text(self) -> str | None:
+        """Contents of the settings file, so that edits are detected, or the preset name."""
+        path = Path(self.config or "")
+        return path.read_text(encoding="utf-8") if path.is_file() else self.config
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The status of one clip.
+
+    Attributes:
+        clip: Inputs of the clip.
+        state: Processing state.
+        message: Error message if the clip failed.
+        seconds: Duration of the last attempt.
+    """
+
+    clip: Task
+    state: Literal["waiting", "running", "done", "failed"]
+    message: str = ""
+    seconds: float = 0.0
+
+
+class _Record(BaseModel):
+    """Contents of `outcome.json`. `key` and `token` identify the task and the invocation."""
+
+    key: str
+    token: str
+    state: Literal["waiting", "started", "done", "failed"]
+    tries: int
+    message: str = ""
+    seconds: float = 0.0
+
+
+_BATCH_SCHEMA = TypeAdapter(Batch)
+
+
+def read_task_list(path: Path, runs: Path) -> list[Task]:
+    """Read clips from a CSV file.
+
+    Args:
+        path: File with the column video and optionally run, masks, objects, queries and frames.
+            Input paths are relative to this file.
+        runs: Parent of the run folders, whose default names derive from the video and frames.
+
+    Raises:
+        OmniError: The file is unreadable or empty, or a column is missing or unknown.
+    """
+    try:
+        with open(path, newline="", encoding="utf-8-sig") as file:
+            rows = list(csv.DictReader(file))
+    except (OSError, UnicodeDecodeError, csv.Error) as error:
+        raise OmniError(f"{path} cannot be read ({error}): give a CSV file in UTF-8") from None
+    allowed = {"video", "run", "masks", "objects", "queries", "frames"}
+    columns = set(rows[0]) - {None} if rows else set()
+    if "video" not in columns or not columns <= allowed:
+        raise OmniError(
+            f"invalid video list {path}: it needs at least one row and the column video; "
+            "the only other columns allowed are run, masks, objects, queries and frames"
+        )
+    clips = []
+    for row in rows:
+        values = {name: (row.get(name) or "").strip() for name in allowed}
+        for name in ("video", "masks", "queries"):
+            values[name] = str(path.parent / values[name]) if values[name] else ""
+        values["run"] = str(
+            runs / (values["run"] or _make_run_name(values["video"], values["frames"]))
+        )
+        if None in row:
+            raise OmniError(f"a row of {path} has too many cells: quote values that contain commas")
+        for text in values["objects"].split():
+            Click.parse(text)
+        clips.append(Task(**values))
+    return clips
+
+
+def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
+    """Validate a batch and save it for the workers.
+
+    Args:
+        videos: Video paths, or one CSV file for `read_task_list`.
+        runs: Parent of the run folders, in which the batch is saved.
+        **settings: Further attributes of `Batch`.
+
+    Raises:
+        OmniError: The settings or the list are invalid, or two clips have the same run folder.
+    """
+    videos, runs = [Path(video) for video in videos], Path(runs)
+    if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
+        clips = read_task_list(videos[0], runs)
+    else:
+        clips = [Task(str(video), str(runs / _make_run_name(video))) for video in videos]
+    if not clips:
+        raise OmniError("no videos given: pass video paths or a CSV list of videos")
+    owners: dict[str, Task] = {}
+    for clip in clips:
+        if (other := owners.setdefault(clip.run, clip)) != clip:
+            raise OmniError(
+                f"{other.video} and {clip.video} would share the run folder "
+                f"{clip.run}: pass a CSV list with a different name for each in the column run"
+            )
+    batch = Batch(clips, **settings)
+    load_config(batch.config or "", batch.overrides)  # fail here, not in every queued job
+    paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
+    config_file = batch.config if Path(batch.config or "").is_file() else None
+    protected = ProtectedInputs(*videos, *paths, config_file)
+    protected.check_folders([runs], [_BATCH_FILE])
+    protected.check_run_folders(*map(Path, owners))
+    write_batch(runs, batch)
+    return batch
+
+
+def write_batch(folder: Path, batch: Batch) -> None:
+    """Save a batch in the folder that its workers are given.
+
+    Raises:
+        OmniError: The folder cannot be written.
+    """
+    make_folder(folder)
+    write_atomic(folder / _BATCH_FILE, json.dumps(asdict(batch), indent=1).encode())
+
+
+def _make_run_name(video: Path | str, frames: str = "") -> str:
+    name = default_folder(video, None).name
+    return f"{name}-{frames}" if frames else name
+
+
+def read_batch(runs: Path) -> Batch:
+    """Read the batch that is saved in a folder.
+
+    Raises:
+        OmniError: The batch file is missing or invalid.
+    """
+    try:
+        return _BATCH_SCHEMA.validate_python(read_json(runs / _BATCH_FILE))
+    except ValidationError:
+        raise OmniError(
+            f"{runs} has no valid {_BATCH_FILE}: start a batch with `omni batch VIDEOS -o {runs}`"
+        ) from None
+
+
+def read_outcomes(batch: Batch) -> list[Outcome]:
+    """Read the status of every clip in a batch."""
+    return [_read_outcome(batch, clip) for clip in batch.clips]
+
+
+def format_summary(outcomes: Sequence[Outcome]) -> str:
+    """Format the number of clips in each state, followed by one line per failure."""
+    counts = Counter(outcome.state for outcome in outcomes)
+    lines = [f"{len(outcomes)} videos: " + ", ".join(f"{n} {state}" for state, n in counts.items())]
+    failed = [
+        (outcome.clip.video, outcome.message) for outcome in outcomes if outcome.state == "failed"
+    ]
+    lines += [text if video in text else f"{video}: {text}" for video, text in failed]
+    return "\n".join(lines)
+
+
+def format_json(outcomes: Sequence[Outcome]) -> str:
+    """Format the status of every clip as JSON."""
+    return json.dumps([asdict(outcome) for outcome in outcomes], indent=1)
+
+
+def _read_outcome(batch: Batch, clip: Task) -> Outcome:
+    record = _read_record(batch, clip)
+    if record.state == "started":  # Without a live lock, its worker was killed.
+        return Outcome(clip, "running" if is_locked(Path(clip.run)) else "waiting")
+    return Outcome(clip, record.state, record.message, record.seconds)
+
+
+def _read_record(batch: Batch, clip: Task) -> _Record:
+    """Read a clip's record, ignoring other settings and the failures of earlier invocations."""
+    key = batch.hash_task(clip)
+    with suppress(ValidationError):
+        record = _Record.model_validate(read_json(RunPaths(Path(clip.run)).outcome))
+        if record.key == key and (record.state == "done" or record.token == batch.token):
+            return record
+    return _Record(key=key, token=batch.token, state="waiting", tries=0)
+
+
+def run_worker(runs: Path, threads: int) -> None:
+    """Process clips until all of them are done or have failed.
+
+    Args:
+        runs: Folder of the batch.
+        threads: Number of CPU threads that this worker may use.
+    """
+    batch, progressed = read_batch(runs), True
+    unwritable = set[Task]()
+    while remaining := [
+        clip for clip in batch.clips if clip not in unwritable and not _is_settled(batch, clip)
+    ]:
+        # Detecting another machine's stale lock takes a minute, so do it only when idle.
+        wait_for_stale, progressed = not progressed, False
+        for clip in remaining:
+            try:
+                progressed |= _attempt_clip(batch, clip, threads, wait_for_stale)
+            except OmniError as error:  # The failure cannot be recorded in the run folder.
+                log.error("%s: %s", clip.video, error)
+                unwritable.add(clip)
+                progressed = True
+        if not progressed:
+            time.sleep(POLL_INTERVAL_SECONDS)
+
+
+def _is_settled(batch: Batch, clip: Task) -> bool:
+    """Return whether a clip is done, or has failed with no retries left."""
+    record = _read_record(batch, clip)
+    return record.state == "done" or (record.state == "failed" and record.tries > batch.retries)
+
+
+def _attempt_clip(batch: Batch, clip: Task, threads: int, wait_for_stale: bool) -> bool:
+    """Process a clip if it needs work; return False if another worker has locked it."""
+    folder = Path(clip.run)
+    _wait_for_memory()
+    try:
+        with lock_run(folder, wait_for_stale), _redirect_log(RunPaths(folder).log):
+            if _is_settled(batch, clip):
+                return True
+            tries = _read_record(batch, clip).tries + 1
+            if tries > batch.retries + 1:
+                message = "the worker was killed, possibly for lack of memory: try fewer --jobs"
+                _write_record(batch, clip, "failed", tries, message)
+                return True
+            _write_record(batch, clip, "started", tries)
+            start = time.monotonic()
+            message = _run_command(batch, clip, threads)
+            if not message and batch.keep == "tracks":
+                _remove_intermediates(folder)
+            elapsed = time.monotonic() - start
+            _write_record(batch, clip, "failed" if message else "done", tries, message, elapsed)
+    except BusyError:
+        return False
+    return True
+
+
+def _run_command(batch: Batch, clip: Task, threads: int) -> str:
+    """Run the batch's command on a clip; return the error message, or "" on success."""
+    settings = [f"flow.workers={threads}", *batch.overrides]
+    if clip.frames:
+        settings.append(f"data.frames={clip.frames}")
+    inputs = (clip.video, clip.run, batch.config, settings, clip.masks or None)
+    try:
+        with torch_threads(threads):
+            if batch.command == "benchmark":
+                experiment = Experiment(**batch.experiment)
+                predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
+            else:
+                command = track if batch.command == "track" else optimize
+                command(*inputs, queries=clip.queries or None, objects=clip.objects.split())
+    except OmniError as error:
+        return str(error)
+    except Exception as error:  # one clip must not stop the others
+        log.error("%s", traceback.format_exc())
+        return f"{type(error).__name__}: {error} (see {RunPaths(Path(clip.run)).log})"
+    return ""
+
+
+def _write_record(
+    batch: Batch,
+    clip: Task,
+    state: Literal["started", "done", "failed"],
+    tries: int,
+    message: str = "",
+    seconds: float = 0.0,
+) -> None:
+    record = _Record(
+        key=batch.hash_task(clip),
+        token=batch.token,
+        state=state,
+        tries=tries,
+        message=message,
+        seconds=round(seconds, 1),
+    )
+    # Unlike pydantic's encoder, json accepts the surrogates of undecodable file names.
+    text = json.dumps(record.model_dump(), indent=1)
+    write_atomic(RunPaths(Path(clip.run)).outcome, text.encode())
+
+
+def _remove_intermediates(folder: Path) -> None:
+    """Delete the large intermediate files of a finished run."""
+    paths = RunPaths(folder)
+    for path in (
+        paths.store,
+        paths.long_tracks,
+        paths.tensorboard,
+        paths.checkpoint,
+        paths.windows,
+    ):
+        try:
+            remove(path)
+        except OSError as error:  # Windows cannot delete files that a viewer has open.
+            log.warning("cannot delete %s (%s): delete it manually", path, error.strerror)
+
+
+def _wait_for_memory() -> None:
+    """Wait a limited time for other workers to release memory."""
+    deadline = time.monotonic() + MAX_MEMORY_WAIT_SECONDS
+    while available_memory() < MIN_FREE_MEMORY_BYTES and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_SECONDS)
+
+
+@contextmanager
+def _redirect_log(path: Path) -> Iterator[None]:
+    """Redirect all log records of this process to a file."""
+    root, handler = logging.getLogger(), logging.FileHandler(path, encoding="utf-8")
+    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+    previous_handlers = root.handlers[:]
+    root.handlers[:] = [handler]
+    try:
+        yield
+    finally:
+        root.handlers[:] = previous_handlers
+        handler.close()

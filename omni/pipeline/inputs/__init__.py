@@ -1,0 +1,1 @@
+"""The inputs of a command, validated before any work starts: video, masks, clicks and grids."""

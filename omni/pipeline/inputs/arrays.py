@@ -1,0 +1,120 @@
+"""Accept in-memory frames as a video by saving them in the run folder.
+
+The saved copy lets the run be resumed, reopened and edited like the run of any other file.
+"""
+
+import hashlib
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from omni.errors import OmniError
+from omni.pipeline.inputs.video import default_folder
+from omni.runtime.files import atomic_path, make_folder, remove
+
+__all__ = ["VideoData", "convert_frames", "locate_video"]
+
+VideoData = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch.Tensor]
+"""A video file, folder of frames or pattern, or frames for `convert_frames`."""
+
+_CHANNEL_COUNTS = (1, 3, 4)
+
+_ROUNDING_TOLERANCE_LEVELS = 1e-3
+
+
+@contextmanager
+def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+    """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
+
+    Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
+
+    Raises:
+        OmniError: The frames are invalid or cannot be saved.
+    """
+    if isinstance(video, str | os.PathLike):
+        yield Path(video), default_folder(Path(video), run)
+        return
+    frames = convert_frames(video)
+    checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
+    checksum.update(frames.data)
+    name = f"array-{checksum.hexdigest()[:12]}.npy"
+    folder = default_folder(name, run)
+    path = folder / name
+    had_folder, had_copy = folder.exists(), path.exists()
+    if not had_copy:
+        make_folder(folder)
+        with atomic_path(path) as temporary:
+            np.save(temporary, frames)
+    try:
+        yield path, folder
+    except OmniError:
+        with suppress(OSError):
+            if not had_copy:
+                remove(path)
+            if not had_folder:
+                folder.rmdir()
+        raise
+
+
+def convert_frames(video: object) -> np.ndarray:
+    """Convert an array, a tensor or a list of frames to a contiguous (T, H, W[, C]) array.
+
+    Args:
+        video: Gray, RGB or RGBA frames of shape (T, H, W), (T, H, W, C) or (T, C, H, W). The last
+            two may have a leading batch axis of length 1.
+
+    Returns:
+        uint8 frames if the values are 8-bit levels in the range 0 to 1 or 0 to 255. Other data
+        keeps its precision and is read like any video of high bit depth.
+
+    Raises:
+        OmniError: The type or shape is unsupported, or a value is not finite.
+    """
+    expected = "give a path, or at least 2 frames of shape (T, H, W, 3), (T, 3, H, W) or (T, H, W)"
+    try:
+        frames = _to_numpy(video)
+    except (TypeError, ValueError, RuntimeError) as error:
+        raise OmniError(f"the video is not an array of frames ({error}): {expected}") from None
+    shape = frames.shape
+    if frames.dtype.kind not in "buif":
+        raise OmniError(f"invalid video: {type(video).__name__} of {frames.dtype}; {expected}")
+    if frames.ndim == 5 and len(frames) == 1:
+        frames = frames[0]
+    if frames.ndim == 4 and frames.shape[3] not in _CHANNEL_COUNTS:
+        frames = np.moveaxis(frames, 1, 3)
+    has_layout = frames.ndim == 3 or (frames.ndim == 4 and frames.shape[3] in _CHANNEL_COUNTS)
+    # The minimum size also rejects a single (H, W, 3) image.
+    if not has_layout or len(frames) < 2 or min(frames.shape[1:3]) <= max(_CHANNEL_COUNTS):
+        raise OmniError(f"invalid video shape {shape}: {expected}")
+    if frames.dtype not in (np.uint8, np.uint16):
+        frames = _restore_8_bits(frames)
+    return np.ascontiguousarray(frames)
+
+
+def _to_numpy(value: object) -> np.ndarray:
+    if isinstance(value, torch.Tensor):
+        return (value.float() if value.dtype == torch.bfloat16 else value).numpy(force=True)
+    if isinstance(value, list | tuple):
+        return np.stack([_to_numpy(frame) for frame in value])
+    return np.asarray(value)
+
+
+def _restore_8_bits(frames: np.ndarray) -> np.ndarray:
+    """Convert frames to uint8 if that loses no information."""
+    low, high = float(frames.min()), float(frames.max())
+    if not np.isfinite([low, high]).all():
+        raise OmniError("the video has NaN or infinite values: replace them (numpy.nan_to_num)")
+    if low < 0 or high > 255:
+        return frames
+    converted = np.empty(frames.shape, np.uint8)
+    for t, frame in enumerate(frames):
+        levels = frame.astype(np.float32) * (255 if high <= 1 else 1)
+        converted[t] = np.rint(levels)
+        if np.abs(levels - converted[t]).max() > _ROUNDING_TOLERANCE_LEVELS:
+            return frames
+    # A faint signal lies within the tolerance of a single level.
+    return frames if low < high and converted.min() == converted.max() else converted

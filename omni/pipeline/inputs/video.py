@@ -1,0 +1,193 @@
+"""Open and validate the inputs of a command before anything is written."""
+
+import logging
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+
+from omni.config import Config, load_config
+from omni.errors import OmniError
+from omni.geometry.tracks import check_queries
+from omni.io.images.numbering import list_sequence_files
+from omni.io.tracks.api import Tracks
+from omni.io.tracks.queries import Queries, read_queries
+from omni.io.video.source import VideoSource, open_configured_video
+from omni.pipeline.inputs.checks import MaskSource
+from omni.pipeline.inputs.clicks import Objects, resolve_masks
+from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.state.settings import resolve_settings
+from omni.pipeline.state.status import RunStage, RunState, get_source_record
+from omni.runtime.files import read_json
+from omni.storage.layout import RunPaths
+
+__all__ = [
+    "Inputs",
+    "check_output_frame",
+    "default_folder",
+    "find_other_video",
+    "open_inputs",
+    "open_source_video",
+]
+
+log = logging.getLogger(__name__)
+
+_DEFAULT_RUNS_FOLDER = Path("runs")
+
+
+@dataclass(frozen=True)
+class Inputs:
+    """An open video and its masks.
+
+    Attributes:
+        video: Source video, or None if it no longer exists but the run is fully preprocessed.
+        masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
+        sources: The masks and queries as passed in, for `record_inputs`.
+        objects: The clicks that the masks were made from, if any.
+        points: (N, 3) validated queries, if there are any.
+    """
+
+    video: VideoSource | None
+    masks: dict[int, np.ndarray] | None
+    sources: dict[str, object] = field(default_factory=dict)
+    objects: Objects = ()
+    points: np.ndarray | None = None
+
+
+def default_folder(video: Path | str, run: Path | str | None) -> Path:
+    """Return `run` if given, otherwise a folder in `runs/` named after the video's path.
+
+    For a video outside the working directory, only its name and parent folder are used.
+
+    Examples:
+        >>> default_folder("shots/010/plate.####.exr", None).name
+        'shots-010-plate'
+    """
+    if run is not None:
+        return Path(run)
+    path = Path(video).absolute()
+    cwd = Path.cwd()
+    parts = path.relative_to(cwd).parts if path.is_relative_to(cwd) else path.parts[-2:]
+    stem = re.sub(r"[#%*?].*", "", Path(parts[-1]).stem) if parts else ""
+    names = (re.sub(r"[^\w.-]+", "_", name).strip(". -_") for name in (*parts[:-1], stem))
+    return _DEFAULT_RUNS_FOLDER / ("-".join(name for name in names if name) or "video")
+
+
+def open_inputs(
+    video: Path | str,
+    folder: Path,
+    config: Config,
+    masks: MaskSource = None,
+    queries: Queries = None,
+    matches: Tracks | Path | str | None = None,
+    objects: Objects = (),
+) -> Inputs:
+    """Open a video and its masks, and validate the other inputs against it.
+
+    Args:
+        video: Video file, folder of frames or pattern.
+        folder: Run folder, which need not exist.
+        config: Settings of the run.
+        masks: Object masks of some or all frames, or "none" to drop those of the run.
+        queries: Points to track.
+        matches: Tracks from another tracker, whose file is only protected from being overwritten.
+        objects: Clicked objects, as an alternative to `masks`.
+
+    Raises:
+        OmniError: An input is missing, unreadable or inconsistent with the video, or the folder
+            holds the run of another video.
+    """
+    weights = config.flow.weights, config.descriptors.weights
+    ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
+    path = Path(video)
+    if _can_resume_without_video(path, folder, config):
+        if masks is not None or objects:
+            option = "--object" if objects else "--masks"
+            raise OmniError(f"{path} does not exist, but {option} needs it: restore the video")
+        log.warning("%s no longer exists: using the frames stored in %s", path, folder)
+        return Inputs(None, None)
+    source = open_configured_video(path, config.data)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
+            "another folder with -o, or delete the existing run folder"
+        )
+    check_output_frame(config, source.num_frames)
+    points = queries
+    if isinstance(points, Path | str):
+        points = read_queries(points, source.timeline, source.size)[0]
+    if points is not None:
+        check_queries(points, source.num_frames, source.region(config.data.resolution))
+    labels: dict[int, np.ndarray] | None
+    if str(masks) == "none" and not objects:
+        masks, labels = None, {}
+    else:
+        labels = resolve_masks(masks, objects, source, folder, config.device)
+    return Inputs(source, labels, {"masks": masks, "queries": queries}, objects, points)
+
+
+def check_output_frame(config: Config, num_frames: int) -> None:
+    """Raise `OmniError` if the setting `output.frame` is outside the video."""
+    if config.output.frame >= num_frames:
+        raise OmniError(
+            f"output.frame is {config.output.frame}, but the frame indices are 0 to "
+            f"{num_frames - 1}: change it with --set output.frame=INDEX"
+        )
+
+
+def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
+    """Return whether the video is gone but was fully preprocessed with the same settings."""
+    paths = RunPaths(folder)
+    if video.exists() or list_sequence_files(video) or not paths.config.is_file():
+        return False
+    saved = load_config(str(paths.config))
+    return (
+        all(
+            getattr(saved, k) == getattr(config, k)
+            for k in ("data", "flow", "descriptors", "objects")
+        )
+        and get_source_record(read_json(paths.manifest)).get("name") == video.name
+        and RunState(paths, config).is_complete(RunStage.CUTOUTS)
+    )
+
+
+def find_other_video(source: VideoSource, folder: Path) -> str | None:
+    """Return the name of a run's video, unless that is `source` or an earlier version of it."""
+    manifest = read_json(RunPaths(folder).manifest)
+    recorded = get_source_record(manifest)
+    name = recorded.get("name")
+    if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
+        return None
+    if "video" not in manifest:  # no frames were ever stored, so there is no work to lose
+        return None
+    same_path = (
+        name == source.path.name and recorded.get("place", source.path_hash) == source.path_hash
+    )
+    return None if same_path else name
+
+
+def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSource:
+    """Open the source video of a run and verify its fingerprint.
+
+    Args:
+        folder: Run folder.
+        video: Path of the video, if it has moved.
+
+    Raises:
+        OmniError: The video is missing, or differs from the one that was preprocessed.
+    """
+    record = get_source_record(read_json(RunPaths(folder).manifest))
+    recorded_path = record.get("path", record.get("name", ""))
+    path = Path(video or folder / str(recorded_path))
+    try:
+        source = open_configured_video(path, resolve_settings(folder).data)
+    except OmniError:
+        if video:
+            raise
+        raise OmniError(
+            f"the video of {folder} is not at {path}: give its new path with --video"
+        ) from None
+    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
+        raise OmniError(f"{path} is not the video of {folder}: give the original with --video")
+    return source

@@ -1,0 +1,83 @@
+"""Cover the areas that appear during a video with the long tracks that supervised its fit."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import numpy as np
+
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.io.tracks.api import Tracks
+from omni.pipeline.queries import MAX_SEED_FRAMES
+from omni.pipeline.run import Run
+
+__all__ = ["cover_with_long_tracks"]
+
+
+def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
+    """Extend tracks for display like `cover_video`, but from stored tracks instead of new ones.
+
+    An added track ends with its window. Its row then holds a track of a later window, so that the
+    number of rows does not grow with the video. Positions in between are NaN.
+
+    Args:
+        run: Run whose long tracks are complete.
+        stride: Size of the cells that should each hold a visible track, in original pixels.
+        initial: Tracks through all frames.
+    """
+    store, region, threshold = run.store, run.store.region, run.config.tracking.confidence_threshold
+    rows: dict[tuple[int, ...], np.ndarray] = {}  # x, y, sigma and confidence (T, 4)
+    files = run.state.plan_long_tracks(store)
+    for index, span in enumerate(files.windows):
+        long = files.read(index).hold_out(run.config.sampling.held_out, run.config.seed).training
+        frames = slice(span.start, span.stop)
+        xy, confidence = region.to_original(long.xy.numpy()), long.confidence.numpy()
+        values = np.dstack([xy, long.sigma.numpy() / region.scale, confidence])
+        given = initial.tracks[:, frames], initial.visible[:, frames]
+        for seed, cell, chosen in _fill_cells(*given, xy, confidence, threshold, stride):
+            key = (*cell, seed, index % 2)  # adjacent windows overlap
+            if key not in rows:
+                rows[key] = np.full((store.num_frames, 4), np.nan, np.float32)
+            rows[key][frames] = values[chosen]
+        store.release()
+    if not rows:
+        return initial
+    packed = np.stack(list(rows.values()))
+    confidence = np.nan_to_num(packed[..., 3])
+    added = replace(
+        initial.subset(np.zeros(len(rows), int)),
+        tracks=packed[..., :2],
+        visible=confidence > threshold,
+        visibility=confidence,
+        confidence=confidence,
+        sigma=np.nan_to_num(packed[..., 2], nan=np.inf),
+        query_points=np.array([(0, y, x) for x, y, *_ in rows], np.float32) * stride,
+    )
+    return Tracks.concatenate([initial, added])
+
+
+def _fill_cells(
+    given_xy: np.ndarray,
+    given_visible: np.ndarray,
+    xy: np.ndarray,
+    confidence: np.ndarray,
+    threshold: float,
+    stride: int,
+) -> Iterator[tuple[int, tuple[int, int], int]]:
+    """Choose among tracks (N, T) for the cells without a visible one, in evenly spaced frames.
+
+    Yields:
+        The number of that frame, the cell (x, y), and the index of the track.
+    """
+    chosen: list[int] = []
+    order = np.argsort(-confidence.sum(1), kind="stable")
+    for seed, t in enumerate(evenly_spaced_indices(xy.shape[1], MAX_SEED_FRAMES)[::-1]):
+        visible = confidence[:, t] > threshold
+        shown = np.vstack([given_xy[given_visible[:, t], t], xy[chosen, t][visible[chosen]]])
+        occupied = set(map(tuple, (shown // stride).astype(int).tolist()))
+        candidates = order[visible[order]]
+        cells = (xy[candidates, t] // stride).astype(int).tolist()
+        for row, (x, y) in zip(candidates.tolist(), cells, strict=True):
+            if (x, y) not in occupied:
+                occupied.add((x, y))
+                chosen.append(row)
+                yield seed, (x, y), row

@@ -1,0 +1,291 @@
+"""Render track overlays, videos of the field and track explanations for a run."""
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import call
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+
+from omni.errors import OmniError
+from omni.io.images.encoding import write_png
+from omni.io.tracks.api import Tracks
+from omni.io.video.previews import check_preview_path, write_preview
+from omni.io.video.source import VideoSource
+from omni.io.video.writing import write_video
+from omni.pipeline.inputs.grid import choose_grid_stride
+from omni.pipeline.inputs.video import open_source_video
+from omni.pipeline.loading import as_run, protect_inputs
+from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.long_track_cover import cover_with_long_tracks
+from omni.pipeline.queries import cover_video
+from omni.pipeline.run import Run
+from omni.pipeline.state.status import RunStage
+from omni.runtime.arguments import validate_arguments
+from omni.runtime.files import make_folder
+from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import count_threads, raise_if_canceled, run_tasks
+from omni.storage.lock import lock_run
+from omni.storage.report import record_stage
+from omni.tracking.edits.explanation import Explanation, explain_track
+from omni.viz.field_videos import render_videos
+from omni.viz.key_frames import draw_key_frames
+from omni.viz.summaries import Summaries
+from omni.viz.tracks import draw_tracks, value_colors
+
+__all__ = ["Coloring", "draw", "explain", "read_display_frames", "visualize"]
+
+Coloring = Literal["track", "sigma", "speed", "visibility"]
+
+PreviewTransform = Callable[
+    [Run, Tracks, Iterable[np.ndarray]], tuple[Tracks, Iterable[np.ndarray]]
+]
+"""Maps the tracks and (H, W, 3) frames of a run to those that are drawn."""
+
+NUM_OVERLAY_TRACKS = 800
+"""Approximate limit on the tracks drawn per frame."""
+
+NUM_LABELED_TRACKS = 80
+"""Approximate limit on the tracks drawn per frame if each is labeled with its index."""
+
+MAX_DRAWN_TRACKS = 5000
+"""Limit on the given tracks that are drawn. Dense tracks would hide the video."""
+
+log = logging.getLogger(__name__)
+
+
+@validate_arguments
+def visualize(
+    run: Run | Path | str,
+    video: VideoSource | Path | str | None = None,
+    tracks: Tracks | None = None,
+    precomputed: Tracks | None = None,
+    device: str | None = None,
+) -> Run:
+    """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
+
+    Args:
+        run: Open run or run folder.
+        video: Source video, if it is already open or has moved. If it cannot be found, the run's
+            stored frames are used.
+        tracks: Tracks to draw. Defaults to a grid of points, with more added where new areas come
+            into view.
+        precomputed: Uncorrected tracks of this run, which are reused if they are those of the
+            default grid.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
+
+    Returns:
+        The run.
+
+    Raises:
+        OmniError: The run cannot be loaded, is locked, or is not writable.
+    """
+    opened = as_run(run, device)
+    with lock_run(opened.folder):
+        folder = opened.folder
+        if isinstance(video, Path | str):
+            video = open_source_video(folder, video)
+        if tracks is not None:
+            tracks = _rescale_to_video(_thin(tracks), opened)
+        if opened.fitted and not opened.paths.tracks.is_file():
+            export(opened, None, edits=False)
+        with record_stage(folder, "visualize"):
+            if tracks is None:
+                tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed, True)
+            _write_previews(opened, video, tracks)
+    return opened
+
+
+def _write_previews(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
+    """Write the independent files of `visualize` in parallel."""
+    store, output, fitted, report = run.store, run.config.output, run.fitted, run.report
+    fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
+
+    def write_plate() -> None:
+        """Write a copy of the video that browsers can play, for the viewer."""
+        if video is not None:
+            with progress_bar("plate.mp4", len(video), unit="frames") as bar:
+                copied = with_progress(_until_canceled(video), bar.update)
+                write_video(run.paths.plate, copied, fps, fast=True)
+
+    def write_overlay() -> None:
+        overlay = draw_tracks(_until_canceled(frames), tracks)
+        write_preview(run.paths.overlay, overlay, fps, store.timeline.numbers)
+
+    def write_field_videos() -> None:
+        if fitted:
+            render_videos(fitted.field, store, output.render_side, output.render_frames)
+
+    def write_logs() -> None:
+        if (quality := report.get("stages", {}).get("quality")) or fitted:
+            with Summaries(run.paths.tensorboard, run.config) as summaries:
+                if fitted:
+                    summaries.log_results(fitted.step, store, tracks, report)
+                if quality:
+                    summaries.log_quality(fitted.step if fitted else 0, quality)
+
+    tasks = [write_plate, write_overlay, write_field_videos, write_logs]
+    list(run_tasks(call, tasks, min(len(tasks), count_threads())))
+
+
+def _until_canceled(frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+    for frame in frames:
+        raise_if_canceled()
+        yield frame
+
+
+@validate_arguments
+def draw(
+    run: Run | Path | str,
+    out: Path | str,
+    video: Path | str | None = None,
+    color: Coloring = "track",
+    trail: int = 12,
+    transform: PreviewTransform | None = None,
+    numbered: bool = False,
+    compare: Path | str | None = None,
+    tracks: Path | str | None = None,
+    device: str | None = None,
+) -> None:
+    """Draw tracks on a run's video and write the result to a file.
+
+    Args:
+        run: Open run or run folder.
+        out: Output `.mp4`, `.gif` or `.webp` file, or a sequence such as `NAME.####.png`.
+        video: Path of the source video, if it has moved.
+        color: Quantity that determines the colors. "track" gives each track its own color.
+        trail: Length of the trails in frames; 0 disables them.
+        transform: Function applied before drawing, for example to remove the camera motion.
+        numbered: Whether to label each point with its track index.
+        compare: File of another tracker's tracks to show side by side.
+        tracks: File of the tracks to draw. Defaults to a grid of points, with more added where new
+            areas come into view.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
+
+    Raises:
+        OmniError: An input is unreadable or does not match the video, or `out` is not writable.
+    """
+    if trail < 0:
+        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
+    protect_inputs(out, run, video, compare, tracks)
+    check_preview_path(Path(out))
+    opened = as_run(run, device)
+    source = None if video is None else open_source_video(opened.folder, video)
+    store, size = opened.store, opened.store.video_size
+    track_sets = [
+        _compute_overlay_tracks(opened, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS)
+        if tracks is None
+        else Tracks.load(tracks, size)
+    ]
+    if compare is not None:
+        track_sets.append(Tracks.load(compare, size))
+    if not numbered:  # the numbers are the indices in the file
+        track_sets = list(map(_thin, track_sets))
+    panels = []
+    for panel_tracks in [_rescale_to_video(track_set, opened) for track_set in track_sets]:
+        frames = read_display_frames(opened, source)
+        if transform is not None:
+            panel_tracks, frames = transform(opened, panel_tracks, frames)
+        colors = None if color == "track" else value_colors(panel_tracks, color)
+        panels.append(draw_tracks(frames, panel_tracks, trail, colors, numbered))
+    images = (np.concatenate(row, axis=1) for row in zip(*panels, strict=True))
+    write_preview(Path(out), images, store.timeline.playback_fps, store.timeline.numbers)
+
+
+@validate_arguments
+def explain(
+    run: Run | Path | str,
+    query: Sequence[float],
+    out: Path | str | None = None,
+    device: str | None = None,
+) -> Explanation:
+    """Report how a track was computed, and optionally draw close-ups of its key frames.
+
+    Args:
+        run: Open run or run folder.
+        query: Point (t, y, x) to track.
+        out: PNG file for the close-ups. None writes nothing.
+        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
+
+    Raises:
+        OmniError: The run cannot be loaded, the query is outside the video, or `out` is not
+            writable.
+    """
+    if out is not None:
+        protect_inputs(out, run)
+    opened = as_run(run, device)
+    if out is not None and Path(out).suffix.lower() != ".png":
+        raise OmniError(f"cannot write {out}: the explanation is a PNG image, so use NAME.png")
+    explanation = explain_track(opened.predictor, query)
+    if out is not None:
+        make_folder(Path(out).parent)
+        image = draw_key_frames(explanation, read_display_frames(opened))
+        write_png(Path(out), image)
+    return explanation
+
+
+def _thin(tracks: Tracks) -> Tracks:
+    """Keep at most `MAX_DRAWN_TRACKS`, at random because a fixed step would align on a grid."""
+    count = len(tracks.tracks)
+    if count <= MAX_DRAWN_TRACKS:
+        return tracks
+    log.info("drawing %d of the %d tracks", MAX_DRAWN_TRACKS, count)
+    return tracks.subset(np.sort(np.random.default_rng(0).choice(count, MAX_DRAWN_TRACKS, False)))
+
+
+def _rescale_to_video(tracks: Tracks, run: Run) -> Tracks:
+    """Rescale tracks to the run's frame size; raise `OmniError` if their frames differ."""
+    count = tracks.tracks.shape[1]
+    if count != run.store.num_frames:
+        raise OmniError(
+            f"the tracks cover {count} frames, but the video has {run.store.num_frames}: "
+            "use tracks of the same frames"
+        )
+    if tracks.timeline.contradicts(run.store.timeline):
+        raise OmniError(
+            f"the tracks cover the frames {tracks.timeline.describe()}, but the run has "
+            f"{run.store.timeline.describe()}: use tracks of the same frames, or renumber them "
+            "with `omni convert --first-frame`"
+        )
+    return tracks.resized(run.store.video_size)
+
+
+def _compute_overlay_tracks(
+    run: Run, count: int, precomputed: Tracks | None = None, reuse: bool = False
+) -> Tracks:
+    """Track up to about `count` points per frame, starting from a subset of the default grid.
+
+    With `reuse`, new areas are covered by the fit's long tracks, if they are like the run's own.
+    """
+    config = run.config
+    spacing = choose_grid_stride(config.output, run.store.region.extent, run.store.num_frames)
+    step = math.ceil(math.sqrt(math.prod(run.store.video_size) / count) / spacing)
+    grid = run.store.region.grid_queries(0, spacing)
+    kept = np.ones(len(grid), bool)
+    for coordinate in grid[:, 1:].T:
+        ticks = np.unique(coordinate)
+        kept &= np.isin(coordinate, ticks[(min(step, len(ticks)) - 1) // 2 :: step])
+    if (
+        precomputed is not None
+        and np.array_equal(precomputed.query_points, grid)
+        and not run.edits.track_edits
+    ):
+        initial = precomputed.subset(np.flatnonzero(kept))
+    else:
+        with progress_bar("overlay tracks", int(kept.sum()), unit="tracks") as bar:
+            initial = run.predictor.tracks(grid[kept], None, bar.update)
+    is_alike = config.output.source == "fused" and config.sampling.tracker == "full"
+    reuse = reuse and is_alike and run.fitted is not None and not run.edits.track_edits
+    if reuse and run.state.is_complete(RunStage.LONG_TRACKS):
+        return cover_with_long_tracks(run, step * spacing, initial)
+    return cover_video(run, step * spacing, initial)
+
+
+def read_display_frames(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:
+    """Iterate over the source frames, or over upscaled stored frames if the video is missing."""
+    try:
+        return iter(run.video if video is None else video)
+    except OmniError:
+        return map(run.store.to_video_size, run.store.frames)

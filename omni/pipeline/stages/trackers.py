@@ -1,0 +1,263 @@
+"""Run another point tracker on queries that omni chooses.
+
+Shapes: N queries, T frames.
+"""
+
+import inspect
+import pkgutil
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+
+from omni.config import Config
+from omni.correspondences.supervision import sample_queries
+from omni.errors import OmniError, short_repr
+from omni.geometry.coords import length, processing_size, resize_frame, tolerance_scale
+from omni.geometry.region import Region
+from omni.io.tracks.api import Tracks
+from omni.io.video.source import VideoSource
+from omni.runtime.files import remove
+from omni.runtime.hashing import digest
+from omni.runtime.progress import progress_bar
+from omni.runtime.threads import chunk_slices
+from omni.storage.store import Store
+from omni.storage.window import select_window
+
+__all__ = [
+    "Tracker",
+    "describe_tracker",
+    "discard_batches",
+    "hash_tracker_inputs",
+    "resolve_tracker",
+    "run_tracker",
+]
+
+Tracker = Callable[[np.ndarray, np.ndarray], Any]
+"""A function `tracker(video, queries) -> (tracks, visible)`.
+
+`video` is (T, H, W, 3) uint8 RGB, and `queries` are (N, 3) float32 (t, y, x) in its frames and
+pixels. `tracks` are (N, T, 2) positions (x, y) in the same pixels, before and after the queries,
+and `visible` (N, T) holds flags or probabilities. Both may be arrays or tensors, or a `Tracks` may
+be returned instead. The center of the top-left pixel is (0.5, 0.5).
+"""
+
+ENTRY_POINT_GROUP = "omni.trackers"
+
+MAX_SPAN_FRAMES = 100
+"""Maximum number of frames of one call."""
+
+OVERLAP_FRAMES = 20
+"""Number of frames that consecutive spans share, in which points pass from one to the next."""
+
+MAX_BATCH_QUERIES = 512
+"""Maximum number of queries of one call."""
+
+MAX_SHORT_SIDE_PX = 512
+"""Short side to which larger frames are reduced. Trained trackers work at no more than this."""
+
+MAX_QUERY_ERROR_PX = 8.0
+"""Median distance of tracks from their own queries, at a 256 px short side, beyond which they are
+in another coordinate system."""
+
+_NO_POSITION = 1e6
+"""Stands for a position that is not finite, which the store's cache does not accept."""
+
+_CONTRACT = (
+    "it must return positions (N, T, 2) as (x, y) in pixels of the video that it receives, and "
+    "their visibility (N, T)"
+)
+
+
+def resolve_tracker(tracker: Tracker | str) -> Tracker:
+    """Return a callable, an entry point of `omni.trackers`, or `module:function`.
+
+    Modules are also searched in the working directory.
+
+    Raises:
+        OmniError: The name is unknown, its import fails, or the result is not callable.
+    """
+    found: Any = tracker
+    if isinstance(tracker, str):
+        plugins = entry_points(group=ENTRY_POINT_GROUP)
+        if ":" not in tracker and tracker not in plugins.names:
+            installed = ", ".join(sorted(plugins.names)) or "none is installed"
+            raise OmniError(
+                f"unknown --tracker {tracker!r}: give module:function, or an entry point of "
+                f"{ENTRY_POINT_GROUP} ({installed})"
+            )
+        if str(Path.cwd()) not in sys.path:
+            sys.path.append(str(Path.cwd()))
+        try:
+            found = pkgutil.resolve_name(tracker) if ":" in tracker else plugins[tracker].load()
+        except Exception as error:  # a module can raise anything on import
+            raise OmniError(
+                f"--tracker {tracker} could not be loaded ({_describe_error(error)}): give "
+                "module:function of a module that is installed or in the working directory"
+            ) from error
+    if not callable(found):
+        raise OmniError(f"the tracker {short_repr(tracker)} is not a function of video and queries")
+    return found
+
+
+def describe_tracker(tracker: Tracker) -> str:
+    """Name a tracker for messages."""
+    function = tracker.func if isinstance(tracker, partial) else tracker
+    return f"the tracker {getattr(function, '__name__', type(function).__name__)}"
+
+
+def hash_tracker_inputs(tracker: Tracker, store: Store, config: Config) -> str:
+    """Hash what is known to determine the result of `run_tracker`.
+
+    A tracker is identified by its code, its simple parameters and its `cache_key`, if it has one.
+    """
+    values: list[Any] = []
+    while isinstance(tracker, partial):
+        values, tracker = [*values, *tracker.args, *tracker.keywords.values()], tracker.func
+    code = getattr(tracker, "__code__", None) or getattr(tracker.__call__, "__code__", None)  # type: ignore[operator]
+    with suppress(TypeError, ValueError):
+        values += inspect.getclosurevars(tracker).nonlocals.values()
+    # Integer attributes are left out because they often count calls.
+    values += [v for v in getattr(tracker, "__dict__", {}).values() if type(v) is not int]
+    if code is not None:
+        values += [code.co_code.hex(), *code.co_names, *code.co_consts]
+    simple = [value for value in values if isinstance(value, str | int | float)]
+    identity = describe_tracker(tracker), simple, str(getattr(tracker, "cache_key", ""))
+    frames = store.manifest["stages"]["frames"]["key"]
+    return digest(identity, frames, config.seed, config.sampling.num_tracks)
+
+
+def run_tracker(
+    tracker: Tracker, store: Store, config: Config, video: VideoSource | None = None
+) -> Tracks:
+    """Track sampled queries in bounded batches, each of which is cached until `discard_batches`.
+
+    Args:
+        tracker: Function to call.
+        store: Preprocessed video.
+        config: Settings of the run, of which `sampling.num_tracks` limits the queries per span.
+        video: Source video. Without it, the tracker receives the stored frames.
+
+    Returns:
+        Tracks in original pixels. Every second span uses the same rows, and sigma is infinite
+        outside the spans; see `omni.correspondences.imported.verification`.
+
+    Raises:
+        OmniError: The tracker fails, or its result is malformed.
+    """
+    spans, key = list(_plan_spans(store.shots)), hash_tracker_inputs(tracker, store, config)
+    size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
+    region = store.region if video is None else replace(store.region, size=size)
+    samples = [sample_queries(select_window(store, span), config, True) for span in spans]
+    block = max((len(frames) for frames, _ in samples), default=0)
+    shape = block * min(len(spans), 2), store.num_frames
+    tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)
+    visibility, sigma = np.zeros(shape, np.float32), np.full(shape, np.inf, np.float32)
+    with progress_bar("tracker", sum(len(xy) for _, xy in samples), unit="tracks") as bar:
+        for index, (span, (frames, xy)) in enumerate(zip(spans, samples, strict=True)):
+            read = cache(partial(_read_frames, store, video, span, region))
+            original = store.region.to_original(xy)
+            points = np.column_stack([frames, region.to_processing(original)[:, ::-1]])
+            for batch in chunk_slices(len(points), MAX_BATCH_QUERIES):
+                rows = index % 2 * block + np.arange(len(points))[batch]
+                (packed,) = store.load_or_compute(
+                    f"tracker-{index}-{batch.start}",
+                    (key, region.size, points[batch].tolist()),
+                    {"tracks": (len(rows), len(span), 3)},
+                    partial(_call_tracker, tracker, read, points[batch].astype(np.float32)),
+                )
+                cells = rows, slice(span.start, span.stop)
+                located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
+                tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
+                sigma[cells] = np.nan
+                queries[rows] = np.column_stack([frames + span.start, original[:, ::-1]])[batch]
+                bar.update(len(rows))
+    arrays = tracks, visibility > 0.5, visibility, visibility, sigma
+    return Tracks(*arrays, queries, store.video_size, store.timeline)
+
+
+def discard_batches(store: Store) -> None:
+    """Delete the cached batches of `run_tracker`."""
+    for path in store.folder.glob("tracker-*.npz"):
+        remove(path)
+
+
+def _plan_spans(shots: np.ndarray) -> Iterator[range]:
+    """Split each shot of at least two frames into overlapping spans of similar length."""
+    for frames in np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1):
+        first, stop = int(frames[0]), int(frames[-1]) + 1
+        count = max(1, -(-(len(frames) - OVERLAP_FRAMES) // (MAX_SPAN_FRAMES - OVERLAP_FRAMES)))
+        starts = [first + k * (len(frames) - OVERLAP_FRAMES) // count for k in range(count)]
+        stops = [*(start + OVERLAP_FRAMES for start in starts[1:]), stop]
+        if len(frames) > 1:
+            yield from map(range, starts, stops)
+
+
+def _read_frames(
+    store: Store, video: VideoSource | None, span: range, region: Region
+) -> np.ndarray:
+    if video is None:
+        return np.array(store.frames[span.start : span.stop])
+    selected = replace(video, frames=video.frames[span.start : span.stop])
+    return np.stack([resize_frame(region.crop(frame), region.size) for frame in selected])
+
+
+def _call_tracker(
+    tracker: Tracker, read: Callable[[], np.ndarray], queries: np.ndarray
+) -> list[np.ndarray]:
+    """Call a tracker and check its result; return one array (N, T, 3) of x, y and visibility."""
+    name, video = describe_tracker(tracker), read()
+    try:
+        result = tracker(video, queries.copy())
+    except Exception as error:  # the user's code can raise anything
+        raise OmniError(
+            f"{name} failed on {len(queries)} queries in a video of shape {video.shape} "
+            f"({_describe_error(error)}): repair it and run the command again to resume"
+        ) from error
+    try:
+        pair = (result.tracks, result.visible) if isinstance(result, Tracks) else result
+        tracks, visibility = (
+            np.asarray(part.detach().float().cpu() if torch.is_tensor(part) else part, np.float32)
+            for part in pair
+        )
+    except (TypeError, ValueError):
+        raise OmniError(f"{name} returned {short_repr(result)}: {_CONTRACT}") from None
+    shape = len(queries), len(video)
+    if tracks.shape != (*shape, 2) or visibility.shape != shape:
+        raise OmniError(
+            f"{name} returned shapes {tracks.shape} and {visibility.shape} for N = {shape[0]} "
+            f"queries and T = {shape[1]} frames: {_CONTRACT}"
+        )
+    if not ((visibility >= 0) & (visibility <= 1)).all():
+        raise OmniError(f"{name} returned a visibility outside 0 to 1: convert its logits")
+    located = np.abs(tracks).max(-1) < _NO_POSITION
+    tracks = np.where(located[..., None], tracks, np.float32(_NO_POSITION))
+    at_query = tracks[np.arange(len(queries)), queries[:, 0].astype(int)]
+    distance = np.median(length(at_query - queries[:, :0:-1]))
+    if distance > MAX_QUERY_ERROR_PX * tolerance_scale(video.shape[1:3]):
+        raise OmniError(
+            f"the tracks of {name} miss their own queries (t, y, x) by {distance:.0f} px: "
+            f"{_CONTRACT}"
+        )
+    if np.median(visibility[np.arange(len(queries)), queries[:, 0].astype(int)]) < 0.5:
+        raise OmniError(
+            f"{name} reports most points as hidden at their own queries, so its visibility seems "
+            "inverted: return `visible`, not `occluded`"
+        )
+    return [np.dstack([tracks, visibility * located])]
+
+
+def _describe_error(error: Exception) -> str:
+    """Describe an exception and the line that raised it, in one line."""
+    origin = traceback.extract_tb(error.__traceback__)[-1]
+    place = f", {Path(origin.filename).name} line {origin.lineno}"
+    message = " ".join(str(error).split())
+    return f"{type(error).__name__}: {message:.300}{place * Path(origin.filename).is_file()}"

@@ -1,0 +1,60 @@
+"""Resolve the settings and the device of a run."""
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+import torch
+
+from omni.config import Config, load_config, preset_for
+from omni.errors import OmniError
+from omni.runtime.device import choose_device
+from omni.storage.layout import RunPaths
+
+__all__ = ["apply_thread_limit", "inference_device", "resolve_settings"]
+
+log = logging.getLogger(__name__)
+
+
+def apply_thread_limit(config: Config) -> None:
+    """Limit torch to `config.threads` CPU threads, unless that setting is 0."""
+    if config.threads:
+        torch.set_num_threads(config.threads)
+
+
+def inference_device(config: Config, requested: str | None = None) -> str:
+    """Return the name of the requested device, or else of the device in a run's settings.
+
+    A run may come from another machine, so its setting falls back to auto with a warning.
+
+    Raises:
+        OmniError: The requested device is unknown or unavailable.
+    """
+    try:
+        return str(choose_device(requested or config.device, "--device cpu"))
+    except OmniError:
+        if requested:
+            raise
+    fallback = str(choose_device("auto"))
+    log.warning("the run's device %r is unavailable: using %s", config.device, fallback)
+    return fallback
+
+
+def resolve_settings(
+    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
+) -> Config:
+    """Determine the settings of a new or existing run.
+
+    Args:
+        folder: Run folder, which need not exist.
+        config: Settings, preset name or YAML file. Defaults to the run's saved settings or, for a
+            new run, to the preset for the device.
+        overrides: Settings of the form `section.key=value`, applied last.
+
+    Raises:
+        OmniError: The settings are invalid, or the device is unavailable.
+    """
+    saved_path = RunPaths(folder).config
+    if config is None:
+        config = str(saved_path) if saved_path.is_file() else preset_for(overrides)
+    return load_config(config, overrides)

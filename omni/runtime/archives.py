@@ -1,0 +1,140 @@
+"""Read untrusted zip archives and `.npz` files, without unpickling or exhausting the memory."""
+
+import io
+import math
+import struct
+import zipfile
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import numpy as np
+
+from omni.errors import OmniError, wrap_errors
+from omni.runtime.files import write_atomic
+from omni.runtime.memory import available_memory, require_memory
+
+__all__ = [
+    "load_cached_arrays",
+    "open_archive",
+    "read_arrays",
+    "require_arrays",
+    "save_cached_arrays",
+]
+
+_BLOCK_BYTES = 1 << 22
+
+
+def open_archive(path: Path) -> zipfile.ZipFile:
+    """Open a zip file after checking that its contents fit in half of the available memory.
+
+    A member never unpacks to more than its size in the central directory, so the check holds even
+    if the member's own header is forged.
+
+    Raises:
+        OmniError: The contents are too large.
+        zipfile.BadZipFile: The file is not a zip archive.
+        OSError: The file cannot be read.
+    """
+    archive = zipfile.ZipFile(path)
+    try:
+        unpacked_bytes = sum(member.file_size for member in archive.infolist())
+        require_memory(
+            2 * unpacked_bytes, f"unpacking {path}", "use a smaller file or free some memory"
+        )
+    except BaseException:
+        archive.close()
+        raise
+    return archive
+
+
+def read_arrays(
+    path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = (), may_map: bool = False
+) -> dict[str, np.ndarray]:
+    """Read the numeric and boolean arrays of an untrusted `.npz` file.
+
+    Declared sizes are checked against the archive and the available memory before unpacking.
+
+    Args:
+        path: File to read.
+        required: Names of the arrays that must be present.
+        text: Names of the string arrays to include. Other string arrays are skipped.
+        may_map: Whether to return read-only memory maps if the file is uncompressed and would fill
+            more than a quarter of the available memory.
+
+    Raises:
+        OmniError: The file is missing, invalid or too large, or lacks a required array.
+    """
+    path = Path(path)
+    if not path.is_file():
+        raise OmniError(f"{path} does not exist: give the path of an .npz file")
+    arrays = {}
+    with wrap_errors(
+        f"{path} is not a readable .npz of plain arrays",
+        "copy it again from its source, or write it with numpy.savez without object arrays",
+    ):
+        mapped = may_map and 4 * path.stat().st_size > available_memory() and _is_stored(path)
+        with zipfile.ZipFile(path) if mapped else open_archive(path) as archive:
+            for member in archive.infolist():
+                name = member.filename.removesuffix(".npy")
+                array = _read_array(archive, member, path if mapped else None)
+                if array.dtype.kind not in "SU" or name in text:
+                    arrays[name] = array
+    require_arrays(path, arrays, required)
+    return arrays
+
+
+def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Sequence[str]) -> None:
+    """Raise an `OmniError` that names `path` if any of `names` is missing from `arrays`."""
+    if missing := [name for name in names if name not in arrays]:
+        present = f"{', '.join(arrays)!r:.200}"
+        raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {present})")
+
+
+def save_cached_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> None:
+    """Cache arrays in an `.npz` file under `key`, ignoring write errors."""
+    file = io.BytesIO()
+    np.savez(file, **{**arrays, key: np.array(True)})  # type: ignore[arg-type]
+    with suppress(OmniError):
+        write_atomic(path, file.getbuffer())
+
+
+def load_cached_arrays(path: Path, key: str) -> dict[str, np.ndarray]:
+    """Load the output of `save_cached_arrays`; the caller must validate the arrays.
+
+    Returns an empty dict if the file is missing, corrupt or was saved under another key.
+    """
+    with suppress(OmniError):
+        return read_arrays(path, (key,))
+    return {}
+
+
+def _is_stored(path: Path) -> bool:
+    """Return whether all members of a zip file are uncompressed."""
+    with zipfile.ZipFile(path) as archive:
+        return all(member.compress_type == zipfile.ZIP_STORED for member in archive.infolist())
+
+
+def _read_array(archive: zipfile.ZipFile, member: zipfile.ZipInfo, path: Path | None) -> np.ndarray:
+    """Validate one `.npy` member and read it, or map it if the archive's `path` is given."""
+    with archive.open(member) as file:
+        version = np.lib.format.read_magic(file)
+        read_header = np.lib.format.read_array_header_1_0
+        if version != (1, 0):
+            read_header = np.lib.format.read_array_header_2_0
+        shape, fortran, dtype = read_header(file)
+        data_bytes = member.file_size - file.tell()
+    if dtype.kind not in "SU" and (dtype.kind not in "biuf" or dtype.itemsize > 8):
+        raise ValueError(f"{member.filename} holds {dtype}, not numbers")
+    if min(shape, default=0) < 0 or math.prod(shape) * dtype.itemsize != data_bytes:
+        raise ValueError(f"{member.filename} declares {shape} {dtype} but has {data_bytes} bytes")
+    with archive.open(member) as file:
+        if path is None or not shape or not data_bytes:
+            return np.lib.format.read_array(file, allow_pickle=False)
+        while file.read(_BLOCK_BYTES):  # reading to the end verifies the checksum
+            pass
+    with open(path, "rb") as raw:
+        # The member follows its local header, which ends with the lengths of two more fields.
+        raw.seek(member.header_offset + 26)
+        end = sum(struct.unpack("<HH", raw.read(4))) + raw.tell() + member.file_size
+    return np.memmap(path, dtype, "r", end - data_bytes, shape, "F" if fortran else "C")

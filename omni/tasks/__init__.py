@@ -1,1 +1,0 @@
-"""File-to-file editing, measurement and labeling tasks on top of a run."""

@@ -1,0 +1,208 @@
+"""Apply manual corrections to predicted tracks.
+
+An edit identifies its track by the query (t, y, x). A pin gives the point's true position in
+another frame; see `omni.tracking.edits.pins`.
+
+Shapes: N points, T times, S keypoints. Positions are in original pixels.
+"""
+
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import Literal, get_args
+
+import numpy as np
+from scipy.ndimage import gaussian_filter1d
+
+from omni.geometry.coords import length
+from omni.geometry.region import Region
+from omni.io.tracks.api import Tracks
+from omni.tracking.edits.pin_influence import PIN_INFLUENCE_FRAMES, propagate_pin
+from omni.tracking.edits.pins import PinnedTrack
+from omni.tracking.visibility.rules import set_visible
+
+__all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "match_query"]
+
+QUERY_TOLERANCE_PX = 0.5
+"""Distance below which two queries in the same frame identify the same track."""
+
+Query = tuple[float, float, float]
+"""A point (t, y, x)."""
+
+EditKind = Literal[
+    "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
+]
+EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
+
+PinSolver = Callable[[np.ndarray, np.ndarray], PinnedTrack]
+"""Computes the track through keypoints (S, 3), the first of which is the query, at times (T,)."""
+
+
+@dataclass(frozen=True)
+class Edit:
+    """One manual correction.
+
+    The kinds of edit are:
+
+    - `pin`: the point is at (`x`, `y`) in frame `first`.
+    - `hide`, `show`: the point is invisible or visible from frame `first` to `last`.
+    - `split`: the track ends before frame `first`, and a new one starts there at (`x`, `y`).
+    - `reject`: the whole track is wrong.
+    - `name`, `group`, `color`: the track is labeled with `text`.
+    - `paint`, `mask`: the image file named `text` belongs to frame `first`.
+
+    Attributes:
+        kind: Kind of edit.
+        query: Query (t, y, x) of the edited track.
+        first: Index of the edited frame, or of the first one in a range.
+        last: Index of the last frame in a range, inclusive.
+        x: Horizontal position in original pixels.
+        y: Vertical position in original pixels.
+        text: Label or file name.
+    """
+
+    kind: EditKind
+    query: Query = (0.0, 0.0, 0.0)
+    first: int = 0
+    last: int = 0
+    x: float = 0.0
+    y: float = 0.0
+    text: str = ""
+
+    @property
+    def target(self) -> Query:
+        """Position (t, y, x) of a pin or split."""
+        return float(self.first), self.y, self.x
+
+    def __str__(self) -> str:
+        """Format the edit as `omni edit` lists it, with positions as t,y,x.
+
+        >>> str(Edit("hide", (0, 35, 55), 3, 8))
+        'hide 0,35,55 from 3 to 8'
+        """
+        query, target = (",".join(f"{v:g}" for v in point) for point in (self.query, self.target))
+        match self.kind:
+            case "pin" | "split":
+                return f"{self.kind} {query} at {target}"
+            case "hide" | "show":
+                return f"{self.kind} {query} from {self.first} to {self.last}"
+            case "paint" | "mask":
+                return f"{self.kind} frame {self.first}"
+        return f"{self.kind} {query} {self.text}".rstrip()
+
+
+@dataclass(frozen=True)
+class Corrections:
+    """A sequence of edits that can be applied to tracks.
+
+    Attributes:
+        edits: Edits in chronological order.
+        cache: Most recently computed pinned tracks, keyed by their keypoints and times. It avoids
+            recomputing them for every band of a dense export and after unrelated edits.
+    """
+
+    edits: Sequence[Edit] = ()
+    cache: dict[tuple[bytes, bytes], PinnedTrack] = field(default_factory=dict)
+
+    def apply(
+        self, tracks: Tracks, solver: PinSolver, region: Region, frames: np.ndarray
+    ) -> Tracks:
+        """Return corrected tracks without modifying the input; rejected ones become invisible.
+
+        Args:
+            tracks: Uncorrected tracks, which must include every frame.
+            solver: Function that computes a track through its pins.
+            region: Processed region of the video.
+            frames: (T, h, w, 3) uint8 frames of that region.
+        """
+        if not self.edits:
+            return tracks
+        pinned_tracks, corrected = self.solve_pins(tracks.timeline.times, solver), deepcopy(tracks)
+        for pinned in pinned_tracks.values():
+            propagate_pin(corrected, pinned, region, frames)
+        for query, pinned in pinned_tracks.items():
+            for name, values in corrected.arrays.items():
+                values[match_query(tracks.query_points, query)] = pinned.corrected.arrays[name]
+        for edit in self.edits:
+            _apply_visibility_edit(corrected, edit)
+        return corrected
+
+    def solve_pins(self, times: np.ndarray, solver: PinSolver) -> dict[Query, PinnedTrack]:
+        """Compute every pinned track at times (T,), keyed by its query."""
+        pinned, previous = dict[Query, PinnedTrack](), self.cache.copy()
+        self.cache.clear()
+        for query, keypoints in self._group_pins().items():
+            key = keypoints.tobytes(), times.tobytes()
+            pinned[query] = self.cache[key] = previous.get(key) or solver(keypoints, times)
+        return pinned
+
+    def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the queries (N, 3) whose tracks were rejected."""
+        matches = [match_query(query_points, e.query) for e in self.edits if e.kind == "reject"]
+        return np.any([np.zeros(len(query_points), bool), *matches], axis=0)
+
+    def update_queries(self, query_points: np.ndarray) -> np.ndarray:
+        """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
+        points = np.asarray(query_points, np.float32)
+        for edit in self.edits:
+            is_new = edit.kind == "split" and not match_query(points, edit.target).any()
+            if is_new and match_query(points, edit.query).any():
+                points = np.concatenate([points, np.array([edit.target], np.float32)])
+        return points[~self.is_rejected(points)]
+
+    def get_labels(self, kind: EditKind, query_points: np.ndarray) -> list[str]:
+        """Return the name, group or color of each query (N, 3), or "" where none was set."""
+        texts = np.full(len(query_points), "", object)
+        for edit in self.edits:
+            if edit.kind == kind:
+                texts[match_query(query_points, edit.query)] = edit.text
+        return list(texts)
+
+    def _group_pins(self) -> dict[Query, np.ndarray]:
+        """Collect the keypoints (S, 3) of each pinned track, keyed by its query.
+
+        The last pin in a frame wins, and a pin in the query frame replaces the query.
+        """
+        pins = [edit for edit in self.edits if edit.kind == "pin"]
+        queries, groups = np.array([pin.query for pin in pins]), dict[Query, dict[int, Query]]()
+        for pin in pins:
+            query = pins[int(match_query(queries, pin.query).argmax())].query
+            groups.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
+        return {
+            query: np.array([*by_frame.values()], np.float32) for query, by_frame in groups.items()
+        }
+
+
+def compute_review_priority(tracks: Tracks) -> np.ndarray:
+    """Estimate how much a pin would help in each frame of each track.
+
+    Returns:
+        (N, T) probability that the point is visible but mislocated, smoothed over time because a
+        pin also helps nearby frames. It is 0 in frames that are already pinned.
+    """
+    mislocated = (tracks.visibility - tracks.confidence).clip(0)
+    return gaussian_filter1d(mislocated, PIN_INFLUENCE_FRAMES, axis=1, mode="constant") * (
+        mislocated > 0
+    )
+
+
+def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
+    """Return an (N,) mask of the `queries` (N, 3) that equal `query` up to rounding."""
+    distance = length(queries[:, 1:] - np.array(query[1:], np.float32))
+    return (np.abs(queries[:, 0] - query[0]) < 0.5) & (distance < QUERY_TOLERANCE_PX)
+
+
+def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
+    """Apply a hide, show, split or reject edit in place; ignore other kinds."""
+    times, edited = tracks.timeline.times, match_query(tracks.query_points, edit.query)[:, None]
+    match edit.kind:
+        case "hide" | "show":
+            mask = edited & (times >= edit.first) & (times <= edit.last)
+        case "split":
+            split_off = match_query(tracks.query_points, edit.target)[:, None]
+            mask = np.where(times < edit.first, split_off, edited)
+        case "reject":
+            mask = edited[:, 0]
+        case _:
+            return
+    set_visible(tracks, mask, edit.kind == "show")

@@ -1,0 +1,284 @@
+"""Correct a track with manual pins.
+
+The query and the pins of a track are its keypoints. Tracks are started from each keypoint and from
+supporters, points around it. Between two keypoints, the corrected track averages their motion,
+favoring confident tracks that connect the two. A pinned point on a textureless rod can thus move
+with the object that holds the rod.
+
+A pin is a position that the user has set manually for one track in one frame.
+
+Sources: H. Grabner et al., "Tracking the Invisible: Learning Where the Object Might Be", 2010
+(supporters); G. Grisetti et al., "A Tutorial on Graph-Based SLAM", 2010 (loop closure).
+
+Shapes: S keypoints, K tracks from keypoints and supporters, T times. Positions are in
+original pixels unless noted. `_FRACTION` constants are relative to the region's short side.
+"""
+
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from omni.correspondences.interface import CAMERA, SOURCES
+from omni.correspondences.scene.reconstruction import Reconstruction
+from omni.geometry.coords import REFERENCE_SIDE_PX, length
+from omni.geometry.region import Region
+from omni.geometry.splines import piecewise_linear
+from omni.io.tracks.api import Tracks
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.visibility.rules import hide_outside
+
+__all__ = ["PinnedTrack", "track_through_pins"]
+
+NUM_SUPPORTERS = 16
+"""Number of supporters per keypoint. They lie on a spiral that is densest near the keypoint."""
+
+SUPPORTER_RADIUS_FRACTION = 0.25
+"""Distance from a keypoint to its farthest supporter."""
+
+GOLDEN_ANGLE = np.pi * (3 - np.sqrt(5))
+
+SUPPORTER_HALF_WEIGHT_PX = 10.0
+"""Distance from the point at which a supporter's weight halves, at a 256 px short side."""
+
+MIN_CLOSURE_ERROR_PX = 16.0
+"""Supporters are used only if the point's own tracks and most others miss the next keypoint by more
+than this, at a 256 px short side. Otherwise a pendulum that is pinned one period later would stick
+to the wall behind it."""
+
+STEP_VARIANCE_FLOOR = 1e-3
+"""Keeps the variance of a step, which grows with the odds that it is wrong, positive."""
+
+CONFIDENCE_FLOOR = 0.01
+"""Keeps the odds that a step is wrong finite."""
+
+MAX_STATIC_COST = 5.0
+"""Cost below which a pinned point counts as static. The cost is the static path's additional color
+error in gray levels, plus its position error in pixels at a 256 px short side."""
+
+RELIABLE_CONFIDENCE = 0.9
+"""Confidence above which a position is used to test the static path."""
+
+RELIABLE_WINDOW_FRAMES = 3
+"""Maximum time from a keypoint at which a position is used to test the static path."""
+
+
+@dataclass(frozen=True)
+class PinnedTrack:
+    """The track of one point before and after pinning.
+
+    Attributes:
+        original: The track without pins.
+        corrected: The track through all pins.
+        keypoints: (S, 3) positions (t, y, x) of the query, then of the pins.
+        keypoint_index: (T,) index of the keypoint whose track provides confidence and visibility.
+        source_override: (T,) "supporters" or "camera motion" where these determine the position
+            instead of that keypoint's track; empty elsewhere.
+    """
+
+    original: Tracks
+    corrected: Tracks
+    keypoints: np.ndarray
+    keypoint_index: np.ndarray
+    source_override: np.ndarray
+
+
+def track_through_pins(
+    predictor: TrackPredictor, keypoints: np.ndarray, times: np.ndarray
+) -> PinnedTrack:
+    """Compute the track through keypoints (S, 3), at times (T,) that include every frame."""
+    region = predictor.store.region
+    tracks = track_with_supporters(
+        keypoints, lambda points: predictor.tracks(points, times, check_appearance=False), region
+    )
+    joined = join_at_pins(tracks, len(keypoints), region)
+    reconstruction = predictor.flow.scene.reconstructions.get(round(keypoints[0, 0]))
+    pinned = snap_to_static_scene(joined, reconstruction, region)
+    # Colors are compared only now, because pins move the positions between them.
+    predictor.rules.mark_contradicted_by_all(pinned.corrected, keypoints)
+    return pinned
+
+
+def track_with_supporters(
+    keypoints: np.ndarray, track: Callable[[np.ndarray], Tracks], region: Region
+) -> Tracks:
+    """Track the keypoints, and also supporters if the keypoints' tracks miss each other.
+
+    Args:
+        keypoints: (S, 3) positions (t, y, x) of the query and its pins.
+        track: Function that predicts uncorrected tracks for an array of queries.
+        region: Processed region of the video. Supporters outside it are dropped.
+
+    Returns:
+        K tracks, of which the first S start at the keypoints.
+    """
+    own, steps, short_side = track(keypoints), np.arange(1, 1 + NUM_SUPPORTERS), min(region.extent)
+    # Keypoints are (t, y, x), so `[:, :0:-1]` gives their (x, y).
+    time_index = own.timeline.times.searchsorted(keypoints[:, 0].round())
+    if (
+        length(own.tracks[:, time_index] - keypoints[:, :0:-1]).max()
+        < MIN_CLOSURE_ERROR_PX * short_side / REFERENCE_SIDE_PX
+    ):
+        return own
+    spiral = (
+        SUPPORTER_RADIUS_FRACTION
+        * short_side
+        * steps
+        / NUM_SUPPORTERS
+        * np.exp(1j * GOLDEN_ANGLE * steps)
+    )
+    supporters = (keypoints[:, None] + np.c_[0 * steps, spiral.imag, spiral.real]).reshape(-1, 3)
+    return track(
+        np.vstack([keypoints, supporters[region.contains(supporters[:, :0:-1])]], dtype=np.float32)
+    )
+
+
+def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTrack:
+    """Merge tracks into one that passes through all keypoints.
+
+    Between consecutive keypoints, each step is the inverse-variance mean of the tracks' steps. The
+    remaining error is distributed in proportion to the steps' variances, as in loop closure.
+
+    Args:
+        tracks: Result of `track_with_supporters`.
+        num_keypoints: Number of leading tracks whose queries are keypoints.
+        region: Processed region of the video.
+    """
+    keypoints, times = tracks.query_points[:num_keypoints], tracks.timeline.times
+    order, time_index = np.argsort(keypoints[:, 0]), times.searchsorted(keypoints[:, 0].round())
+    odds = (1 - tracks.confidence) / (tracks.confidence + CONFIDENCE_FLOOR)
+    variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + STEP_VARIANCE_FLOOR) * np.diff(times)
+    path, keypoint_index = tracks.tracks[order[0]].copy(), np.full(len(times), order[0])
+    uses_supporters = np.zeros(len(times), bool)
+    for pair in np.c_[order[:-1], order[1:]]:
+        (start, end), xy = time_index[pair], tracks.tracks[pair, time_index[pair]]
+        offset = (xy - tracks.tracks[:, time_index[pair]]) * (
+            REFERENCE_SIDE_PX / min(region.extent)
+        )
+        weight = (_weight_supporters(offset, pair)[:, None] / variance[:, start:end])[..., None]
+        steps = (weight * np.diff(tracks.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
+        step_variance = 1 / weight.sum(0)
+        steps += (xy[1] - xy[0] - steps.sum(0)) * step_variance / step_variance.sum()
+        path[start:], keypoint_index[start:] = tracks.tracks[pair[1], start:], pair[1]
+        path[start:end] = xy[0] + steps.cumsum(0) - steps
+        keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
+        # Mark the frames in which supporters have more than half of the weight.
+        uses_supporters[start + 1 : end] = (weight[pair].sum(0) * step_variance)[:-1, 0] < 0.5
+    corrected = {
+        name: array[keypoint_index, np.arange(len(keypoint_index))][None]
+        for name, array in tracks.arrays.items()
+    }
+    original, override = tracks.subset(slice(0, 1)), np.where(uses_supporters, "supporters", "")
+    return PinnedTrack(
+        original,
+        _replace_positions(replace(original, **corrected), path, region),
+        keypoints,
+        keypoint_index,
+        override,
+    )
+
+
+def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
+    """Weight tracks by how well their displacement matches that between two keypoints.
+
+    Weights fall with the squared closure error, and faster for distant supporters, which may match
+    by chance.
+
+    Args:
+        offset: (K, 2, 2) offsets from each track to both keypoints, at a 256 px short side.
+        own: (2,) indices of the tracks that start at the keypoints.
+
+    Returns:
+        (K,) unnormalized weights.
+    """
+    # A track that moves with the point has the same offset at both keypoints. The closure error is
+    # the change in that offset, with a floor of 1 px that bounds the weights.
+    closure_error = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
+    needed = min(closure_error[own].min(), np.median(closure_error)) > MIN_CLOSURE_ERROR_PX
+    used = needed | np.isin(np.arange(len(offset)), own)
+    return used / (
+        closure_error**2 * (1 + length(offset).min(1) / SUPPORTER_HALF_WEIGHT_PX * closure_error**3)
+    )
+
+
+def snap_to_static_scene(
+    pinned: PinnedTrack, reconstruction: Reconstruction, region: Region
+) -> PinnedTrack:
+    """Replace a pinned track by its reprojection if the point appears to be static.
+
+    `pinned` is returned as is if the uncorrected track already passes within one pixel of every
+    pin, at a 256 px short side. Such pins confirm the track, so there is nothing to gain, and a
+    slowly moving point could pass the static test and lose its real motion.
+    """
+    corrected, times = pinned.corrected, pinned.corrected.timeline.times
+    frames, key_frames = (
+        np.arange(len(reconstruction.cameras)),
+        np.rint(pinned.keypoints[:, 0]).astype(int),
+    )
+    frame_index, xy = np.searchsorted(times, frames), region.query_positions(pinned.keypoints)
+    original, path = (
+        region.to_processing(track.tracks[0, frame_index]) for track in (pinned.original, corrected)
+    )
+    if length(original[key_frames] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE_PX:
+        return pinned
+    static_path = fit_static_path(
+        reconstruction, path, corrected.confidence[0, frame_index], key_frames, xy
+    )
+    if static_path is None:
+        return pinned
+    corrected = _replace_positions(
+        corrected, region.to_original(piecewise_linear(times, frames, static_path)), region
+    )
+    return replace(
+        pinned, corrected=corrected, source_override=np.full(len(times), SOURCES[CAMERA])
+    )
+
+
+def fit_static_path(
+    reconstruction: Reconstruction,
+    path: np.ndarray,
+    confidence: np.ndarray,
+    frames: np.ndarray,
+    xy: np.ndarray,
+) -> np.ndarray | None:
+    """Triangulate a point from its keypoints and test whether it belongs to the static scene.
+
+    The test passes if the reprojection is close to the reliable positions and its color error is
+    not much higher than that of the alternative path.
+
+    Args:
+        reconstruction: Reconstruction of the static scene.
+        path: (T, 2) alternative path in processing pixels.
+        confidence: (T,) confidence of that path.
+        frames: (S,) frames of the keypoints, starting with the query.
+        xy: (S, 2) keypoint positions in processing pixels.
+
+    Returns:
+        The (T, 2) static path through the keypoints, or None if the point appears to move.
+    """
+    times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
+    known[0, frames], scale = True, min(reconstruction.size) / REFERENCE_SIDE_PX
+    # Keypoints get full weight even while the camera pauses.
+    unweighted = replace(reconstruction, weights=reconstruction.weights > 0)
+    # Take the first depth hypothesis, which is triangulated from the keypoints.
+    static = unweighted.static_hypotheses(path[None], known, np.zeros(known.shape), frames[:1])[
+        0, :, 0
+    ]
+    residual = xy - static[frames]
+    static += piecewise_linear(times, np.sort(frames), residual[np.argsort(frames)])
+    near = (np.abs(times[:, None] - frames).min(1) <= RELIABLE_WINDOW_FRAMES) & (
+        confidence > RELIABLE_CONFIDENCE
+    )
+    near[frames] = True
+    position_error = (length(residual).max() + length(static - path)[near].mean()) / scale
+    paths = np.stack([static, path])[None].repeat(len(xy), 0)
+    static_error, moving_error = reconstruction.compute_color_error(paths, xy, frames).mean(0)
+    return static if static_error - moving_error + position_error < MAX_STATIC_COST else None
+
+
+def _replace_positions(track: Tracks, path: np.ndarray, region: Region) -> Tracks:
+    """Return a single track with new positions (T, 2), invisible where they leave the region."""
+    moved = replace(deepcopy(track), tracks=path[None].astype(np.float32))
+    hide_outside(moved, region)
+    return moved

@@ -1,0 +1,91 @@
+"""Apply manual corrections to whatever a predictor returns.
+
+Shapes: N queries, M requested times.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+
+from omni.correspondences.interface import Selection
+from omni.geometry.tracks import check_times
+from omni.io.tracks.api import Tracks
+from omni.runtime.progress import Progress, no_progress
+from omni.tracking.dense import DensePredictor
+from omni.tracking.edits.corrections import Corrections, Edit, Query
+from omni.tracking.edits.pin_influence import ControlPoints
+from omni.tracking.edits.pins import PinnedTrack, track_through_pins
+from omni.tracking.predictor import TrackPredictor
+
+__all__ = ["CorrectedPredictor"]
+
+
+class CorrectedPredictor:
+    """Wraps a predictor, so that its tracks respect manual edits. This is `Run.predictor`.
+
+    Args:
+        sparse: Predictor of uncorrected tracks, which also tracks the pins.
+        corrections: The edits. Defaults to none.
+        dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of one grid.
+
+    Attributes:
+        field: The fitted field, or None.
+        region: Processed region of the video.
+        rules: Decides the visibility.
+        scene: Properties of the video that all queries share.
+        flow_graph: The stored flows.
+    """
+
+    def __init__(
+        self,
+        sparse: TrackPredictor,
+        corrections: Corrections | None = None,
+        dense: DensePredictor | None = None,
+    ):
+        self.sparse, self.corrections = sparse, corrections or Corrections()
+        self.field, self.region, self.rules = sparse.field, sparse.store.region, sparse.rules
+        self.scene, self.flow_graph = sparse.flow.scene, sparse.flow.scene.flow_graph
+        self._dense, self._solver = dense, partial(track_through_pins, sparse)
+
+    def with_corrections(self, edits: Sequence[Edit]) -> "CorrectedPredictor":
+        """Return a predictor with other edits, which reuses the pinned tracks that remain."""
+        if tuple(edits) == self.corrections.edits:
+            return self
+        corrections = replace(self.corrections, edits=tuple(edits))
+        return CorrectedPredictor(self.sparse, corrections, self._dense)
+
+    def tracks(
+        self,
+        query_points: np.ndarray,
+        times: np.ndarray | None = None,
+        progress: Progress = no_progress,
+    ) -> Tracks:
+        """Track queries (N, 3) at times (M,) and correct them; see `TrackPredictor.tracks`."""
+        predictor = self._dense or self.sparse
+        if not self.corrections.edits:
+            return predictor.tracks(query_points, times, progress)
+        frames = np.arange(self.sparse.store.num_frames)
+        times = frames if times is None else check_times(times, len(frames))
+        all_times = np.union1d(frames, times)
+        corrected = self.apply_corrections(predictor.tracks(query_points, all_times, progress))
+        return corrected.select_times(np.searchsorted(all_times, times))
+
+    def apply_corrections(self, tracks: Tracks) -> Tracks:
+        """Return a corrected copy of uncorrected tracks, which must include every frame."""
+        return self.corrections.apply(tracks, self._solver, self.region, self.sparse.store.frames)
+
+    def track_pinned(self) -> dict[Query, PinnedTrack]:
+        """Return the tracks that have pins, in every frame and keyed by their queries."""
+        frames = np.arange(float(self.sparse.store.num_frames))
+        return self.corrections.solve_pins(frames, self._solver)
+
+    def control_points(self) -> ControlPoints:
+        """Return the pinned tracks as control points for warps, in processing pixels."""
+        pinned = self.track_pinned().values()
+        return ControlPoints.from_pinned(pinned, self.region, self.sparse.store.num_frames)
+
+    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
+        """Call `TrackPredictor.select`. Correct a warp of its result by `control_points`."""
+        return self.sparse.select(query_points, progress)

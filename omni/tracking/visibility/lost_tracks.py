@@ -1,0 +1,69 @@
+"""Warn about the tracks that are lost, so that the user can pin them.
+
+Shapes: N queries, M times. Positions are in original pixels.
+"""
+
+import logging
+
+import numpy as np
+
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.io.tracks.api import Tracks
+from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.visibility.rules import VisibilityRules, is_lost
+
+__all__ = ["warn_about_lost_tracks"]
+
+log = logging.getLogger(__name__)
+
+MIN_REPORTED_TIMES = 2
+"""Number of lost positions from which a track is reported. One is common next to an occlusion."""
+
+MAX_REPORTED_TRACKS = 3
+"""Number of tracks that a warning names."""
+
+
+def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> None:
+    """Log a warning that names the tracks that are contradicted or vanish at once, if any."""
+    queries, times = tracks.query_points, tracks.timeline.times
+    lost = rules.find_contradicted(queries, times, tracks.tracks, is_lost(tracks))
+    lost |= _find_vanished(tracks, rules.scene)
+    counts = lost.sum(1)
+    if not (count := (counts >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).sum()):
+        return
+    examples = [
+        f"{','.join(f'{value:g}' for value in queries[row])} in frames "
+        + rules.scene.store.timeline.format_frames(np.rint(times[lost[row]]).astype(int).tolist())
+        for row in np.argsort(-counts, kind="stable")[: min(count, MAX_REPORTED_TRACKS)]
+    ]
+    log.warning(
+        "%d of %d tracks are lost or covered, and are marked as not visible (%s). Their "
+        "appearance contradicts the query, or they vanish right after it: pin them in "
+        "`omni view`, or add --tracker",
+        count,
+        len(queries),
+        "; ".join(examples + ["..."] * int(count > len(examples))),
+    )
+
+
+def _find_vanished(tracks: Tracks, scene: SceneAnalysis) -> np.ndarray:
+    """Return the (N, M) positions of tracks that are seen only at their query, without reason.
+
+    Leaving the frame or the shot is a reason, and so is a labeled object that covers the point.
+    """
+    queries, times = tracks.query_points, tracks.timeline.times
+    labels, region = scene.store.labels, scene.store.region
+    elapsed, vanished = np.abs(times - queries[:, :1]), np.zeros(tracks.visible.shape, bool)
+    if not np.isin(scene.store.timeline.times, times).all():  # it may return in the other frames
+        return vanished
+    rows = np.flatnonzero(~(tracks.visible & (elapsed >= 1)).any(1))
+    xy, elapsed = tracks.tracks[rows], elapsed[rows]
+    # The visibility is exactly 0 where a point is known to be unobservable.
+    unexplained = (elapsed >= 1) & (tracks.visibility[rows] > 0) & region.contains(xy)
+    if labels is not None and len(rows):
+        locate, starts = scene.flow_graph.locate_pixels, queries[rows]
+        own = labels[np.rint(starts[:, 0]).astype(int), *locate(region.query_positions(starts))]
+        found = labels[np.rint(times).astype(int), *locate(region.to_processing(xy))]
+        unexplained &= np.isin(found, (0, UNKNOWN_LABEL)) | (found == own[:, None])
+    vanished[rows] = unexplained & (unexplained & (elapsed < 2)).any(1, keepdims=True)
+    return vanished

@@ -1,0 +1,11 @@
+from .descriptors import FeatureExtractor as FeatureExtractor
+from .descriptors import descriptor_weights as descriptor_weights
+from .descriptors import load_feature_extractor as load_feature_extractor
+from .objects.segmenter import Segmenter as Segmenter
+from .pretrained.sam2 import Sam2 as Sam2
+from .pretrained.weights import find_weights as find_weights
+from .pretrained.weights import optional_weights as optional_weights
+from .pretrained.weights import published_name as published_name
+from .shots import assign_shot_ids as assign_shot_ids
+from .shots import find_cuts as find_cuts
+from .static_overlay import find_overlay as find_overlay

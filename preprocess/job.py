@@ -1,0 +1,399 @@
+"""Plan the preprocessing of a video: which stages it needs, and which of them are finished.
+
+Each stage has a key that hashes its inputs and settings. A stage is computed again only if its key
+has changed or its files are damaged.
+"""
+
+import logging
+import os
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from tqdm import tqdm
+
+from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
+from omni.io.masks import is_partial
+from omni.io.video.source import VideoSource
+from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
+from omni.preprocess.cost import ArraySpecs, Workload, file_bytes, limit_workers, require_space
+from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.preprocess.flow.dis import DisFlow, SearchFlow
+from omni.preprocess.flow.foreground import ForegroundFlow
+from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.objects.stage import segmentation_weights
+from omni.preprocess.parallel import worker_count
+from omni.preprocess.pretrained.weights import Weights, published_name
+from omni.preprocess.shots import find_cuts
+from omni.runtime.device import choose_device
+from omni.runtime.executor import Executor
+from omni.runtime.hashing import digest
+from omni.runtime.progress import progress_bar
+from omni.storage.codec import PairMaps
+from omni.storage.stage import Stage, read_finished_fraction
+from omni.storage.store import Store
+
+__all__ = ["CutoutJob", "Job", "Labels"]
+
+logger = logging.getLogger(__name__)
+
+Labels = dict[int, np.ndarray]
+"""`(H, W)` uint8 object labels by frame index."""
+
+_PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
+_PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
+
+StageWriter = Callable[[Stage, tqdm], None]
+"""Writes the arrays of a stage and advances its progress bar."""
+
+
+class Job:
+    """The inputs of one call of `prepare`, and the keys and array shapes of its stages.
+
+    Attributes:
+        source: Video to preprocess.
+        store: Store to write.
+        config: Settings of the run.
+        labels: Given masks; see `prepare`.
+        progress: Whether to show progress bars.
+        cluster: Cluster that estimates the flow, if any.
+        region: Processed region of the video.
+        size: Processing size (h, w).
+        flow_size: (h, w) at which flow is computed.
+        keys: Hash of the inputs and settings of each stage; empty if the stage is skipped.
+        provider: Flow provider; None if the flow is finished.
+        extractor: Feature extractor; None if the descriptors are finished or skipped.
+        segmentation_weights: Weights of SAM 2; None if they are not needed or unavailable.
+    """
+
+    title = "{}"
+    """Title of a stage's progress bar, given its name."""
+
+    def __init__(
+        self,
+        source: VideoSource,
+        store: Store,
+        config: Config,
+        labels: Labels | None,
+        progress: bool,
+    ):
+        self.source, self.store, self.config, self.labels = source, store, config, labels
+        self.progress = progress
+        self.cluster: Executor | None = None
+        self.region = source.region(config.data.resolution)
+        self.size = self.region.size
+        flow_region = source.region(config.flow.resolution or config.data.resolution)
+        self.flow_size = max(self.size, flow_region.size)
+        self.provider = self._select_provider()
+        self.keys = self._compute_stage_keys()
+        weights = descriptor_weights(config.descriptors, self._finished_descriptors())
+        self.keys["descriptors"] = self._descriptors_key(weights)
+        if threshold := config.flow.appearance_threshold:
+            filtered = self.keys["evidence"], self.keys["descriptors"], threshold
+            self.keys["evidence"] = digest(*filtered)
+        self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
+        self.keys["objects"], self.segmentation_weights = self._plan_objects()
+        self.keys["cutouts"] = self._cutouts_key()
+        self.extractor: FeatureExtractor | None = None
+        if weights and not store.has("descriptors", self.keys["descriptors"]):
+            self.extractor = load_feature_extractor(weights, self.device)
+
+    @cached_property
+    def device(self) -> str:
+        """Device for the networks, resolved lazily so that finished runs do not require it."""
+        return str(choose_device(self.config.device))
+
+    @cached_property
+    def enhanced_source(self) -> VideoSource:
+        """The video with its contrast enhanced, if it is too dark or flat to track."""
+        return self.source.contrast_enhanced()
+
+    def _select_provider(self) -> FlowProvider | None:
+        """Load the flow provider, or return None if the stored flow can be reused."""
+        if self.store.has("flow") and can_reuse_flow(self.config.flow, self._finished_provider()):
+            if self.store.has("flow", self._flow_key(self._finished_provider())):
+                return None
+        return resolve_provider(self.config.flow, self.device)
+
+    def list_flow_sizes(self) -> list[tuple[int, int]]:
+        """List the frame sizes that flow is computed from: `flow_size`, and RAFT's if larger."""
+        if isinstance(self.provider, RaftFlow):
+            region = self.source.region(self.provider.network.resolution)
+            if (size := min(region.size, region.extent)) > self.flow_size:
+                return [self.flow_size, size]
+        return [self.flow_size]
+
+    def _finished_provider(self) -> str:
+        """Return the name of the provider that computed the stored flow."""
+        return self.store.meta("flow").get("provider", "")
+
+    def _frames_key(self) -> str:
+        return digest("frames", self.source.fingerprint, self.size, *self._crop_key())
+
+    def _crop_key(self) -> Sequence[tuple[int, int, int, int]]:
+        """Return the crop's contribution to stage keys, which is empty for uncropped video."""
+        return [self.source.crop] if self.source.crop else []
+
+    def _flow_key(self, provider: str) -> str:
+        flow = self.config.flow
+        size_key = [self.flow_size] if self.flow_size > self.size else []
+        return digest("flow", self._frames_key(), provider, flow.pairs, flow.max_gap, *size_key)
+
+    def _finished_descriptors(self) -> str | None:
+        """Return the name of the weights that produced this video's stored descriptors.
+
+        The name is empty if preprocessing finished without descriptors, and None if it is pending.
+        """
+        if self.store.has("descriptors"):
+            name: str = self.store.meta("descriptors").get("network", "")
+            return name if self.store.has("descriptors", self._hash_descriptors(name)) else None
+        return "" if self.provider is None else None
+
+    def _descriptors_key(self, weights: Weights | None) -> str:
+        """Return the stage key; without weights, keep finished descriptors unless disabled."""
+        if self.config.descriptors.provider == "none":
+            return ""
+        return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
+
+    def _hash_descriptors(self, name: str | None) -> str:
+        inputs = self.source.fingerprint, name, self.config.descriptors.stride, *self._crop_key()
+        return digest("descriptors", *inputs) if name else ""
+
+    def _plan_objects(self) -> tuple[str, Weights | None]:
+        """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
+        config, keys = self.config.objects, self.keys
+        if config.provider == "none":
+            return "", None
+        inputs = (
+            (keys["masks"], keys["flow"]) if keys["masks"] else (keys["evidence"], config.limit)
+        )
+        key = digest("objects", published_name("sam2"), inputs)
+        if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
+            return key, None
+        # Repeating a run that finished offline must neither wait for a download nor warn again.
+        is_repeat = self.store.has("evidence", keys["evidence"])
+        was_planned = "objects" in self.store.manifest.get("planned", ())
+        weights = segmentation_weights(config, download=was_planned or not is_repeat)
+        return key if weights else "", weights
+
+    def _has_complete_masks(self) -> bool:
+        """Return whether the given or stored masks leave nothing to propagate."""
+        masks = self.labels.values() if self.labels else self.store.masks
+        assert masks is not None
+        return len(masks) == self.source.num_frames and not any(map(is_partial, masks))
+
+    def _cutouts_key(self) -> str:
+        if not (self.keys.get("objects") and self.config.objects.cutouts):
+            return ""
+        inputs = [self.keys[name] for name in ("objects", "evidence")]
+        return digest("cutouts", inputs, self.config.objects.cutouts)
+
+    def _compute_stage_keys(self) -> dict[str, str]:
+        """Hash the inputs and settings of each stage; an empty key means the stage is skipped."""
+        frames = self._frames_key()
+        masks = digest("masks", frames, _checksum_masks(self.labels)) if self.labels else ""
+        if self.labels is None and self.store.has("masks"):
+            if self.store.has("frames", frames):  # keep the stored masks
+                masks = self.store.manifest["stages"]["masks"]["key"]
+                logger.info(
+                    "reusing the run's masks or clicks (`omni preprocess --masks none` drops them)"
+                )
+            else:
+                logger.warning(
+                    "the frames changed, so the stored masks are dropped: "
+                    "pass --masks or --object again"
+                )
+        elif self.labels is None and "masks" in self.store.pending:
+            logger.warning(
+                "the run was interrupted before its masks were stored: "
+                "pass --masks or --object again"
+            )
+        name = self.provider.name if self.provider else self._finished_provider()
+        flow = self._flow_key(name)
+        sigma = SENSOR_NOISE_PX, load_calibration(name, [1, 2, 4, 8, 16, 32])
+        consistency = digest("evidence", flow, masks, self.config.flow.cycle_threshold, sigma)
+        return {"frames": frames, "masks": masks, "flow": flow, "evidence": consistency}
+
+    def _array_specs(self, shots: np.ndarray | None = None) -> ArraySpecs:
+        """Return the shape and dtype of each stage's array, by stage name."""
+        num_pixels = self.pair_offsets(shots)[-1]
+        shape = (self.source.num_frames, *self.size)
+        arrays: ArraySpecs = {
+            "frames": ((*shape, 3), np.uint8),
+            "flow": ((num_pixels, 2), np.int16),
+            "evidence": ((num_pixels,), np.uint8),
+        }
+        if self.config.flow.chain:
+            arrays["chained"] = arrays["flow"]
+        if self.keys["objects"]:
+            arrays["objects"] = shape, np.uint8
+        if self.extractor:
+            descriptor_shape = self.source.num_frames, *self.extractor.shape(self.region.extent)
+            arrays["descriptors"] = descriptor_shape, np.int8
+        return arrays | ({"masks": (shape, np.uint8)} if self.labels else {})
+
+    def pair_offsets(self, shots: np.ndarray | None) -> list[int]:
+        """Return the offset of each pair's map in the flat arrays, followed by the total length."""
+        if self.store.has("flow", self.keys["flow"]):
+            return self.store.flow.starts
+        return PairMaps.layout(self.schedule_pairs(shots), self.size)
+
+    def schedule_pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
+        """List the `(K, 2)` frame pairs that need flow; no pair connects different shots."""
+        flow = self.config.flow
+        return schedule_pairs(self.source.num_frames, flow.pairs, flow.max_gap, shots)
+
+    def drop_outdated_stages(self) -> None:
+        """Drop stages made from other inputs, so that an interrupted run never mixes the two."""
+        stages = self.store.manifest["stages"]
+        outdated = [n for n, key in self.keys.items() if n in stages and stages[n]["key"] != key]
+        if "flow" in outdated and self._finished_provider() == SearchFlow.name:
+            # Keep a record of the draft flow, which initializes the full-quality flow.
+            manifest = self.store.manifest
+            inputs = [manifest["source"]["fingerprint"], *manifest["video"].get("region", ())]
+            manifest["draft"] = stages["flow"] | {"of": inputs}
+        for name in outdated:
+            del stages[name]
+        if outdated:
+            self.store.update_manifest()
+
+    def record_plan(self) -> None:
+        """Record the video and the planned stages, so that any command can resume the work."""
+        source = self.source
+        self.update_manifest(
+            planned=sorted(name for name, key in self.keys.items() if key),
+            source={
+                "name": source.path.name,
+                "place": source.path_hash,
+                "path": _relative_path(source.path, self.store.folder.parent),
+                "fingerprint": source.fingerprint,
+                "levels": None if source.levels is None else str(source.levels),
+            },
+        )
+
+    def update_manifest(self, **entries: Any) -> None:
+        """Write entries to the manifest, leaving the file untouched if nothing changed."""
+        if any(self.store.manifest.get(name) != value for name, value in entries.items()):
+            self.store.update_manifest(**entries)
+
+    def check_resources(self) -> Workload:
+        """Check disk space, limit the flow threads to fit in memory, and return the pending work.
+
+        Cuts are not known yet. They only remove pairs, so the estimate is an upper bound.
+        """
+        arrays = self._array_specs()
+        done = {n: self.store.has(n, key) for n, key in self.keys.items()}
+        missing = {n: a for n, a in arrays.items() if not done[n]}
+        for size in self.list_flow_sizes():
+            if "flow" in missing and size > self.size:
+                missing[f"frames of {size}"] = ((self.source.num_frames, *size, 3), np.uint8)
+        require_space(self.store.folder, missing)
+        if self.provider:
+            limit_workers(self.provider, self.flow_size, self.source.size)
+        pending = {
+            name: 1 - read_finished_fraction(self.store.folder, name, key)
+            for name, key in self.keys.items()
+            if key and not done[name]
+        }
+        return Workload(
+            pending=pending,
+            num_frames=self.source.num_frames,
+            num_pairs=len(self.schedule_pairs()),
+            video_size=self.source.size,
+            size=self.size,
+            flow_size=self.flow_size,
+            provider=self.provider.name if self.provider else "",
+            workers=self.provider.workers if self.provider else worker_count(0),
+            device=self.device if pending else "cpu",
+            disk=file_bytes(missing),
+        )
+
+    def run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
+        """Run `fill` inside the stage `name`, unless it is finished.
+
+        Args:
+            name: Stage name.
+            items: Number of independently resumable items, or their offsets (see `Stage`).
+            fill: Function that writes the items.
+        """
+        key = self.keys[name]
+        if self.store.has(name, key):
+            return
+        shots = self.store.shots if self.store.has("frames") else None
+        arrays = {name: self._array_specs(shots)[name]}
+        with self.store.stage(name, key, arrays, items) as stage:
+            finished, count = int(stage.done.sum()), len(stage.done)
+            title, unit = self.title.format(name), _PROGRESS_UNITS[name]
+            with progress_bar(title, count, finished, unit, self.progress) as bar:
+                fill(stage, bar)
+
+    def find_cuts(self, frames: np.ndarray) -> list[int]:
+        """Return the index of the first frame after each cut in the stored frames."""
+        return find_cuts(frames)
+
+
+class CutoutJob(Job):
+    """Preprocessing of a cutout, which is a single shot and already contrast-enhanced."""
+
+    title = "cutout {}"
+
+    def __init__(self, video: VideoSource, folder: Path, parent: Job):
+        config = replace(
+            parent.config,
+            data=DataConfig(resolution=0),
+            flow=replace(parent.config.flow, resolution=0, chain=False, appearance_threshold=0.0),
+            descriptors=DescriptorConfig(provider="none"),
+            objects=ObjectConfig(provider="none"),
+        )
+        with _hide_info_messages():  # every cutout would announce the same networks again
+            super().__init__(video, Store.create(folder), config, None, parent.progress)
+        if parent.cluster and not parent.cluster.queued:  # too little work to wait in a queue
+            self.cluster = parent.cluster
+
+    @cached_property
+    def enhanced_source(self) -> VideoSource:
+        """The video itself."""
+        return self.source
+
+    def _select_provider(self) -> FlowProvider | None:
+        provider = super()._select_provider()
+        if isinstance(provider, DisFlow):  # networks need batches of one size
+            return ForegroundFlow(DisFlow(provider.workers, sharpen_distant=False))
+        return provider
+
+    def find_cuts(self, frames: np.ndarray) -> list[int]:
+        """Return no cuts."""
+        return []
+
+
+@contextmanager
+def _hide_info_messages() -> Iterator[None]:
+    """Restrict omni's log to warnings and errors."""
+    package = logging.getLogger("omni")
+    level = package.level
+    package.setLevel(max(package.getEffectiveLevel(), logging.WARNING))
+    try:
+        yield
+    finally:
+        package.setLevel(level)
+
+
+def _checksum_masks(labels: Labels) -> list[list[int]]:
+    """Return `[frame index, CRC-32]` for each mask."""
+    return [[t, zlib.crc32(np.ascontiguousarray(labels[t]).data)] for t in sorted(labels)]
+
+
+def _relative_path(path: Path, folder: Path) -> str:
+    """Express `path` relative to `folder` if possible, so that both can be moved together."""
+    try:
+        return os.path.relpath(path.absolute(), folder.absolute())
+    except ValueError:  # different drives on Windows
+        return str(path.absolute())

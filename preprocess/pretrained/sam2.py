@@ -1,0 +1,220 @@
+"""Segment objects with SAM 2, from a prompt or from their masks in other frames.
+
+The network keeps a memory of each object's appearance, which lets it distinguish similar objects
+and recover from occlusions.
+
+Source: Ravi et al., SAM 2: Segment Anything in Images and Videos, 2024, as implemented in
+transformers.
+
+Shapes: L objects, S x S network input size.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import cv2
+import numpy as np
+import torch
+
+from omni.geometry.coords import resize_frame
+from omni.preprocess.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
+from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
+from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
+from omni.runtime.threads import chunk_slices
+
+__all__ = ["Embedding", "Sam2"]
+
+GPU_INPUT_SIDE_PX = 1024
+"""Input size on a GPU; the network was trained at this size."""
+
+CPU_INPUT_SIDE_PX = 512
+"""Input size on a CPU, where the training size would take six times as long."""
+
+GPU_BATCH_OBJECTS = 8
+"""Largest number of objects per call on a GPU. A CPU gains nothing from batches."""
+
+_CORNER_LABELS = (2, 3)
+"""Point labels that stand for the top-left and bottom-right corners of a box."""
+
+
+@dataclass(frozen=True)
+class Embedding:
+    """Encoded image, which serves any number of prompts and objects.
+
+    Attributes:
+        levels: (N, 1, C) features of the N pixels at strides 4, 8 and 16.
+        size: (H, W) of the image.
+    """
+
+    levels: tuple[torch.Tensor, ...]
+    size: tuple[int, int]
+
+
+class Sam2:
+    """SAM 2, loaded onto a device.
+
+    Args:
+        weights: Weights file. Its folder must also contain `config.json`.
+        device: Device to run the network on. CUDA devices use half precision.
+        side: Input size S in pixels, a multiple of 32. The default depends on the device.
+
+    Raises:
+        OmniError: The weights are corrupt or belong to another network.
+    """
+
+    def __init__(self, weights: Path, device: torch.device, side: int | None = None):
+        self.device = device
+        self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
+        self._network: Any = _load_network(weights, self.side).to(device)
+        self._batch_size = 1 if device.type == "cpu" else GPU_BATCH_OBJECTS
+        self._positions = torch.empty(0)
+
+    @torch.inference_mode()
+    def embed(self, image: np.ndarray) -> Embedding:
+        """Encode an (H, W, 3) uint8 RGB image in float16. This takes far longer than a prompt."""
+        pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
+        with self._autocast():
+            output = self._network.get_image_features(pixels, return_dict=True)
+        self._positions = output.fpn_position_encoding[-1]  # the same for all images
+        levels = tuple(level.half() for level in output.fpn_hidden_states)
+        return Embedding(levels, image.shape[:2])
+
+    def segment(
+        self,
+        embedding: Embedding,
+        points: Sequence[Sequence[float]] = (),
+        positive: Sequence[bool] | None = None,
+        box: Sequence[float] | None = None,
+    ) -> np.ndarray:
+        """Return the best (H, W) bool mask for a prompt; see `propose` for the arguments."""
+        logits, quality = self.propose(embedding, points, positive, box)
+        return cv2.resize(logits[quality.argmax()], embedding.size[::-1]) > 0
+
+    @torch.inference_mode()
+    def propose(
+        self,
+        embedding: Embedding,
+        points: Sequence[Sequence[float]] = (),
+        positive: Sequence[bool] | None = None,
+        box: Sequence[float] | None = None,
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Predict candidate masks of one object from points, a box, or both.
+
+        Args:
+            embedding: The encoded image.
+            points: (x, y) positions in image pixels.
+            positive: Whether each point is on the object or off it. By default, all are on it.
+            box: (x0, y0, x1, y1) around the object, in image pixels.
+
+        Returns:
+            (M, S / 4, S / 4) float32 mask logits and their predicted IoU (M,). A single point or a
+            box alone is ambiguous and yields M = 3 masks; other prompts yield one.
+        """
+        network = self._network
+        corners = [] if box is None else [box[:2], box[2:]]
+        kinds = [1] * len(points) if positive is None else list(map(int, positive))
+        xy = np.array([*corners, *points]) * self.side / embedding.size[::-1] - 0.5
+        sparse, dense = network.get_prompt_embeddings(
+            torch.from_numpy(xy).float()[None, None].to(self.device),
+            torch.tensor([[[*_CORNER_LABELS[: len(corners)], *kinds]]], device=self.device),
+        )
+        levels = [level.float() for level in embedding.levels]
+        levels[-1] = levels[-1] + network.no_memory_embedding
+        *fine, coarse = (
+            level.permute(1, 2, 0).unflatten(2, size)
+            for level, size in zip(levels, network.backbone_feature_sizes, strict=True)
+        )
+        with self._autocast():
+            logits, quality, *_ = network.mask_decoder(
+                image_embeddings=coarse,
+                image_positional_embeddings=network.get_image_wide_positional_embeddings(),
+                sparse_prompt_embeddings=sparse,
+                dense_prompt_embeddings=dense,
+                multimask_output=len(points) + (box is not None) == 1,
+                high_resolution_features=fine,
+            )
+        return logits[0, 0].float().cpu().numpy(), quality[0, 0].float().cpu().numpy()
+
+    @torch.inference_mode()
+    def memorize(self, embedding: Embedding, mask: np.ndarray) -> Memory:
+        """Encode an object's bool mask, of any size, so that `track` can find it again."""
+        levels = [level.float() for level in embedding.levels]
+        resized = resize_frame(mask.astype(np.float32), (self.side, self.side)) >= 0.5
+        masks = torch.from_numpy(resized[None]).to(self.device)
+        with self._autocast():
+            return encode_masks(self._network, levels, masks)[0]
+
+    @torch.inference_mode()
+    def track(
+        self,
+        embedding: Embedding,
+        anchors: Sequence[Sequence[Memory]],
+        recent: Sequence[Sequence[Memory]],
+        remember: bool = True,
+    ) -> tuple[np.ndarray, list[Memory]]:
+        """Find L objects in an image. The time grows with the number of memories.
+
+        On a GPU, objects with equally many memories go through the network together.
+
+        Args:
+            embedding: The encoded image.
+            anchors: For each object, at least one memory of a trusted mask.
+            recent: For each object, memories of the frames that lead up to this one, nearest last.
+            remember: Whether to encode memories of this frame.
+
+        Returns:
+            (L, S / 4, S / 4) float32 mask logits, negative everywhere if an object is hidden, and
+            the L memories of this frame, or none if they were not requested.
+        """
+        groups = defaultdict(list)
+        for k in range(len(anchors)):
+            groups[len(anchors[k]), len(recent[k])].append(k)
+        image = [level.float() for level in embedding.levels], self._positions
+        logits, encoded = dict[int, torch.Tensor](), dict[int, Memory]()
+        for (num_anchors, _), group in groups.items():
+            for rows in chunk_slices(len(group), self._batch_size):
+                batch = [[*anchors[k], *recent[k]] for k in group[rows]]
+                with self._autocast():
+                    found, new = find_objects(self._network, *image, batch, num_anchors, remember)
+                logits.update(zip(group[rows], found, strict=True))
+                encoded.update(zip(group[rows], new, strict=remember))
+        stacked = torch.stack([logits[k] for k in sorted(logits)])
+        return stacked.cpu().numpy(), [encoded[k] for k in sorted(encoded)]
+
+    def _autocast(self) -> AbstractContextManager[object]:
+        """Enable half precision on CUDA: bfloat16, as in training, unless it would be emulated."""
+        if self.device.type != "cuda":
+            return nullcontext()
+        has_bfloat16 = torch.cuda.get_device_capability(self.device) >= (8, 0)
+        return torch.autocast("cuda", torch.bfloat16 if has_bfloat16 else torch.float16)
+
+
+def _normalize(image: np.ndarray) -> torch.Tensor:
+    """Convert an (S, S, 3) uint8 image to the network's (3, S, S) input."""
+    colors = torch.from_numpy(np.array(image)) / 255
+    return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(2, 0, 1)
+
+
+def _load_network(weights: Path, side: int) -> torch.nn.Module:
+    """Load SAM 2, configured for square inputs of `side` pixels."""
+    from transformers import Sam2VideoConfig, Sam2VideoModel
+    from transformers.initialization import no_init_weights
+
+    with wrap_load_errors(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
+        settings = json.loads((weights.parent / "config.json").read_text())
+        del settings["memory_attention_rope_theta"]  # deprecated key that holds the default
+        settings["image_size"] = settings["prompt_encoder_config"]["image_size"] = side
+        settings["vision_config"]["backbone_config"]["image_size"] = [side, side]
+        settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
+        settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2
+        config = Sam2VideoConfig.from_dict(settings)
+        with no_init_weights():  # random values would take a second, only to be replaced
+            network: torch.nn.Module = Sam2VideoModel(config)
+        network.load_state_dict(read_weights(weights))
+    transpose_linear_weights(network)
+    return network.eval()

@@ -1,0 +1,243 @@
+"""Locate and read pretrained weights, downloading them from their publishers on first use."""
+
+import errno
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from omni.errors import OmniError, short_reason
+from omni.preprocess.pretrained.sources import HubSource, UrlSource, download_once, hash_file
+
+if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
+    from torch import Tensor
+
+__all__ = [
+    "PUBLISHED",
+    "Published",
+    "Weights",
+    "cached_weights",
+    "wrap_load_errors",
+    "find_weights",
+    "optional_weights",
+    "published_name",
+    "read_weights",
+    "weights_digest",
+]
+
+logger = logging.getLogger(__name__)
+
+_CACHE_ERRNOS = (errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR, errno.EEXIST)
+"""Errors caused by the cache folder rather than by the connection."""
+
+_unavailable: set[str] = set()
+"""Networks whose optional download has already failed in this process."""
+
+
+@dataclass(frozen=True)
+class Weights:
+    """A weights file.
+
+    Attributes:
+        path: Path of the .safetensors or .pth file.
+        network: Architecture, a key of `PUBLISHED`.
+        origin: `given` for a file that the user supplied, or `cache` for a download.
+    """
+
+    path: Path
+    network: str
+    origin: str
+
+    @property
+    def name(self) -> str:
+        """Identifier made of the architecture and a hash of the file.
+
+        Raises:
+            OmniError: The file does not exist.
+        """
+        return f"{self.network}-{weights_digest(str(self.path))}"
+
+
+@dataclass(frozen=True)
+class Published:
+    """Publicly available pretrained weights.
+
+    Attributes:
+        purpose: Task that the network is used for.
+        license: License of the weights.
+        size_mb: Download size in megabytes.
+        source: Download location and checksum.
+        fallback: Effect of running without the weights, for the warning.
+        setting: Setting that accepts a local file instead, if any.
+    """
+
+    purpose: str
+    license: str
+    size_mb: int
+    source: HubSource | UrlSource
+    fallback: str
+    setting: str = ""
+
+
+def weights_digest(path: str) -> str:
+    """Return a short hash of a weights file, or an empty string for an empty path.
+
+    Raises:
+        OmniError: The file does not exist.
+    """
+    return hash_file(_require_file(path)) if path else ""
+
+
+def _require_file(path: str) -> Path:
+    if not Path(path).is_file():
+        raise OmniError(f"{path} is not a file: specify a .safetensors or .pth weights file")
+    return Path(path)
+
+
+def read_weights(path: Path) -> "dict[str, Tensor]":
+    """Read a state dict from a .safetensors or .pth file without executing code from it.
+
+    Raises:
+        Exception: The file is corrupt. The type varies, so use `wrap_load_errors`.
+    """
+    if path.suffix == ".safetensors":
+        from safetensors.torch import load_file
+
+        return load_file(path)
+    import torch
+
+    state = torch.load(path, map_location="cpu", weights_only=True)
+    return {name.removeprefix("module."): value for name, value in state.items()}
+
+
+@contextmanager
+def wrap_load_errors(path: Path, kind: str, remedy: str) -> Iterator[None]:
+    """Convert any error raised while loading a network into an `OmniError`.
+
+    Args:
+        path: Weights file being loaded.
+        kind: Name of the expected network, for the message.
+        remedy: Complete advice that ends the message.
+
+    Raises:
+        OmniError: The file is corrupt or belongs to another network.
+    """
+    try:
+        yield
+    except Exception as error:  # corrupt files raise many different types
+        reason = short_reason(error)
+        if "weights_only" in str(error):  # do not repeat torch's advice to disable safe loading
+            reason = "not a checkpoint of plain tensors"
+        raise OmniError(f"{path} does not hold {kind} weights ({reason}): {remedy}") from None
+
+
+def find_weights(network: str, path: str = "") -> Weights:
+    """Return weights that the user explicitly requested, downloading them if necessary.
+
+    Args:
+        network: A key of `PUBLISHED`.
+        path: A .pth or .safetensors file to use instead of the published weights. It is not opened.
+
+    Raises:
+        OmniError: `path` does not exist, `network` is unknown, or the download failed.
+    """
+    if path:
+        return Weights(_require_file(path), network, "given")
+    if network not in PUBLISHED:
+        raise OmniError(f"unknown network {network!r}: choose one of {', '.join(PUBLISHED)}")
+    return cached_weights(network) or _download_weights(network)
+
+
+def optional_weights(network: str) -> Weights | None:
+    """Return weights for an `auto` setting, downloading them if necessary.
+
+    If the download fails, log a warning and return None. Later calls in the same process only
+    check the cache, so they neither wait nor warn again.
+
+    Args:
+        network: A key of `PUBLISHED`.
+    """
+    if network in _unavailable:
+        return cached_weights(network)
+    try:
+        return find_weights(network)
+    except OmniError as error:
+        _unavailable.add(network)
+        # A handler that keeps the record must not keep the traceback and its callers' mapped files.
+        logger.warning(
+            "warning: %s. Continuing without: %s.", str(error), PUBLISHED[network].fallback
+        )
+        return None
+
+
+def cached_weights(network: str) -> Weights | None:
+    """Return cached weights, or None if they are missing, corrupt or unreadable; never download."""
+    try:
+        path = PUBLISHED[network].source.find()
+    except OSError:
+        return None
+    return None if path is None else Weights(path, network, "cache")
+
+
+def published_name(network: str) -> str:
+    """Return `Weights.name` of the published weights, to recognize results without the file."""
+    return f"{network}-{PUBLISHED[network].source.digest}"
+
+
+def _download_weights(network: str) -> Weights:
+    """Download weights, and convert any failure into an `OmniError` with a remedy."""
+    published = PUBLISHED[network]
+    source = published.source
+    try:
+        path = download_once(source, f"{network} weights ({published.size_mb} MB)")
+    except Exception as error:  # the Hub client's exception types depend on its HTTP backend
+        reason = short_reason(error)
+        if isinstance(error, OSError) and error.errno in _CACHE_ERRNOS:
+            remedy = f"set {source.cache_variable} to a writable folder with free space"
+        else:
+            host = urlsplit(source.url).hostname
+            remedy = f"run `omni weights get {network}` with access to {host}"
+        if published.setting:
+            remedy += f", or set {published.setting} to a local file"
+        raise OmniError(f"{network} weights could not be downloaded ({reason}): {remedy}") from None
+    return Weights(path, network, "cache")
+
+
+def _define_dinov2(size_mb: int, source: HubSource) -> Published:
+    purpose, fallback = "re-detection of lost points", "lost points will rarely be re-detected"
+    return Published(purpose, "Apache-2.0", size_mb, source, fallback, "descriptors.weights")
+
+
+def _define_raft(size_mb: int, url: str) -> Published:
+    purpose, fallback = "optical flow", "optical flow will be computed by DIS alone"
+    return Published(purpose, "BSD-3-Clause", size_mb, UrlSource(url), fallback, "flow.weights")
+
+
+PUBLISHED: dict[str, Published] = {
+    "dinov2": _define_dinov2(
+        88,
+        HubSource("facebook/dinov2-small", "ed25f3a31f01632728cabb09d1542f84ab7b0056", "ae1e99fc"),
+    ),
+    "dinov2-base": _define_dinov2(
+        346,
+        HubSource("facebook/dinov2-base", "f9e44c814b77203eaa57a6bdbbd535f21ede1415", "d73036b5"),
+    ),
+    "raft-large": _define_raft(
+        21, "https://download.pytorch.org/models/raft_large_C_T_SKHT_V2-ff5fadd5.pth"
+    ),
+    "raft-small": _define_raft(
+        4, "https://download.pytorch.org/models/raft_small_C_T_V2-01064c6d.pth"
+    ),
+    "sam2": Published(
+        "object segmentation",
+        "Apache-2.0",
+        156,
+        HubSource(
+            "facebook/sam2.1-hiera-tiny", "de431c4043854a71d8101e17995dfe596bf101a5", "48c14467"
+        ),
+        "moving objects will not be found, and masks will be propagated by optical flow",
+    ),
+}

@@ -1,0 +1,298 @@
+"""Write each stage of the store: frames, masks, descriptors, flow, consistency maps and objects.
+
+A function does nothing if its stage is finished or not planned, and resumes an interrupted one. In
+the store, the stage of the consistency maps is named `evidence`.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import islice
+from tempfile import TemporaryFile
+
+import cv2
+import numpy as np
+from tqdm import tqdm
+
+from omni.geometry.coords import pixel_centers, resize_frame
+from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
+from omni.preprocess.consistency.chaining import FlowChainer
+from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
+from omni.preprocess.descriptors import group_frames
+from omni.preprocess.flow.compute import compute_flows, levels_by_gap
+from omni.preprocess.flow.remote import RemoteFlow
+from omni.preprocess.flow.static_background import StaticBackground
+from omni.preprocess.job import Job
+from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
+from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
+from omni.preprocess.shots import assign_shot_ids, find_dissolves
+from omni.runtime.files import is_intact
+from omni.runtime.threads import count_threads, map_in_order, run_tasks
+from omni.storage.codec import (
+    PairMaps,
+    decode_flow,
+    encode_descriptors,
+    pack_consistency,
+    upsample_map,
+)
+from omni.storage.manifest import serialize_timeline
+from omni.storage.stage import Stage
+from omni.storage.store import UNKNOWN_LABEL
+
+__all__ = [
+    "record_dissolves",
+    "write_chained",
+    "write_consistency",
+    "write_descriptors",
+    "write_flow",
+    "write_frames",
+    "write_masks",
+    "write_objects",
+]
+
+logger = logging.getLogger(__name__)
+
+
+def write_frames(job: Job) -> None:
+    """Decode, resize and store the frames; find the cuts between them."""
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        frames = stage.arrays["frames"]
+        resize = partial(_crop_and_resize, job, size=job.size)
+        for t, image in enumerate(map_in_order(resize, job.enhanced_source)):
+            if not stage.done[t]:
+                frames[t] = image
+                stage.mark_done(t)
+                bar.update()
+        stage.meta["cuts"] = cuts = job.find_cuts(frames)
+        stage.meta["shots"] = assign_shot_ids(frames, cuts)
+
+    source = job.source
+    job.run_stage("frames", source.num_frames, fill)
+    job.update_manifest(
+        video={
+            "size": list(source.size),
+            **({"region": list(source.crop)} if source.crop else {}),
+            "num_frames": source.num_frames,
+            **serialize_timeline(source.timeline),
+        }
+    )
+
+
+def write_masks(job: Job) -> None:
+    """Store the masks at processing size; frames without one are unknown everywhere."""
+    labels = job.labels
+    if not labels:
+        return
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        for t in range(job.source.num_frames):
+            mask = labels.get(t, np.full(job.source.size, UNKNOWN_LABEL, np.uint8))
+            crop, size = job.region.crop(mask), job.size[::-1]
+            resized = cv2.resize(crop, size, interpolation=cv2.INTER_NEAREST_EXACT)
+            stage.arrays["masks"][t] = resized
+            stage.mark_done(t)
+            bar.update()
+
+    job.run_stage("masks", job.source.num_frames, fill)
+
+
+def write_descriptors(job: Job) -> None:
+    """Store the patch descriptors used to re-detect lost points; see `group_frames`."""
+    extractor = job.extractor
+    if extractor is None:
+        return
+    cuts, stride = job.store.meta("frames")["cuts"], job.config.descriptors.stride
+    groups = group_frames(job.source.num_frames, cuts, stride)
+
+    def read_batches(stage: Stage) -> Iterator[dict[int, np.ndarray]]:
+        images = (item for item in enumerate(job.enhanced_source) if item[0] in groups)
+        while batch := dict(islice(images, extractor.batch)):
+            # A partly finished batch is repeated, because rounding can depend on its size.
+            if not all(stage.done[groups[t]].all() for t in batch):
+                yield batch
+
+    def describe(batch: dict[int, np.ndarray]) -> dict[int, np.ndarray]:
+        crops = list(map(job.region.crop, batch.values()))
+        return dict(zip(batch, extractor.extract_batch(crops), strict=True))
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        threads = count_threads(NETWORK_THREAD_BYTES) if job.device == "cpu" else 1
+        for batch in run_tasks(describe, read_batches(stage), threads, 2 * threads):
+            for described, descriptors in batch.items():
+                stage.arrays["descriptors"][groups[described]] = encode_descriptors(descriptors)
+                for t in groups[described]:
+                    bar.update(not stage.done[t])
+                    stage.mark_done(t)
+        stage.meta.update(network=extractor.name, frames=list(groups))
+
+    job.run_stage("descriptors", job.source.num_frames, fill)
+
+
+def record_dissolves(job: Job) -> None:
+    """Add dissolves to the shot boundaries, so that no flow is computed across them."""
+    frames, metadata = job.store.frames, job.store.meta("frames")
+    if job.provider is None or job.store.descriptors is None or "dissolves" in metadata:
+        return
+    dissolves = find_dissolves(frames, job.store.descriptors, metadata["cuts"])
+    cuts = sorted([*metadata["cuts"], *dissolves])
+    metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
+    job.store.update_manifest()
+
+
+def write_flow(job: Job) -> None:
+    """Compute the flow of all scheduled pairs within a shot."""
+    if cuts := job.store.meta("frames")["cuts"]:
+        logger.info("detected cuts before frames %s", ", ".join(map(str, cuts)))
+    shots = job.store.shots
+    pairs = job.schedule_pairs(shots)
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        assert job.provider is not None  # None only if the flow is already finished
+        background = StaticBackground(job.store.frames, shots)
+        with ExitStack() as stack:
+            frames, *originals = (
+                stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
+            )
+            priors = background, shots, _load_draft_flows(job)
+            remote = None
+            if job.cluster:
+                remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
+            compute_flows(
+                frames,
+                job.size,
+                pairs,
+                job.provider,
+                stage,
+                bar,
+                *priors,
+                next(iter(originals), None),
+                remote,
+            )
+        metadata = {"provider": job.provider.name, "size": job.size}
+        stage.meta.update(pairs=pairs.tolist(), **metadata)
+
+    job.run_stage("flow", job.pair_offsets(shots), fill)
+    if job.store.manifest.pop("draft", None):
+        job.store.update_manifest()
+
+
+def _load_draft_flows(job: Job) -> dict[tuple[int, int], np.ndarray]:
+    """Load adjacent draft flows by (source, target), if they match this video and crop."""
+    record = job.store.manifest.get("draft", {})
+    if record.get("of") != [job.source.fingerprint, *(job.source.crop or ())]:
+        return {}
+    ((name, file),) = record["files"].items()
+    path = job.store.folder / name
+    if not is_intact(path, file["bytes"], file["crc32"]):
+        return {}
+    flow = np.load(path, mmap_mode="r", allow_pickle=False)
+    pairs, size = record["meta"]["pairs"], record["meta"]["size"]
+    maps = PairMaps(flow, np.array(pairs).reshape(-1, 2), tuple(size))
+    if len(maps.values) != maps.starts[-1]:
+        return {}
+    return {(i, j): values for (i, j), values in zip(pairs, maps, strict=True) if abs(i - j) == 1}
+
+
+@contextmanager
+def _open_frames(job: Job, size: tuple[int, int]) -> Iterator[np.ndarray]:
+    """Yield the `(T, h, w, 3)` frames at `size` (h, w), via a temporary file if needed."""
+    if size == job.size:
+        yield job.store.frames
+        return
+    with TemporaryFile(dir=job.store.folder) as file:
+        for image in job.enhanced_source:
+            file.write(_crop_and_resize(job, image, size).tobytes())
+        file.flush()
+        yield np.memmap(file, np.uint8, "c", shape=(job.source.num_frames, *size, 3))
+
+
+def write_consistency(job: Job) -> None:
+    """Check each flow against its reverse, and record sigma and statistics for each gap."""
+    pairs, flow = job.store.pairs, job.store.flow
+    masks, size = job.store.masks, job.size
+    threshold = job.config.flow.cycle_threshold
+    index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        consistency = PairMaps(stage.arrays["evidence"], pairs, size)
+
+        def work(group: Sequence[int]) -> None:
+            for k in group:
+                i, j = map(int, pairs[k])
+                decoded = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
+                forward, backward = (upsample_map(values, size) for values in decoded)
+                labels = None if masks is None else (masks[i], masks[j])
+                checks = check_consistency(forward, backward, threshold, labels)
+                if job.config.flow.appearance_threshold and abs(i - j) >= MIN_FILTERED_GAP:
+                    spacing = flow.spacing[k]
+                    checks.valid[::spacing, ::spacing] &= _match_appearance(job, k, i, j)
+                consistency[k] = pack_consistency(checks)
+            job.store.release()
+
+        workers = worker_count(job.config.flow.workers)
+        run_items(stage, [range(len(pairs))], work, workers, bar, batch=16)
+        sigma = estimate_sigma_coefficients(job.store, consistency, threshold)
+        stage.meta.update(
+            threshold=threshold,
+            sigma={str(g): coefficients for g, coefficients in sigma.items()},
+            gaps=gap_statistics(consistency, pairs, threshold),
+        )
+
+    job.run_stage("evidence", flow.starts, fill)
+
+
+def _match_appearance(job: Job, k: int, source: int, target: int) -> np.ndarray:
+    """Return a mask of the stored pixels of flow `k` that pass the appearance filter."""
+    flow, features = job.store.flow, job.store.descriptors
+    assert features is not None  # the settings require them
+    start = pixel_centers(job.size)[:: flow.spacing[k], :: flow.spacing[k]]
+    end = start + decode_flow(flow[k])
+    similarity = feature_similarity(features[source], features[target], start, end, job.size)
+    return similarity > job.config.flow.appearance_threshold
+
+
+def write_chained(job: Job) -> None:
+    """Chain adjacent flow where direct flow is unreliable, if the settings request it."""
+    if not job.config.flow.chain:
+        return
+    pairs = job.store.pairs
+
+    def fill(stage: Stage, bar: tqdm) -> None:
+        output = PairMaps(stage.arrays["chained"], pairs, job.size)
+        chainer = FlowChainer(job.store, job.config.flow, output)
+
+        def work(group: Sequence[int]) -> None:
+            for k in group:
+                chainer.write(k)
+            job.store.release()
+
+        workers = worker_count(job.config.flow.workers)
+        run_items(stage, levels_by_gap(pairs), work, workers, bar, batch=16)
+
+    job.run_stage("chained", job.store.flow.starts, fill)
+
+
+def write_objects(job: Job) -> None:
+    """Label the given objects in every frame or, without masks, find the moving ones."""
+    if not job.keys["objects"] or job.store.has("objects", job.keys["objects"]):
+        return
+    weights = job.segmentation_weights
+    load = partial(load_segmentation_network, weights, job.device) if weights else None
+    threads = count_threads(NETWORK_THREAD_BYTES) if weights and job.device == "cpu" else 1
+    fill = partial(write_object_labels, job.store, load, job.config.objects.limit, threads)
+    job.run_stage("objects", job.source.num_frames, fill)
+    objects, found = job.store.objects, set[int]()
+    assert objects is not None
+    for labels in objects:
+        found.update(np.unique(labels).tolist())
+        job.store.release()
+    kind = "selected" if job.keys["masks"] else "moving"
+    logger.info("%s objects found: %d", kind, len(found - {0, UNKNOWN_LABEL}))
+
+
+def _crop_and_resize(job: Job, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Crop a source frame to the processed region and resize it to `size` (h, w)."""
+    return resize_frame(job.region.crop(image), size)

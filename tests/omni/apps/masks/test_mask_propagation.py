@@ -1,0 +1,94 @@
+"""Masks for all frames. In `plate_run`, a square moves by (3, 1) px per frame."""
+
+from itertools import islice
+
+import cv2
+import numpy as np
+import pytest
+from PIL import Image
+
+from omni.apps.masks import propagate, propagate_masks
+from omni.apps.masks.matte import estimate_matte
+from omni.errors import OmniError
+from omni.io.masks import write_labels
+
+NAMES = [f"shot.{number}.png" for number in range(1001, 1009)]
+MASK = np.eye(96, 128, dtype=np.uint8)
+
+
+def iou(predicted, truth):
+    return (predicted & truth).sum() / (predicted | truth).sum()
+
+
+@pytest.fixture(params=[pytest.param("sam2", marks=pytest.mark.slow), "flow alone"])
+def mask_tracker(request, plate_run):
+    if request.param == "sam2":
+        request.getfixturevalue("sam2")
+    yield
+    (plate_run.folder / "followed.npz").unlink(missing_ok=True)  # the run is shared
+
+
+@pytest.mark.usefixtures("mask_tracker")
+def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_path, monkeypatch):
+    masks = [np.array(Image.open(plate_run.folder.parent / "masks" / name)) for name in NAMES]
+    for t in (0, 7):
+        write_labels(tmp_path / NAMES[t], 3 * masks[t])
+    out = tmp_path / "out"
+    propagate_masks(plate_run.folder, out, tmp_path, unknown=255)
+    assert sorted(path.name for path in out.iterdir()) == NAMES
+    for t, name in enumerate(NAMES):
+        predicted = Image.open(out / name)
+        labels, truth = np.array(predicted), masks[t] > 0
+        assert predicted.mode == "P" and predicted.getpalette()[9:12] == [128, 128, 0]
+        assert set(np.unique(labels)) <= {0, 3, 255} and (labels == 255).mean() < 0.15
+        known = labels != 255
+        assert iou((labels == 3) & known, truth & known) > (0.85 if t in (0, 7) else 0.75)
+    # The cached result is reused without the weights.
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "empty"))
+    propagate_masks(plate_run.folder, tmp_path / "again", tmp_path, unknown=255)
+    for name in NAMES:
+        assert (tmp_path / "again" / name).read_bytes() == (out / name).read_bytes()
+
+
+@pytest.mark.parametrize("value, message", [(0, "empty"), (1, "background")])
+def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
+    write_labels(tmp_path / NAMES[0], np.full((96, 128), value, np.uint8))
+    with pytest.raises(OmniError, match=message):
+        propagate_masks(plate_run.folder, tmp_path / "out", tmp_path / NAMES[0])
+    with pytest.raises(OmniError, match="the input"):
+        propagate_masks(plate_run.folder, tmp_path, tmp_path / NAMES[0])
+
+
+def test_matte_recovers_fractional_coverage(monkeypatch):
+    pytest.importorskip("pymatting")
+    monkeypatch.setattr("numba.config.DISABLE_JIT", True)  # it would compile for minutes
+    y, x = np.mgrid[:250, :70]
+    disc = ((y - 120) ** 2 + (x - 35) ** 2 < 20**2).astype(np.float32)
+    covered = cv2.GaussianBlur(disc, (0, 0), 1)
+    image = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
+    predicted = estimate_matte(image.astype(np.uint8), covered > 0.5)
+    assert np.abs(predicted - covered).max() < 0.03
+
+
+@pytest.mark.parametrize(("scale", "blur"), [(1, 1), (2, 1), (2, 9)])
+def test_a_run_takes_masks_of_0_and_255_at_any_resolution(plate_run, scale, blur):
+    labels = plate_run.store.labels
+    mask = cv2.blur(255 * labels[0].repeat(scale, 0).repeat(scale, 1), (blur, blur))
+    first, second = islice(propagate(plate_run, {0: mask}), 2)
+    assert (first != labels[0]).sum() <= 12 and (second != labels[1]).sum() < 150
+
+
+@pytest.mark.parametrize(
+    ("masks", "fact"),
+    [
+        (MASK, "masks must be"),
+        ({}, "no mask"),
+        ({0: 0 * MASK}, "empty"),
+        ({0: MASK.T}, "aspect ratio"),
+        ({0: MASK[..., None]}, "shape"),
+        ({0: MASK * 0.5}, "integer"),
+    ],
+)
+def test_invalid_arrays_are_rejected(plate_run, masks, fact):
+    with pytest.raises(OmniError, match=fact):
+        propagate(plate_run, masks)

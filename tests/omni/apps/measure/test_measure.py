@@ -1,0 +1,144 @@
+"""The `omni measure` command.
+
+In `plate_run`, the background moves by (-2, -1) px per frame and a square by (3, 1).
+"""
+
+import json
+
+import cv2
+import numpy as np
+import pytest
+from footage import SIZE
+
+from omni.apps.measure import compute_strain_maps, measure_points, measure_strain
+from omni.cli.main import main
+from omni.errors import OmniError
+from omni.pipeline.optimize import track
+
+POINTS = ["--points", "0,35,55", "0,80,20", "--names", "square", "ground"]
+
+
+def read_table(path):
+    return np.genfromtxt(path, delimiter=",", names=True, skip_header=1)
+
+
+def test_speeds_are_relative_to_the_background_and_calibrated(plate_run, tmp_path):
+    out = tmp_path / "m.csv"
+    command = ["measure", str(plate_run.folder), "-o", str(out), *POINTS, "--still", "camera"]
+    main([*command, "--distance", "square,ground"])
+    columns, metadata = read_table(out), json.loads(out.read_text().splitlines()[0][2:])
+    assert metadata["still"] == "camera" and metadata["cutoff_unit"] == "cycles per frame"
+    assert (
+        columns["frame"].tolist() == list(range(1001, 1009)) and np.isnan(columns["seconds"]).all()
+    )
+    speed = columns["square_speed_px_per_frame"]
+    assert np.isnan(speed[[0, -1]]).all()
+    np.testing.assert_allclose(speed[1:-1], np.hypot(5, 2), rtol=0.05)
+    assert np.nanmax(columns["ground_displacement_px"]) < 0.5
+    assert columns["ground_y_px"][0] == pytest.approx(SIZE[0] - 80, abs=0.1)
+    start = [columns[f"square_ground_distance{part}_px"][0] for part in ("", "_se")]
+    assert start[0] == pytest.approx(np.hypot(45, 35), abs=0.2) and 0 < start[1] < 1
+    main([*command, "--scale", "0,80,10:0,80,110=50mm", "--fps", "100"])
+    columns = read_table(out)
+    np.testing.assert_allclose(
+        columns["square_speed_mm_per_s"][1:-1], 50 * np.hypot(5, 2), rtol=0.05
+    )
+    assert columns["seconds"][3] == pytest.approx(0.03)
+
+
+def test_motion_is_relative_to_a_masked_object_in_a_calibrated_plane(plate_run, tmp_path):
+    columns = measure_points(
+        plate_run.folder,
+        tmp_path / "m.csv",
+        [[0, 80, 20]],
+        plane="0,10,10:0,10,110:0,90,110:0,90,10=200x160mm",
+        axis="0,90,10:0,10,10",
+        still=plate_run.folder.parent / "masks",
+    )
+    velocity = [columns[f"point0_velocity_{axis}_mm_per_frame"][1:-1].mean() for axis in "xy"]
+    np.testing.assert_allclose(velocity, [4, 10], atol=0.5)  # (-5, -2) px; x points up, y left
+
+
+@pytest.mark.parametrize("name", ["m.png", "m.mp4", "m.parquet"])
+def test_extension_selects_the_output_format(plate_run, tmp_path, name):
+    points = [*POINTS[:4], "corner_se", "left_angle"]  # names that resemble parts of column names
+    main(["measure", str(plate_run.folder), "-o", str(tmp_path / name), *points])
+    assert (tmp_path / name).stat().st_size > 1000
+
+
+@pytest.mark.slow
+def test_pure_translation_has_no_strain(plate_run, tmp_path):
+    for name in ("s.npz", "s.csv", "s.####.exr", "s.####.png"):
+        measure_strain(plate_run.folder, tmp_path / name, (0, 73, 60, 23), step=2, window=8)
+    with np.load(tmp_path / "s.npz", allow_pickle=False) as maps:
+        assert maps["xx"].shape == (8, *maps["points"].shape[:2])
+        assert np.nanmedian(np.abs(maps["xx"][3])) < 0.002
+        u, v = np.nanmedian(maps["u"][3]), np.nanmedian(maps["v"][3])
+        assert (u, v) == (pytest.approx(-6, abs=0.1), pytest.approx(3, abs=0.1))
+        rows = maps["u"].size
+    assert len(read_table(tmp_path / "s.csv")) == rows
+    assert len(list(tmp_path.glob("s.*.exr"))) == len(list(tmp_path.glob("s.*.png"))) == 8
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ([], "--points"),
+        ([*POINTS, "--scale", "0,80,10:0,80,10=5mm"], "--scale"),
+        ([*POINTS, "--scale", "5mm"], "--scale '5mm'"),
+        ([*POINTS, "--axis", "0,80,10"], "--axis '0,80,10'"),
+        ([*POINTS, "--angle", "square,ground"], "square,ground"),
+        ([*POINTS, "--angle", "square,square,ground"], "square,square,ground"),
+        (POINTS[:-1], "--names"),
+        (["--strain", "--region", "100,0,90,90"], "--region 100,0,90,90"),
+        ([*POINTS[:4], "a", "a"], "name 'a'"),
+        ([*POINTS, "--scale", "0,8,1:0,8,9=1.2.3mm"], "--scale"),
+        ([*POINTS, "--scale", "0,8,1:99,8,9=1mm"], "frame 99"),
+        ([*POINTS, "--scale", "x", "--plane", "x"], "--scale and --plane"),
+        (["--strain", "--reference", "3"], "1001 to 1008"),
+        ([*POINTS, "--fps", "0"], "--fps"),
+        ([*POINTS, "--fps", "30", "--cutoff", "13"], "--cutoff 13"),
+        ([*POINTS, "--reference", "0", "--step", "4"], "--reference, --step"),
+        (["--strain", "--scale", "x", "--plane", "x", "--still", "x"], "--scale, --plane, --still"),
+        (["--strain", "--window", "0"], "--window"),
+        (["--strain", "--region", "wide"], "X,Y,WIDTH,HEIGHT"),
+    ],
+)
+def test_invalid_options_exit_with_a_message(plate_run, tmp_path, capsys, options, message):
+    with pytest.raises(SystemExit) as stop:
+        main(["measure", str(plate_run.folder), "-o", str(tmp_path / "m.csv"), *options])
+    assert stop.value.code == 2 and message in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+def test_unsupported_extension_is_rejected(plate_run, tmp_path):
+    with pytest.raises(OmniError, match=r"\.mp4, \.gif"):
+        measure_strain(plate_run.folder, tmp_path / "s.txt")
+
+
+def test_the_api_rejects_invalid_options(plate_run, tmp_path):
+    with pytest.raises(OmniError, match="tensor"):
+        measure_strain(plate_run.folder, tmp_path / "s.npz", tensor="linear")
+    with pytest.raises(OmniError, match="frame 1003"):
+        measure_strain(plate_run.folder, tmp_path / "s.npz", reference=1003)
+    grid = np.stack(np.meshgrid([20.5, 24.5, 28.5], [20.5, 24.5, 28.5]), -1)
+    for points in (grid[0], grid - 10, grid + 0.5, grid.swapaxes(0, 1)):
+        with pytest.raises(OmniError, match="points"):
+            compute_strain_maps(plate_run, points, 0, 8)
+    with pytest.raises(OmniError, match="--frequency"):
+        measure_points(plate_run.folder, tmp_path / "m.png", [[0, 9, 9]], frequencies=["a"])
+
+
+@pytest.mark.slow
+def test_speed_is_constant_across_a_missing_file(tmp_path):
+    noise = np.random.default_rng(0).integers(0, 256, (16, 24, 3), np.uint8)
+    surface = cv2.resize(noise, (96, 64), interpolation=cv2.INTER_CUBIC)
+    (tmp_path / "frames").mkdir()
+    for t in (0, 1, 2, 4, 5):
+        cv2.imwrite(str(tmp_path / f"frames/{t:04d}.png"), surface[:, 2 * t : 2 * t + 64])
+    track(tmp_path / "frames", tmp_path / "run", "draft")
+    measure_points(tmp_path / "run", tmp_path / "m.csv", [[0, 32, 40]], ["a"], cutoff=0.2)
+    np.testing.assert_allclose(
+        read_table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07
+    )
+    assert '"filter": "none", "cutoff": 0.0' in (tmp_path / "m.csv").read_text()  # too few frames

@@ -1,0 +1,103 @@
+"""Painting a run. In `plate_run`, a 30 px square moves by (3, 1) per frame."""
+
+import numpy as np
+import pytest
+from PIL import Image
+
+from omni.apps.paint import paint, paint_video
+from omni.errors import OmniError
+from omni.io.video.source import open_video
+from tests.footage import pan
+
+HEIGHT = 96
+WIDTH = 128
+LAYER = np.ones((HEIGHT, WIDTH, 4), np.float32)
+
+
+@pytest.fixture(scope="module")
+def source_frames(plate_run):
+    return list(open_video(plate_run.folder.parent / "plate").native_frames())
+
+
+def write_png(path, color, alpha=None):
+    Image.fromarray(color if alpha is None else np.dstack([color, alpha])).save(path)
+
+
+@pytest.mark.parametrize("transparent", [True, False])
+def test_paint_moves_with_its_surface_and_preserves_other_pixels(
+    plate_run, source_frames, tmp_path, transparent
+):
+    color, alpha = source_frames[0].copy(), np.zeros((HEIGHT, WIDTH), np.uint8)
+    patch = np.s_[30:40, 50:60]
+    color[patch], alpha[patch] = (255, 0, 255), 255
+    if transparent:
+        write_png(tmp_path / "shot.1001.png", color, alpha)
+        paint_video(
+            plate_run.folder, tmp_path / "o.####.png", tmp_path / "shot.1001.png", rigid=True
+        )
+        frames = [np.array(Image.open(tmp_path / f"o.{1001 + t}.png")) for t in range(8)]
+    else:
+        frames = list(paint(plate_run, {0: color}))
+    for t in (0, 7):
+        painted = frames[t]
+        moved_patch = np.s_[32 + t : 38 + t, 52 + 3 * t : 58 + 3 * t]
+        assert np.abs(painted[moved_patch].astype(int) - (255, 0, 255)).mean() < 12
+        outside = np.ones((HEIGHT, WIDTH), bool)
+        outside[26 + t : 44 + t, 46 + 3 * t : 64 + 3 * t] = False
+        assert (painted == source_frames[t])[outside].all()
+
+
+def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
+    monkeypatch.setattr("omni.tracking.trackers.field_step.combine_with_field", lambda *_: None)
+    image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
+    image[30:40, 50:60] = 255
+    paint(plate_run, {0: image})
+    assert "1002-1008" in caplog.text
+
+
+def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames, tmp_path):
+    alpha = np.zeros((HEIGHT, WIDTH), np.uint8)
+    alpha[30:40, 50:60] = 128
+    write_png(tmp_path / "edit.png", np.full((HEIGHT, WIDTH, 3), 200, np.uint8), alpha)
+    out = tmp_path / "layer.####.png"
+    paint_video(plate_run.folder, out, tmp_path / "edit.png", frame=1003, layer=True)
+    layer = np.array(Image.open(tmp_path / "layer.1003.png"))
+    assert (layer[..., 3] == alpha).all() and (layer[35, 55, :3] == 200).all()
+
+
+@pytest.mark.parametrize(
+    "size, frame, message",
+    [
+        ((HEIGHT, WIDTH), 1001, "nothing is painted"),
+        ((HEIGHT, WIDTH), 3, "no frame 3"),
+        ((50, 40), 1001, "40x50"),
+    ],
+)
+def test_invalid_paint_image_is_rejected(plate_run, source_frames, tmp_path, size, frame, message):
+    write_png(tmp_path / "edit.png", source_frames[0][: size[0], : size[1]])
+    with pytest.raises(OmniError, match=message):
+        paint_video(plate_run.folder, tmp_path / "o.mp4", tmp_path / "edit.png", frame)
+
+
+def test_unpainted_shot_is_rejected_before_tracking(tmp_path):
+    first, second = pan(8)[..., :96], 255 - pan(8)[:, ::-1, 32:]
+    np.save(tmp_path / "two.npy", np.concatenate([first, second]).astype(np.uint8))
+    write_png(tmp_path / "edit.png", np.zeros((96, 96, 3), np.uint8))
+    with pytest.raises(OmniError, match="shot .* frame 8"):
+        paint_video(tmp_path / "two.npy", tmp_path / "o.mp4", tmp_path / "edit.png", 0)
+
+
+@pytest.mark.parametrize(
+    "images, fact",
+    [
+        ({}, "no paint image"),
+        (LAYER, "images"),
+        ({8: LAYER}, "frame 8"),
+        ({0: LAYER[..., 0]}, "shape"),
+        ({0: LAYER.astype(np.int64)}, "int64"),
+        ({0: LAYER * np.nan}, "NaN"),
+    ],
+)
+def test_invalid_paint_array_is_rejected(plate_run, images, fact):
+    with pytest.raises(OmniError, match=fact):
+        paint(plate_run, images)

@@ -1,0 +1,132 @@
+"""Paint on a square that slides over a panning background, at twice the processing size."""
+
+from contextlib import nullcontext
+from copy import deepcopy
+from types import SimpleNamespace
+
+import cv2
+import numpy as np
+import pytest
+import torch
+
+from omni.apps.paint.key_frames import PaintLayer
+from omni.apps.paint.painting import Painter, composite_over
+from omni.config import load_config
+from omni.field.motion import MotionField
+from omni.geometry.coords import length, pixel_centers, remap_image, transform_points
+from omni.pipeline import Run
+from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.stages.long_tracks import track_windows
+from omni.storage.store import Store
+from tests.omni.field.sliding_square import SIZE, get_velocity, is_on_square, make_video
+from tests.simulated.devices import simulated
+
+PIXELS = pixel_centers((128, 192))
+GRAY = np.full((128, 192, 3), 100, np.uint8)
+ON_SQUARE, IN_ITS_PATH, ON_BOTH = np.s_[48:80, 24:56], np.s_[30:90, 90:150], np.s_[50:80, 30:100]
+
+
+@pytest.fixture(scope="module")
+def store(write_store, tmp_path_factory):
+    return write_store(tmp_path_factory.mktemp("run"), *make_video(10))
+
+
+@pytest.fixture(scope="module")
+def fields(store):
+    settings = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6"
+    config, fitted = load_config("default", settings.split()), []
+    track_windows(store, config, torch.device("cpu"))
+    fit = Fit.plan(store, config, store.run / "checkpoint.pt")
+    for index in range(len(fit.windows)):
+        trainer = fit.make_trainer(store, torch.device("cpu"), index)
+        trainer.run()
+        fitted.append(trainer.field.eval())
+    return fitted
+
+
+def make_paint(box, frame=0, color=255, plate=GRAY):
+    alpha = np.zeros(GRAY.shape[:2])
+    alpha[box] = 1
+    return PaintLayer.from_colors(frame, np.full(GRAY.shape, color), alpha, plate)
+
+
+class RunWithField(Run):
+    fitted = None
+
+
+def make_painter(store, *layers, fields=(), **options):
+    run = RunWithField(store.run, load_config(), fields[0].gain.device.type if fields else "cpu")
+    if fields:
+        spans = [range(6), range(5, 10)][: len(fields)]
+        field = MotionField(store, spans, fields.__getitem__, run.device)
+        run.fitted = SimpleNamespace(field=field)
+    return Painter(run, layers, **options)
+
+
+def compute_iou(painter, paint, t):
+    source = PIXELS / 2 - t * get_velocity(PIXELS / 2, t)
+    truth = remap_image(paint.layer[..., 3], 2 * source) > 0.5
+    truth &= is_on_square(source, 0) == is_on_square(PIXELS / 2, t)
+    painted = painter.render(t, GRAY)[..., 3] > 0.5
+    return (painted & truth).sum() / (painted | truth).sum()
+
+
+@pytest.mark.parametrize(
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 6, "cpu"), (2, None, "cuda")]
+)
+def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
+    """Points that are hidden in the frame that two windows share stay with the field."""
+    paint = make_paint(IN_ITS_PATH)
+    with simulated() if device == "cuda" else nullcontext():
+        fitted = [deepcopy(field).to(device) for field in fields[:windows]]
+        painter = make_painter(store, paint, fields=fitted)
+        assert min(compute_iou(painter, paint, t) for t in (4, 7)) > 0.9
+        assert compute_iou(painter, paint, 9) > 0.85
+        edge = painter.render(4, GRAY)[50:78, 90:104, 3]
+    assert ((edge > 0.02) & (edge < 0.98)).any()
+    assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))
+
+
+def test_paint_across_two_surfaces_moves_with_both(store, fields):
+    paint = make_paint(np.s_[50:120, 30:60])
+    assert compute_iou(make_painter(store, paint, fields=fields), paint, 7) > 0.85
+
+
+def test_rigid_paint_moves_by_one_homography(store):
+    paint = make_paint(ON_BOTH, color=np.dstack([PIXELS, GRAY[..., 0]]))
+    layer = make_painter(store, paint, rigid=True).render(2, GRAY)
+    opaque = layer[..., 3] > 0.9999
+    source, target = layer[opaque][:, :2], PIXELS[opaque]
+    error = length(transform_points(cv2.findHomography(source, target)[0], source) - target)
+    assert len(error) > 500 and error.max() < 0.1
+
+
+def test_paint_stays_on_its_mask_unless_the_mask_is_lost(store, monkeypatch):
+    masks = np.uint8([is_on_square(pixel_centers(SIZE), t) for t in range(10)])
+    masks[3, 34:] = masks[4] = 0
+    monkeypatch.setattr(Store, "objects", masks)
+    painter = make_painter(store, paint := make_paint(ON_SQUARE))
+    alpha = painter.render(3, GRAY)[..., 3]
+    assert alpha[50:62, 50:78].min() > 0.99 and not alpha[73:].any()
+    assert compute_iou(painter, paint, 4) > 0.95
+
+
+def test_key_frames_are_blended_within_their_shot(store, monkeypatch):
+    monkeypatch.setattr(Store, "shots", np.arange(10) // 7)
+    layers = make_paint(ON_SQUARE, 0, 0), make_paint(np.s_[48:80, 56:88], 4, 240)
+    painter = make_painter(store, *layers, make_paint(np.s_[:0], 9))
+    np.testing.assert_allclose(painter.render(1, GRAY)[64, 48], (80, 80, 80, 1), rtol=0.01)
+    assert not painter.render(7, GRAY).any()
+
+
+@pytest.mark.parametrize("level", [np.uint16(30000), np.float32(6)])
+def test_keep_light_darkens_paint_at_any_bit_depth(store, level):
+    plate = np.full(GRAY.shape, level)
+    painter = make_painter(store, make_paint(ON_SQUARE, 0, 2 * level, plate), max_tracks=9)
+    frame = composite_over(painter.render(2, plate // 2, keep_light=True), plate // 2)
+    assert frame.dtype == level.dtype
+    np.testing.assert_allclose(frame[64, [56, 150], 0], (level, level / 2), rtol=0.01)
+
+
+def test_a_single_pixel_in_the_corner_leaves_the_frame(store):
+    assert not make_painter(store, make_paint((0, 0))).render(9, GRAY).any()

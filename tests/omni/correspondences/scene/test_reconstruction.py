@@ -1,0 +1,147 @@
+"""Structure from motion on exact synthetic projections."""
+
+import shutil
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.scene.bundle_adjustment import estimate_structure, to_normalized
+from omni.correspondences.scene.reconstruction import Reconstruction
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.runtime.threads import torch_threads
+from omni.storage.store import Store
+from omni.tracking.edits.pins import fit_static_path
+
+SIZE = (96, 128)
+FRAMES = 60
+
+
+def make_rotation(yaw, pitch):
+    (a, b), (c, d) = ((np.cos(angle), np.sin(angle)) for angle in (yaw, pitch))
+    pitch_matrix, yaw_matrix = (
+        [[1, 0, 0], [0, c, -d], [0, d, c]],
+        [[a, 0, b], [0, 1, 0], [-b, 0, a]],
+    )
+    return np.array(pitch_matrix) @ np.array(yaw_matrix)
+
+
+@pytest.fixture(scope="module")
+def projections():
+    """Project 400 static points into a moving, rotating and zooming camera: (N, T, 2) pixels."""
+    rng = np.random.default_rng(0)
+    points = rng.uniform((-3, -2, 3), (3, 2, 7), (400, 3))
+    xy = np.empty((len(points), FRAMES, 2))
+    for t, fraction in enumerate(np.linspace(0, 1, FRAMES)):
+        moved = (points - (1.2 * fraction, 0.2 * np.sin(9 * fraction), 0)) @ make_rotation(
+            0.1 * fraction, 0.05
+        ).T
+        xy[:, t] = (90 + 20 * fraction) * moved[:, :2] / moved[:, 2:] + np.divide(SIZE[::-1], 2)
+    return xy.astype(np.float32)
+
+
+@pytest.fixture(scope="module")
+def static_scene(projections):
+    """Reconstruct from 300 points that are visible for 25 frames each; every fifth one drifts."""
+    rng = np.random.default_rng(1)
+    xy = projections[:300] + rng.normal(0, 0.1, (300, FRAMES, 2)).astype(np.float32)
+    first = rng.integers(0, FRAMES - 25, 300)[:, None]
+    known = (np.arange(FRAMES) >= first) & (np.arange(FRAMES) < first + 25)
+    xy[::5] += np.linspace(0, 30, FRAMES, dtype=np.float32)[:, None]
+    return reconstruct(xy, known)
+
+
+def reconstruct(xy, known):
+    """Reconstruct a scene from chains (N, T, 2) in a black video."""
+    motion, weights = (
+        GlobalAffineMotion(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE),
+        np.ones(FRAMES),
+    )
+    solution = estimate_structure(to_normalized(xy, SIZE), known / 0.3**2, motion, weights)
+    return Reconstruction(*solution, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
+
+
+def test_static_point_is_reprojected_where_its_chain_is_lost(projections, static_scene):
+    """Each chain is correct within 6 frames of its query and wrong elsewhere."""
+    xy, frames = projections[300:].copy(), np.full(100, 30)
+    known = np.abs(np.arange(FRAMES) - 30)[None].repeat(100, 0) <= 6
+    xy[~known] = 0
+    hypotheses = static_scene.static_hypotheses(xy, known, np.ones(known.shape), frames)
+    assert hypotheses.shape == (100, FRAMES, 4, 2)
+    error = np.linalg.norm(hypotheses[:, :, 0] - projections[300:], axis=-1)
+    displacement = np.linalg.norm(projections[300:] - projections[300:, [30]], axis=-1)
+    assert np.median(displacement[:, [0, -1]]) > 8
+    assert np.median(error) < 0.5 and np.quantile(error, 0.9) < 2
+    assert error[:, 30].max() < 0.1
+
+
+def test_depth_is_chosen_by_color_error(projections, static_scene):
+    """The point is a white spot whose chain is known only in the query frame."""
+    point = projections[300:301]
+    inside = ((point > 3) & (point < np.subtract(SIZE[::-1], 3))).all(-1)[0]
+    assert inside.mean() > 0.5
+    row, column = np.mgrid[: SIZE[0], : SIZE[1]] + 0.5
+    spots = [np.exp(-((column - x) ** 2 + (row - y) ** 2) / 8) for x, y in point[0]]
+    video = (255 * np.array(spots))[..., None].repeat(3, -1).astype(np.uint8)
+    known = (np.arange(FRAMES) == 30)[None]
+    hypotheses = replace(static_scene, video=video).static_hypotheses(
+        point, known, np.ones(known.shape), np.array([30])
+    )
+    triangulated, matched, *_ = np.linalg.norm(hypotheses - point[:, :, None], axis=-1)[
+        0, inside
+    ].mean(0)
+    assert matched <= triangulated and matched < 3
+
+
+def test_two_keypoints_determine_a_static_path(projections, static_scene):
+    """The camera moves sideways, so a keypoint 20 px lower implies a moving point."""
+    frames = np.array([10, 50])
+    in_frame = ((projections > 2) & (projections < np.subtract(SIZE[::-1], 2))).all((1, 2))
+    points = projections[300:][in_frame[300:]]
+    assert len(points) > 5
+
+    def fit_path(keypoints):
+        straight = (np.interp(np.arange(FRAMES), frames, axis) for axis in keypoints.T)
+        path = np.stack(list(straight), -1).astype(np.float32)
+        return fit_static_path(static_scene, path, np.zeros(FRAMES), frames, keypoints)
+
+    for point in points:
+        error = np.abs(fit_path(point[frames]) - point)
+        assert np.median(error) < 0.5 and np.quantile(error, 0.9) < 2
+        assert fit_path(point[frames] + [[0, 0], [0, 20]]) is None
+
+
+def test_static_camera_gives_constant_positions():
+    rng = np.random.default_rng(0)
+    xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)
+    known = np.ones((50, FRAMES), bool)
+    scene = reconstruct(xy, known)
+    hypotheses = scene.static_hypotheses(xy, known, np.ones(known.shape), np.zeros(50, int))
+    assert np.abs(hypotheses - xy[:, :, None]).max() < 0.05
+
+
+def test_reconstruction_is_cached_in_the_run(small_store, tmp_path):
+    """It is recomputed if the file is corrupted or the flow has changed."""
+    store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
+    file = store.folder / f"structure-0-{store.num_frames}.npz"
+    first = SceneAnalysis(store).reconstructions.get(0)
+    written = file.read_bytes()
+    file.write_bytes(written[:-100])
+    for _ in range(2):
+        reloaded = SceneAnalysis(store).reconstructions.get(0)
+        assert np.array_equal(reloaded.cameras, first.cameras)
+        assert np.array_equal(reloaded.points, first.points)
+        assert file.read_bytes() == written
+    store.manifest["stages"]["flow"]["key"] = "other"
+    SceneAnalysis(store).reconstructions.get(0)
+    assert file.read_bytes() != written
+
+
+def test_reconstruction_is_independent_of_the_thread_count(projections):
+    """The result is cached, so it must be bitwise equal whichever command computes it first."""
+    results = []
+    for count in (1, 2):
+        with torch_threads(count):
+            results.append(reconstruct(projections[:100], np.ones((100, FRAMES), bool)))
+    assert np.array_equal(results[0].cameras, results[1].cameras)

@@ -1,0 +1,94 @@
+"""Long-range supervision from the tracker, imported tracks and pins."""
+
+import shutil
+
+import numpy as np
+import pytest
+import torch
+
+from omni.config import Config, SamplingConfig
+from omni.correspondences.flow.chain_tracks import track_chains
+from omni.correspondences.supervision import build_supervision, track_samples
+from omni.geometry.timeline import Timeline
+from omni.io.tracks.api import Tracks
+from omni.storage.store import Store
+
+CPU = torch.device("cpu")
+
+
+@pytest.mark.parametrize("tracker", ["full", "chains"])
+def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, tracker, monkeypatch):
+    if tracker == "chains":
+        monkeypatch.delattr("omni.correspondences.supervision.FlowTracker")
+    config = Config(sampling=SamplingConfig(tracker=tracker))
+    tracks = track_samples(small_store, config, CPU)
+    xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
+    frames = tracks.confidence.argmax(1)
+    queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
+    expected = [[scene.track(*query, t) for t in range(scene.num_frames)] for query in queries]
+    assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= 0.25
+    distance = np.linalg.norm(xy - expected, axis=-1)[visible]
+    assert np.median(distance) < 0.05 and np.quantile(distance, 0.9) < 0.5
+    on_square = np.mean([scene.on_square(*query) for query in queries])
+    assert 0.25 < on_square < 0.75, "the square covers 16% of the frame, and is oversampled"
+    assert ((xy >= 0) & (xy <= (32, 24)))[visible].all()
+
+
+def test_flow_chains_have_no_confidence_where_the_appearance_changes(small_store, tmp_path):
+    store = Store.open(shutil.copytree(small_store.run, tmp_path / "run"))
+    with store.stage("descriptors", "k4", {"descriptors": ((6, 2, 3, 4), np.int8)}, 6) as stage:
+        stage.arrays["descriptors"][:, 0] = 127
+        stage.arrays["descriptors"][[1, 4], 0] = -127  # frame 1 is too near to be filtered
+    query = np.array([0]), np.float32([[6, 20]])
+    assert track_chains(store, *query)[2].tolist() == [[1] * 6]
+    assert track_chains(store, *query, min_similarity=0.5)[2].tolist() == [[1, 1, 1, 1, 0, 1]]
+
+
+def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
+    """The video has 20 frames and a cut at frame 10."""
+    count, pairs = 20, []
+    for t in range(count - 1):
+        if t != 9:
+            pairs += [(t, t + 1), (t + 1, t)]
+    frames = np.zeros((count, *scene.size, 3), np.uint8)
+    flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
+    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), Config(), CPU)
+    assert tracks.is_confident.any(0).all()
+    first, last = tracks.confidence[:, :10].any(1), tracks.confidence[:, 10:].any(1)
+    assert not (first & last).any()
+
+
+def make_tracks(store, positions, visible, sigma):
+    """Create tracks in original pixels from positions in processing pixels."""
+    return Tracks(
+        tracks=(2 * positions).astype(np.float32),
+        visible=visible,
+        visibility=visible.astype(np.float32),
+        confidence=visible.astype(np.float32),
+        sigma=sigma.astype(np.float32),
+        query_points=np.zeros((len(positions), 3), np.float32),
+        size=store.video_size,
+        timeline=Timeline.uniform(store.num_frames, 25.0),
+    )
+
+
+def test_imported_tracks_add_long_tracks(small_store, scene):
+    config = Config(sampling=SamplingConfig(num_tracks=20))
+    path = np.stack([scene.track(np.array([[8.0, 18.0]]), 0, t) for t in range(6)], 1)
+    matches = make_tracks(small_store, path, np.ones((1, 6), bool), np.full((1, 6), np.nan))
+    plain, guided = (track_samples(small_store, config, CPU, m) for m in (None, matches))
+    assert len(guided.xy) == len(plain.xy) + 1
+    assert np.abs(guided.xy.numpy() - path).max((1, 2)).min() < 0.3
+
+
+def test_pinned_tracks_are_oversampled_and_never_held_out(small_store):
+    positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
+    visible = np.array([flags, flags])
+    pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
+    tracks = track_samples(small_store, Config(), CPU)
+    supervision = build_supervision(tracks, small_store, Config(), pinned)
+    training, held_out = (
+        (tracks.xy == 5).all((1, 2)) for tracks in (supervision.training, supervision.held_out)
+    )
+    assert 0.2 < training.float().mean() < 0.3
+    assert len(held_out) and not held_out.any()

@@ -1,0 +1,256 @@
+"""Batches report failed videos, resume after being killed, and never repeat finished work."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
+
+from omni.errors import OmniError
+from omni.pipeline.batch.engines import run_batch
+from omni.pipeline.batch.jobs import plan_batch, read_batch, read_outcomes
+from omni.storage.lock import lock_run
+
+CORRUPT_CLIPS = (3, 7)
+
+
+@pytest.fixture(scope="module")
+def videos(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("videos")
+    paths = [write_clip(folder / f"clip{k:02d}.mp4", k, 6) for k in range(8)]
+    for k in CORRUPT_CLIPS:
+        paths[k].write_bytes(b"no video")
+    return paths
+
+
+def start_batch(videos, runs, *options):
+    command = [
+        *OMNI,
+        "batch",
+        *map(str, videos),
+        "-o",
+        str(runs),
+        "--command",
+        "track",
+        *FAST_OPTIONS,
+    ]
+    return subprocess.Popen(
+        [*command, "--jobs", "2", *options],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+def read_track_files(runs):
+    return {path.parent.name: path.read_bytes() for path in runs.glob("*/chains.npz")}
+
+
+@pytest.fixture(scope="module")
+def finished(videos, tmp_path_factory):
+    runs = tmp_path_factory.mktemp("runs")
+    process = start_batch(videos, runs)
+    printed, _ = process.communicate(timeout=300)
+    return runs, process.returncode, printed
+
+
+@pytest.mark.slow
+def test_corrupt_videos_are_reported_and_the_others_finish(finished, capsys):
+    runs, code, printed = finished
+    assert code == 1 and printed.startswith("8 videos: 6 done, 2 failed")
+    assert all(f"clip{k:02d}.mp4 is not a readable video" in printed for k in CORRUPT_CLIPS)
+    assert len(read_track_files(runs)) == 6
+    assert run_cli("batch", "status", runs, "--json") == 0
+    statuses = json.loads(capsys.readouterr().out)
+    assert [status["state"] for status in statuses].count("failed") == 2
+    assert all(status["seconds"] > 0 for status in statuses if status["state"] == "done")
+
+
+@pytest.mark.slow
+def test_killed_batch_resumes_with_identical_tracks_and_no_repeated_work(
+    videos, finished, tmp_path
+):
+    runs, done = tmp_path / "runs", {}
+    for wait, number in ((4, signal.SIGKILL), (7, signal.SIGTERM), (9, signal.SIGINT), (300, None)):
+        process = subprocess.Popen(
+            [
+                *OMNI,
+                "batch",
+                *map(str, videos),
+                "-o",
+                str(runs),
+                "--command",
+                "track",
+                *FAST_OPTIONS,
+            ]
+            + ["--jobs", "2"],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        try:
+            process.wait(timeout=wait)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, number)
+            process.wait()
+        for name, mtime in done.items():
+            assert (runs / name / "chains.npz").stat().st_mtime_ns == mtime, "done twice"
+        done = {path.parent.name: path.stat().st_mtime_ns for path in list_finished_tracks(runs)}
+    assert process.returncode == 1
+    assert read_track_files(runs) == read_track_files(finished[0])
+
+
+def list_finished_tracks(runs):
+    for path in runs.glob("*/outcome.json"):
+        if json.loads(path.read_text())["state"] == "done":
+            yield path.with_name("chains.npz")
+
+
+@pytest.mark.slow
+def test_keep_tracks_deletes_intermediate_files(videos, tmp_path):
+    video_list = tmp_path / "list.csv"
+    video_list.write_text(f"video,run,frames\n{videos[0]},first,0-3\n{videos[1]},second,\n")
+    process = start_batch([video_list], tmp_path / "runs", "--keep", "tracks")
+    printed, errors = process.communicate(timeout=200)
+    assert process.returncode == 0, printed + errors
+    assert sorted(path.name for path in (tmp_path / "runs" / "first").iterdir()) == [
+        "chains.npz",
+        "config.yaml",
+        "log.txt",
+        "manifest.json",
+        "outcome.json",
+        "overlay.mp4",
+        "plate.mp4",
+        "report.json",
+    ]
+
+
+def test_missing_weights_stop_a_batch_before_any_clip(videos, tmp_path):
+    batch = plan_batch(videos, tmp_path / "runs", overrides=["descriptors.provider=dinov2"])
+    with pytest.raises(OmniError, match="dinov2 weights could not be downloaded"):
+        run_batch(tmp_path / "runs", 1)
+    assert not any(Path(clip.run).exists() for clip in batch.clips)
+
+
+def test_invalid_video_lists_are_rejected(tmp_path):
+    video_list = tmp_path / "list.csv"
+    for text, message in (
+        ("file\na.mp4\n", "invalid video list"),
+        ("video\n", "invalid video list"),
+        ("video,run\na.mp4,x\nb.mp4,x\n", "would share the run folder"),
+        ("video,run,frames\na.mp4,x,1-50\na.mp4,x,51-100\n", "would share the run folder"),
+        ("video,masks\na.mp4,first\na.mp4,second\n", "would share the run folder"),
+    ):
+        video_list.write_text(text)
+        with pytest.raises(OmniError, match=message):
+            plan_batch([video_list], tmp_path / "runs")
+    with pytest.raises(OmniError, match="no valid batch.json"):
+        read_batch(tmp_path)
+
+
+def test_frame_ranges_of_one_video_get_separate_run_folders(tmp_path):
+    video_list = tmp_path / "list.csv"
+    video_list.write_text("video,frames\nfilm.mp4,1-50\nfilm.mp4,51-100\nfilm.mp4,\n")
+    first, second, whole = (clip.run for clip in plan_batch([video_list], tmp_path / "runs").clips)
+    assert (first, second) == (f"{whole}-1-50", f"{whole}-51-100")
+
+
+@pytest.mark.parametrize("fields", [{}, {"state": "done", "token": "", "tries": "many"}])
+def test_damaged_outcome_resets_a_clip(tmp_path, videos, fields):
+    batch = plan_batch(videos[:1], tmp_path / "runs")
+    (clip,) = batch.clips
+    Path(clip.run).mkdir()
+    Path(clip.run, "outcome.json").write_text(json.dumps({"key": batch.hash_task(clip)} | fields))
+    assert read_outcomes(batch)[0].state == "waiting"
+
+
+def test_changed_settings_reset_a_finished_clip(tmp_path, videos):
+    runs = tmp_path / "runs"
+    batch = plan_batch(videos[:1], runs, command="track")
+    (clip,) = batch.clips
+    (folder := Path(clip.run)).mkdir()
+    record = {"key": batch.hash_task(clip), "token": "x", "state": "done", "tries": 1}
+    (folder / "outcome.json").write_text(json.dumps(record))
+    assert read_outcomes(batch)[0].state == "done"
+    more_threads = plan_batch(videos[:1], runs, command="track", overrides=["threads=3"])
+    assert read_outcomes(more_threads)[0].state == "done"
+    other = plan_batch(videos[:1], runs, command="track", overrides=["flow.max_gap=4"])
+    assert read_outcomes(other)[0].state == "waiting"
+
+
+def test_changed_settings_file_resets_a_finished_clip(tmp_path, videos):
+    settings = tmp_path / "my.yaml"
+    settings.write_text("seed: 1")
+    batch = plan_batch(videos[:1], tmp_path / "runs", config=str(settings))
+    clip = batch.clips[0]
+    Path(clip.run).mkdir()
+    record = {"key": batch.hash_task(clip), "token": "", "state": "done", "tries": 1}
+    (Path(clip.run) / "outcome.json").write_text(json.dumps(record))
+    assert read_outcomes(batch)[0].state == "done"
+    settings.write_text("seed: 2")
+    assert (
+        read_outcomes(plan_batch(videos[:1], tmp_path / "runs", config=str(settings)))[0].state
+        == "waiting"
+    )
+
+
+@pytest.mark.slow
+def test_unwritable_run_folder_does_not_stop_other_clips(tmp_path, videos):
+    (tmp_path / "runs").mkdir()
+    (tmp_path / "runs" / f"{videos[0].parent.name}-clip00").write_text(
+        "a file where a folder should be"
+    )
+    process = start_batch(videos[:2], tmp_path / "runs")
+    printed, log = process.communicate(timeout=120)
+    assert process.returncode == 1 and "1 waiting, 1 done" in printed
+    assert "clip00" in log and "Traceback" not in log
+
+
+def test_clip_of_a_killed_worker_is_waiting(tmp_path, videos):
+    batch = plan_batch(videos[:1], tmp_path / "runs")
+    clip = batch.clips[0]
+    with lock_run(Path(clip.run)):
+        record = {
+            "key": batch.hash_task(clip),
+            "token": batch.token,
+            "state": "started",
+            "tries": 1,
+        }
+        (Path(clip.run) / "outcome.json").write_text(json.dumps(record))
+        assert read_outcomes(batch)[0].state == "running"
+        stale_lock = json.loads((Path(clip.run) / "lock").read_text()) | {"pid": 1 << 22}
+    (Path(clip.run) / "lock").write_text(json.dumps(stale_lock))
+    assert read_outcomes(batch)[0].state == "waiting"
+
+
+@pytest.mark.slow
+def test_a_ray_cluster_finishes_all_clips_when_a_node_is_lost(videos, tmp_path):
+    pytest.importorskip("ray", reason='needs ray: pip install "omni-motion[cluster]"')
+    script = f"""
+import subprocess, sys, threading, time
+from ray.cluster_utils import Cluster
+cluster = Cluster(initialize_head=True, head_node_args={{"num_cpus": 1}})
+node = cluster.add_node(num_cpus=1)
+cluster.wait_for_nodes()
+command = {[*OMNI, "batch", *map(str, videos[:6]), "-o", str(tmp_path / "runs"), *FAST_OPTIONS]!r}
+command += ["--command", "track", "--jobs", "2", "--engine", "ray", "--address", cluster.address]
+process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+time.sleep(20)
+cluster.remove_node(node)
+print(process.communicate()[0])
+cluster.shutdown()
+"""
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    assert "6 videos: 5 done, 1 failed" in result.stdout, result.stderr[-2000:]
+
+
+@pytest.mark.slow
+def test_slurm_engine_runs_locally_without_slurm(videos, tmp_path):
+    pytest.importorskip("submitit", reason='needs submitit: pip install "omni-motion[cluster]"')
+    process = start_batch(videos[:4], tmp_path / "runs", "--engine", "slurm")
+    printed, errors = process.communicate(timeout=300)
+    assert printed.startswith("4 videos: 3 done, 1 failed"), printed + errors

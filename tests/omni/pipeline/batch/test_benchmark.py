@@ -1,0 +1,159 @@
+"""`omni benchmark` from a dataset to scores, and the validity of its cache."""
+
+import json
+import pickle
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from omni.cli import main
+from omni.errors import OmniError
+from omni.geometry.coords import grid_queries
+from omni.pipeline.batch import benchmark, predictions
+from omni.pipeline.batch.benchmark import run_benchmark
+from omni.pipeline.batch.jobs import run_worker
+from omni.pipeline.batch.predictions import METHODS
+from omni.storage.store import Store
+from scripts.synthetic.clip import make_clip
+
+SIZE = (48, 64)
+SETTINGS = """optim.warm_start_steps=3 optim.steps=3 device=cpu threads=1 flow.workers=1
+data.resolution=0 descriptors.provider=none""".split()
+
+
+@pytest.fixture(scope="module")
+def clip():
+    return make_clip("demo", 4, SIZE)
+
+
+@pytest.fixture
+def measure(clip, tmp_path, monkeypatch):
+    """Return a function that benchmarks the folder `data`, with the worker in this process."""
+    (tmp_path / "data").mkdir()
+    clip.save_clip(tmp_path / "data" / "tiny.npz", points=12)
+    monkeypatch.setattr(benchmark, "run_batch", lambda folder, *_: run_worker(folder, 1))
+
+    def run(*overrides, **options):
+        options = {"methods": ["chain"], "modes": ["given"]} | options
+        return run_benchmark(
+            [tmp_path / "data"], tmp_path, "cpu", [*SETTINGS, *overrides], **options
+        )
+
+    return run
+
+
+@pytest.mark.slow
+def test_command_scores_an_official_pickle(clip, tmp_path, capsys):
+    tracks, visible = clip.track(grid_queries(SIZE, 0, 16))
+    entry = {"video": clip.video, "points": tracks / SIZE[::-1], "occluded": ~visible}
+    entry["points"][0, 0] = 1.001, -0.001  # annotations can lie just outside the frame
+    (tmp_path / "davis.pkl").write_bytes(pickle.dumps({"demo": entry}))
+    main(
+        [
+            "benchmark",
+            str(tmp_path / "davis.pkl"),
+            "-o",
+            str(tmp_path),
+            *(f"--set={s}" for s in SETTINGS),
+        ]
+    )
+    rows, table = (
+        json.loads((tmp_path / "results.json").read_text())["results"],
+        capsys.readouterr().out,
+    )
+    assert Counter(row["method"] for row in rows) == dict.fromkeys(METHODS, 2)
+    for row in rows:
+        assert row["delta_16"] > 0.7 and f"{100 * row['AJ']:.1f}" in table
+        assert row["cpu_seconds"]["preprocess"] > 0
+        assert ("fit" in row["cpu_seconds"]) == (row["method"] in ("optimize", "field"))
+    assert not list(tmp_path.rglob("*.mp4"))
+
+
+def test_only_missing_work_is_done(measure, tmp_path, monkeypatch):
+    measure(methods=["track"])
+    assert not (tmp_path / "tiny" / "checkpoint.pt").exists()
+    next(tmp_path.rglob("track-*.npz")).write_bytes(b"damaged")
+    (row,) = measure(methods=["track"], keep="tracks")["results"]
+    monkeypatch.setattr(benchmark, "run_batch", lambda *_: pytest.fail("not cached"))
+    assert measure("optim.steps=5", "threads=2", methods=["track"])["results"] == [row]
+
+
+@pytest.mark.slow
+def test_masks_and_flow_of_an_earlier_command_are_not_inherited(measure, clip, tmp_path):
+    arrays = dict(np.load(path := tmp_path / "data" / "tiny.npz"))
+    np.savez(path, **arrays | {"segmentation": clip.video[..., 0] > 128})
+    measure("flow.provider=search", masks=True)
+    assert Store(tmp_path / "tiny").has("masks")
+    (row,) = measure()["results"]
+    assert not Store(tmp_path / "tiny").has("masks")
+    (tmp_path / "tiny").rename(tmp_path / "earlier")
+    assert measure()["results"][0]["TC"] == row["TC"]
+
+
+def test_changed_video_is_tracked_again(measure, tmp_path):
+    before = measure()["means"][0]["delta_avg"]
+    arrays = dict(np.load(path := tmp_path / "data" / "tiny.npz"))
+    np.savez(path, **arrays | {"video": arrays["video"][::-1]})
+    assert measure()["means"][0]["delta_avg"] < before - 0.1
+
+
+@pytest.mark.parametrize(
+    ("stage", "output", "method"),
+    [
+        ("preprocess", "store/flow.npy", "chain"),
+        ("fit", "checkpoint.pt", "field"),
+        ("fit", "long_tracks/0000.npz", "field"),
+    ],
+)
+@pytest.mark.slow
+def test_code_change_recomputes_a_stage_unless_reused(
+    measure, tmp_path, monkeypatch, stage, output, method
+):
+    measure(methods=[method])
+    path = tmp_path / "tiny" / output
+    written = path.stat().st_mtime_ns
+    for changed in (stage, "predict"):
+        monkeypatch.setitem(predictions._STAGE_SOURCES, changed, ("cli",))
+    assert measure(methods=[method], reuse=stage)["results"][0]["reused"] == [stage]
+    assert path.stat().st_mtime_ns == written
+    assert measure(methods=[method])["results"][0]["reused"] == []
+    assert path.stat().st_mtime_ns > written
+
+
+def test_every_hashed_package_has_files():
+    """A name that is outdated after a move would let cached results survive code changes."""
+    for packages in predictions._STAGE_SOURCES.values():
+        for package in packages:
+            assert predictions._find_sources(package), package
+
+
+def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):
+    assert measure(resize=(64, 48))["results"][0]["delta_16"] > 0.7
+    assert Store(tmp_path / "tiny").video_size == (64, 48)
+
+
+def test_means_weight_clips_equally_and_exclude_failures(measure, clip, tmp_path):
+    for name in ("other", "bad"):
+        clip.save_clip(tmp_path / "data" / f"{name}.npz", points=30)
+    Store(tmp_path / "bad").update_manifest()
+    (tmp_path / "bad" / "matches.npz").touch()
+    record = measure()
+    first, second = record["results"]
+    assert "matches" in record["failed"]["bad"]
+    assert record["means"][0]["AJ"] == pytest.approx((first["AJ"] + second["AJ"]) / 2)
+
+
+def test_frame_selection_is_refused_before_any_work(measure, tmp_path):
+    with pytest.raises(OmniError, match="3 frames are read"):
+        measure("data.stop=3")
+    assert not (tmp_path / "tiny").exists()
+
+
+def test_clips_without_queries_are_reported(measure, tmp_path, caplog):
+    arrays = dict(np.load(tmp_path / "data" / "tiny.npz"))
+    np.savez(tmp_path / "data" / "occluded.npz", **arrays | {"visible": arrays["visible"] & False})
+    assert [row["clip"] for row in measure(modes=["first"])["results"]] == ["tiny"]
+    assert "no visible point to query in occluded" in caplog.text
+    with pytest.raises(OmniError, match="no visible point"):
+        measure(modes=["first"], clips=["occluded"])

@@ -1,0 +1,194 @@
+"""Resource requests, against a real Ray instance and scripts that stand in for Slurm's commands."""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from commands import FAST_OPTIONS, write_clip
+
+from omni.cli.main import main
+from omni.errors import OmniError
+from omni.pipeline.batch import engines, schedulers
+from omni.pipeline.batch.cluster import Cluster
+from omni.pipeline.batch.engines import run_batch
+from omni.pipeline.batch.jobs import plan_batch
+from omni.pipeline.batch.resources import Resources
+
+
+@pytest.fixture
+def runs(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(engines, "_PROGRESS_INTERVAL_SECONDS", 0.05)
+    plan_batch(
+        [Path("a.mp4"), Path("b.mp4")], Path("runs"), overrides=["descriptors.provider=none"]
+    )
+    return Path("runs")
+
+
+@pytest.fixture(scope="module")
+def ray():
+    ray = pytest.importorskip("ray")
+    resources = {"num_cpus": 2, "num_gpus": 1, "object_store_memory": 80 << 20}
+    ray.init("local", include_dashboard=False, **resources)
+    yield ray
+    ray.shutdown()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("resources", "expected"),
+    [
+        (Resources(), {"CPU": 2, "GPU": 1}),
+        (Resources(0.5, 1, "64M"), {"CPU": 1, "GPU": 0.5, "memory": 64 << 20}),
+        (Resources(gpus=0), {"CPU": 1}),
+    ],
+)
+def test_ray_assigns_the_requested_resources(ray, runs, monkeypatch, resources, expected):
+    def check(directory, runs, threads):
+        assert ray.get_runtime_context().get_assigned_resources() == expected
+        assert threads == expected["CPU"]
+        (directory / "checked").touch()
+
+    monkeypatch.setattr(engines, "_run_ray_worker", check)
+    run_batch(runs, 2, "ray", resources=resources)
+    assert Path("checked").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("excess", [{"gpus": 2}, {"cpus": 3}, {"memory": "99T"}])
+def test_a_request_that_fits_no_ray_node_is_rejected(ray, runs, excess):
+    with pytest.raises(OmniError, match="no Ray node .* nodes have 2 CPUs, 1 GPUs"):
+        run_batch(runs, 1, "ray", resources=Resources(**excess))
+
+
+@pytest.mark.slow
+def test_ray_tracks_a_video_given_by_a_relative_path(ray, runs, capsys):
+    write_clip(Path("a.mp4").absolute(), 0, 4)
+    options = "--command track --engine ray --cpus-per-job 1 --gpus-per-job 0 --json"
+    main(["batch", "a.mp4", *options.split(), *FAST_OPTIONS])
+    assert '"state": "done"' in capsys.readouterr().out and list(runs.glob("*/chains.npz"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["ray", "slurm"])
+def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, monkeypatch):
+    request.getfixturevalue("ray") if engine == "ray" else pytest.importorskip("submitit")
+    if engine == "slurm" and shutil.which("srun"):
+        pytest.skip("would submit real jobs")
+    tasks, call = [], Cluster.call
+
+    def count_call(self, function, *args, **kwargs):
+        tasks.append(function.__name__)
+        return call(self, function, *args, **kwargs)
+
+    monkeypatch.setattr(Cluster, "call", count_call)
+    write_clip(Path("a.mp4").absolute(), 0, 7)
+    settings = "device=cpu model.window=4 flow.max_gap=1 optim.steps=3 optim.warm_start_steps=3"
+    command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
+    main([*command, "-o", "local"])
+    main([*command, "-o", "spread", "--engine", engine, "--jobs", "2"])
+    assert sorted(tasks) == ["_run_task", "_train_window", "_train_window"]
+    with np.load("local/tracks.npz") as local, np.load("spread/tracks.npz") as spread:
+        for name in ("tracks", "sigma"):
+            np.testing.assert_array_equal(spread[name], local[name])
+    assert list(Path("spread/tensorboard/window-2").glob("events.*"))
+    assert not list(Path("spread").glob("slurm-*"))
+
+
+@pytest.mark.parametrize("options", ["--jobs 2", "--engine ray --time 4h"])
+def test_options_of_another_engine_are_rejected_for_one_video(runs, capsys, options):
+    with pytest.raises(SystemExit, match="2"):
+        main(["optimize", "a.mp4", *options.split()])
+    assert f"leave out {options.split()[-2]}" in capsys.readouterr().err
+
+
+@pytest.fixture
+def slurm(runs, tmp_path, monkeypatch):
+    pytest.importorskip("submitit").SlurmJob.watcher.clear()
+    if sys.platform == "win32":
+        pytest.skip("needs a POSIX shell")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(schedulers, "QUEUE_CHECK_SECONDS", 0)
+
+    def install(**scripts):
+        for name, script in scripts.items():
+            Path(name).write_text(f"#!/bin/sh\n{script}\n")
+            Path(name).chmod(0o755)
+
+    install(sbatch='cp "$1" submitted; echo job 7', scancel="touch canceled")
+    install(srun="", sacct="", squeue="")
+    return install
+
+
+def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm, capsys, caplog):
+    slurm(squeue="if [ -e polled ]; then echo PartitionTimeLimit; else echo Priority; fi; :>polled")
+    options = "--gpus-per-job 1 --cpus-per-job 6 --memory-per-job 1.5G --time 1-02:30:00"
+    with pytest.raises(SystemExit, match="2"):
+        main(
+            ["batch", "a.mp4", *f"--engine slurm --partition gpu {options}".split(), *FAST_OPTIONS]
+        )
+    for line in "gres=gpu:1", "cpus-per-task=6", "mem=1536M", "time=1590", "partition=gpu":
+        assert f"#SBATCH --{line}\n" in Path("submitted").read_text()
+    assert "waiting for Slurm: Priority" in caplog.text
+    assert "PartitionTimeLimit" in capsys.readouterr().err and Path("canceled").exists()
+
+
+def test_a_job_of_one_video_that_cannot_start_is_reported(slurm, runs):
+    cluster = Cluster("slurm", gpus_per_job=1)
+    cluster.connect(runs, "auto")
+    slurm(squeue="echo PartitionTimeLimit")
+    with pytest.raises(OmniError, match="PartitionTimeLimit"):
+        cluster.call(abs, -1, gpu=False)
+    assert Path("canceled").exists() and "gres" not in Path("submitted").read_text()
+    assert not list(runs.glob("slurm-*"))
+    slurm(sbatch="echo invalid partition >&2; exit 1")
+    with pytest.raises(OmniError, match="Slurm rejected"):
+        cluster.call(abs, -1)
+
+
+def test_slurm_failures_are_reported(slurm, runs):
+    slurm(sacct="echo 'JobID|State'; echo '7|OUT_OF_MEMORY'")
+    with pytest.raises(OmniError, match="OUT_OF_MEMORY"):
+        run_batch(runs, 1, "slurm")
+    slurm(sbatch="echo invalid partition >&2; exit 1")
+    with pytest.raises(OmniError, match="Slurm rejected .*invalid partition"):
+        run_batch(runs, 1, "slurm")
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("a.mp4 --address auto", "leave out --address"),
+        ("a.mp4 --gpus-per-job 1", "leave out --gpus-per-job"),
+        ("a.mp4 --engine ray --time 4h --partition gpu", "leave out --time, --partition"),
+        ("a.mp4 --engine slurm --gpus-per-job 0.5", "whole GPUs"),
+        ("a.mp4 --memory-per-job much", "invalid --memory-per-job"),
+        ("a.mp4 --jobs -1", "invalid --jobs"),
+        ("a.mp4 --retries -1", "invalid --retries"),
+        ("a.mp4 --set unknown=1", "unknown"),
+        ("status runs --keep tracks", "leave out --keep"),
+    ],
+)
+def test_invalid_options_leave_the_previous_batch_unchanged(runs, capsys, options, message):
+    before = (runs / "batch.json").read_text()
+    with pytest.raises(SystemExit, match="2"):
+        main(["batch", *options.split()])
+    assert message in capsys.readouterr().err and (runs / "batch.json").read_text() == before
+
+
+def test_the_api_rejects_unknown_choices(runs):
+    with pytest.raises(OmniError, match="--engine"):
+        run_batch(runs, 1, "Ray")
+    for name in "command", "keep":
+        with pytest.raises(OmniError, match=f"--{name}"):
+            plan_batch([Path("a.mp4")], runs, **{name: "other"})
+
+
+@pytest.mark.slow
+def test_workers_that_cannot_start_are_not_restarted_forever(runs, monkeypatch):
+    monkeypatch.setattr(engines, "_run_local_worker", divmod)  # raises TypeError in the worker
+    with pytest.raises(OmniError, match="exit code 1"):
+        run_batch(runs, jobs=1)

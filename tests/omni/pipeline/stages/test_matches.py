@@ -1,0 +1,256 @@
+"""Imported tracks and trackers, on a small ball that bounces too fast for optical flow."""
+
+import re
+import shutil
+import sys
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from footage import SIZE, pan
+from PIL import Image
+
+import omni
+from omni.cli import main
+from omni.errors import OmniError
+from omni.geometry.coords import inside, pixel_centers
+from omni.pipeline.loading import open_preprocessed
+from omni.pipeline.stages import trackers
+from omni.pipeline.stages.matches import Layout, import_matches
+from omni.pipeline.stages.preprocessing import preprocess_video
+
+NUM_FRAMES, RADIUS = 10, 4
+TIMES = np.arange(NUM_FRAMES)
+BALL = np.array([(10 + 12 * min(t, 10 - t), 30 + 4 * t) for t in TIMES]) + 0.5
+CAMERA = np.column_stack([TIMES**2 // 3, TIMES])
+"""Offset of each frame. It accelerates, so that a shift in time shows."""
+ON_BALL = np.array([[0, 30.5, 10.5]])
+SETTINGS = "data.resolution=0 threads=1 flow.workers=1 device=cpu sampling.num_tracks=240".split()
+SETTINGS += "optim.warm_start_steps=4 optim.steps=2 output.grid=48".split()
+
+
+def true_tracks(queries):
+    start, xy = queries[:, 0].astype(int), queries[:, :0:-1]
+    on_ball = (np.linalg.norm(xy - BALL[start], axis=-1) < RADIUS)[:, None]
+    moved = (xy - BALL[start])[:, None] + BALL, (xy + CAMERA[start])[:, None] - CAMERA
+    tracks = np.where(on_ball[..., None], *moved)
+    covered = np.linalg.norm(tracks - BALL, axis=-1) < RADIUS
+    return tracks, inside(tracks, SIZE) & (on_ball | ~covered)
+
+
+GRID = np.insert(pixel_centers(SIZE, 8).reshape(-1, 2)[:, ::-1], 0, 0, axis=1)
+TRACKS, VISIBLE = true_tracks(np.vstack([ON_BALL, GRID]))
+
+
+@pytest.fixture(scope="module")
+def video(tmp_path_factory):
+    folder, (height, width) = tmp_path_factory.mktemp("ball"), SIZE
+    ground = np.pad(pan(1)[0], ((0, 16), (0, 32)), mode="reflect")
+    for t, (x, y) in enumerate(CAMERA):
+        frame = np.dstack(3 * [ground[y : y + height, x : x + width]]).astype(np.uint8)
+        frame[np.linalg.norm(pixel_centers(SIZE) - BALL[t], axis=-1) < RADIUS] = 250, 240, 40
+        Image.fromarray(frame).save(folder / f"{t:04d}.png")
+    return folder
+
+
+@pytest.fixture(scope="module")
+def preprocessed(video, tmp_path_factory):
+    return preprocess_video(video, tmp_path_factory.mktemp("run"), "draft", SETTINGS).folder
+
+
+@pytest.fixture
+def run(preprocessed, tmp_path):
+    return open_preprocessed(shutil.copytree(preprocessed, tmp_path / "run"))
+
+
+@pytest.fixture
+def save(tmp_path):
+    def save(tracks=TRACKS, visible=VISIBLE):
+        np.savez(tmp_path / "other.npz", tracks=tracks, visibles=visible)
+        return tmp_path / "other.npz"
+
+    return save
+
+
+def ball_error(run):
+    tracks = run.tracks(ON_BALL)
+    return np.linalg.norm(tracks.tracks[0] - BALL[tracks.timeline.numbers.astype(int)], axis=-1)
+
+
+def read_files(run):
+    return {path: path.read_bytes() for path in run.folder.iterdir() if path.is_file()}
+
+
+def test_one_track_corrects_its_query_until_it_is_dropped(run, save):
+    import_matches(run, save(TRACKS[:1], VISIBLE[:1]))
+    assert ball_error(run).max() < 2 and run.tracks(ON_BALL).visible.all()
+    import_matches(run, "none")
+    assert not run.paths.matches.exists() and "matches" not in run.report["stages"]
+    assert ball_error(run).max() > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tracker", ["full", "chains"])
+def test_one_track_survives_the_fit(video, run, save, tracker):
+    settings = [f"sampling.tracker={tracker}"]
+    path = save(TRACKS[:1], VISIBLE[:1])
+    fitted = omni.optimize(video, run.folder, None, settings, matches=path, queries=ON_BALL)
+    assert ball_error(fitted).max() < 2
+
+
+def test_tracks_keep_their_source_frames(video, run, save, caplog):
+    import_matches(run, save(TRACKS[:, :7], VISIBLE[:, :7]), layout=Layout(frames="0-6"))
+    changes = ["data.frames=2-8x2", "data.region=0,8,112,80"]
+    changed = preprocess_video(video, run.folder, None, changes)
+    caplog.clear()
+    import_matches(changed)
+    assert (
+        "3 of 4 frames" in caplog.text
+        and changed.report["stages"]["matches"]["covered_frames"] == 3
+    )
+    tracks = changed.tracks([[0, *BALL[2, ::-1]]]).tracks[0]
+    assert np.linalg.norm(tracks[:3] - BALL[2:7:2], axis=-1).max() < 2
+
+
+def test_outliers_are_counted_and_noise_is_measured(run, save):
+    rng = np.random.default_rng(0)
+    tracks = TRACKS + rng.normal(0, 0.8, TRACKS.shape)
+    tracks[60:80] = rng.uniform(0, 96, (20, NUM_FRAMES, 2))
+    import_matches(run, save(tracks, VISIBLE | (np.arange(len(TRACKS)) // 20 == 3)[:, None]))
+    report = run.report["stages"]["matches"]
+    assert report["total"] == len(TRACKS) and report["noise_px"] == pytest.approx(0.8, abs=0.2)
+    assert 18 <= report["total"] - report["used"] == report["compared"] - report["agreeing"] <= 22
+
+
+@pytest.mark.parametrize(
+    ("tracks", "visible", "layout"),
+    [
+        (TRACKS * [256 / 128, 256 / 96], VISIBLE, Layout(size=(256, 256))),
+        (TRACKS / 2, VISIBLE, Layout(size=(48, 64))),
+        (TRACKS / [128, 96], VISIBLE, Layout(size=(1, 1))),
+        (TRACKS[..., ::-1], VISIBLE, Layout(order="ntyx")),
+        (TRACKS[..., ::-1], VISIBLE & (TRACKS[..., 0] < 96), Layout(order="ntyx")),
+        (TRACKS.swapaxes(0, 1), VISIBLE.T, Layout(order="tnxy")),
+        (TRACKS[:, ::-1], VISIBLE[:, ::-1], Layout(frames="9-0")),
+    ],
+    ids=["256", "half", "normalized", "yx", "yx inside", "time first", "reversed"],
+)
+def test_a_refusal_names_the_option_that_converts_the_file(run, save, tracks, visible, layout):
+    before = read_files(run)
+    with pytest.raises(OmniError, match=str(layout)):
+        import_matches(run, save(tracks, visible))
+    assert read_files(run) == before
+    import_matches(run, save(tracks, visible), layout=layout)
+    assert ball_error(run).max() < 2
+
+
+@pytest.mark.parametrize("scale", [(0.8, 0.8), (0.88, 0.88), (0.8, 1)])
+def test_an_uncommon_scale_is_estimated(run, save, scale):
+    noise = np.random.default_rng(0).normal(0, 0.3, TRACKS.shape)
+    with pytest.raises(OmniError, match="--matches-size") as refusal:
+        import_matches(run, save(TRACKS * scale + noise))
+    size = [int(side) for side in re.findall(r"size (\d+) (\d+)", str(refusal.value))[0]]
+    np.testing.assert_allclose(size, np.multiply(SIZE, scale[::-1]), rtol=0.05)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_noise_is_not_taken_for_a_scale(run, save, seed):
+    noise = np.random.default_rng(seed).normal(0, 1.2, TRACKS.shape)
+    import_matches(run, save((TRACKS + noise)[:: 1 + 2 * seed], VISIBLE[:: 1 + 2 * seed]))
+    assert run.state.load_matches() is not None
+
+
+def test_inverted_flags_are_named(run, save):
+    with pytest.raises(OmniError, match="inverted"):
+        import_matches(run, save(TRACKS, ~VISIBLE))
+    tracks = omni.Tracks.load(save(), SIZE)
+    with pytest.raises(OmniError, match="inverted"):
+        import_matches(run, replace(tracks, visible=~tracks.visible))
+
+
+def test_tracks_of_another_size_are_refused_before_any_work(video, save, tmp_path, capsys):
+    command = ["optimize", str(video), "-o", str(tmp_path / "new"), "--matches"]
+    with pytest.raises(SystemExit) as stopped:
+        main([*command, str(save(TRACKS * [2, 256 / 96]))])
+    assert stopped.value.code == 2 and "--matches-size 256 256" in capsys.readouterr().err
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("walk", [False, True])
+def test_random_tracks_are_refused(run, save, walk):
+    rng = np.random.default_rng(0)
+    walks = TRACKS[:, :1] + rng.normal(0, 4, TRACKS.shape).cumsum(1)
+    with pytest.raises(OmniError, match="agree"):
+        import_matches(run, save(walks if walk else rng.uniform(0, 96, TRACKS.shape)))
+
+
+def test_a_tracks_object_is_imported_at_its_own_size(run, save):
+    tracks = omni.Tracks.load(save(), SIZE)
+    import_matches(run, replace(tracks, tracks=3 * tracks.tracks, size=(288, 384)))
+    np.testing.assert_allclose(run.state.load_matches().tracks, TRACKS, atol=1e-3)
+
+
+def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypatch):
+    monkeypatch.setattr(trackers, "MAX_BATCH_QUERIES", 100)
+    calls = []
+
+    def tracker(video, queries):
+        calls.append(len(queries))
+        assert video.shape == (NUM_FRAMES, *SIZE, 3) and video.dtype == np.uint8
+        if len(calls) == 2:
+            raise RuntimeError("out of memory")
+        return true_tracks(queries)
+
+    with pytest.raises(OmniError, match="RuntimeError: out of memory"):
+        import_matches(run, tracker=tracker)
+    for _ in range(2):
+        import_matches(run, tracker=tracker)
+        assert calls == [100, 100, 100, 40]
+    assert ball_error(run).max() < 2, "some queries are on the ball, although flow loses it"
+    assert not list(run.store.folder.glob("tracker-*"))
+    import_matches(run, "none", tracker)
+    assert len(calls) == 7
+
+
+def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
+    monkeypatch.setattr(trackers, "MAX_SPAN_FRAMES", 5)
+    monkeypatch.setattr(trackers, "OVERLAP_FRAMES", 2)
+    frames, spans = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
+
+    def tracker(video, queries):
+        first = (frames == video[0]).all((1, 2, 3)).argmax()
+        spans.append((first, first + len(video)))
+        return [part[:, slice(*spans[-1])] for part in true_tracks(queries + [first, 0, 0])]
+
+    import_matches(run, tracker=tracker)
+    assert spans == [(0, 4), (2, 7), (5, 10)] and len(run.state.load_matches().tracks) == 2 * 240
+    assert ball_error(run).max() < 2
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        (lambda tracks, visible: None, "None"),
+        (lambda tracks, visible: (tracks.swapaxes(0, 1), visible.T), "shapes"),
+        (lambda tracks, visible: (tracks[..., ::-1], visible), "own queries"),
+        (lambda tracks, visible: (tracks, 8.0 * visible - 4), "logits"),
+        (lambda tracks, visible: (tracks, ~visible), "inverted"),
+    ],
+)
+def test_malformed_results_are_explained(run, change, problem):
+    with pytest.raises(OmniError, match=problem):
+        import_matches(run, tracker=lambda video, queries: change(*true_tracks(queries)))
+    assert run.state.load_matches() is None
+
+
+def test_trackers_are_found_by_module_or_entry_point(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    (tmp_path / "my_tracker.py").write_text("def track(video, queries): ...")
+    (info := tmp_path / "mine-1.dist-info").mkdir()
+    (info / "METADATA").write_text("Name: mine\nVersion: 1\n")
+    (info / "entry_points.txt").write_text("[omni.trackers]\nmine = my_tracker:track\n")
+    assert trackers.resolve_tracker("my_tracker:track") is trackers.resolve_tracker("mine")
+    for name in ("tapir", "my_tracker:missing", "missing:track", "my_tracker:__name__"):
+        with pytest.raises(OmniError, match=name):
+            trackers.resolve_tracker(name)

@@ -1,0 +1,125 @@
+"""Tracks whose appearance contradicts their query are reported as lost."""
+
+import cv2
+import numpy as np
+import pytest
+from footage import pan
+
+from omni.correspondences.tracker import FlowTracker
+from omni.field.motion import FieldTracks
+from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.explanation import explain_track
+from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.visibility.contradiction import AppearanceCheck
+from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
+
+BALL = np.array([(20.5 + 14 * t, 40.5 + 3 * t) for t in range(5)])
+"""Centers (x, y) of the ball in processing pixels, which are two original pixels."""
+
+QUERIES = np.array([(0, 81, 41), (0, 150, 200)], np.float32)
+"""The ball and the ground."""
+
+
+def draw_ball(center, color=(250, 240, 40)):
+    frame = np.repeat(pan(1)[0][..., None] / 2 + 40, 3, -1).astype(np.uint8)
+    return cv2.circle(frame, np.int32(center).tolist(), 4, color, -1)
+
+
+@pytest.fixture(scope="module")
+def store(write_store, tmp_path_factory):
+    """A ball that the flow misses: it shows a consistently static scene."""
+    frames = np.stack([draw_ball(center) for center in BALL])
+    pairs = [(i, j) for i in range(5) for j in range(5) if abs(i - j) in (1, 2)]
+    flows = dict.fromkeys(pairs, np.zeros((*frames.shape[1:3], 2), np.float32))
+    return write_store(tmp_path_factory.mktemp("ball"), frames, pairs, flows)
+
+
+class StaticField:
+    """A field that has missed the ball too, and is sure of it."""
+
+    def track(self, queries, times=range(5)):
+        ones = np.ones((len(queries), len(times)), np.float32)
+        xy = ones[..., None] * queries[:, None, :0:-1]
+        return FieldTracks(xy, 0.9 * ones, 0.2 * ones, 0.5 * ones, 0 * ones, np.nan * ones)
+
+
+@pytest.mark.parametrize(
+    ("source", "field"),
+    [("fused", None), ("fused", StaticField()), ("field", StaticField())],
+)
+def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
+    predictor = TrackPredictor(FlowTracker(store), field, 64, source)
+    tracks = predictor.tracks(QUERIES)
+    assert tracks.visible.tolist() == [[True] + [False] * 4, [True] * 5]
+    error = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1)
+    assert (error < 2.5 * tracks.sigma[0]).all() and tracks.sigma[1].max() < 2
+    assert not predictor.tracks(QUERIES[:1], np.array([2.6, 1.2])).visible.any()
+    warn_about_lost_tracks(tracks, predictor.rules)
+    (message,) = caplog.messages
+    assert "1 of 2" in message and "0,81,41 in frames 1-4" in message
+    assert (
+        "appearance" in explain_track(CorrectedPredictor(predictor), QUERIES[0]).invisible_reason[3]
+    )
+
+
+@pytest.mark.parametrize("reason", [None, "returns", "leaves", "covered", "few times"])
+def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, reason):
+    predictor = TrackPredictor(FlowTracker(store), None, 64)
+    tracks = predictor.tracks(QUERIES[1:])
+    tracks.visible[0, 1:], tracks.visibility[0, 1:], tracks.confidence[0, 1:] = False, 0.3, 0.1
+    tracks.visible[0, 4] = reason == "returns"
+    tracks.tracks[0, 1:] += 1000 * (reason == "leaves")
+    labels = np.zeros(store.frames.shape[:3], np.uint8)
+    labels[1:] = 2 if reason == "covered" else 255
+    monkeypatch.setattr(type(store), "labels", labels)
+    warn_about_lost_tracks(
+        tracks.select_times(np.arange(3)) if reason == "few times" else tracks, predictor.rules
+    )
+    assert ("0,150,200 in frames 1-4" in caplog.text) if reason is None else not caplog.messages
+
+
+def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
+    x, y = 2 * BALL[2]
+    predictor = CorrectedPredictor(TrackPredictor(FlowTracker(store), None, 64)).with_corrections(
+        [Edit("pin", (0.0, 81.0, 41.0), 2, x=x, y=y)]
+    )
+    tracks = predictor.tracks(QUERIES[:1])
+    on_ball = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1) < 12
+    assert on_ball[2] and not on_ball[4]
+    assert tracks.visible[0].tolist() == on_ball.tolist()
+
+
+def test_imported_track_confirms_a_change_of_appearance(store):
+    """The other tracker says that the query stays where it is, so the ball was a light spot."""
+    other = TrackPredictor(FlowTracker(store), None, 64).tracks(QUERIES)
+    other.visible[:], other.sigma[:] = True, 1
+    assert TrackPredictor(FlowTracker(store, matches=other), None, 64).tracks(QUERIES).visible.all()
+
+
+CHANGES = {
+    "exposure": lambda frame: 0.4 * frame,
+    "flash": lambda frame: frame + 90,
+    "white balance": lambda frame: frame * (1.2, 0.7, 1),
+    "shadow": lambda frame: frame * np.where(np.arange(128) < 85, 0.4, 1)[:, None],
+    "blur": lambda frame: cv2.blur(frame, (15, 1)),
+    "noise": lambda frame: frame + np.random.default_rng(0).normal(0, 12, frame.shape),
+    "rotation": lambda frame: cv2.warpAffine(
+        frame, cv2.getRotationMatrix2D((60, 48), 130, 1), (128, 96), borderMode=cv2.BORDER_REFLECT
+    ),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("color", [(250, 240, 40), (40, 90, 250)])
+def test_only_a_different_surface_contradicts(change, color):
+    changed = CHANGES[change](draw_ball((60, 48), color).astype(np.float32))
+    frames = np.stack([draw_ball((30, 30), color), changed.clip(0, 255).astype(np.uint8)])
+    found = AppearanceCheck(frames).find_contradictions(
+        np.zeros(2, int),
+        np.full((2, 2), 30.5),
+        np.array([1]),
+        np.array([[(60.5, 48.5)], [(30.5, 30.5)]]),
+        np.ones((2, 1), bool),
+    )
+    assert found[:, 0].tolist() == [False, True]
