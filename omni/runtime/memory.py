@@ -63,6 +63,10 @@ def pause_garbage_collection() -> Iterator[None]:
     try:
         yield
     finally:
+        if not gc.get_freeze_count():
+            # This moves the new objects to the oldest generation, which saves two passes over them.
+            gc.freeze()
+            gc.unfreeze()
         if was_enabled:
             gc.enable()
 

@@ -85,6 +85,7 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     """
     height, width = flow.shape[:2]
     first, second = (frame.opponent_channels((width, height)) for frame in (source, target))
+    colors = cv2.merge(second)  # warping all channels at once is faster
     noise_factor = min(max(source.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
     textures, edges = (
         [_extract_texture(channel, noise_factor) for channel in first],
@@ -96,7 +97,7 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
         SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0],
     )
     for _ in range(NUM_WARPS):
-        tensor = _compute_motion_tensor(textures, second, flow, noise_factor)
+        tensor = _compute_motion_tensor(textures, colors, flow, noise_factor)
         local_flow = np.stack(cv2.split(flow - affine_flow)).reshape(2, -1)
         neighbor_weights = {
             step: weight * _compute_diffusivity(local_flow, step, edge)
@@ -158,13 +159,13 @@ def _fit_affine_flow(flow: np.ndarray) -> np.ndarray:
 
 
 def _compute_motion_tensor(
-    textures: list[np.ndarray], colors: list[np.ndarray], flow: np.ndarray, noise_factor: float
+    textures: list[np.ndarray], colors: np.ndarray, flow: np.ndarray, noise_factor: float
 ) -> np.ndarray:
     """Linearize the data term around the current flow.
 
     Args:
         textures: `(h, w)` source channels, after `_extract_texture`.
-        colors: `(h, w)` target channels, unwarped and with their illumination.
+        colors: `(h, w, 3)` target channels, unwarped and with their illumination.
         flow: Current `(h, w, 2)` flow in pixels.
         noise_factor: Scale of the noise-dependent parameters, 1 for a clean image.
 
@@ -174,8 +175,9 @@ def _compute_motion_tensor(
     """
     height, width = flow.shape[:2]
     tensor = np.zeros((6, height, width), np.float32)
-    for texture, color in zip(textures, colors, strict=True):
-        warped = _extract_texture(sample(color, flow, cv2.INTER_CUBIC), noise_factor)
+    channels = cv2.split(sample(colors, flow, cv2.INTER_CUBIC))
+    for texture, channel in zip(textures, channels, strict=True):
+        warped = _extract_texture(channel, noise_factor)
         texture_sum, t = warped + texture, warped - texture
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
         x, y = (
