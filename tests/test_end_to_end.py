@@ -56,7 +56,8 @@ def test_optimize_recovers_the_known_motion(finished):
     for name in ("overlay.mp4", "color.mp4", "depth.mp4"):
         assert len(iio.imread(finished / name, plugin="pyav")) >= 4
     report = json.loads((finished / "report.json").read_text())
-    assert " ".join(sorted(report["stages"])) == "chains export fit preprocess quality visualize"
+    stages = "preprocess chains long_tracks fit export quality visualize"
+    assert sorted(report["stages"]) == sorted(stages.split())
     held_out = report["stages"]["fit"]["held_out"]
     assert held_out[-1]["median"] < 0.5
 

@@ -262,14 +262,14 @@ def test_server_exits_cleanly_with_a_busy_thread(client, command):
         assert process.communicate() == ("", "")
 
 
-def test_plugin_imports_only_the_standard_library():
+def test_plugin_imports_no_large_library():
     script = (
         "import sys; before = set(sys.modules); import omni.viewer.plugin; "
         "new = {name.split('.')[0] for name in set(sys.modules) - before}; "
         "print(sorted(new - set(sys.stdlib_module_names)))"
     )
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
-    assert result.stdout.strip() == "['omni']", result.stderr
+    assert result.stdout.strip() == "['lazy_loader', 'omni']", result.stderr
 
 
 @pytest.mark.slow
