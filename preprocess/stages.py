@@ -280,7 +280,9 @@ def write_objects(job: Job) -> None:
     if not job.keys["objects"] or job.store.has("objects", job.keys["objects"]):
         return
     weights = job.segmentation_weights
-    load = partial(load_segmentation_network, weights, job.device) if weights else None
+    load = (
+        partial(load_segmentation_network, weights, job.device, job.store.size) if weights else None
+    )
     threads = count_threads(NETWORK_THREAD_BYTES) if weights and job.device == "cpu" else 1
     fill = partial(write_object_labels, job.store, load, job.config.objects.limit, threads)
     job.run_stage("objects", job.source.num_frames, fill)

@@ -1,11 +1,13 @@
 """Select the weights of the segmentation stage, and write its labels."""
 
+import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from tqdm import tqdm
 
 from omni.config import ObjectConfig
+from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.preprocess.objects.automatic import label_moving_objects
 from omni.preprocess.objects.given import label_given_objects
 from omni.preprocess.objects.segmenter import Segmenter
@@ -24,7 +26,11 @@ if TYPE_CHECKING:
 __all__ = ["load_segmentation_network", "segmentation_weights", "write_object_labels"]
 
 CPU_INPUT_SIDE_PX = 448
-"""Input size of SAM 2 on a CPU. Its attention windows tile this size without padding."""
+"""Input size of SAM 2 on a CPU, for frames with a short side of 256 px or more. Its attention
+windows tile this size without padding."""
+
+MIN_INPUT_SIDE_PX = 352
+"""Size down to which that input shrinks with smaller frames, which have less detail to resolve."""
 
 
 def segmentation_weights(config: ObjectConfig, download: bool = True) -> Weights | None:
@@ -42,8 +48,8 @@ def segmentation_weights(config: ObjectConfig, download: bool = True) -> Weights
     return None if config.provider == "none" else find_weights(config.provider)
 
 
-def load_segmentation_network(weights: Weights, device: str) -> "Sam2":
-    """Load SAM 2 onto a torch device.
+def load_segmentation_network(weights: Weights, device: str, size: tuple[int, int]) -> "Sam2":
+    """Load SAM 2 onto a torch device, for frames of `size` (h, w).
 
     Raises:
         OmniError: The weights are unreadable or belong to another network.
@@ -52,7 +58,9 @@ def load_segmentation_network(weights: Weights, device: str) -> "Sam2":
 
     from omni.preprocess.pretrained.sam2 import Sam2
 
-    return Sam2(weights.path, torch.device(device), CPU_INPUT_SIDE_PX if device == "cpu" else None)
+    scaled = 32 * math.ceil(CPU_INPUT_SIDE_PX * min(size) / REFERENCE_SIDE_PX / 32)
+    side = min(max(scaled, MIN_INPUT_SIDE_PX), CPU_INPUT_SIDE_PX)
+    return Sam2(weights.path, torch.device(device), side if device == "cpu" else None)
 
 
 def write_object_labels(
