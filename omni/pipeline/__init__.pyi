@@ -10,6 +10,7 @@ from .loading import protect_inputs as protect_inputs
 from .opening import is_preprocessed as is_preprocessed
 from .opening import locate_run as locate_run
 from .opening import open_run as open_run
+from .opening import unpack_run as unpack_run
 from .outputs.previews import read_display_frames as read_display_frames
 from .queries import object_queries as object_queries
 from .queries import parse_points as parse_points

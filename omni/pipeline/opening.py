@@ -28,7 +28,7 @@ from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 
-__all__ = ["locate_run", "is_preprocessed", "open_run"]
+__all__ = ["locate_run", "is_preprocessed", "open_run", "unpack_run"]
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +44,15 @@ _RUNNERS: dict[RunStage, Callable[[Run], object]] = {
     RunStage.LONG_TRACKS: compute_long_tracks,
     RunStage.FIT: fit,
 }
+
+
+def unpack_run(
+    run: Run | Path | str, video: Path | str | None, device: str | None
+) -> tuple[Path | str, Path | str | None, str | None]:
+    """Replace an open run by its folder, and default to its video and device."""
+    if isinstance(run, Run):
+        return run.folder, video or run.video.path, device or str(run.device)
+    return run, video, device
 
 
 def locate_run(

@@ -24,6 +24,7 @@ __all__ = [
     "read_json",
     "reject_folder",
     "remove",
+    "remove_others",
     "replace",
     "report_read_errors",
     "sync_folder",
@@ -58,6 +59,16 @@ def remove(path: Path) -> None:
         _retry_on_windows(lambda: shutil.rmtree(path))
     else:
         _retry_on_windows(lambda: path.unlink(missing_ok=True))
+
+
+def remove_others(folder: Path, pattern: str, keep: Iterable[Path]) -> None:
+    """Remove what matches `pattern` in a folder, except `keep`.
+
+    A folder that is a symbolic link is left alone, since it may hold files that are not ours.
+    """
+    if not folder.is_symlink():
+        for path in set(folder.glob(pattern)) - set(keep):
+            remove(path)
 
 
 def _retry_on_windows(action: Callable[[], None]) -> None:

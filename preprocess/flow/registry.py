@@ -63,7 +63,7 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
                 "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
                 "a CPU: set flow.provider=mixed to use RAFT"
             )
-        logger.info("flow: DIS")
+        logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
     from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
 

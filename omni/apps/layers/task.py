@@ -33,7 +33,7 @@ from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
 from omni.io.video.source import VideoSource
-from omni.pipeline import Objects, Run, locate_run, protect_inputs
+from omni.pipeline import Objects, Run, locate_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, make_write_error, report_read_errors, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
@@ -92,9 +92,7 @@ def export_layers(
             folder, or a file cannot be read or written.
     """
     out = Path(out)
-    if isinstance(run, Run):
-        video, device = video or run.video.path, device or str(run.device)
-        run = run.folder
+    run, video, device = unpack_run(run, video, device)
     _check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
     dtype = next(source.native_frames()).dtype

@@ -21,6 +21,7 @@ from omni.pipeline import (
     prepare_masks,
     protect_inputs,
     resolve_masks,
+    unpack_run,
 )
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
@@ -60,7 +61,7 @@ def propagate(run: Run, masks: Masks, unknown: int | None = None) -> Iterator[np
 
 @validate_arguments
 def propagate_masks(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     masks: Path | str | None = None,
     unknown: int | None = None,
@@ -72,7 +73,7 @@ def propagate_masks(
     """Propagate the masks of one or more annotated frames and write a mask for every frame.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output folder. It receives one indexed PNG per frame, named after the frame.
         masks: Mask file, or folder with the masks of the annotated frames. Defaults to the masks
             drawn in the viewer.
@@ -87,6 +88,7 @@ def propagate_masks(
         OmniError: The masks are missing or uniform, the output would overwrite an input, `matte` is
             set without pymatting installed, or a file cannot be read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     check_label("--unknown", unknown)
     out = Path(out)
     protect_inputs(out / "*.png", run, masks, video)

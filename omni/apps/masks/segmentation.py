@@ -10,7 +10,7 @@ from omni.apps.masks.drawing import draw_objects
 from omni.errors import OmniError
 from omni.io.masks import list_mask_names, write_labels
 from omni.io.video.previews import write_preview
-from omni.pipeline import RunStage, locate_run, open_run, protect_inputs
+from omni.pipeline import Run, RunStage, locate_run, open_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 
@@ -23,13 +23,16 @@ log = logging.getLogger(__name__)
 
 @validate_arguments
 def segment_video(
-    run: Path | str, out: Path | str, video: Path | str | None = None, device: str | None = None
+    run: Run | Path | str,
+    out: Path | str,
+    video: Path | str | None = None,
+    device: str | None = None,
 ) -> list[int]:
     """Find the independently moving objects and write their labels for every frame.
 
     Args:
-        run: Run folder, or a video whose run is opened or created. If the run was given masks or
-            clicks, their objects are written instead.
+        run: Open run, run folder, or a video whose run is opened or created. If the run was given
+            masks or clicks, their objects are written instead.
         out: Output folder. It receives one indexed PNG per frame, and `preview.mp4`.
         video: Path of the source video, if it has moved since the run was created.
         device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
@@ -41,6 +44,7 @@ def segment_video(
         OmniError: SAM 2 is unavailable, the output would overwrite an input, or a file cannot be
             read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     out = Path(out)
     for name in ("*.png", PREVIEW_NAME):
         protect_inputs(out / name, run, video)

@@ -22,6 +22,7 @@ from omni.apps.shared.covariance import propagate_covariance
 from omni.errors import OmniError
 from omni.geometry.coords import length
 from omni.geometry.covariance import covariance, decompose_covariance, standard_deviations
+from omni.runtime.arguments import validate_arguments
 
 __all__ = ["NamedTracks", "check_names", "measure_kinematics"]
 
@@ -57,6 +58,7 @@ class NamedTracks:
     correlation: np.ndarray | float = 0.0
 
 
+@validate_arguments
 def measure_kinematics(
     points: NamedTracks,
     plane: Plane,

@@ -21,11 +21,13 @@ from omni.io.tracks.queries import read_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.pipeline import (
+    Run,
     locate_run,
     object_queries,
     open_run,
     protect_inputs,
     resolve_masks,
+    unpack_run,
 )
 from omni.runtime.arguments import validate_arguments
 
@@ -38,7 +40,7 @@ PLOT_SUFFIXES = (".png", ".svg", ".pdf")
 
 @validate_arguments
 def measure_points(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     queries: Path | str | np.ndarray,
     names: Sequence[str] = (),
@@ -57,7 +59,7 @@ def measure_points(
     """Track points and write their kinematics with standard errors.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output table (`.csv`, `.parquet`), plot (`.png`, `.svg`, `.pdf`), or annotated video or
             image sequence.
         queries: (N, 3) points (t, y, x), or a file that contains them.
@@ -84,6 +86,7 @@ def measure_points(
         OmniError: An option is invalid, a point is never visible, the video has fewer than three
             frames, or a file cannot be read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     still = str(still)
     protect_inputs(out, run, queries, None if still == "camera" else still, video)
     out = Path(out)

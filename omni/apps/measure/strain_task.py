@@ -22,7 +22,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
-from omni.pipeline import Run, check_frames, locate_run, open_run, protect_inputs
+from omni.pipeline import Run, check_frames, locate_run, open_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import write_atomic
 from omni.runtime.progress import progress_bar, with_progress
@@ -39,7 +39,7 @@ MIN_ZNCC = 0.8
 
 @validate_arguments
 def measure_strain(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     region: tuple[int, int, int, int] | None = None,
     reference: int = 0,
@@ -52,7 +52,7 @@ def measure_strain(
     """Measure and write the displacement and strain of a surface in every frame.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output data (`.npz`, `.csv`, `.parquet`), per-frame maps (`NAME.####.exr`), or a video
             or image sequence with a heatmap of the major principal strain.
         region: Left, top, width and height of the area in pixels. Defaults to the whole frame.
@@ -70,6 +70,7 @@ def measure_strain(
         OmniError: An option is invalid, the video has only one frame, or a file cannot be read or
             written.
     """
+    run, video, device = unpack_run(run, video, device)
     protect_inputs(out, run, video)
     out, suffix = Path(out), Path(out).suffix.lower()
     for option, value in (("step", step), ("window", window)):

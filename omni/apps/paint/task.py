@@ -14,7 +14,7 @@ from omni.errors import OmniError, reject_options
 from omni.io.images.reading import list_images, read_layer
 from omni.io.masks import match_files_to_frames
 from omni.io.video.source import VideoSource
-from omni.pipeline import is_preprocessed, locate_run, open_run, protect_inputs
+from omni.pipeline import Run, is_preprocessed, locate_run, open_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.store import Store, assign_shots
@@ -24,7 +24,7 @@ __all__ = ["paint_video"]
 
 @validate_arguments
 def paint_video(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     images: Path | str | None = None,
     frame: int | None = None,
@@ -39,7 +39,7 @@ def paint_video(
     """Propagate paint from one or more key frames and write the edited video.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output video file, or image sequence pattern `NAME.####.EXT`.
         images: Image file or folder of images with the size of the video. Each is a transparent
             layer or an edited copy of a frame. Defaults to the paint drawn in the viewer.
@@ -58,6 +58,7 @@ def paint_video(
         OmniError: An image does not match the video, nothing is painted, a shot has no image, or a
             file cannot be read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     if images is None:
         reject_options("no --image is given", frame=frame)
     protect_inputs(out, run, images, video)

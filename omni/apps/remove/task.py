@@ -10,7 +10,7 @@ from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.annotations import select_objects
 from omni.apps.shared.masks.shadows import label_shadows
 from omni.apps.shared.output import EditOutput, check_output_format
-from omni.pipeline import Objects, locate_run, protect_inputs
+from omni.pipeline import Objects, Run, locate_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
 
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 @validate_arguments
 def inpaint_video(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     masks: Path | str | None = None,
     label: int | None = None,
@@ -38,7 +38,7 @@ def inpaint_video(
     """Replace masked objects with the background from other frames and write the result.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output video file, or image sequence pattern `NAME.####.EXT`.
         masks: A single mask, which is propagated to all frames, or a folder or video with a mask
             for every frame that shows the object. Defaults to the masks drawn in the viewer.
@@ -64,6 +64,7 @@ def inpaint_video(
         OmniError: The masks are missing, empty or nearly full, the frame does not exist, or a file
             cannot be read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     protect_inputs(out, run, masks, video)
     out = Path(out)
     check_output_format(out, holes, plate is not None, codec, crf)

@@ -78,8 +78,11 @@ def stabilize(
     )
 
 
+@validate_arguments
 def stabilize_preview(
-    run: Run, tracks: Tracks, frames: Iterable[np.ndarray]
+    run: Run,
+    tracks: Tracks,
+    frames: "Iterable[np.ndarray]",  # quoted, so that it stays lazy
 ) -> tuple[Tracks, Iterator[np.ndarray]]:
     """Align tracks and (H, W, 3) frames to the background of the middle frame, for drawing.
 

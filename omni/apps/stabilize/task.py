@@ -20,6 +20,7 @@ from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import (
     Objects,
+    Run,
     RunStage,
     check_frames,
     locate_run,
@@ -28,6 +29,7 @@ from omni.pipeline import (
     protect_inputs,
     require_label,
     resolve_masks,
+    unpack_run,
 )
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, write_atomic
@@ -41,7 +43,7 @@ TRANSFORM_SUFFIXES = (".csv", ".parquet", ".nk")
 
 @validate_arguments
 def stabilize_video(
-    run: Path | str,
+    run: Run | Path | str,
     out: Path | str,
     masks: Path | str | None = None,
     label: int | None = None,
@@ -59,7 +61,7 @@ def stabilize_video(
     """Stabilize a video on the background, a masked object or tracked points.
 
     Args:
-        run: Run folder, or a video whose run is opened or created.
+        run: Open run, run folder, or a video whose run is opened or created.
         out: Output video file, or image sequence pattern `NAME.####.EXT`. With `.csv`, `.parquet`
             or `.nk` (Nuke CornerPin2D), the transforms are written instead.
         masks: Mask file, folder or video that selects the object to stabilize on.
@@ -86,6 +88,7 @@ def stabilize_video(
         OmniError: Options conflict, the masks or frame do not exist, there are too few points, or a
             file cannot be read or written.
     """
+    run, video, device = unpack_run(run, video, device)
     if queries is not None:
         reject_options("the points already select the target", label=label, object=objects)
     protect_inputs(out, run, masks, queries, video)

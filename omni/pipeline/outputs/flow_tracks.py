@@ -22,6 +22,7 @@ from omni.runtime.provenance import code_revision
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
 from omni.storage.store import Store
+from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
 __all__ = ["write_flow_tracks", "write_preliminary_tracks"]
 
@@ -47,7 +48,7 @@ def write_preliminary_tracks(store: Store, queries: np.ndarray) -> None:
             positions, sigma, confidence = track_chains(store, frames, xy, progress=bar.update)
         Tracks(
             tracks=region.to_original(positions).astype(np.float32),
-            visible=confidence > 0.5,
+            visible=confidence > VISIBLE_PROBABILITY,
             visibility=confidence,
             confidence=confidence,
             sigma=(np.maximum(sigma, MIN_SIGMA_PX) / region.scale).astype(np.float32),

@@ -28,7 +28,7 @@ from omni.pipeline.state.settings import resolve_settings
 from omni.pipeline.state.status import hash_supervision
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.executor import Executor
-from omni.runtime.files import make_folder, remove
+from omni.runtime.files import make_folder, remove, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
@@ -219,10 +219,8 @@ class Fit:
     def _remove_other_windows(self) -> None:
         """Delete the files that an earlier fit with more windows has left."""
         paths, indices = RunPaths(self.checkpoint.parent), range(len(self.windows))
-        found = {*paths.windows.glob("*.pt"), *paths.tensorboard.glob("window-*")}
-        found -= {window_path(self.checkpoint, index) for index in indices}
-        for path in found - set(map(self._get_log_folder, indices)):
-            remove(path)
+        remove_others(paths.windows, "*.pt", (window_path(self.checkpoint, k) for k in indices))
+        remove_others(paths.tensorboard, "window-*", map(self._get_log_folder, indices))
 
     def _summarize(self, key: str) -> dict[str, Any]:
         """Collect the statistics of the finished windows, and warn about those that diverged."""

@@ -60,7 +60,7 @@ def track_windows(
         OmniError: A file cannot be written, or a job failed.
     """
     files = LongTrackFiles.plan(store, config, hash_supervision(matches))
-    files.remove_other_windows()
+    files.prepare_folder()
     task = partial(_track_window, files, config, matches)
     run_windows(
         task, files.windows, files.list_missing(), store, config, device, cluster, store.run

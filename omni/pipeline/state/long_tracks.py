@@ -19,7 +19,7 @@ from omni.errors import DamagedError, OmniError
 from omni.field.progress import list_input_keys
 from omni.field.windows import plan_windows
 from omni.runtime.archives import read_arrays
-from omni.runtime.files import make_folder, remove, write_atomic
+from omni.runtime.files import make_folder, remove_others, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
@@ -88,11 +88,16 @@ class LongTrackFiles:
         """List the indices of the windows that `read` would refuse."""
         return [index for index in range(len(self.windows)) if self._load(index) is None]
 
-    def remove_other_windows(self) -> None:
-        """Delete the files that an earlier plan with more windows has left."""
-        planned = set(map(self._get_path, range(len(self.windows))))
-        for path in set(self.folder.glob("[0-9]" * 4 + ".npz")) - planned:
-            remove(path)
+    def prepare_folder(self) -> None:
+        """Delete the files that an earlier plan with more windows has left.
+
+        Raises:
+            OmniError: The folder is a file, or a link to files that may not be the run's.
+        """
+        if self.folder.is_symlink() or self.folder.is_file():
+            raise OmniError(f"{self.folder} is a link or a file instead of a folder: remove it")
+        planned = map(self._get_path, range(len(self.windows)))
+        remove_others(self.folder, "[0-9]" * 4 + ".npz", planned)
 
     def _get_path(self, index: int) -> Path:
         return self.folder / f"{index:04d}.npz"

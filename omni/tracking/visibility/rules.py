@@ -39,6 +39,7 @@ from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = [
     "LOST_SIGMA_FRACTION",
+    "VISIBLE_PROBABILITY",
     "Visibility",
     "VisibilityRules",
     "add_nearest_frames",

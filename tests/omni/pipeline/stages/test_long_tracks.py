@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import omni
-from omni.errors import DamagedError
+from omni.errors import DamagedError, OmniError
 from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.stages import long_tracks
 from omni.pipeline.stages.fitting import fit_field
@@ -63,6 +63,20 @@ def test_files_and_report_describe_each_window(finished):
     assert record["windows"] == [[0, 3], [3, 6]] and record["tracks"] == [40, 40]
     assert files[FILES[1]]["times"].tolist() == [3, 4, 5, 6]
     assert files[FILES[1]]["tracks"].shape == (40, 4, 2)
+
+
+def test_linked_folder_of_other_files_is_refused(run, tmp_path):
+    (other := tmp_path / "other").mkdir()
+    for name in ("0000.npz", "0007.npz"):
+        (other / name).write_text("precious")
+    shutil.rmtree(run.paths.long_tracks)
+    try:
+        run.paths.long_tracks.symlink_to(other)
+    except OSError:
+        pytest.skip("needs symbolic links")
+    with pytest.raises(OmniError, match="long_tracks"):
+        compute_long_tracks(run)
+    assert [path.read_text() for path in other.iterdir()] == ["precious"] * 2
 
 
 CRAFTED = {
