@@ -100,13 +100,13 @@ def run_windows(
         ):
 
             def submit(index: int) -> None:
-                executor.call(_run_task, *arguments, index)
+                executor.call(_process_window, *arguments, index)
                 bar.update()
 
             list(run_tasks(submit, pending, jobs))
 
 
-def _run_task(
+def _process_window(
     task: WindowTask, run: Path, device: str, folder: Path, owner: Any, index: int
 ) -> None:
     """Run a task in any process, under the lock that `owner` holds on `folder`."""

@@ -73,9 +73,9 @@ def test_static_points_move_with_the_camera_in_every_section(two_shots):
     visible = (np.abs(expected[..., 0] - 40) < 35) & (
         np.arange(EXTRA_FRAMES + FRAMES) < EXTRA_FRAMES
     )
-    expected = two_shots.region.to_processing(expected)
+    expected = two_shots.store.region.to_processing(expected)
     known = np.arange(EXTRA_FRAMES + FRAMES) == frames[:, None]
-    reconstructions = two_shots.scene.reconstructions
+    reconstructions = two_shots.flow.scene.reconstructions
     paths = reconstructions.static_hypotheses(
         expected * known[..., None], known, np.ones(known.shape), frames
     )

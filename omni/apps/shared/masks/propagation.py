@@ -132,7 +132,8 @@ class MaskPropagator:
     def _warp_labels(self, t: int) -> np.ndarray:
         """Warp the annotations to frame `t` and return (L - 1, H, W) label probabilities."""
         assert self._flow_graph is not None and self._pinned is not None
-        total, certainty = np.zeros((), np.float32), np.zeros((), np.float32)
+        total: np.ndarray = np.zeros((), np.float32)
+        certainty: np.ndarray = np.zeros((), np.float32)
         size, video_size = self._flow_graph.size, next(iter(self.annotated.values())).shape
         points = pixel_centers(size).reshape(-1, 2)
         for source, labels in self.annotated.items():

@@ -34,7 +34,7 @@ def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_pa
     for t in (0, 7):
         write_labels(tmp_path / NAMES[t], 3 * masks[t])
     out = tmp_path / "out"
-    propagate_masks(plate_run.folder, out, tmp_path, unknown=255)
+    propagate_masks(plate_run, out, tmp_path, unknown=255)
     assert sorted(path.name for path in out.iterdir()) == NAMES
     for t, name in enumerate(NAMES):
         predicted = Image.open(out / name)
