@@ -74,4 +74,7 @@ class PaintRenderer:
     ) -> None:
         with self._tracking_lock:  # jobs that wait here are canceled by the next stroke
             if result.set_running_or_notify_cancel():
-                result.set_result(Painter(load(folder), layers))
+                try:
+                    result.set_result(Painter(load(folder), layers))
+                except Exception as error:  # `render` raises it, instead of waiting forever
+                    result.set_exception(error)
