@@ -40,11 +40,11 @@ SECONDS = {
     "objects": 1.1,  # per frame, on a typical video
     "cutouts": 0.25,  # per frame and unit of `objects.cutouts`, on a typical video
     "chains": 6e-6,  # per point and frame
-    "tracker": 1.4e-4,  # per point and frame
+    "tracker": 1.1e-4,  # per point and frame
     "field tracks": 1.5e-5,  # per point and frame
-    "pseudo-depth": 3.5e-5,  # per long track and frame
-    "initial volume": 3.2,  # per megapixel of a frame
-    "sample": 1.8e-6,  # per sample of a training step
+    "pseudo-depth": 2e-5,  # per long track and frame
+    "initial volume": 1.9,  # per megapixel of a frame
+    "sample": 1.1e-6,  # per sample of a training step
     "weight": 2e-10,  # per sample and weight of the conditioner MLPs
     "field previews": 2.0,  # per window
 }
@@ -279,4 +279,5 @@ def _time_cpu() -> float:
     def work() -> object:
         return np.sqrt(values[order] * values + 1).sum() + sum(range(1000))
 
-    return min(timeit.repeat(work, number=20, repeat=20))
+    # The best of many trials, because a CPU can be much slower for tens of milliseconds.
+    return min(timeit.repeat(work, number=20, repeat=150))
