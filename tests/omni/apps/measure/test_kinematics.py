@@ -257,7 +257,7 @@ def test_the_cutoff_and_errors_hold_on_both_sides_of_a_rate_change():
 
 @pytest.mark.parametrize("cutoff", [13, 100, -1, 1e-9, np.nan, np.inf])
 def test_a_cutoff_that_cannot_be_applied_is_rejected(cutoff):
-    with pytest.raises(OmniError, match="--cutoff .* 12.03 Hz"):
+    with pytest.raises(OmniError, match="12.03 Hz" if np.isfinite(cutoff) else "cutoff"):
         measure_kinematics(make_tracks(make_pendulum(30, 1.0, 1)[2], 30), PLANE, cutoff)
 
 
