@@ -11,11 +11,11 @@ from functools import partial
 from itertools import islice
 from tempfile import TemporaryFile
 
-import cv2
 import numpy as np
 from tqdm import tqdm
 
 from omni.geometry.coords import pixel_centers, resize_frame
+from omni.geometry.labels import resize_nearest
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
 from omni.preprocess.consistency.chaining import FlowChainer
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
@@ -90,9 +90,7 @@ def write_masks(job: Job) -> None:
     def fill(stage: Stage, bar: tqdm) -> None:
         for t in range(job.source.num_frames):
             mask = labels.get(t, np.full(job.source.size, UNKNOWN_LABEL, np.uint8))
-            crop, size = job.region.crop(mask), job.size[::-1]
-            resized = cv2.resize(crop, size, interpolation=cv2.INTER_NEAREST_EXACT)
-            stage.arrays["masks"][t] = resized
+            stage.arrays["masks"][t] = resize_nearest(job.region.crop(mask), job.size)
             stage.mark_done(t)
             bar.update()
 

@@ -5,6 +5,7 @@ from .inputs.checks import prepare_masks as prepare_masks
 from .inputs.clicks import Objects as Objects
 from .inputs.clicks import resolve_masks as resolve_masks
 from .inputs.grid import get_labels as get_labels
+from .loading import as_run as as_run
 from .loading import load as load
 from .loading import protect_inputs as protect_inputs
 from .opening import is_preprocessed as is_preprocessed

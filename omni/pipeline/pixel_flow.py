@@ -13,7 +13,7 @@ from omni.tracking.edits.predictor import CorrectedPredictor
 __all__ = ["compute_flows"]
 
 _MAX_VECTORS = 1 << 27
-"""Number of flow vectors, 9 bytes each, that are held at once. Further targets are tracked anew."""
+"""Number of flow vectors, 9 bytes each, that are held at once. More targets take another pass."""
 
 _PIXELS_PER_BATCH = 1 << 14
 

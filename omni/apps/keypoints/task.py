@@ -23,6 +23,7 @@ from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline import (
     Run,
+    as_run,
     check_frames,
     is_preprocessed,
     load,
@@ -53,7 +54,7 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
             the file cannot be written.
     """
     protect_inputs(path, run)
-    extract_keypoints(run if isinstance(run, Run) else load(run)).save(Path(path))
+    extract_keypoints(as_run(run)).save(Path(path))
 
 
 @validate_arguments
@@ -125,7 +126,7 @@ def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) ->
     """
     if count < 1:
         raise OmniError(f"invalid --count {count}: label at least one frame")
-    opened = run if isinstance(run, Run) else load(run)
+    opened = as_run(run)
     folder = Path(project, "labeled-data", opened.folder.name)
     for pattern in ("img####.png", "CollectedData_*"):
         protect_inputs(folder / pattern, opened)

@@ -1,1 +1,1 @@
-"""What several applications need. They import each other only through this package."""
+"""Code that several applications share. They do not import each other directly."""

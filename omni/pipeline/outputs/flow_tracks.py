@@ -9,7 +9,7 @@ import numpy as np
 from omni import __version__
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import MIN_SIGMA_PX
+from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries
 from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries
@@ -40,12 +40,12 @@ def write_preliminary_tracks(store: Store, queries: np.ndarray) -> None:
         OmniError: The file cannot be written.
     """
     path, region, queries = RunPaths(store.run).preliminary, store.region, queries.reshape(-1, 3)
-    frames, xy = np.rint(queries[:, 0]).astype(int), region.query_positions(queries)
-    between = np.flatnonzero(queries[:, 0] != frames)
-    xy[between] = FlowGraph(store).advect_to_nearest_frame(queries[between, 0], xy[between])
+    starts = FrameQueries.from_points(queries, region, FlowGraph(store))
     with record_stage(store.run, "preliminary"):
         with progress_bar("preliminary tracks", len(queries), unit="tracks") as bar:
-            positions, sigma, confidence = track_chains(store, frames, xy, progress=bar.update)
+            positions, sigma, confidence = track_chains(
+                store, starts.frames, starts.xy, progress=bar.update
+            )
         Tracks(
             tracks=region.to_original(positions).astype(np.float32),
             visible=confidence > VISIBLE_PROBABILITY,

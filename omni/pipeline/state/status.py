@@ -70,7 +70,7 @@ class LoadedFit(NamedTuple):
 class RunState:
     """The files of a run: the status of its stages, and the loading of their results.
 
-    Every method reads the files anew.
+    Its methods read the files on every call.
 
     Attributes:
         paths: Files of the run.

@@ -1,4 +1,4 @@
-"""What `TrackPredictor` needs from a tracker.
+"""The interface through which `TrackPredictor` runs a tracker.
 
 Shapes: N queries, T frames, M requested times. Queries are valid (t, y, x) in original pixels.
 """
