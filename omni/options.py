@@ -212,8 +212,9 @@ class FormatOptions:
     Attributes:
         format: Output format, for formats without an extension of their own: cornerpin (.nk, a Nuke
             CornerPin2D node from four tracks), aftereffects (.txt, keyframes to paste into After
-            Effects), deeplabcut (.csv, DeepLabCut predictions) or cotracker (.npz, CoTracker's
-            array layout).
+            Effects), deeplabcut (.csv, DeepLabCut predictions), cotracker (.npz, CoTracker's array
+            layout), mosca (.npz, MoSca's layout) or shape_of_motion (a folder with a file for each
+            pair of frames).
         names: Track names, one per track.
         first_frame: Renumber the frames so that the source video starts at this number.
         fps: Frame rate to record in the output (default: the video's).

@@ -19,7 +19,7 @@ def evaluate(
     """Score tracks against ground truth with the TAP-Vid metrics.
 
     Args:
-        prediction: Predicted tracks (.npz) from omni, CoTracker or TAPIR.
+        prediction: Predicted tracks (.npz) from omni, CoTracker, TAPIR or MoSca.
         truth: Ground truth: an .npz file, or one clip of a TAP-Vid pickle as FILE.pkl:CLIP.
         mode: Queries that the prediction was made for: each point's first visible frame (first),
             every fifth frame (strided), or those stored with the ground truth (given).

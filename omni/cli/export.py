@@ -40,6 +40,7 @@ def export(
     label: int | None = None,
     cover: bool = False,
     dense: bool = False,
+    all_arrays: bool = False,
     exact: bool = False,
     times: Annotated[tuple[float, ...], arg(metavar="T ...")] = (),
     stabilize: bool = False,
@@ -73,6 +74,8 @@ def export(
         cover: Add points in other frames, so that newly visible areas are tracked too.
         dense: Track every pixel, or every Nth pixel with --grid N. The size is printed first, and
             an interrupted export resumes.
+        all_arrays: With --dense, also write the probabilities and error ellipses to .npz and .zarr
+            files, and sigma in single precision: 29 bytes per position instead of 11.
         exact: With --dense or .flo files, track each pixel on its own instead of interpolating
             where the motion is smooth. This is slower.
         times: Frame indices at which to output positions. They may be fractional, such as 2.5
@@ -115,6 +118,7 @@ def export(
         "label": label,
         "cover": cover,
         "dense": dense,
+        "all_arrays": all_arrays,
         "stabilize": stabilize,
     }
     sample_times = np.asarray(times, np.float32) if times else None
@@ -166,6 +170,7 @@ def export(
         grid=grid,
         masks=masks,
         dense=dense,
+        all_arrays=all_arrays,
         exact=exact,
         times=sample_times,
         label=label,
@@ -196,7 +201,7 @@ def convert(
     """Convert a file of tracks to another format.
 
     Args:
-        tracks: Tracks (.npz) from omni, CoTracker or TAPIR.
+        tracks: Tracks (.npz) from omni, CoTracker, TAPIR or MoSca.
         out: Output file. The extension selects the format; see `omni export --help`.
         size: Frame size in pixels, if the input file does not record it.
 

@@ -68,6 +68,7 @@ def optimize(
     every: int | None = None,
     grid: int | None = None,
     label: int | None = None,
+    all_arrays: bool = False,
     cluster: ClusterOptions,
 ) -> None:
     """Track points through a video with the full pipeline.
@@ -89,6 +90,8 @@ def optimize(
         grid: With --dense, track only every Nth pixel of each row and column.
         label: With --dense, track only the pixels of the object with this label, such as 1 for
             binary --masks or the first --object.
+        all_arrays: With --dense, also write the probabilities and error ellipses, and sigma in
+            single precision: 29 bytes per position instead of 11.
         engine: Compute the flow and fit the windows on this machine, on an existing Ray
             cluster, or as Slurm jobs (default: local).
 
@@ -104,11 +107,18 @@ def optimize(
     executor = cluster.open()
     video = _resolve_video(video)
     arguments = inputs.to_arguments()
-    dense_file = DenseFile(frame, every, grid, label)
+    dense_file = DenseFile(frame, every, grid, label, all_arrays)
     if dense:
         dense_file.check(video, out, inputs.config, arguments["overrides"])
     else:
-        reject_options("--dense is not given", frame=frame, every=every, grid=grid, label=label)
+        reject_options(
+            "--dense is not given",
+            frame=frame,
+            every=every,
+            grid=grid,
+            label=label,
+            all_arrays=all_arrays,
+        )
     run = stages.optimize(
         video,
         run=out,

@@ -67,7 +67,8 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     frame whose true position is known.
 
     Joint annotations (ground truth with `mask_area`) have unreliable visibility, so the metrics
-    that evaluate occlusion are None for them.
+    that evaluate occlusion are None for them. The calibration of `visibility` is also None for
+    compact tracks, which have only flags.
 
     Args:
         prediction: Tracks of the queries of `sample_queries(truth, mode)`, in the same order.
@@ -111,7 +112,9 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
         true_at_prediction_size,
         scored & truth.visible,
     )
-    result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
+    result["visibility"] = None
+    if not prediction.compact:
+        result["visibility"] = visibility_calibration(prediction.visibility, truth.visible, scored)
     if truth.mask_area is not None:
         unscored = ["AJ", "OA", "visibility", *subsets, *(f"jaccard_{d}" for d in THRESHOLDS_PX)]
         result |= dict.fromkeys(unscored)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 import numpy as np
+from numpy.typing import DTypeLike
 
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import inside, rescale
@@ -24,9 +25,11 @@ from omni.runtime.memory import require_memory
 
 __all__ = [
     "ARRAY_DTYPES",
+    "COMPACT_DTYPES",
     "ENTRY_BYTES",
     "QueryOrder",
     "TrackData",
+    "cast_array",
     "check_queries",
     "check_times",
     "convert_queries",
@@ -45,6 +48,12 @@ ARRAY_DTYPES = {
 }
 ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
 """Names and file dtypes of the arrays that have an entry per point and time."""
+
+COMPACT_DTYPES = {"tracks": "<f4", "visible": "|b1", "sigma": "<f2"}
+"""Names and file dtypes of the arrays that compact tracks keep: 11 bytes per position."""
+
+_OMITTED_VALUES = {"visibility": np.nan, "confidence": np.nan, "aspect": 1, "correlation": 0}
+"""Constants that take the place of the other arrays in compact tracks."""
 
 ENTRY_BYTES = 28
 """Memory needed per point and frame to load a tracks file, regardless of its dtypes."""
@@ -80,6 +89,9 @@ class TrackData:
         correlation: (N, T) float32 correlation of the errors along x and y; 0 by default.
         output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
             from a run use it to protect the run's inputs and internal files.
+        compact: Whether only `tracks`, `visible` and `sigma` are known, as in a dense file, where
+            `sigma` is float16. The other arrays are then read-only constants that take no memory
+            and are never saved: NaN for the probabilities, and the defaults for the error's shape.
     """
 
     tracks: np.ndarray
@@ -93,8 +105,12 @@ class TrackData:
     aspect: np.ndarray = field(default_factory=lambda: np.ones((), np.float32))
     correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
     output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
+    compact: bool = False
 
     def __post_init__(self) -> None:
+        if self.compact:
+            for name, value in _OMITTED_VALUES.items():
+                object.__setattr__(self, name, np.broadcast_to(np.float32(value), self.sigma.shape))
         for name in ("aspect", "correlation"):
             if np.shape(values := getattr(self, name)) != self.sigma.shape:
                 object.__setattr__(self, name, np.broadcast_to(values, self.sigma.shape))
@@ -111,15 +127,22 @@ class TrackData:
 
     @property
     def arrays(self) -> dict[str, np.ndarray]:
-        """All arrays of shape (N, T, ...), by name."""
-        return {name: getattr(self, name) for name in ARRAY_DTYPES}
+        """The known arrays of shape (N, T, ...), by name."""
+        return {name: getattr(self, name) for name in self._dtypes}
+
+    @property
+    def visibility_or_flags(self) -> np.ndarray:
+        """The (N, T) float32 `visibility`, or `visible` as 0 and 1 for compact tracks."""
+        return self.visible.astype(np.float32) if self.compact else self.visibility
+
+    @property
+    def _dtypes(self) -> dict[str, str]:
+        return COMPACT_DTYPES if self.compact else ARRAY_DTYPES
 
     def to_arrays(self) -> dict[str, Any]:
         """Return the arrays of the `.npz` format by name."""
         return {
-            **{
-                name: np.asarray(values, ARRAY_DTYPES[name]) for name, values in self.arrays.items()
-            },
+            **{name: cast_array(getattr(self, name), kind) for name, kind in self._dtypes.items()},
             "query_points": np.asarray(self.query_points, np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
@@ -189,7 +212,7 @@ class TrackData:
             OmniError: The index is out of range.
         """
         index = _check_index(index, len(self.tracks), "tracks")
-        arrays = (*ARRAY_DTYPES, "query_points")
+        arrays = (*self.arrays, "query_points")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
 
     @validate_arguments
@@ -229,7 +252,7 @@ class TrackData:
             frame: Index of the frame in which the tracks start. Defaults to that of the first.
 
         Returns:
-            `tracks` (H', W', T, 2), `visible`, `sigma` and the other arrays (H', W', T),
+            `tracks` (H', W', T, 2), `visible`, `sigma` and any other `arrays` (H', W', T),
             `query_points` (H', W', 3), and `mask` (H', W'), which is true where there is a track.
             Elsewhere, the arrays hold NaN or False.
 
@@ -271,7 +294,14 @@ class TrackData:
             name: np.concatenate([getattr(part, name) for part in parts])
             for name in (*ARRAY_DTYPES, "query_points")
         }
-        return replace(parts[0], **arrays)
+        return replace(parts[0], **arrays, compact=any(part.compact for part in parts))
+
+    @classmethod
+    def from_fields(cls, **fields: Any) -> Self:
+        """Create tracks from their attributes. Without the probabilities, they are `compact`."""
+        if "visibility" in fields:
+            return cls(**fields)
+        return cls(**_OMITTED_VALUES | fields, compact=True)
 
     @classmethod
     def from_arrays(cls, path: Path | str, data: dict[str, np.ndarray]) -> Self:
@@ -292,14 +322,16 @@ class TrackData:
                 f"format {FORMAT_VERSION}: export the tracks again"
             )
         tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
-        if any(name not in data or data[name].dtype != kind for name, kind in ARRAY_DTYPES.items()):
+        stored = {name: data[name].dtype for name in ARRAY_DTYPES if name in data}
+        dtypes = COMPACT_DTYPES if stored == COMPACT_DTYPES else ARRAY_DTYPES
+        if stored != dtypes:
             advice = "use fewer tracks at once"
             require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", advice)
         arrays: dict[str, Any] = {"visibility": visible}
         if "sigma" not in data:
             arrays["sigma"] = np.full(visible.shape, np.nan, np.float32)
         arrays |= {"confidence": data.get("visibility", visible)}
-        arrays |= {name: data[name] for name in ARRAY_DTYPES if name in data}
+        arrays |= {name: data[name] for name in stored}
         shapes = {(*array.shape, 2) for name, array in arrays.items() if name != "tracks"}
         if tracks.ndim != 3 or shapes != {tracks.shape} or points.shape != (len(tracks), 3):
             other_names = ", ".join(list(ARRAY_DTYPES)[1:])
@@ -307,15 +339,32 @@ class TrackData:
                 f"{path}: tracks must be (N, T, 2), {other_names} (N, T), query_points (N, 3); "
                 f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
             )
-        return cls(
+        return cls.from_fields(
             **{
-                name: values.astype(ARRAY_DTYPES[name], copy=False)
+                name: values.astype(dtypes[name], copy=False)
                 for name, values in arrays.items()
+                if name in dtypes
             },
             query_points=points.astype(np.float32, copy=False),
             size=parse_frame_size(path, data["size"]),
             timeline=read_timeline(path, data, tracks.shape[1]),
         )
+
+
+def cast_array(values: np.ndarray, dtype: DTypeLike) -> np.ndarray:
+    """Convert an array of tracks to its dtype in a file, without a copy if it already has it.
+
+    In half precision, positive finite values stay positive and finite, because a sigma of 0 or
+    infinity has a meaning of its own.
+
+    >>> cast_array(np.array([0, 1e-9, 1.5, 1e9, np.inf]), "<f2").tolist()
+    [0.0, 6.103515625e-05, 1.5, 65504.0, inf]
+    """
+    if np.dtype(dtype) == np.float16 != values.dtype:
+        limits = np.finfo(np.float16)
+        clipped = values.clip(limits.smallest_normal, limits.max)
+        values = np.where(np.isfinite(values) & (values > 0), clipped, values)
+    return np.asarray(values, dtype)
 
 
 def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:

@@ -173,10 +173,10 @@ class RunApi:
         self, points: list[list[float]], format: str, source: str
     ) -> tuple[str, bytes]:
         """Export the tracks of (t, y, x) queries, and return the file's name and content."""
-        suffixes = find_format(Path("tracks"), format).suffixes
-        name = f"tracks{suffixes[0] if suffixes else '.txt'}"
-        if name.endswith(".zarr"):
-            raise OmniError("Zarr output is a folder and cannot be downloaded: use `omni export`")
+        file_format = find_format(Path("tracks"), format)
+        name = f"tracks{file_format.suffixes[0] if file_format.suffixes else '.txt'}"
+        if file_format.is_folder:
+            raise OmniError(f"{format} is a folder and cannot be downloaded: use `omni export`")
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
             export(self._select_source(source), path, _to_queries(points), format=format)
@@ -326,7 +326,7 @@ class RunApi:
             [
                 tracks.tracks,
                 tracks.visible,
-                tracks.visibility,
+                tracks.visibility_or_flags,
                 tracks.sigma,
                 compute_review_priority(tracks),
                 tracks.aspect,

@@ -71,9 +71,9 @@ def value_colors(tracks: Tracks, quantity: Literal["sigma", "speed", "visibility
             percentile) or `visibility` (from 1 to 0).
     """
     if quantity == "visibility":
-        fraction = 1 - tracks.visibility
+        fraction = 1 - tracks.visibility_or_flags
     elif quantity == "sigma":
-        fraction = tracks.sigma / (tracks.size[0] / 100)
+        fraction = tracks.sigma / np.float32(tracks.size[0] / 100)
     else:
         steps = np.diff(tracks.tracks, axis=1, prepend=tracks.tracks[:, :1])
         speed = np.hypot(steps[..., 0], steps[..., 1])

@@ -188,6 +188,7 @@ def test_every_export_format_overwrites_an_existing_file(system, resumed_run, tm
         "for spec in 2 * FORMATS:\n"
         "    path = f'{folder}/{spec.name}{(spec.suffixes or [\".txt\"])[0]}'\n"
         "    points = ['--points', '0,20,20', '0,20,60', '0,50,20', '0,50,60']\n"
+        "    points = ['--every', '1', '--grid', '32'] if spec.is_folder else points\n"
         "    main(['export', run, '-o', path, '--format', spec.name, *points])\n"
         "for kind in 2 * ['stmap', 'motion']:\n"
         "    main(['export', run, '-o', f'{folder}/{kind}.####.exr', '--map', kind])\n"
@@ -195,4 +196,4 @@ def test_every_export_format_overwrites_an_existing_file(system, resumed_run, tm
     )
     system.run("-c", code, resumed_run[0], tmp_path)
     written = [path.name for path in tmp_path.iterdir()]
-    assert len(written) == 16 + 2 * 8 + 1 and not [name for name in written if name[0] == "."]
+    assert len(written) == 18 + 2 * 8 + 1 and not [name for name in written if name[0] == "."]

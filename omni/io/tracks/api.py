@@ -26,13 +26,14 @@ class Tracks(TrackData):
     @classmethod
     @validate_arguments
     def load(cls, path: Path | str, size: tuple[int, int] | None = None) -> Self:
-        """Load sparse or dense tracks from an `.npz` file of omni, CoTracker or TAPIR.
+        """Load sparse or dense tracks from an `.npz` file of omni, CoTracker, TAPIR or MoSca.
 
         CoTracker's arrays are `pred_tracks` (T, N, 2), `pred_visibility` (T, N) and `queries`
         (N, 3) as (t, x, y). Its pixel centers are at integers, so 0.5 is added. Other files hold
         `tracks` (N, T, 2), one of `visible`, `visibles` and `occluded` (N, T), and `query_points`
         (N, 3) as (t, y, x). All may have a batch axis of length 1. `sigma` defaults to NaN, and the
-        queries to the first visible positions.
+        queries to the first visible positions. A file whose only flags are a Boolean `visibility`
+        is MoSca's, with `tracks` (T, N, 2) and `visibility` (T, N).
 
         A file that would fill more than a quarter of the available memory is memory-mapped, and its
         arrays are read-only.

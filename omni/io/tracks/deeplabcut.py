@@ -1,6 +1,7 @@
 """Export tracks as a DeepLabCut prediction CSV: three header rows, then one row per frame.
 
-Pixel centers are at integer coordinates. The likelihood column holds P(visible).
+Pixel centers are at integer coordinates. The likelihood column holds P(visible), or the flags of
+compact tracks.
 """
 
 import csv
@@ -33,5 +34,5 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
 def build_prediction_table(tracks: TrackData) -> np.ndarray:
     """Return (T, 3 * N) columns x, y and likelihood per track; x and y are NaN if not visible."""
     xy = np.where(tracks.visible[..., None], tracks.tracks - 0.5, np.nan)
-    values = np.concatenate([xy, tracks.visibility[..., None]], axis=-1)
+    values = np.concatenate([xy, tracks.visibility_or_flags[..., None]], axis=-1)
     return values.transpose(1, 0, 2).reshape(tracks.tracks.shape[1], -1).astype(np.float64)

@@ -78,6 +78,7 @@ def iter_table_chunks(tracks: TrackData, names: Sequence[str]) -> Iterator[dict[
     """Yield the long-format table in chunks of tracks, to bound memory use.
 
     Each chunk maps the names in `COLUMNS` to arrays. Rows with non-finite positions are omitted.
+    The columns that compact tracks lack are NaN.
     """
     timeline, num_frames = tracks.timeline, tracks.tracks.shape[1]
     all_integers = np.array_equal(timeline.numbers, np.rint(timeline.numbers))
@@ -89,6 +90,8 @@ def iter_table_chunks(tracks: TrackData, names: Sequence[str]) -> Iterator[dict[
         track += start
         columns = {name: values[track, t] for name, values in tracks.arrays.items()}
         columns["x"], columns["y"] = columns["tracks"].T
+        for name in FLOAT32_COLUMNS:
+            columns[name] = columns.get(name, np.full(len(t), np.nan)).astype(np.float32)
         columns |= {"track": track, "name": labels[track], "file": timeline.names[t]}
         columns |= {"frame": numbers[t], "time": timeline.times[t], "seconds": timeline.seconds[t]}
         yield {name: columns[name] for name in COLUMNS}

@@ -10,7 +10,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.geometry.tracks import convert_queries
 from omni.io.tracks.registry import FORMATS
-from omni.runtime.archives import read_arrays
+from omni.runtime.archives import read_arrays, require_arrays
 
 __all__ = ["first_visible_queries", "read_track_arrays"]
 
@@ -37,6 +37,8 @@ def read_track_arrays(path: Path | str) -> dict[str, np.ndarray]:
         data["visible"] = data["visibles"] > 0.5
     elif "visible" not in data and "occluded" in data:
         data["visible"] = data["occluded"] <= 0.5
+    elif "visible" not in data and "visibility" in data and data["visibility"].dtype == bool:
+        data |= _convert_mosca(path, data)
     return data
 
 
@@ -66,6 +68,21 @@ def _convert_cotracker(path: Path | str, data: dict[str, np.ndarray]) -> dict[st
             raise OmniError(f"{path}: queries must be (1, N, 3), one (t, x, y) for each track")
         converted["query_points"] = convert_queries(queries, "txy")
     return converted
+
+
+def _convert_mosca(path: Path | str, data: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+    """Convert MoSca's axis order to omni's, and drop the depth that its tracks may have.
+
+    Its `queries` are ignored: they cover only some tracks, in an order that depends on the tracker.
+    """
+    require_arrays(path, data, ("tracks",))
+    tracks, visible = data["tracks"], data["visibility"]
+    if tracks.shape[2:] not in ((2,), (3,)) or visible.shape != tracks.shape[:2]:
+        raise OmniError(
+            f"{path}: MoSca's tracks must be (T, N, 2) or (T, N, 3) and its visibility (T, N), not "
+            f"{tracks.shape} and {visible.shape}"
+        )
+    return {"tracks": tracks[..., :2].swapaxes(0, 1), "visible": visible.T, "visibility": visible.T}
 
 
 def _squeeze(array: np.ndarray, dims: int) -> np.ndarray:

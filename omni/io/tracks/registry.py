@@ -15,6 +15,7 @@ from pydantic import AliasPath, BaseModel, Field, ValidationError
 from omni.errors import OmniError, reject_options
 from omni.geometry.timeline import Timeline
 from omni.geometry.tracks import TrackData
+from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
 
@@ -40,6 +41,8 @@ _UNSUPPORTED_OPTIONS = {
     "deeplabcut_h5": ("fps", "images"),
     "tapvid": ("names", "first_frame", "fps", "images"),
     "cotracker": ("names", "first_frame", "images"),
+    "mosca": ("names", "first_frame", "images"),
+    "shape_of_motion": ("names", "first_frame", "fps"),
     "rerun": ("images",),
     "usd": ("images",),
 }
@@ -61,6 +64,10 @@ class Format:
         counts_decoded_frames: Whether frames are numbered without gaps for dropped frames.
         read_as: What omni itself reads the files as: tracks wherever it accepts any, only ground
             truth, or nothing.
+        is_folder: Whether the output is a folder of files.
+        dense_arrays: Arrays that a dense export needs: all, those of compact tracks, or the latter
+            unless the user requests all.
+        position_bytes: Size of a position in the output, if it exceeds that of those arrays.
     """
 
     name: str
@@ -72,6 +79,9 @@ class Format:
     first: int | None = None
     counts_decoded_frames: bool = False
     read_as: Literal["tracks", "truth", ""] = ""
+    is_folder: bool = False
+    dense_arrays: Literal["all", "compact", "either"] = "all"
+    position_bytes: int = 0
 
     def supports(self, option: str) -> bool:
         """Check whether an option of `save_tracks` affects files of this format."""
@@ -111,7 +121,7 @@ class Format:
 
 
 FORMATS = (
-    Format("npz", (".npz",), "numpy, omni", read_as="tracks"),
+    Format("npz", (".npz",), "numpy, omni", read_as="tracks", dense_arrays="either"),
     Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", is_long_table=True),
     Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", is_long_table=True),
     Format("nuke", (".nk",), "Nuke: Tracker4"),
@@ -131,16 +141,40 @@ FORMATS = (
         first=0,
         counts_decoded_frames=True,
     ),
-    Format("tapvid", (".pkl",), "TAP-Vid's evaluation", read_as="truth"),
-    Format("cotracker", (), "code written for CoTracker's output", read_as="tracks"),
+    Format("tapvid", (".pkl",), "TAP-Vid's evaluation", read_as="truth", dense_arrays="compact"),
+    Format(
+        "cotracker",
+        (),
+        "code written for CoTracker's output",
+        read_as="tracks",
+        dense_arrays="compact",
+    ),
+    Format("mosca", (), "MoSca", read_as="tracks", dense_arrays="compact"),
+    Format(
+        "shape_of_motion",
+        (),
+        "Shape of Motion",
+        first=1,
+        is_folder=True,
+        dense_arrays="compact",
+        position_bytes=16,
+    ),
     Format("rerun", (".rrd",), "rerun", extra="vfx"),
     Format("usd", (".usdc", ".usda"), "Houdini, Maya, usdview", extra="vfx"),
-    Format("zarr", (".zarr",), "xarray, dask, napari", extra="science"),
+    Format(
+        "zarr",
+        (".zarr",),
+        "xarray, dask, napari",
+        extra="science",
+        is_folder=True,
+        dense_arrays="either",
+    ),
 )
 """Built-in formats. Those without an extension of their own are selected with `--format`.
 
 Sources for the frame numbering: tracksperanto's import/equalizer4.rb, After Effects' clipboard
-data, the default of bpy.types.MovieClip.frame_start, and deeplabcut.utils.auxfun_videos.
+data, the default of bpy.types.MovieClip.frame_start, deeplabcut.utils.auxfun_videos, and Shape of
+Motion's preproc/extract_frames.py.
 """
 
 
@@ -200,23 +234,34 @@ class _ZarrMetadata(BaseModel):
     arrays: list[str] = Field(validation_alias=AliasPath("attributes", "omni_arrays"))
 
 
+def _match_zarr_files(path: Path) -> re.Pattern[str] | None:
+    """Return a pattern of the files that omni wrote in a Zarr store, or None if there are none."""
+    try:
+        metadata = _ZarrMetadata.model_validate(read_json(path / "zarr.json"))
+    except ValidationError:
+        return None
+    arrays = "|".join(map(re.escape, metadata.arrays))
+    return re.compile(rf"zarr\.json|({arrays})(/zarr\.json|/c(/\d+)*)?") if arrays else None
+
+
 def check_replaceable(path: Path, format: str = "") -> None:
     """Check that saving tracks at a path deletes nothing but an earlier export.
 
     Raises:
-        OmniError: The path is a folder, other than a Zarr store that holds only what omni wrote.
+        OmniError: The path is a folder that holds more than an earlier export in this format, or
+            is a file where the format needs a folder.
     """
-    if (format or path.suffix.lower()[1:]) != "zarr":
+    if format == "shape_of_motion":
+        if path.is_file() or path.name in ("", ".."):
+            raise OmniError(f"{path} cannot become a folder of tracks: name a new folder with -o")
+        exported = match_exported_files(path)
+    elif (format or path.suffix.lower()[1:]) == "zarr":
+        exported = _match_zarr_files(path)
+    else:
         return reject_folder(path)
-    try:
-        metadata = _ZarrMetadata.model_validate(read_json(path / "zarr.json"))
-        arrays = "|".join(map(re.escape, metadata.arrays))
-    except ValidationError:
-        arrays = ""
-    exported = re.compile(rf"zarr\.json|({arrays})(/zarr\.json|/c(/\d+)*)?")
     for file in path.rglob("*"):
         name = file.relative_to(path).as_posix()
-        if file.name != ".DS_Store" and not (arrays and exported.fullmatch(name)):
+        if file.name != ".DS_Store" and not (exported and exported.fullmatch(name)):
             raise OmniError(
                 f"replacing {path} would delete {name}, which omni did not write: move "
                 f"{name} elsewhere, or "
@@ -283,7 +328,7 @@ def save_tracks(
     if max_sigma is not None:
         if tracks.sigma.size and np.isnan(tracks.sigma).all():
             reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
-        tracks = replace(tracks, visible=tracks.visible & ~(tracks.sigma > max_sigma))
+        tracks = replace(tracks, visible=tracks.visible & ~(tracks.sigma > np.float32(max_sigma)))
     if visible_only:
         visible = tracks.visible[..., None]
         tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))

@@ -21,9 +21,9 @@ import numpy as np
 from omni import __version__
 from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.errors import OmniError
-from omni.geometry.tracks import ARRAY_DTYPES, check_times
+from omni.geometry.tracks import ARRAY_DTYPES, COMPACT_DTYPES, cast_array, check_times
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.registry import check_replaceable
+from omni.io.tracks.registry import check_replaceable, find_format
 from omni.pipeline.inputs.grid import Grid
 from omni.pipeline.run import Run
 from omni.preprocess.cost import format_bytes
@@ -51,6 +51,7 @@ def write_dense(
     exact: bool = False,
     times: np.ndarray | None = None,
     transform: Callable[[Tracks], Tracks] | None = None,
+    all_arrays: bool = False,
     **options: Any,
 ) -> None:
     """Track the points of a grid and save them; see `export` for the arguments.
@@ -70,28 +71,30 @@ def write_dense(
             starts.append(starts[-1] + len(points[rows]))
         checksums.append(hashlib.sha256(points.tobytes()).hexdigest())
     shape = starts[-1], len(times)
-    layout: dict[str, tuple] = {name: (shape, dtype) for name, dtype in ARRAY_DTYPES.items()}
+    file_format = find_format(path, options.get("format", ""))
+    dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES
+    layout: dict[str, tuple] = {name: (shape, dtype) for name, dtype in dtypes.items()}
     layout |= {"tracks": ((*shape, 2), np.float32), "query_points": ((shape[0], 3), np.float32)}
     num_bytes = sum(math.prod(sides) * np.dtype(kind).itemsize for sides, kind in layout.values())
+    output_bytes = max(num_bytes, file_format.position_bytes * math.prod(shape))
     log.info(
         "%s: %s tracks from %d frame%s at %d times, %s of arrays",
         *(path, f"{shape[0]:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
-        format_bytes(num_bytes),
+        format_bytes(output_bytes),
     )
     key = digest(_describe_tracker(run), checksums, starts, times.tolist(), exact)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):
-            _require_space(path, folder, (3 if transform else 2) * num_bytes)
+            _require_space(path, folder, (2 if transform else 1) * num_bytes + output_bytes)
             stage = Stage(folder, key, layout, starts)
             try:
                 _track_batches(run, grid, stage, batch_size, exact, times)
                 check_replaceable(path, options.get("format", ""))
                 with atomic_path(path, folder) as temporary:
                     size, timeline = run.store.video_size, run.store.timeline.at(times)
-                    arrays: dict[str, Any] = stage.arrays
                     _transform_batches(
-                        Tracks(**arrays, size=size, timeline=timeline),
+                        Tracks.from_fields(**stage.arrays, size=size, timeline=timeline),
                         transform,
                         batch_size,
                         folder,
@@ -146,8 +149,9 @@ def _track_batches(
                     bar.update(len(queries))
                 else:
                     tracks = tracker.tracks(queries, times, bar.update)
-                    for name in stage.arrays:
-                        stage.arrays[name][start : start + len(queries)] = getattr(tracks, name)
+                    for name, array in stage.arrays.items():
+                        values = cast_array(getattr(tracks, name), array.dtype)
+                        array[start : start + len(queries)] = values
                     stage.mark_done(batch)
                     stage.flush()
                 batch, start = batch + 1, start + len(queries)
@@ -170,13 +174,14 @@ def _transform_batches(
                     "keep their number and times"
                 )
             for name, array in arrays.items():
-                files[name].write(np.asarray(getattr(batch, name), array.dtype).tobytes())
+                files[name].write(cast_array(getattr(batch, name), array.dtype).tobytes())
             bar.update(len(batch.tracks))
         mapped: dict[str, Any] = {
             name: np.memmap(files[name], array.dtype, "r", shape=array.shape)
             for name, array in arrays.items()
         }
-    return replace(batch, **mapped)  # The transform may have changed the size or the timeline.
+    # The transform may have changed the size or the timeline.
+    return replace(batch, **mapped, compact=tracks.compact)
 
 
 def _require_space(path: Path, folder: Path, num_bytes: int) -> None:

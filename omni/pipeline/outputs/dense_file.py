@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class DenseFile:
-    """The pixels whose tracks the file holds; see `export` for `every`, `grid` and `label`.
+    """The pixels and arrays that the file holds; see `export` for the other attributes.
 
     Attributes:
         numbers: Source frame numbers of the pixels; empty for the default frame.
@@ -32,6 +32,7 @@ class DenseFile:
     every: int | None = None
     grid: int | None = None
     label: int | None = None
+    all_arrays: bool = False
 
     def check(
         self, video: Path, folder: Path | None, config: str | None, overrides: Sequence[str]
@@ -57,6 +58,7 @@ class DenseFile:
             every=self.every,
             grid=self.grid,
             label=self.label,
+            all_arrays=self.all_arrays,
             edits=False,
         )
         return path

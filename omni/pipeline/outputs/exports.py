@@ -60,6 +60,7 @@ def export(
     every: int | None = None,
     masks: MaskSource = None,
     order: QueryOrder = "tyx",
+    all_arrays: bool = False,
     **options: Any,
 ) -> Run:
     """Track points and write them in the format that the file extension selects.
@@ -85,6 +86,8 @@ def export(
         every: Also place the grid in every k-th frame after `frame`.
         masks: Masks to which the grid is restricted; see `Run.dense`.
         order: Convention of an array of queries; see `Run.tracks`.
+        all_arrays: Whether a dense .npz or .zarr file holds every array. By default, it holds
+            compact tracks (see `Tracks`), and `transform` receives those.
         **options: Format options for `Tracks.save`.
 
     Returns:
@@ -113,6 +116,8 @@ def export(
     file_format = find_format(path, options.get("format", ""))
     file_format.writer()  # Fail early if an optional library is missing.
     file_format.check_options(**options)
+    if not dense or file_format.dense_arrays != "either":
+        reject_options("only dense .npz and .zarr files omit arrays", all_arrays=all_arrays)
 
     loaded = as_run(run, device)
     opened = (loaded if edits else loaded.uncorrected()).with_source(source)
@@ -123,10 +128,12 @@ def export(
     selected = select_grid(
         store, lambda: opened.video, stride, default_frame=output.frame, **placement
     )
+    if file_format.name == "shape_of_motion":  # the writer would notice only after the tracking
+        _check_frame_pairs(selected.frames, store.num_frames, times, transform)
     make_folder(path.parent)
     with record_stage(opened.folder, "export"):
         if dense:
-            write_dense(opened, selected, path, exact, times, transform, **options)
+            write_dense(opened, selected, path, exact, times, transform, all_arrays, **options)
             return loaded
         if isinstance(queries, Path | str):
             points, file_names = read_queries(queries, store.timeline, store.video_size)
@@ -163,6 +170,16 @@ def _check_output(
         protect_inputs(path, run, queries, masks, options.get("images"))
     check_replaceable(Path(path), options.get("format", ""))
     return Path(path)
+
+
+def _check_frame_pairs(
+    frames: Sequence[float], num_frames: int, times: np.ndarray | None, transform: object
+) -> None:
+    """Raise `OmniError` unless the tracks lead from the pixels of every frame to every frame."""
+    reason = "Shape of Motion reads tracks between the pixels of all pairs of frames"
+    reject_options(reason, times=times, stabilize=transform)
+    if sorted(frames) != list(range(num_frames)):
+        raise OmniError(f"{reason}: give --every 1, without --frame, --points or --queries")
 
 
 def _track_corrected(
@@ -216,7 +233,7 @@ def convert(
     """Convert a file of tracks to another format.
 
     Args:
-        tracks: Tracks (.npz) from omni, CoTracker or TAPIR.
+        tracks: Tracks (.npz) from omni, CoTracker, TAPIR or MoSca.
         path: Output file, whose extension selects the format.
         size: Frame size (H, W), if the input does not record it.
         **options: Format options for `Tracks.save`.

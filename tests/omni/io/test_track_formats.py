@@ -218,6 +218,12 @@ def read_cotracker(path, tracks):
     return read_prediction(path, tracks)
 
 
+def read_mosca(path, tracks):
+    with np.load(path) as data:
+        assert data["visibility"].dtype == bool and data["tracks"].dtype == np.float32
+        return read_arrays(data["tracks"].swapaxes(0, 1), data["visibility"].T, tracks)
+
+
 def read_npz(path, tracks):
     loaded = Tracks.load(path)
     assert loaded.timeline.names.tolist() == tracks.timeline.names.tolist()
@@ -286,7 +292,7 @@ SUFFIX = {
     for file_format in FORMATS
 }
 ROUND_TRIP_FORMATS = [
-    file_format.name for file_format in FORMATS if file_format.name != "cornerpin"
+    entry.name for entry in FORMATS if entry.name not in ("cornerpin", "shape_of_motion")
 ]
 
 
@@ -545,7 +551,7 @@ def test_max_sigma_and_visible_only_filter_rows(tmp_path):
     assert table.sigma.max() <= 2 and table.frame.min() >= 5 and set(table.name) <= set("abcdefg")
 
 
-@pytest.mark.parametrize("name", [format.name for format in FORMATS if not format.extra])
+@pytest.mark.parametrize("name", [f.name for f in FORMATS if not (f.extra or f.is_folder)])
 def test_every_option_changes_the_file_or_is_rejected(tmp_path, name):
     tracks, path = make_tracks(4 if name == "cornerpin" else 7), tmp_path / "tracks"
     unnamed = np.full_like(tracks.timeline.names, "")
@@ -561,6 +567,74 @@ def test_every_option_changes_the_file_or_is_rejected(tmp_path, name):
             assert f"leave out --{option.replace('_', '-')}" in str(error)
         else:
             assert path.read_bytes() != plain, option
+
+
+@pytest.fixture
+def compact_file(tmp_path):
+    replace(make_tracks(2000, 50), compact=True).save(tmp_path / "compact.npz")
+    return tmp_path / "compact.npz"
+
+
+def test_half_precision_keeps_sigma_positive_and_finite(tmp_path):
+    sigma = np.float32([[0, 1e-12, 0.3, 1e9, np.inf, np.nan]])
+    replace(make_tracks(1, 6), sigma=sigma, compact=True).save(tmp_path / "t.npz")
+    stored = np.load(tmp_path / "t.npz")["sigma"]
+    assert stored.dtype == np.float16
+    np.testing.assert_allclose(stored[0], [0, 2**-14, 0.3, 65504, np.inf, np.nan], rtol=2**-11)
+    assert Tracks.load(tmp_path / "t.npz").select_times(3).covariance.max() == pytest.approx(
+        65504**2
+    )
+
+
+def test_compact_file_is_mapped_and_copied_without_expanding(compact_file, tmp_path, monkeypatch):
+    for module in ("memory", "archives"):
+        monkeypatch.setattr(f"omni.runtime.{module}.available_memory", lambda: 1000)
+    monkeypatch.setattr("omni.runtime.archives._BLOCK_BYTES", 1000)
+    tracemalloc.start()
+    tracks = Tracks.load(compact_file)
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak < 2000 * 50, "less than a byte per position"
+    assert tracks.confidence.shape == (2000, 50) and np.isnan(tracks.visibility).all()
+    tracks.save(tmp_path / "copy.npz")
+    assert (tmp_path / "copy.npz").read_bytes() == compact_file.read_bytes()
+
+
+def test_compact_tracks_gain_no_arrays(compact_file, tmp_path):
+    tracks = Tracks.load(compact_file).subset(slice(3)).select_times(np.arange(9))
+    tracks = Tracks.concatenate([make_tracks(2), tracks]).resized((240, 200))
+    tracks.save(tmp_path / "t.npz")
+    with np.load(tmp_path / "t.npz") as data:
+        assert {name for name in data if data[name].shape[:2] == (5, 9)} == {
+            "tracks",
+            "visible",
+            "sigma",
+        }
+    tracks.save(tmp_path / "t.csv")
+    header, *rows = (line.split(",") for line in (tmp_path / "t.csv").read_text().splitlines()[1:])
+    empty = {name for name, *cells in zip(header, *rows, strict=True) if not any(cells)}
+    assert empty == {"visibility", "confidence", "aspect", "correlation"}
+
+
+@pytest.mark.parametrize("name", ROUND_TRIP_FORMATS)
+def test_compact_tracks_convert_to_every_format(compact_file, tmp_path, name):
+    tracks, path = Tracks.load(compact_file).subset(slice(7)), tmp_path / f"t{SUFFIX[name]}"
+    tracks.save(path, format=name)
+    truth = visible_positions(tracks, FIRST_FRAME_NUMBER.get(name))
+    assert_same_positions(globals()[f"read_{name}"](path, tracks), truth)
+
+
+def test_files_of_mosca_are_read_without_their_depth_and_queries(tmp_path):
+    xyz = np.arange(18, dtype=np.float32).reshape(3, 2, 3)
+    flags = np.array([[0, 1], [1, 1], [1, 0]], bool)
+    np.savez_compressed(tmp_path / "t.npz", tracks=xyz, visibility=flags, queries=np.zeros((1, 3)))
+    tracks = Tracks.load(tmp_path / "t.npz", (20, 20))
+    assert tracks.tracks[1].tolist() == [[3, 4], [9, 10], [15, 16]]
+    assert tracks.visible[1].tolist() == [True, True, False]
+    assert tracks.query_points.tolist() == [[1, 7, 6], [0, 4, 3]]
+    np.savez(tmp_path / "t.npz", tracks=xyz, visibility=flags.T)
+    with pytest.raises(OmniError, match="MoSca"):
+        Tracks.load(tmp_path / "t.npz", (20, 20))
 
 
 def test_resizing_transforms_the_covariance():

@@ -1,9 +1,12 @@
 """Dense tracks and flow: their selection, their files, and resuming an export."""
 
+import csv
+import json
 import logging
 import os
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import cv2
 import numpy as np
@@ -31,7 +34,7 @@ def run(small_store, tmp_path, monkeypatch):
 def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, caplog):
     with caplog.at_level(logging.INFO, "omni"):
         assert run_cli("export", "run", "-o", "d.npz", "--dense", "--grid", 4, "--every", 3) == 0
-    assert "384 tracks" in caplog.text and "0.1 MB" in caplog.text
+    assert "384 tracks" in caplog.text
     tracks = omni.Tracks.load("d.npz")
     np.testing.assert_allclose(tracks.tracks, run.dense([0, 3], 4).tracks, atol=1e-3)
     images = tracks.to_images(3)
@@ -174,12 +177,67 @@ def test_resumed_export_applies_only_its_own_transform(run, tmp_path, monkeypatc
     assert sorted(path.name for path in tmp_path.iterdir()) == ["d.npz", "run"]
 
 
-def test_export_that_does_not_fit_on_the_disk_is_refused(run, tmp_path, monkeypatch):
-    usage = shutil.disk_usage(tmp_path)._replace(free=10**6)
+@pytest.mark.parametrize(
+    ("options", "size", "needed"),
+    [
+        ({}, 0.2, 0.5),
+        ({"all_arrays": True}, 0.6, 1.1),
+        ({"format": "shape_of_motion", "every": 1}, 1.8, 3.2),
+    ],
+)
+def test_export_that_does_not_fit_on_the_disk_is_refused(
+    run, tmp_path, monkeypatch, caplog, options, size, needed
+):
+    usage = shutil.disk_usage(tmp_path)._replace(free=4 * 10**5)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    with pytest.raises(omni.OmniError, match=r"needs 1\.1 MB"):
-        omni.export(run, "d.npz", dense=True)
+    caplog.set_level(logging.INFO, "omni")
+    with pytest.raises(omni.OmniError, match=f"needs {needed} MB"):
+        omni.export(run, "d.npz", dense=True, **options)
+    assert f"{size} MB of arrays" in caplog.text
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
+
+
+def test_file_is_compact_unless_all_arrays_are_requested(run):
+    command = "export", "run", "--grid", 8, "-o"
+    assert run_cli(*command, "compact.npz", "--dense") == run_cli(*command, "sparse.npz") == 0
+    assert run_cli(*command, "all.npz", "--dense", "--all-arrays") == 0
+    assert run_cli("convert", "compact.npz", "-o", "copy.npz") == 0
+    for name, size in {"compact": 11, "copy": 11, "all": 29, "sparse": 29}.items():
+        arrays = [a for a in np.load(f"{name}.npz").values() if a.shape[:2] == (48, 6)]
+        assert sum(array.nbytes for array in arrays) == 48 * 6 * size, name
+    np.testing.assert_allclose(
+        np.load("compact.npz")["sigma"], np.load("all.npz")["sigma"], 1e-3, 1e-4
+    )
+    assert "confidence" not in omni.Tracks.load("compact.npz").to_images()
+    assert run_cli("evaluate", "compact.npz", "all.npz", "-o", "scores.json") == 0
+    scores = json.loads(Path("scores.json").read_text())
+    assert scores["AJ"] == 1 and scores["visibility"] is None
+    assert run_cli(*command, "t.npz", "--all-arrays") == 2
+    assert run_cli(*command, "t.csv", "--dense") == 0
+    assert next(csv.DictReader(Path("t.csv").read_text().splitlines()[1:]))["confidence"]
+
+
+def test_transformed_sigma_does_not_overflow(run):
+    omni.export(
+        run,
+        "d.npz",
+        dense=True,
+        grid=16,
+        transform=lambda tracks: replace(tracks, sigma=tracks.sigma + np.float32(1e6)),
+    )
+    assert (np.load("d.npz")["sigma"] == 65504).all()
+
+
+def test_shape_of_motion_gets_the_true_motion_between_all_frames(run, scene, tmp_path):
+    command = "export", "run", "-o", "pairs", "--format", "shape_of_motion", "--dense", "--grid", 8
+    assert run_cli(*command) == run_cli(*command, "--every", 1, "--times", 0, 1) == 2
+    assert run_cli(*command, "--every", 1) == 0
+    assert len(list(Path("pairs").glob("*.npy"))) == 36
+    pixels = np.load("pairs/00005_00005.npy")[:, :2]
+    assert pixels.tolist() == [[x, y] for y in range(4, 48, 8) for x in range(4, 64, 8)]
+    truth = 2 * scene.track((pixels + 0.5) / 2, 4, 1) - 0.5
+    assert np.median(np.abs(np.load("pairs/00005_00002.npy")[:, :2] - truth)) < 0.2
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["pairs", "run"]
 
 
 def test_flow_is_the_true_motion_and_opencv_reads_its_file(run, scene):
@@ -209,3 +267,6 @@ def test_optimize_writes_dense_tracks_and_checks_the_options_first(tmp_path):
     path = tmp_path / "run" / "dense.npz"
     assert omni.Tracks.load(path).to_images(3)["tracks"].shape == (48, 72, 4, 2)
     assert run_cli("visualize", tmp_path / "run", "-o", tmp_path / "a.mp4", "--tracks", path) == 0
+    assert "confidence" not in np.load(path)
+    assert run_cli(*command, *short, "--dense", "--grid", 8, "--all-arrays") == 0
+    assert "confidence" in np.load(path)

@@ -89,6 +89,17 @@ def test_one_track_corrects_its_query_until_it_is_dropped(run, save):
     assert ball_error(run).max() > 20
 
 
+@pytest.mark.parametrize("layout", ["mosca", "compact"])
+def test_files_of_mosca_and_compact_files_need_no_options(run, tmp_path, layout):
+    arrays = {"tracks": TRACKS.swapaxes(0, 1), "visibility": VISIBLE.T}
+    if layout == "compact":
+        sigma = np.full(VISIBLE.shape, 0.5, np.float16)
+        arrays = {"tracks": np.float32(TRACKS), "visible": VISIBLE, "sigma": sigma}
+    np.savez(tmp_path / "other.npz", **arrays)
+    import_matches(run, tmp_path / "other.npz")
+    assert ball_error(run).max() < 2
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("tracker", ["full", "chains"])
 def test_one_track_survives_the_fit(video, run, save, tracker):

@@ -1,0 +1,35 @@
+"""Export tracks in MoSca's layout: time first, with flags under the name `visibility`.
+
+MoSca truncates positions to integers. In omni's convention, that gives the pixel that contains the
+point, so the positions are written unchanged.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+
+from omni.geometry.tracks import TrackData
+from omni.io.tracks.metadata import require_integer_frames
+
+__all__ = ["write"]
+
+
+def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
+    """Write an `.npz` file with float32 `tracks` (T, N, 2) and bool `visibility` (T, N).
+
+    MoSca ignores the other arrays, which let omni read the file back.
+
+    Raises:
+        OmniError: A time is fractional or repeated.
+    """
+    require_integer_frames(tracks)
+    with open(path, "wb") as file:
+        np.savez(
+            file,
+            tracks=tracks.tracks.swapaxes(0, 1),
+            visibility=tracks.visible.T,
+            query_points=tracks.query_points,
+            size=np.asarray(tracks.size),
+            fps=np.float64(tracks.fps),
+        )
