@@ -29,7 +29,7 @@ from runner import Row, load_or_score, preprocess_clip, run_benchmark
 from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import LongTracks
-from omni.correspondences.tracker import CachedFlowTracker, FlowTracker, SelectionCache
+from omni.correspondences.tracker import FlowTracker
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import Mode, evaluate
 from omni.field.checkpoint import load_checkpoint
@@ -40,12 +40,18 @@ from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimat
 from omni.pipeline.batch.predictions import predict_queries
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
+from omni.pipeline.state.long_tracks import LongTrackFiles
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.trackers.field_alone import FieldAloneTracker
+from omni.tracking.trackers.flow_alone import FlowAloneTracker
+from omni.tracking.trackers.interface import Tracker
+from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.visibility.rules import VisibilityRules
 
 NETWORK_RATES = load_config("omnimotion").optim
 """Learning rates for the components that are networks instead of grids."""
@@ -68,11 +74,10 @@ METRICS = ("AJ", "delta_avg", "OA", "delta_occluded")
 
 
 class Ablation:
-    """Scores variants on one preprocessed clip, which is tracked with flow only once."""
+    """Scores variants on one preprocessed clip."""
 
     def __init__(self, clip: Clip, store: Store, device: torch.device, modes: Sequence[Mode]):
         self.clip, self.store, self.device, self.modes = clip, store, device, modes
-        self._selections: SelectionCache = {}
 
     def score(self, variant: str, config: Config) -> list[Row]:
         """Fit a variant with its settings, and return one row per query mode."""
@@ -106,8 +111,16 @@ class Ablation:
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
         flow = FlowTracker(self.store, config.tracking, device=self.device)
-        cached = CachedFlowTracker(flow, self._selections)
-        predictor = TrackPredictor(cached, field, config.output.chunk, source)
+        tracker: Tracker
+        if field is None:
+            tracker = FlowAloneTracker(flow)
+        elif source == "field":
+            tracker = FieldAloneTracker(field.chain, self.store.size)
+        else:
+            files = LongTrackFiles.plan(self.store, config)
+            tracker = InterpolatingTracker(field.chain, files.read, self.store, flow.for_window)
+        rules = VisibilityRules(flow.scene, None, tracker.device)
+        predictor = TrackPredictor(tracker, rules, config.output.chunk)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)
         scores = evaluate(tracks, self.clip.truth, mode)
         return {name: scores[name] for name in ("mode", *METRICS)}

@@ -29,10 +29,10 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from torchvision.models import optical_flow
 
 from omni.config import Config, FlowConfig, load_config
+from omni.field.handover import BATCH_POSITIONS
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
-from omni.field.motion import BATCH_POSITIONS
 from omni.field.reader import FieldReader, Seeds
 from omni.field.training.optimizer import make_optimizer
 from omni.field.training.sampling import Batch, count_rays

@@ -36,7 +36,6 @@ STAGES = {
     "descriptors": (stages, "write_descriptors"),
     "flow": (stages, "write_flow"),
     "segmentation": (stages, "write_objects"),
-    "flow tracks": (optimize, "export_early_tracks"),
     "long tracks": (optimize, "compute_long_tracks"),
     "fit": (optimize, "fit_field"),
     "export": (optimize, "export_tracks"),

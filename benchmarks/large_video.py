@@ -43,7 +43,7 @@ def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float
         with suppress(psutil.NoSuchProcess):
             family = [process, *process.children(recursive=True)]
             peak = max(peak, sum(member.memory_info().rss for member in family))
-        if first is None and (paths.preliminary.exists() or paths.chains.exists()):
+        if first is None and paths.preliminary.exists():
             first = round(time.monotonic() - start, 1)
         time.sleep(POLL_SECONDS)
     if process.returncode:

@@ -27,8 +27,7 @@ from omni.pipeline.run import Run
 
 
 def score_run(run: Run, truth: Truth, mode: Mode) -> dict[str, float]:
-    """Score a fitted run. All variants share one tracking pass through the flow."""
-    run = run.with_track_reuse()
+    """Score a fitted run."""
 
     def score(source: Run, verify: bool) -> dict:
         track = partial(source.predictor.sparse.tracks, check_appearance=verify)

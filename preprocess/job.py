@@ -321,7 +321,7 @@ class Job:
 
         Args:
             name: Stage name.
-            items: Number of independently resumable items, or their offsets (see `Stage`).
+            items: Number of independently resumable items, or their offsets (see `Store.stage`).
             fill: Function that writes the items.
         """
         key = self.keys[name]

@@ -1,10 +1,10 @@
-"""Calibrate the sigma of the field's tracks on synthetic clips with exact ground truth.
+"""Calibrate the sigma of a fitted run's tracks on synthetic clips with exact ground truth.
 
     python scripts/calibrate_field.py --work runs/field_calibration
 
-Fits the clips and prints new values for `omni.field.motion.SIGMA_COEFFICIENTS`, with the fractions
-of the errors that they cover. No evaluation clip is used. The same command reuses finished fits, so
-use another folder after changing how the field is fitted.
+Fits the clips and prints new values for `SIGMA_COEFFICIENTS` of the field alone and of the default
+tracks, with the fractions of the errors that they cover. No evaluation clip is used. The same
+command reuses finished fits, so use another folder after changing how the field is fitted.
 
 Shapes: M positions.
 """
@@ -13,20 +13,21 @@ import argparse
 from pathlib import Path
 
 import numpy as np
+import torch
 from training_clips import FIELD_CLIPS, add_arguments, make_clips, read_truth
 
-from omni.field.motion import SIGMA_COEFFICIENTS
+from omni.field import motion
 from omni.geometry.coords import inside, tolerance_scale
-from omni.geometry.covariance import standard_deviations
 from omni.pipeline.loading import load
-from omni.tracking.trackers.uncertainty import DISAGREEMENT_WEIGHT
+from omni.runtime.progress import no_progress
+from omni.tracking.trackers import interpolated
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""
 
-NUM_FUSED_QUERIES = 200
-
-ONE_SIGMA_QUANTILE = 0.683
+ONE_SIGMA, TWO_SIGMAS = (1, 0.683), (2, 0.9)
+"""Multiples of sigma, and the fractions of the errors that they should cover. Errors have heavy
+tails, so no sigma meets both. The default tracks, whose error bars users report, get the larger."""
 
 MIN_ERROR = 1e-3
 """Lower clamp on the errors of position and of rendering, which keeps their logarithms finite."""
@@ -37,23 +38,38 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add_arguments(parser)
     parser.set_defaults(work=Path("runs/field_calibration"), set=CLIP_SETTINGS)
-    folders = make_clips(FIELD_CLIPS, parser.parse_args(), fitted=True)
-    terms, errors = map(np.concatenate, zip(*map(collect_errors, folders), strict=True))
-    calibrated = fit_coefficients(terms, errors)
-    for name, coefficients in (("shipped", SIGMA_COEFFICIENTS), ("calibrated", calibrated)):
-        ratio = errors / compute_sigma(coefficients, terms)[:, None]
-        print(f"{name}:", ", ".join(f"{(ratio < k).mean():.1%} within {k} sigma" for k in (1, 2)))
-    print(f"SIGMA_COEFFICIENTS = {calibrated}")
-    coverage = np.mean([measure_fused_coverage(folder) for folder in folders])
-    print(f"fused, at DISAGREEMENT_WEIGHT = {DISAGREEMENT_WEIGHT}: {coverage:.1%} within 2 sigma")
+    parser.add_argument("--clips", nargs="*", help="Names of the clips to use (default: all).")
+    options = parser.parse_args()
+    recipes = [clip for clip in FIELD_CLIPS if not options.clips or clip.name in options.clips]
+    folders = make_clips(recipes, options, fitted=True)
+    trackers = (
+        (motion, collect_errors, ONE_SIGMA),
+        (interpolated, collect_default_errors, TWO_SIGMAS),
+    )
+    for module, collect, target in trackers:
+        terms, errors = map(np.concatenate, zip(*map(collect, folders), strict=True))
+        calibrated = fit_coefficients(terms, errors, target)
+        for name, values in (("shipped", module.SIGMA_COEFFICIENTS), ("calibrated", calibrated)):
+            ratio = errors / compute_sigma(values, terms)[:, None]
+            coverage = (f"{(ratio < k).mean():.1%} within {k} sigma" for k in (1, 2))
+            print(f"{name}:", ", ".join(coverage))
+        print(f"{module.__name__}.SIGMA_COEFFICIENTS = {calibrated}")
 
 
-def measure_fused_coverage(folder: Path) -> float:
-    """Return the fraction of the fused tracks' visible errors that are within two sigma."""
-    queries, truth, visible = (array[:NUM_FUSED_QUERIES] for array in read_truth(folder))
-    tracks = load(folder / "run", "cpu").predictor.tracks(queries)
-    within = np.abs(tracks.tracks - truth) < 2 * standard_deviations(tracks.covariance)
-    return float(within[visible & (tracks.timeline.times != queries[:, :1])].mean())
+def collect_default_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
+    """Do `collect_errors` for the default tracks of a clip's first window, with terms (M, 5)."""
+    run, (queries, truth, _) = load(folder / "run", "cpu"), read_truth(folder)
+    region, tracker = run.store.region, run.predictor.sparse.tracker
+    frames = np.array(tracker.windows.spans[0], float)
+    rows = np.isin(queries[:, 0], frames)
+    queries, truth = queries[rows], region.to_processing(truth[rows, : len(frames)])
+    xy = torch.from_numpy(region.query_positions(queries))
+    state = tracker.start(0, xy, np.float32(queries[:, 0]), no_progress)
+    scored = inside(truth, region.size) & (frames != queries[:, :1])
+    errors = np.abs(tracker.track(state, 0, 0, frames).xy.numpy() - truth)[scored]
+    return tracker.list_sigma_terms(state, 0).numpy()[:, scored].T, errors / tolerance_scale(
+        region.size
+    )
 
 
 def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
@@ -72,19 +88,21 @@ def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
     return np.dstack(terms)[scored], errors
 
 
-def fit_coefficients(terms: np.ndarray, errors: np.ndarray) -> tuple[float, ...]:
-    """Regress the log of the errors (M, 2) on terms (M, 3), and scale the result to cover 68%.
+def fit_coefficients(
+    terms: np.ndarray, errors: np.ndarray, target: tuple[int, float] = ONE_SIGMA
+) -> tuple[float, ...]:
+    """Regress the log of the errors (M, 2) on terms (M, K), and scale the result to meet a target.
 
     The scale is a quantile, which the heavy tails of the errors do not inflate.
     """
     design = np.column_stack([np.ones(len(terms)), terms])
     exponents = np.linalg.lstsq(design, np.log(errors.mean(1).clip(MIN_ERROR)))[0][1:].round(2)
-    factor = np.quantile(errors / np.exp(terms @ exponents)[:, None], ONE_SIGMA_QUANTILE)
+    factor = np.quantile(errors / np.exp(terms @ exponents)[:, None], target[1]) / target[0]
     return float(f"{factor:.3g}"), *exponents.tolist()
 
 
 def compute_sigma(coefficients: tuple[float, ...], terms: np.ndarray) -> np.ndarray:
-    """Compute sigma (M,) from terms (M, 3), as `MotionField.track` does."""
+    """Compute sigma (M,) from terms (M, K), as the trackers do."""
     return coefficients[0] * np.exp(terms @ coefficients[1:])
 
 

@@ -1,8 +1,19 @@
-"""Helpers that create trainers and predictors for videos of a single window."""
+"""Helpers that create trainers, fitted runs and predictors for preprocessed videos."""
 
+import torch
+
+from omni.config import Config
+from omni.correspondences.supervision import track_samples
+from omni.correspondences.tracker import FlowTracker
 from omni.field.motion import MotionField
+from omni.pipeline.run import Run
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.trackers.field_alone import FieldAloneTracker
+from omni.tracking.trackers.flow_alone import FlowAloneTracker
+from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.visibility.rules import VisibilityRules
 
 
 def make_trainer(store, config, checkpoint, device):
@@ -11,6 +22,29 @@ def make_trainer(store, config, checkpoint, device):
     return Fit.plan(store, config, checkpoint).make_trainer(store, device)
 
 
+def fit_run(store, config):
+    """Fit all windows of a store on the CPU, and return its run."""
+    device, run = torch.device("cpu"), Run(store.run, config, "cpu")
+    track_windows(store, config, device)
+    fit = Fit.plan(store, config, run.paths.checkpoint)
+    for index in range(len(fit.windows)):
+        fit.make_trainer(store, device, index).run()
+    return run
+
+
 def get_field(trainer):
     """Return a trainer's field in the form that predictors take."""
     return MotionField.single(trainer.store, trainer.field)
+
+
+def make_predictor(store, field=None, chunk=4096, source="fused", flow=None):
+    """Create the predictor of a run, which uses the flow tracker `flow` alone without a field."""
+    flow = flow or FlowTracker(store)
+    if field is None:
+        tracker = FlowAloneTracker(flow)
+    elif source == "field":
+        tracker = FieldAloneTracker(field.chain, store.size)
+    else:
+        tracks = track_samples(store, Config(), torch.device("cpu"))
+        tracker = InterpolatingTracker(field.chain, lambda _: tracks, store, flow.for_window)
+    return TrackPredictor(tracker, VisibilityRules(flow.scene, flow.matches, tracker.device), chunk)

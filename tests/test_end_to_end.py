@@ -56,7 +56,7 @@ def test_optimize_recovers_the_known_motion(finished):
     for name in ("overlay.mp4", "color.mp4", "depth.mp4"):
         assert len(iio.imread(finished / name, plugin="pyav")) >= 4
     report = json.loads((finished / "report.json").read_text())
-    stages = "preprocess chains long_tracks fit export quality visualize"
+    stages = "preprocess preliminary long_tracks fit export quality visualize"
     assert sorted(report["stages"]) == sorted(stages.split())
     held_out = report["stages"]["fit"]["held_out"]
     assert held_out[-1]["median"] < 0.5
@@ -89,6 +89,8 @@ def test_export_writes_queries_grids_dense_and_fractional_times(finished, tmp_pa
     assert run_cli("export", finished, "-o", out, "--queries", queries) == 0
     tracks = omni.Tracks.load(out)
     assert np.abs(tracks.tracks[0, 5] - [56, 48]).max() < 0.5
+    between = [30, 20] + (np.arange(8)[:, None] - 3.5) * [2, 1]
+    assert np.abs(tracks.tracks[1] - between).max() < 0.5 and tracks.visible[1].all()
     assert run_cli("export", finished, "-o", out, "--dense", "--grid", 2) == 0
     with np.load(out, allow_pickle=False) as data:
         assert data["tracks"].shape == (32 * 48, 8, 2)

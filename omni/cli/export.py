@@ -90,7 +90,7 @@ def export(
         visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
             or mark them as unknown in .flo files.
         edits: Apply the manual corrections from `omni view` and `omni edit`.
-        source: Tracking method. fused combines chained optical flow with the fitted motion field,
+        source: Tracking method. fused combines the run's long tracks with its fitted motion field,
             field uses the field alone, and auto uses the setting output.source.
 
     Examples:

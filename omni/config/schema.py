@@ -186,7 +186,7 @@ class SamplingConfig:
     """
 
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
-    """Largest number of long tracks per window."""
+    """Largest number of long tracks per window. Queries are interpolated between them."""
     tracker: Literal["full", "chains"] = "full"
     """Source of the long tracks. full is the complete tracker, with its selection network, scene
     reconstruction, re-detection and cutouts; chains only links flows, as OmniMotion does."""
@@ -246,16 +246,19 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """Track prediction. Changing these settings repeats neither preprocessing nor the fit."""
+    """The flow tracker. Changing these settings repeats neither preprocessing nor the fit.
+
+    A fitted run needs it only for the queries that no long track explains.
+    """
 
     confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
-    """Confidence above which a point is flagged visible. Ignored if output.source is field."""
+    """Confidence above which a point is flagged visible. Ignored after a fit."""
     visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
     """Visibility probability above which a point is flagged visible even at low confidence; 1
-    disables this rule. Ignored if output.source is field."""
+    disables this rule. Ignored after a fit."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
-    sharp turns. Ignored if output.source is field."""
+    sharp turns."""
     redetection: StrictBool = True
     """Re-detect lost points by their DINOv2 features, if the run has them."""
     reconstruction: StrictBool = True
@@ -268,7 +271,7 @@ class OutputConfig:
     """Tracks and videos that `omni optimize` writes."""
 
     source: TrackSource = "fused"
-    """Source of the tracks. fused combines the tracks from optical flow with those of the fitted
+    """Source of the tracks. fused interpolates the long tracks and combines them with the fitted
     field; field uses only the field."""
     grid: Annotated[Int, Field(ge=1, le=1 << 16)] = 16
     """Spacing of the default query grid in original pixels. It is widened for videos with several

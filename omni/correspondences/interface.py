@@ -3,13 +3,13 @@
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Protocol, Self
 
 import numpy as np
 
 from omni.correspondences.flow.graph import FlowGraph
-from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.geometry.coords import REFERENCE_SIDE_PX, Array
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 
@@ -20,6 +20,7 @@ __all__ = [
     "CUTOUT",
     "FIELD",
     "IMPORTED",
+    "LONG_TRACKS",
     "MIN_SIGMA_PX",
     "NODE",
     "OWN",
@@ -37,10 +38,20 @@ SOURCES = ("flow chain", "camera motion", "static", "neighbor")
 """Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed
 image position, as for logos or lens dirt; a nearby node's chain."""
 
-TRACK_SOURCES = (*SOURCES, "re-detected", "object cutout", "field", "imported tracks")
-"""Names of the values of `Selection.source`: the candidate sources, and then the steps."""
+TRACK_SOURCES = (
+    *SOURCES,
+    "re-detected",
+    "object cutout",
+    "imported tracks",
+    "long tracks",
+    "field",
+)
+"""Names of the values of `Selection.source`: the candidate sources, the steps, and the two
+sources of a fitted run."""
 
-OWN, CAMERA, STATIC, NODE, REDETECTED, CUTOUT, FIELD, IMPORTED = range(len(TRACK_SOURCES))
+OWN, CAMERA, STATIC, NODE, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD = range(
+    len(TRACK_SOURCES)
+)
 
 AGREEMENT_RADIUS_PX = 3.0
 """Distance within which two positions are the same hypothesis, at a 256 px short side."""
@@ -64,16 +75,17 @@ class FrameQueries(ArrayRecord):
     frames: np.ndarray
     xy: np.ndarray
 
-    def __len__(self) -> int:
-        """Return the number of queries."""
-        return len(self.frames)
-
     @classmethod
     def from_points(cls, points: np.ndarray, region: Region, flow_graph: FlowGraph) -> Self:
         """Move valid queries (N, 3), as (t, y, x) in original pixels, to their nearest frames."""
-        frames, xy = np.rint(points[:, 0]).astype(int), region.query_positions(points)
-        between = np.flatnonzero(points[:, 0] != frames)
-        xy[between] = flow_graph.advect_to_nearest_frame(points[between, 0], xy[between])
+        return cls.from_times(points[:, 0], region.query_positions(points), flow_graph)
+
+    @classmethod
+    def from_times(cls, times: np.ndarray, xy: np.ndarray, flow_graph: FlowGraph) -> Self:
+        """Move positions (N, 2) in processing pixels from times (N,) to the nearest frames."""
+        frames, xy = np.rint(times).astype(int), xy.copy()
+        between = np.flatnonzero(times != frames)
+        xy[between] = flow_graph.advect_to_nearest_frame(times[between], xy[between])
         return cls(frames, xy)
 
 
@@ -87,8 +99,6 @@ class Selection(ArrayRecord):
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
         source: (N, T, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
-        disagreement: (N, T) distance between the positions from flow and from the field, up to the
-            radius within which they agree. It is 0 without a field.
     """
 
     xy: np.ndarray
@@ -96,11 +106,6 @@ class Selection(ArrayRecord):
     visibility: np.ndarray
     sigma: np.ndarray
     source: np.ndarray
-    disagreement: np.ndarray = field(default_factory=lambda: np.zeros(()))
-
-    def __post_init__(self) -> None:
-        if not self.disagreement.ndim:
-            self.disagreement = np.zeros_like(self.sigma)
 
     @property
     def quality(self) -> np.ndarray:
@@ -129,7 +134,7 @@ class Step(Protocol):
         """
 
 
-def estimate_inlier_probability(sigma: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+def estimate_inlier_probability(sigma: Array, size: tuple[int, int]) -> Array:
     """Convert sigma, in pixels at `size` (h, w), to the probability of a correct position.
 
     Tracking errors have heavy tails, so they are modeled by a bivariate Student's t distribution

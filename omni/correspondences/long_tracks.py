@@ -1,4 +1,4 @@
-"""The long tracks that supervise the fit, and their split into training and validation tracks.
+"""The long tracks, which supervise the fit and from which the tracks of queries are interpolated.
 
 Shapes: M tracks, T frames. Positions are in processing pixels.
 """
@@ -8,16 +8,14 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
+from omni.correspondences.interface import TRACK_SOURCES
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["MAX_VALUE_PX", "MIN_SUPERVISION_SIGMA_PX", "LongTracks", "Supervision"]
+__all__ = ["MAX_VALUE_PX", "LongTracks", "Supervision"]
 
 MIN_CONFIDENCE = 0.02
 """Confidence below which a position does not supervise the field."""
-
-MIN_SUPERVISION_SIGMA_PX = 0.25
-"""Lower bound on the standard deviation of a supervising track."""
 
 MAX_VALUE_PX = 1e6
 """Upper bound on the magnitude of a position or a standard deviation."""
@@ -30,12 +28,20 @@ class LongTracks(ArrayRecord):
     Attributes:
         xy: (M, T, 2) positions.
         sigma: (M, T) standard deviations in pixels.
-        confidence: (M, T) probability that the point is visible and its position is right.
+        confidence: (M, T) probability that the point is visible and its position is right. It is
+            1 only in the frame in which a sampled track starts.
+        source: (M, T) uint8 origin of each position, as an index into `TRACK_SOURCES`.
     """
 
     xy: Tensor
     sigma: Tensor
     confidence: Tensor
+    source: Tensor
+
+    @property
+    def starts(self) -> Tensor:
+        """(M,) frame in which each track starts."""
+        return self.confidence.argmax(1)
 
     @property
     def is_confident(self) -> Tensor:
@@ -47,11 +53,12 @@ class LongTracks(ArrayRecord):
         shape = (*self.xy.shape[:1], num_frames)
         return bool(
             self.xy.shape == (*shape, 2)
-            and self.sigma.shape == self.confidence.shape == shape
+            and self.sigma.shape == self.confidence.shape == self.source.shape == shape
             and len(self.xy)
             and (self.xy.abs() < MAX_VALUE_PX).all()
-            and ((self.sigma >= MIN_SUPERVISION_SIGMA_PX) & (self.sigma < MAX_VALUE_PX)).all()
+            and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and (self.confidence >= 0).all()
+            and (self.source < len(TRACK_SOURCES)).all()
             and (self.confidence.amax(1) == 1).all()
         )
 

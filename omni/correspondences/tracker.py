@@ -5,7 +5,6 @@ To add a step, write a class with the method `Step.refine`, and list it in `Flow
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
-from copy import deepcopy
 from dataclasses import replace
 from functools import cached_property
 
@@ -25,10 +24,7 @@ from omni.io.tracks.api import Tracks
 from omni.runtime.progress import Progress, no_progress
 from omni.storage.store import Store
 
-__all__ = ["CachedFlowTracker", "FlowTracker", "SelectionCache"]
-
-SelectionCache = dict[bytes, Selection]
-"""Results of `FlowTracker.track`, keyed by the frames and positions of their queries."""
+__all__ = ["FlowTracker"]
 
 
 class FlowTracker:
@@ -56,6 +52,12 @@ class FlowTracker:
         self.store, self.settings, self.matches = store, settings or TrackingConfig(), matches
         self.device, self._network = device or torch.device("cpu"), network
         self.scene = SceneAnalysis(store, self.settings.reconstruction)
+
+    def for_window(self, window: Store) -> "FlowTracker":
+        """Return the same tracker for a result of `select_window` on its store."""
+        if window is self.store:
+            return self
+        return FlowTracker(window, self.settings, self.matches, self.device, self._network)
 
     @cached_property
     def steps(self) -> list[Step]:
@@ -118,27 +120,3 @@ class FlowTracker:
             own = FlowTracker(store, self.settings, device=self.device)
             objects.append(ObjectTracker(cutout, labels, own.scene.flow_graph, own.track_smoothly))
         return objects
-
-
-class CachedFlowTracker(FlowTracker):
-    """Wraps a flow tracker so that it tracks the same batch of queries only once.
-
-    Args:
-        tracker: Tracker of the queries that are not in the cache.
-        cache: Earlier results of this tracker, or of one with the same arguments. It is extended.
-    """
-
-    def __init__(self, tracker: FlowTracker, cache: SelectionCache):
-        super().__init__(
-            tracker.store, tracker.settings, tracker.matches, tracker.device, tracker.network
-        )
-        self.scene, self._tracker, self._cache = tracker.scene, tracker, cache
-
-    def track(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
-        """Return a copy of the cached tracks, since later steps modify them."""
-        key = queries.frames.tobytes() + queries.xy.tobytes()
-        if key in self._cache:
-            progress(len(queries))
-        else:
-            self._cache[key] = self._tracker.track(queries, progress)
-        return deepcopy(self._cache[key])

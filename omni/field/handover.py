@@ -8,16 +8,18 @@ and are kept on the host, until `to_window` converts them.
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 
-from omni.field.reader import SAME_POINT_PX, FieldReader, Seeds
+from omni.field.reader import SAME_POINT_PX, FieldReader, Seeds, WindowTracks
 from omni.field.windows import Windows
 from omni.geometry.coords import tolerance_scale
+from omni.geometry.records import ArrayRecord
 
-__all__ = ["WindowChain"]
+__all__ = ["BATCH_POSITIONS", "FieldPoints", "WindowChain"]
 
 CACHED_WINDOWS = 3
 """Number of windows that are kept in memory."""
@@ -25,7 +27,37 @@ CACHED_WINDOWS = 3
 NUM_HANDOVER_FRAMES = 5
 """Number of frames shared by two windows in which a point may be handed over."""
 
+BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**16, "mps": 2**16}
+"""Number of positions that are evaluated at once, by device type. With wide MLP couplings, each
+takes about 50 kB."""
+
 _CACHE_LOCK = threading.Lock()
+
+
+@dataclass
+class FieldPoints(ArrayRecord):
+    """Points in the field of one window, from which they can be tracked to any of its times.
+
+    Attributes:
+        xy: (N, 2) positions at which they entered the window.
+        time: (N,) times of these positions, counted from the start of the window.
+        depth: (N,) depths there.
+        patch: (N, P, 3) colors around their queries.
+        error: (N,) largest mean rendering error of the windows so far, in noise levels.
+        seam: (N, 2) positions in the outermost frame of the previous window, or else at the query.
+    """
+
+    xy: Tensor
+    time: Tensor
+    depth: Tensor
+    patch: Tensor
+    error: Tensor
+    seam: Tensor
+
+    @property
+    def seeds(self) -> Seeds:
+        """The 3D points."""
+        return Seeds(self.xy, self.time, self.depth)
 
 
 class WindowChain(nn.Module):
@@ -48,7 +80,7 @@ class WindowChain(nn.Module):
         super().__init__()
         self.windows, self._load, self._readers = Windows(spans), load, nn.ModuleDict()
         self.register_buffer("_anchor", torch.zeros(0, device=device), persistent=False)
-        self.get_reader(len(spans) - 1)
+        self.get_reader(0)
 
     @property
     def device(self) -> torch.device:
@@ -58,72 +90,84 @@ class WindowChain(nn.Module):
     def map_points(self, seeds: Seeds, target: Tensor) -> Tensor:
         """Map N points to the times `target` (N,), giving (N, 2) positions; NaN if unreachable."""
         moved, goals = torch.full_like(seeds.xy, torch.nan), np.asarray(target.detach(), float)
-        for window, rows in self.group_by_window(seeds.time):
-            start = self.to_window(seeds.time[rows], window, seeds.xy, seeds.depth)
-            home = Seeds(seeds.xy[rows], start, seeds.depth[rows])
-            for index, entry, reached in self._walk(window, home, goals[rows]):
-                entry = Seeds(*(values[np.flatnonzero(reached)] for values in entry))
-                times = self.to_window(target[rows[reached]], index, *entry)
-                moved[rows[reached]] = self.get_reader(index).move(entry, times)[..., :2]
+        groups = list(self.group_by_window(seeds.time))
+        assigned = [self.windows.assign_times(home, goals[rows]) for home, rows in groups]
+
+        def start(batch: int) -> Seeds:
+            home, rows = groups[batch]
+            time = self.to_window(seeds.time[rows], home, seeds.xy, seeds.depth)
+            return Seeds(seeds.xy[rows], time, seeds.depth[rows])
+
+        routes = [
+            (home, set(to.tolist()) - {-1}) for (home, _), to in zip(groups, assigned, strict=True)
+        ]
+        for batch, window, entry in self.windows.sweep(routes, start, self._hand_over):
+            reached = np.flatnonzero(assigned[batch] == window)
+            entry, rows = Seeds(*(values[reached] for values in entry)), groups[batch][1][reached]
+            times = self.to_window(target[rows], window, *entry)
+            moved[rows] = self.get_reader(window).move(entry, times)[..., :2]
         return moved
 
-    def track_from(
-        self, window: int, xy: np.ndarray, query_times: np.ndarray, times: np.ndarray
-    ) -> Iterator[tuple[np.ndarray, Tensor]]:
-        """Track points (N, 2) from their times (N,) in one window to `times` (M,).
-
-        Yields:
-            The indices (m,) of the times in each window, and the values (N, m, 6) at them: x, y,
-            depth, visibility, occluder and error; see `FieldTracks`.
-        """
-        reader, points = (
-            self.get_reader(window),
-            torch.from_numpy(xy.astype(np.float32)).to(self.device),
+    @torch.no_grad()
+    def start(self, window: int, xy: Tensor, times: Tensor) -> FieldPoints:
+        """Locate queries (N, 2) at times (N,) of a window on the surfaces that they show."""
+        reader, parts = self.get_reader(window), []
+        batches = (
+            values.split(self._count_rows(1)) for values in (xy, self.to_window(times, window))
         )
-        start = self.to_window(torch.from_numpy(query_times), window)
-        seeds = Seeds(points, start, reader.locate(points, start))
-        patch, errors = reader.observe_patch(points, start), dict[int, Tensor]()
-        for index, entry, reached in self._walk(window, seeds, times):
-            reader = self.get_reader(index)
-            errors[index] = reader.measure_error(entry)
-            if index != window:  # a track is no better than in the windows that led to it
-                errors[index] = errors[index].maximum(errors[index + (index < window or -1)])
-            if reached.any():
-                local = self.to_window(torch.from_numpy(times[reached]), index)
-                tracks = reader.track(entry, patch, local)
-                error = errors[index][:, None].expand_as(tracks.depth)
-                parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
-                yield np.flatnonzero(reached), torch.dstack(parts)
+        for points, time in zip(*batches, strict=True):
+            depth, at_query = reader.inspect(points, time)
+            seeds = Seeds(points, time, depth)
+            patch, error = reader.observe_patch(points, time), reader.measure_error(seeds, at_query)
+            parts.append(FieldPoints(*seeds, patch, error, points))
+        return FieldPoints.concatenate(parts)
 
-    def _walk(
-        self, home: int, seeds: Seeds, times: np.ndarray
-    ) -> Iterator[tuple[int, Seeds, np.ndarray]]:
-        """Follow points from their window through all those that lie on the way to `times`.
+    @torch.no_grad()
+    def hand_over(self, points: FieldPoints, window: int, successor: int) -> FieldPoints:
+        """Continue points in the adjacent window."""
+        span = self.windows.spans[window]
+        last = self.to_window(torch.tensor(span[-1 if successor > window else 0]), window)
 
-        Yields:
-            Each window, the points in it, and a mask of the times that it is the first to cover.
-        """
-        remaining = ~self.windows.covers(home, times)
-        yield home, seeds, ~remaining
-        for direction in (-1, 1):
-            window, entry = home, seeds
-            while shared := self.windows.find_shared(window, direction):
-                if not (remaining & ((times - shared[0]) * direction > 0)).any():
-                    break
-                entry = self._hand_over(entry, window, direction, shared)
-                window += direction
-                reached = remaining & self.windows.covers(window, times)
-                remaining = remaining & ~reached
-                yield window, entry, reached
+        def move_on(batch: FieldPoints) -> FieldPoints:
+            seam = self.get_reader(window).move(batch.seeds, last)[..., :2]
+            seeds = self._hand_over(batch.seeds, window, successor)
+            # A track is no better than in the windows that led to it.
+            reader = self.get_reader(successor)
+            error = reader.measure_error(seeds, reader.inspect(seeds.xy, seeds.time)[1])
+            error = error.maximum(batch.error)
+            return FieldPoints(*seeds, batch.patch, error, seam)
 
-    def _hand_over(self, seeds: Seeds, window: int, direction: int, shared: range) -> Seeds:
+        return points.map_batches(move_on, self._count_rows(NUM_HANDOVER_FRAMES))
+
+    @torch.no_grad()
+    def track(self, points: FieldPoints, window: int, home: int, times: np.ndarray) -> WindowTracks:
+        """Track points to the times (M,) that `Windows.assign_times` assigns to their window."""
+        reader, local = self.get_reader(window), self.to_window(torch.from_numpy(times), window)
+        tracks = points.map_batches(
+            lambda batch: reader.track(batch.seeds, batch.patch, local),
+            self._count_rows(len(times)),
+        )
+        if seam := self.windows.find_seam(window, home):
+            # Two windows disagree slightly, so bridge the frame in which this one takes over.
+            elapsed = np.abs(times - seam[0])
+            for column in np.flatnonzero(elapsed < 1).tolist():
+                after = reader.move(points.seeds, self.to_window(torch.tensor(seam[1]), window))
+                tracks.xy[:, column] = points.seam.lerp(after[..., :2], float(elapsed[column]))
+        return tracks
+
+    def _count_rows(self, num_times: int) -> int:
+        """Return the number of points in a batch. Each has several positions even at one time."""
+        return BATCH_POSITIONS[self.device.type] // max(num_times, 8) or 1
+
+    def _hand_over(self, seeds: Seeds, window: int, successor: int) -> Seeds:
         """Continue points in the next window, from the shared frame in which they are seen best.
 
         A point that is occluded in all of them continues with the surface that moves most like it.
         """
-        before, after = self.get_reader(window), self.get_reader(window + direction)
+        before, after = self.get_reader(window), self.get_reader(successor)
+        shared = self.windows.find_shared(window, successor - window)
         frames = torch.from_numpy(np.linspace(shared[0], shared[-1], NUM_HANDOVER_FRAMES).round())
-        old, new = (self.to_window(frames, k) for k in (window, window + direction))
+        old, new = (self.to_window(frames, k) for k in (window, successor))
         seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
         score, best = (seen.visibility / (1 + seen.residual)).max(1)
         leaving = self.to_window(frames, window, *seeds)[best]

@@ -17,17 +17,16 @@ from numpy.typing import ArrayLike
 from torch import Tensor, nn
 
 from omni.errors import OmniError
-from omni.field.handover import WindowChain
+from omni.field.handover import BATCH_POSITIONS, FieldPoints, WindowChain
 from omni.field.model.field import Field
 from omni.field.model.rendering import composite
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.tracks import QueryOrder, check_queries, check_times, convert_queries
-from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 
-__all__ = ["WELL_RENDERED_ERROR", "Band", "FieldTracks", "MotionField", "Surfaces"]
+__all__ = ["WELL_RENDERED_ERROR", "Band", "FieldTracks", "MotionField", "Surfaces", "predict_sigma"]
 
 WELL_RENDERED_ERROR = 1.0
 """Rendering error, in noise levels, below which the field is reliable without further evidence."""
@@ -41,10 +40,6 @@ MAX_ERROR = 10.0
 SIGMA_COEFFICIENTS = (0.501, 0.98, 0.36, 1.66)
 """(a, b, c, d) of `sigma = a error^b elapsed^c exp(d (1 - visibility))`, in pixels at a 256 px
 short side. They are fitted to generated clips by `scripts/calibrate_field.py`."""
-
-BATCH_POSITIONS = {"cpu": 2**14, "cuda": 2**16, "mps": 2**16}
-"""Number of positions that `track` and `render` evaluate at once, by device type. With wide MLP
-couplings, each takes about 50 kB."""
 
 
 class Surfaces(NamedTuple):
@@ -112,7 +107,7 @@ class MotionField(nn.Module):
 
     Depth is an order, not a distance: 0 is nearest. A long video has several canonical volumes, so
     depths and canonical positions are only comparable within `select_volume`. At most three volumes
-    are loaded besides the last one, and only those are among the parameters, which are frozen.
+    are loaded besides the first one, and only those are among the parameters, which are frozen.
 
     Args:
         store: Preprocessed video that the field was fitted to.
@@ -122,6 +117,7 @@ class MotionField(nn.Module):
 
     Attributes:
         frames: Range from the first to the last frame that the field covers.
+        chain: The fields of the windows, for trackers that work in processing pixels.
 
     Examples:
         >>> xy = torch.tensor([[95.0, 103.0]], requires_grad=True)
@@ -143,7 +139,7 @@ class MotionField(nn.Module):
         def load_reader(index: int) -> FieldReader:
             return FieldReader(load(index), store.frames[spans[index].start : spans[index].stop])
 
-        self._chain = WindowChain(spans, load_reader, device)
+        self.chain = WindowChain(spans, load_reader, device)
 
     @classmethod
     def single(cls, store: Store, field: Field) -> Self:
@@ -153,11 +149,11 @@ class MotionField(nn.Module):
     @property
     def device(self) -> torch.device:
         """Device on which the field is evaluated."""
-        return self._chain.device
+        return self.chain.device
 
     def extra_repr(self) -> str:
         """Describe the extent of the field."""
-        return f"frames={self.frames}, volumes={len(self._chain.windows.spans)}"
+        return f"frames={self.frames}, volumes={len(self.chain.windows.spans)}"
 
     def forward(
         self,
@@ -184,12 +180,12 @@ class MotionField(nn.Module):
         """
         depth = self.find_depth(xy, source) if depth is None else depth
         shape, points, sources, targets, depths = self._flatten(xy, source, target, depth)
-        moved = self._chain.map_points(Seeds(points, sources, depths), targets)
-        if len(seams := np.flatnonzero(self._chain.windows.find_seams(_to_array(targets)))):
+        moved = self.chain.map_points(Seeds(points, sources, depths), targets)
+        if len(seams := np.flatnonzero(self.chain.windows.find_seams(_to_array(targets)))):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
             seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
             before, after = (
-                self._chain.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
+                self.chain.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
             )
             moved[seams] = torch.lerp(before, after, self._to_tensor(times.frac()[:, None]))
         moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
@@ -202,10 +198,10 @@ class MotionField(nn.Module):
         """
         shape, points, times = self._flatten(xy, time)
         depth = points.new_full((len(points),), torch.nan)
-        for window, rows in self._chain.group_by_window(times):
+        for window, rows in self.chain.group_by_window(times):
             reader, local = (
-                self._chain.get_reader(window),
-                self._chain.to_window(times[rows], window),
+                self.chain.get_reader(window),
+                self.chain.to_window(times[rows], window),
             )
             batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
             depth[rows] = torch.cat(list(map(reader.locate, *batches)))
@@ -219,8 +215,8 @@ class MotionField(nn.Module):
         """
         window, (shape, points) = self._require_window(time), self._flatten(xy)
         reader, local = (
-            self._chain.get_reader(window),
-            self._chain.to_window(_to_host(time), window),
+            self.chain.get_reader(window),
+            self.chain.to_window(_to_host(time), window),
         )
         rays, _, error = reader.compare(points, local)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
@@ -246,8 +242,8 @@ class MotionField(nn.Module):
         if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
             raise OmniError(f"invalid size {size}: give a positive height and width")
         size = int(sides[0]), int(sides[1])
-        field = self._chain.get_reader(window).field
-        local = self._chain.to_window(_to_host(time), window)
+        field = self.chain.get_reader(window).field
+        local = self.chain.to_window(_to_host(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
         parts = []
         for batch in pixels.split(self._batch_size):
@@ -273,37 +269,39 @@ class MotionField(nn.Module):
         queries = check_queries(queries, store.num_frames, store.region)
         times = np.arange(store.num_frames) if times is None else _to_array(times)
         times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
+        chain, groups = (
+            self.chain,
+            list(self.chain.group_by_window(torch.from_numpy(queries[:, 0]))),
+        )
+        assigned = [chain.windows.assign_times(home, times) for home, _ in groups]
+        routes = [
+            (home, set(to.tolist()) - {-1}) for (home, _), to in zip(groups, assigned, strict=True)
+        ]
+
+        def start(batch: int) -> FieldPoints:
+            home, rows = groups[batch]
+            return chain.start(home, self._to_tensor(xy[rows]), torch.from_numpy(queries[rows, 0]))
+
         # The last axis holds x, y, depth, visibility, occluder and error.
         values = np.empty((len(queries), len(times), 6), np.float32)
         values[..., :2], values[..., 2:] = xy[:, None], (np.nan, 0, np.nan, MAX_ERROR)
-        for window, rows in self._chain.group_by_window(torch.from_numpy(queries[:, 0])):
-            for part in chunk_slices(len(rows), max(1, self._batch_size // max(len(times), 8))):
-                batch = rows[part]
-                for columns, tracks in self._chain.track_from(
-                    window, xy[batch], queries[batch, 0], times
-                ):
-                    values[np.ix_(batch, columns)] = tracks.cpu().numpy()
+        for batch, window, points in chain.windows.sweep(routes, start, chain.hand_over):
+            (home, rows), columns = groups[batch], np.flatnonzero(assigned[batch] == window)
+            tracks = chain.track(points, window, home, times[columns])
+            error = points.error[:, None].expand_as(tracks.depth)
+            parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
+            values[np.ix_(rows, columns)] = torch.dstack(parts).cpu().numpy()
         depth, visibility, occluder, error = np.moveaxis(values[..., 2:], -1, 0)
-        a, b, c, d = SIGMA_COEFFICIENTS
-        growth = np.abs(times - queries[:, :1]) ** c * np.exp(d * (1 - visibility))
-        sigma = (
-            a
-            * np.maximum(error, MIN_ERROR) ** b
-            * growth
-            * tolerance_scale(store.size)
-            / store.region.scale
-        )
+        terms = map(_to_host, (error, np.abs(times - queries[:, :1]), visibility))
+        sigma = predict_sigma(*terms).numpy() * tolerance_scale(store.size) / store.region.scale
         positions = store.region.to_original(values[..., :2])
-        if (seams := self._chain.windows.find_seams(times)).any():
-            bridged = self(queries[:, None, :0:-1], queries[:, :1], times[seams]).cpu().numpy()
-            positions[:, seams] = np.where(np.isnan(bridged), positions[:, seams], bridged)
-        return FieldTracks(positions, visibility, sigma.astype(np.float32), error, depth, occluder)
+        return FieldTracks(positions, visibility, sigma, error, depth, occluder)
 
     def covers(self, time: float) -> bool:
         """Return whether the field exists at a time. It lacks single-frame shots, for example."""
         in_video = 0 <= time <= self._store.num_frames - 1
         return bool(
-            in_video and self._chain.windows.covers(int(self._chain.windows.find(time)), time)
+            in_video and self.chain.windows.covers(int(self.chain.windows.find(time)), time)
         )
 
     def select_volume(self, time: float) -> "MotionField":
@@ -313,15 +311,15 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time.
         """
         window = self._require_window(time)
-        span, reader = self._chain.windows.spans[window], self._chain.get_reader(window)
+        span, reader = self.chain.windows.spans[window], self.chain.get_reader(window)
         view = copy.copy(self)
-        view._modules = {"_chain": WindowChain([span], lambda _: reader, self.device)}
+        view._modules = {"chain": WindowChain([span], lambda _: reader, self.device)}
         view.frames = span
         return view
 
     def list_volumes(self) -> list[float]:
         """List one time for each canonical volume, by which `select_volume` selects it."""
-        return self._chain.windows.list_centers()
+        return self.chain.windows.list_centers()
 
     def list_bands(self, time: float) -> list[Band]:
         """List the depth bands at a time, from front to back.
@@ -329,7 +327,7 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The field does not cover the time.
         """
-        bands = self._chain.get_reader(self._require_window(time)).field.bijection.bands
+        bands = self.chain.get_reader(self._require_window(time)).field.bijection.bands
         rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
         return sorted({Band(*row) for row in rows})
 
@@ -346,7 +344,7 @@ class MotionField(nn.Module):
                 f"the field does not cover time {time:g}: check `field.covers(time)` first, and "
                 "run `omni fit` if the fit is unfinished"
             )
-        return int(self._chain.windows.find(time))
+        return int(self.chain.windows.find(time))
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
         return (values.float() if isinstance(values, Tensor) else _to_host(values)).to(self.device)
@@ -374,6 +372,18 @@ class MotionField(nn.Module):
                 check_times(times.detach().numpy().ravel(), self._store.num_frames)
         points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
         return shape, points, *(part.expand(shape).flatten() for part in values)
+
+
+def predict_sigma(error: Tensor, elapsed: Tensor, visibility: Tensor) -> Tensor:
+    """Predict the standard deviation (...) of the field's positions, at a 256 px short side.
+
+    Args:
+        error: (...) rendering error of their tracks, in noise levels.
+        elapsed: (...) time since the query, in frames.
+        visibility: (...) probability that the points are visible.
+    """
+    a, b, c, d = SIGMA_COEFFICIENTS
+    return a * error.clamp(min=MIN_ERROR) ** b * elapsed**c * (d * (1 - visibility)).exp()
 
 
 def _to_host(values: ArrayLike | Tensor) -> Tensor:

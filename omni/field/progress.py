@@ -108,7 +108,7 @@ def read_fit_progress(
 
 def load_windows(
     checkpoint: Path, state: dict[str, Any], store: Store, device: torch.device
-) -> tuple[MotionField, Config, int]:
+) -> tuple[MotionField, Config, int, bool]:
     """Open the windows that have been saved so far, up to the first missing or damaged one.
 
     Args:
@@ -118,7 +118,8 @@ def load_windows(
         device: Device of the field.
 
     Returns:
-        The field, the settings it was trained with, and the step counted over all windows.
+        The field, the settings it was trained with, the step counted over all windows, and whether
+        all of them are finished.
 
     Raises:
         OmniError: The checkpoint is inconsistent, or does not match the video.
@@ -132,7 +133,8 @@ def load_windows(
     size, key = store.size, state["key"]
     field, config, step = load_field(checkpoint, len(spans[0]), size, device, state)
     later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
-    steps = [step, *(saved["step"] for saved in later if saved)]
+    progress = [(step, state["finished"]), *((s["step"], s["finished"]) for s in later if s)]
+    steps, finished = zip(*progress, strict=True)
 
     def load(index: int) -> Field:
         if index == 0:
@@ -142,4 +144,5 @@ def load_windows(
             return load_field(path, len(spans[index]), size, device, saved)[0]
         raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
-    return MotionField(store, spans[: len(steps)], load, device), config, sum(steps)
+    motion = MotionField(store, spans[: len(steps)], load, device)
+    return motion, config, sum(steps), len(steps) == len(spans) and all(finished)

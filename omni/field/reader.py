@@ -8,6 +8,7 @@ Shapes: T frames, K depth knots, N points, M times, S samples per ray, P points 
 Positions are in processing pixels, and times count from the start of the window.
 """
 
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
@@ -16,8 +17,9 @@ from torch import Tensor, nn
 
 from omni.field.model.field import Field, Rays
 from omni.field.model.rendering import composite
+from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import inside, tolerance_scale
-from omni.geometry.splines import locate_cells
+from omni.geometry.records import ArrayRecord
 
 __all__ = ["FieldReader", "Seeds", "WindowTracks", "estimate_noise"]
 
@@ -33,6 +35,9 @@ MIN_COLOR_LIKELIHOOD = 1e-3
 SAME_POINT_PX = 3.0
 """Distance within which a sample maps back to the query, at a 256 px short side. Such a sample
 lies on the same surface, so it does not occlude the query."""
+
+PATCH_OFFSETS = (0.0, 0), (1, 0), (0, 1), (-1, 0), (0, -1), (1, 1), (-1, 1), (-1, -1), (1, -1)
+"""Points (x, y) of a 3 x 3 patch, starting with its center and the two axes."""
 
 PATCH_SPACING_PX = 2.0
 """Spacing of the 3 x 3 patch whose appearance is compared, at a 256 px short side."""
@@ -71,7 +76,8 @@ class Seeds(NamedTuple):
     depth: Tensor
 
 
-class WindowTracks(NamedTuple):
+@dataclass
+class WindowTracks(ArrayRecord):
     """Tracks at M times of one window.
 
     Attributes:
@@ -107,16 +113,19 @@ class FieldReader(nn.Module):
         buffers = {
             "frames": torch.from_numpy(frames),
             "noise": torch.tensor([estimate_noise(frame) for frame in frames]),
-            "offsets": torch.tensor([(x, y) for x in (0.0, -1, 1) for y in (0.0, -1, 1)]),
+            "offsets": torch.tensor(PATCH_OFFSETS),
         }
         for name, values in buffers.items():
             self.register_buffer(name, values.to(field.gain.device), persistent=False)
 
     def move(self, seeds: Seeds, times: Tensor) -> Tensor:
         """Map points to times that broadcast against them, giving (..., 3) x, y and depth."""
+        return self.field.bijection.inverse(self.to_canonical(seeds), times)
+
+    def to_canonical(self, seeds: Seeds) -> Tensor:
+        """Map points to their positions (..., 3) in the canonical volume."""
         depth = seeds.depth.expand(seeds.xy.shape[:-1])[..., None]
-        canonical = self.field.bijection(torch.cat([seeds.xy, depth], -1), seeds.time)
-        return self.field.bijection.inverse(canonical, times)
+        return self.field.bijection(torch.cat([seeds.xy, depth], -1), seeds.time)
 
     def compare(self, xy: Tensor, times: Tensor) -> tuple[Rays, Tensor, Tensor]:
         """Cast rays at positions (..., 2), and compare them with the nearest frames.
@@ -134,47 +143,48 @@ class FieldReader(nn.Module):
 
     def observe(self, xy: Tensor, times: Tensor) -> Tensor:
         """Interpolate the colors (..., 3) in [0, 1] of the nearest frames at positions (..., 2)."""
-        (height, width), pixels = self.field.size, self.frames.flatten(0, 2)
-        column, a = locate_cells(xy[..., 0] - 0.5, max(width, 2))
-        row, b = locate_cells(xy[..., 1] - 0.5, max(height, 2))
-        first = (self.field.find_frames(times) * height + row) * width + column
-        index = torch.stack([first, first + 1, first + width, first + width + 1])
-        corners = pixels.index_select(0, index.flatten().clamp(max=len(pixels) - 1))
-        left, right = corners.view(2, 2, *first.shape, 3).float().unbind(1)
-        upper, lower = torch.lerp(left, right, a[..., None])
-        return torch.lerp(upper, lower, b[..., None]) / 255
+        return sample_video(self.frames, xy, self.field.find_frames(times)) / 255
 
     def observe_patch(self, xy: Tensor, times: Tensor) -> Tensor:
-        """Return the colors (P, N, 3) around points (N, 2), by which `track` recognizes them."""
-        return self.observe(self._surround(xy, PATCH_SPACING_PX), times)
+        """Return the colors (N, P, 3) around points (N, 2), by which `track` recognizes them."""
+        return self.observe(self._surround(xy, PATCH_SPACING_PX), times).transpose(0, 1)
+
+    def locate(self, xy: Tensor, times: Tensor) -> Tensor:
+        """Find the depth (N,) of the surface that is visible at points (N, 2) at times (N,)."""
+        return self.inspect(xy, times)[0]
 
     @torch.no_grad()
-    def locate(self, xy: Tensor, times: Tensor) -> Tensor:
-        """Find the depth (N,) of the surface that is visible at points (N, 2) at times (N,).
+    def inspect(self, xy: Tensor, times: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the visible depth (N,) and the rendering error (N,) at points (N, 2).
 
         The neighboring pixels vote too, because the color of one pixel is ambiguous. Depths are
         averaged only around the strongest knot, because there is nothing between two bands.
         """
         bands = self.field.bijection.bands
-        rays, posterior, _ = self.compare(self._surround(xy, 1.0), times)
+        rays, posterior, residual = self.compare(self._surround(xy, 1.0), times)
         votes = posterior.new_zeros(len(bands), *posterior.shape[1:])
         votes = votes.scatter_add_(0, rays.depth.long(), posterior).sum(1)
         knots, band = torch.arange(len(bands), device=xy.device)[:, None], bands.limits[:, :1]
         best = ((band == band.T).float() @ votes + votes / 2).argmax(0)
         votes *= (band == band[best].T) & ((knots - best).abs() <= 1)
-        return best + (votes * (knots - best)).sum(0) / votes.sum(0).clamp(min=1e-9)
+        depth = best + (votes * (knots - best)).sum(0) / votes.sum(0).clamp(min=1e-9)
+        return depth, residual.mean(0)
 
     @torch.no_grad()
     def track(self, seeds: Seeds, patch: Tensor, times: Tensor) -> WindowTracks:
         """Track points to times (M,), given their appearance `patch` from `observe_patch`."""
         xy, time, depth = (values[:, None] for values in seeds)
-        paths = self.move(Seeds(self._surround(xy, PATCH_SPACING_PX), time, depth), times)
-        path = paths[0, ..., :2]
+        # The patch is small enough to move affinely, so its center and two neighbors give it.
+        moved = self.move(Seeds(self._surround(xy, PATCH_SPACING_PX)[:3], time, depth), times)
+        path, right, down = moved[..., :2].contiguous()
+        x, y = self.offsets.T[..., None, None, None]
+        paths = path.addcmul(x, right - path).addcmul_(y, down - path)
         rays, posterior, residual = self.compare(path, times)
         returned = self.field.bijection.inverse(rays.canonical, time)[..., :2]
         foreign = posterior * ((returned - xy).norm(dim=-1) > SAME_POINT_PX * self._scale)
         covered = foreign.sum(0)
-        difference = (self.observe(paths[..., :2], times) - patch[:, :, None]).abs().mean(-1)
+        patch = patch.transpose(0, 1)
+        difference = (self.observe(paths, times) - patch[:, :, None]).abs().mean(-1)
         tolerance = PATCH_TOLERANCE * self._look_up_noise(times)
         change = difference.median(0).values / (tolerance + patch.std(0).mean(-1, keepdim=True))
         evidence = covered + APPEARANCE_WEIGHT * change
@@ -182,24 +192,24 @@ class FieldReader(nn.Module):
         occluder = rays.depth.gather(0, foreign.max(0, keepdim=True).indices)[0]
         return WindowTracks(
             xy=path,
-            depth=paths[0, ..., 2],
+            depth=moved[0, ..., 2],
             visibility=visibility * inside(path, self.field.size),
             occluder=occluder.masked_fill(covered < 0.5, torch.nan),
             residual=residual,
         )
 
     @torch.no_grad()
-    def measure_error(self, seeds: Seeds) -> Tensor:
+    def measure_error(self, seeds: Seeds, at_query: Tensor) -> Tensor:
         """Return the mean rendering error (N,) along the tracks of points, in noise levels.
 
         It is measured in fixed frames, so it does not depend on the times that are requested.
+        `at_query` (N,) is the error that `inspect` finds at the points.
         """
         count, last = min(NUM_PROBE_FRAMES, self.field.num_frames), self.field.num_frames - 1
         probes = torch.arange(count, device=seeds.xy.device) * last // (count - 1)
         xy, time, depth = (values[:, None] for values in seeds)
         path = self.move(Seeds(xy, time, depth), probes)[..., :2]
         residual, in_frame = self.compare(path, probes)[2], inside(path, self.field.size)
-        at_query = self.compare(self._surround(seeds.xy, 1.0), seeds.time)[2].mean(0)
         along = ((in_frame * residual).sum(1) + at_query) / (in_frame.sum(1) + 1)
         return torch.maximum(along, QUERY_ERROR_WEIGHT * at_query)
 

@@ -4,10 +4,13 @@ The center of the top-left pixel is at (0.5, 0.5).
 """
 
 import numpy as np
+import torch
+from torch import Tensor
 
+from omni.geometry.splines import locate_cells
 from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["sample_colors", "sample_flows"]
+__all__ = ["sample_colors", "sample_flows", "sample_video"]
 
 
 def sample_flows(
@@ -99,6 +102,55 @@ def _fill_colors(
                     upper += right * (np.float32(image[y0, x1, c]) - upper)
                     lower += right * (np.float32(image[y1, x1, c]) - lower)
                     colors[n, k, p, c] = np.rint(upper + down * (lower - upper))
+
+
+def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
+    """Sample a video bilinearly on its device, differentiably in the positions.
+
+    Args:
+        video: (T, h, w, 3) uint8 frames.
+        xy: (..., 2) float32 positions.
+        frames: (...) valid frame indices, which are broadcast against the positions.
+
+    Returns:
+        (..., 3) float32 colors in gray levels.
+    """
+    shape = np.broadcast_shapes(xy.shape[:-1], frames.shape)
+    if video.device.type == "cpu" and not xy.requires_grad:
+        colors = torch.empty(*shape, 3, dtype=torch.float32)
+        _fill_video_samples(
+            as_input(video.numpy()),
+            as_input(xy.expand(*shape, 2).reshape(-1, 2).numpy(), np.float32),
+            as_input(frames.expand(shape).reshape(-1).numpy()),
+            colors.view(-1, 3).numpy(),
+        )
+        return colors
+    (height, width), pixels = video.shape[1:3], video.flatten(0, 2)
+    column, a = locate_cells(xy[..., 0] - 0.5, max(width, 2))
+    row, b = locate_cells(xy[..., 1] - 0.5, max(height, 2))
+    first = (frames * height + row) * width + column
+    right, down = min(width - 1, 1), min(height - 1, 1) * width
+    index = torch.stack([first, first + right, first + down, first + down + right])
+    corners = pixels.index_select(0, index.flatten())
+    start, end = corners.view(2, 2, *shape, 3).float().unbind(1)
+    upper, lower = torch.lerp(start, end, a[..., None])
+    return torch.lerp(upper, lower, b[..., None])
+
+
+@kernel
+def _fill_video_samples(
+    video: np.ndarray, xy: np.ndarray, frames: np.ndarray, colors: np.ndarray
+) -> None:
+    half = np.float32(0.5)
+    for n in range(len(xy)):
+        t = np.uint32(min(max(frames[n], 0), len(video) - 1))
+        x0, x1, right = _bracket(xy[n, 0] - half, video.shape[2])
+        y0, y1, down = _bracket(xy[n, 1] - half, video.shape[1])
+        for c in range(3):
+            upper, lower = np.float32(video[t, y0, x0, c]), np.float32(video[t, y1, x0, c])
+            upper += right * (np.float32(video[t, y0, x1, c]) - upper)
+            lower += right * (np.float32(video[t, y1, x1, c]) - lower)
+            colors[n, c] = upper + down * (lower - upper)
 
 
 @kernel

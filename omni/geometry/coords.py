@@ -28,6 +28,7 @@ __all__ = [
     "grid_queries",
     "inside",
     "length",
+    "locate_pixels",
     "make_coarse_grid",
     "normalize",
     "pixel_centers",
@@ -123,6 +124,16 @@ def inside(xy: Array, size: tuple[int, int]) -> Array:
     """
     x, y = xy[..., 0], xy[..., 1]
     return (x >= 0) & (x <= size[1]) & (y >= 0) & (y <= size[0])
+
+
+def locate_pixels(xy: Tensor, size: tuple[int, int]) -> tuple[Tensor, Tensor]:
+    """Return the row and the column (...) of positions (..., 2), clamped to `size` (H, W).
+
+    >>> [int(index) for index in locate_pixels(torch.tensor([7.9, -3.0]), (4, 10))]
+    [0, 7]
+    """
+    x, y = xy.nan_to_num().unbind(-1)
+    return y.clamp(0, size[0] - 1).long(), x.clamp(0, size[1] - 1).long()
 
 
 def length(vectors: np.ndarray) -> np.ndarray:

@@ -1,12 +1,14 @@
 """Base class for records of parallel arrays."""
 
-from collections.abc import Sequence
-from typing import Any, Self
+from collections.abc import Callable, Sequence
+from typing import Any, Self, TypeVar
 
 import numpy as np
 import torch
 
 __all__ = ["ArrayRecord"]
+
+_Record = TypeVar("_Record", bound="ArrayRecord")
 
 
 class ArrayRecord:
@@ -20,7 +22,11 @@ class ArrayRecord:
     Queries(frames=array([1, 0, 1]))
     """
 
-    def subset(self, index: slice | np.ndarray) -> Self:
+    def __len__(self) -> int:
+        """Return the number of rows."""
+        return len(next(iter(vars(self).values())))
+
+    def subset(self, index: slice | np.ndarray | torch.Tensor) -> Self:
         """Select rows of every field, recursing into nested records and preserving None."""
 
         def select(values: Any) -> Any:
@@ -32,6 +38,21 @@ class ArrayRecord:
 
     @classmethod
     def concatenate(cls, parts: Sequence[Self]) -> Self:
-        """Concatenate records along the first axis. All fields must be arrays or tensors."""
-        fields = zip(*(vars(part).values() for part in parts), strict=True)
-        return cls(*(torch.cat(v) if torch.is_tensor(v[0]) else np.concatenate(v) for v in fields))
+        """Concatenate records along the first axis; see `subset` for nested records and None."""
+
+        def join(values: Sequence[Any]) -> Any:
+            if values[0] is None:
+                return None
+            if isinstance(values[0], ArrayRecord):
+                return values[0].concatenate(values)
+            return torch.cat(list(values)) if torch.is_tensor(values[0]) else np.concatenate(values)
+
+        return cls(*map(join, zip(*(vars(part).values() for part in parts), strict=True)))
+
+    def map_batches(self, process: Callable[[Self], _Record], size: int) -> _Record:
+        """Apply a function to batches of at most `size` rows, and concatenate its results."""
+        size = max(1, size)
+        if len(self) <= size:
+            return process(self)
+        parts = [process(self.subset(slice(k, k + size))) for k in range(0, len(self), size)]
+        return parts[0].concatenate(parts)

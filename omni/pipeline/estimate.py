@@ -11,7 +11,11 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from omni.config import Config
-from omni.correspondences.supervision import MAX_QUERIES_PER_FRAME, QUERY_INTERVAL_FRAMES
+from omni.correspondences.supervision import (
+    FIRST_SET_FRACTION,
+    MAX_QUERIES_PER_FRAME,
+    QUERY_INTERVAL_FRAMES,
+)
 from omni.errors import OmniError
 from omni.field.progress import read_fit_progress
 from omni.field.training.initialization.warm_start import RAYS_FACTOR
@@ -41,7 +45,7 @@ SECONDS = {
     "cutouts": 0.25,  # per frame and unit of `objects.cutouts`, on a typical video
     "chains": 6e-6,  # per point and frame
     "tracker": 1.1e-4,  # per point and frame
-    "field tracks": 1.5e-5,  # per point and frame
+    "fitted tracks": 4e-5,  # per point and frame
     "pseudo-depth": 2e-5,  # per long track and frame
     "initial volume": 1.9,  # per megapixel of a frame
     "sample": 1.1e-6,  # per sample of a training step
@@ -164,7 +168,8 @@ def estimate_run(
     cutouts = frames * config.objects.cutouts * pending.get("cutouts", 0)
     grid = math.prod(extent) / choose_grid_stride(config.output, extent, frames) ** 2
     positions = frames * (grid if queries is None else len(queries))
-    preliminary = positions if outputs and outputs.previews and work.segments else 0
+    is_slow = outputs and outputs.previews and (work.segments or outputs.fit)
+    preliminary = positions if is_slow else 0
 
     def plan(name: str, seconds: float, calibrated: bool = True) -> Phase:
         return Phase({name: seconds * pending.get(name, 0)}, calibrated=calibrated)
@@ -184,16 +189,16 @@ def estimate_run(
     caveats += ["a guess for this flow provider"] * (not is_known)
     caveats += ["a guess for a GPU"] * on_gpu
     if outputs:
-        fits, fused = outputs.fit, config.output.source == "fused"
-        tracking = SECONDS["tracker"] * positions * host * (fused or not fits)
-        before_fit = not fits or outputs.previews
-        phases.append(Phase({"chaining flow": tracking * before_fit}))
         memory += BYTES["position"] * positions
-        disk += BYTES["stored position"] * positions * (fits + (before_fit and tracking > 0))
-        if fits:
+        disk += BYTES["stored position"] * positions
+        if not outputs.fit:
+            phases.append(Phase({"chaining flow": SECONDS["tracker"] * positions * host}))
+        else:
             fit = _estimate_fit(work, config, steps, slowdown, cores)
-            export = tracking * (not before_fit) + SECONDS["field tracks"] * positions * device
-            phases += [*fit.phases, Phase({"export": export})]
+            phases += [
+                *fit.phases,
+                Phase({"export": SECONDS["fitted tracks"] * positions * device}),
+            ]
             memory, disk = memory + fit.memory, disk + fit.disk
         if outputs.previews:
             video = decoding + SECONDS["encoding"] * source_megapixels * host
@@ -253,7 +258,10 @@ def _estimate_fit(
     sample *= length * left * training
     track_rays, flow_rays, color_rays = count_rays(config.sampling, work.size)
     rays = 2 * (track_rays + flow_rays) + color_rays
-    tracks = min(config.sampling.num_tracks, MAX_QUERIES_PER_FRAME * length / QUERY_INTERVAL_FRAMES)
+    tracks = min(
+        config.sampling.num_tracks,
+        (1 + FIRST_SET_FRACTION) * MAX_QUERIES_PER_FRAME * length / QUERY_INTERVAL_FRAMES,
+    )
     tracker = SECONDS["tracker" if config.sampling.tracker == "full" else "chains"]
     # The long tracks of all windows are finished before the first step.
     long_tracks = Phase(

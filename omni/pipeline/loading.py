@@ -64,7 +64,7 @@ def load(
     paths, store = RunPaths(folder), Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
         state = load_checkpoint(paths.checkpoint)
-        _, config, _ = load_windows(paths.checkpoint, state, store, torch.device("cpu"))
+        config = load_windows(paths.checkpoint, state, store, torch.device("cpu"))[1]
     else:
         config = resolve_settings(folder)
     opened = Run(folder, config, inference_device(config, device), video)

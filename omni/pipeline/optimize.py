@@ -17,7 +17,7 @@ from omni.pipeline.stages.matches import Layout, Matches, MatchesOrder, import_m
 from omni.pipeline.stages.preprocessing import preprocess
 from omni.pipeline.stages.request import Request, Video, open_requested_video
 from omni.pipeline.stages.trackers import Tracker
-from omni.pipeline.stages.tracks import export_early_tracks, export_tracks, write_previews
+from omni.pipeline.stages.tracks import export_tracks, write_previews
 from omni.pipeline.stages.workers import share_workers
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.executor import Executor
@@ -35,20 +35,18 @@ def run_stages(request: Request) -> Run:
     run, inputs = open_requested_video(request)
     cluster, video = request.cluster, inputs.video
     view = run if request.fit else run.without_fit()  # `track` ignores an earlier fit
-    exporting = run.with_track_reuse() if request.fit else view  # both exports share their work
     with lock_run(run.folder), ExitStack() as progress_display:
         with share_workers(run, video if request.fit and not cluster else None):
             # 2. Frames, optical flow and objects: store/
             preprocess(run, inputs, cluster, progress_display, request.outputs)
             if request.fit:
                 import_matches(run, request.matches, request.tracker, request.layout, video)
-                export_early_tracks(exporting, request)
                 # 3. Correspondences: long_tracks/
                 compute_long_tracks(run, cluster)
                 # 4. Field: checkpoint.pt
                 fit_field(run, cluster)
         # 5. Tracks: tracks.npz, or chains.npz without a fit
-        export_tracks(exporting, request)
+        export_tracks(view, request)
         if request.refit:
             fit_field(run, cluster, refit=True)
         # 6. Quality summary and previews: report.json, overlay.mp4, tensorboard/

@@ -6,7 +6,7 @@ import numpy as np
 
 from omni.geometry.region import Region
 from omni.io.flo import Flow
-from omni.runtime.progress import progress_bar
+from omni.runtime.progress import Progress, progress_bar
 from omni.runtime.threads import chunk_slices
 from omni.tracking.edits.predictor import CorrectedPredictor
 
@@ -15,7 +15,8 @@ __all__ = ["compute_flows"]
 _MAX_VECTORS = 1 << 27
 """Number of flow vectors, 9 bytes each, that are held at once. More targets take another pass."""
 
-_PIXELS_PER_BATCH = 1 << 14
+_MAX_CORRECTED_POSITIONS = 1 << 22
+"""Number of positions to which manual corrections are applied at once."""
 
 
 def compute_flows(
@@ -29,12 +30,27 @@ def compute_flows(
             times = np.array(targets[group], np.float64)
             flow = np.empty((len(times), len(points), 2), np.float32)
             visible = np.empty(flow.shape[:2], bool)
-            for rows in chunk_slices(len(points), _PIXELS_PER_BATCH):
-                tracks = predictor.tracks(points[rows], times, bar.update)
-                flow[:, rows] = tracks.tracks.swapaxes(0, 1) - points[rows, :0:-1]
-                visible[:, rows] = tracks.visible.T
+            for rows, columns, xy, flags in _track_pixels(predictor, points, times, bar.update):
+                flow[columns, rows] = xy.swapaxes(0, 1) - points[rows, :0:-1]
+                visible[columns, rows] = flags.T
             for vectors, flags in zip(flow, visible, strict=True):
                 yield Flow(
                     region.paste(vectors.reshape(*region.extent, 2), np.nan),
                     region.paste(flags.reshape(region.extent)),
                 )
+
+
+def _track_pixels(
+    predictor: CorrectedPredictor, points: np.ndarray, times: np.ndarray, progress: Progress
+) -> Iterator[tuple[slice, np.ndarray | slice, np.ndarray, np.ndarray]]:
+    """Yield rows of points (N, 3) and columns of times (M,), with their positions and flags."""
+    if predictor.corrections.edits:  # they need every frame of a track at once
+        size = max(1, _MAX_CORRECTED_POSITIONS // predictor.sparse.store.num_frames)
+        for rows in chunk_slices(len(points), size):
+            tracks = predictor.tracks(points[rows], times, progress)
+            yield rows, slice(None), tracks.tracks, tracks.visible
+        return
+    blocks = predictor.uncorrected.plan(points, times)
+    for index, estimate in predictor.uncorrected.compute(points, times, blocks, progress):
+        xy, visible = predictor.uncorrected.to_arrays(estimate, ("tracks", "visible")).values()
+        yield blocks[index].rows, blocks[index].columns, xy, visible

@@ -4,6 +4,7 @@
 `omni.storage.layout` names their files.
 """
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +14,7 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackSource
-from omni.correspondences.tracker import CachedFlowTracker, FlowTracker, SelectionCache
+from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.motion import MotionField
 from omni.geometry.tracks import QueryOrder, check_times, convert_queries
@@ -41,11 +42,17 @@ from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.trackers.field_alone import FieldTracker
+from omni.tracking.trackers.field_alone import FieldAloneTracker
+from omni.tracking.trackers.flow_alone import FlowAloneTracker
+from omni.tracking.trackers.interface import Tracker
+from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
+from omni.tracking.visibility.rules import VisibilityRules
 from omni.viz.run_preview import describe_run, render_run_html
 
 __all__ = ["Run"]
+
+log = logging.getLogger(__name__)
 
 
 _VELOCITY_STEP_FRAMES = 0.05
@@ -91,7 +98,6 @@ class Run:
         self._device = config.device if device is None else device
         self._corrected = self._uses_fit = True
         self._cache = self.state.cache
-        self._selections: SelectionCache | None = None
 
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
         if key not in self._cache:
@@ -103,7 +109,7 @@ class Run:
         view = Run(self.folder, config, self._device, self.state.video)
         view.state = self.state
         view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
-        view._cache, view._selections = self._cache, self._selections
+        view._cache = self._cache
         return view
 
     @property
@@ -157,31 +163,51 @@ class Run:
         if edits:
             check_edits(edits, self.store)
 
-        def wrap(flow: FlowTracker) -> CorrectedPredictor:
-            # The path is absolute because tracks can outlive the working directory.
-            guard = ProtectedInputs(run=self.folder.absolute()).check_output
-            return CorrectedPredictor(
-                TrackPredictor(flow, field, output.chunk, output.source, guard)
-            )
+        def make_predictor() -> CorrectedPredictor:
+            tracker, flow = self._make_tracker(field), self.flow_tracker
+            rules = VisibilityRules(flow.scene, flow.matches, tracker.device)
+            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard)
+            return CorrectedPredictor(sparse, field)
 
-        flow = self._cached(
-            "flow",
-            lambda: FlowTracker(
-                self.store, self.config.tracking, self.state.load_matches(), self.device
-            ),
+        key = output.source, field, self._corrected
+        return self._cached(key, make_predictor).with_corrections(edits)
+
+    @property
+    def flow_tracker(self) -> FlowTracker:
+        """The tracker that uses optical flow alone. It loads nothing before it is called."""
+        store, settings = self.store, self.config.tracking
+        return self._cached(
+            "flow", lambda: FlowTracker(store, settings, self.state.load_matches(), self.device)
         )
-        if self._selections is None:
-            predictor = self._cached((output.source, field, self._corrected), lambda: wrap(flow))
-        else:  # the cache is shared with other views, and must not keep this one's tracks alive
-            predictor = wrap(CachedFlowTracker(flow, self._selections))
-        return predictor.with_corrections(edits)
+
+    @property
+    def _output_guard(self) -> Callable[[Path], None]:
+        # The path is absolute because tracks can outlive the working directory.
+        return ProtectedInputs(run=self.folder.absolute()).check_output
+
+    def _make_tracker(self, field: MotionField | None) -> Tracker:
+        """Return the tracker for the source of the tracks, or else the one that needs no fit."""
+        if field is not None and self.config.output.source == "field":
+            return FieldAloneTracker(field.chain, self.store.size)
+        if field is not None:
+            files = self.state.plan_long_tracks(self.store)
+            if list(files.windows) == list(field.chain.windows.spans) and not files.list_missing():
+                return InterpolatingTracker(
+                    field.chain, files.read, self.store, self.flow_tracker.for_window
+                )
+            log.warning(
+                "the fit of %s or its long tracks are incomplete or out of date, so tracks come "
+                "from optical flow alone, which is slower: run `omni fit %s`",
+                *[self.folder] * 2,
+            )
+        return FlowAloneTracker(self.flow_tracker)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.
 
         Args:
-            source: "field" for the fitted field alone, "fused" for its combination with the tracks
-                from optical flow, or "auto" for the setting `output.source`.
+            source: "field" for the fitted field alone, "fused" for its combination with the long
+                tracks, or "auto" for the setting `output.source`.
 
         Raises:
             OmniError: The source is unknown, or it is "field" and the run has no fit.
@@ -210,15 +236,6 @@ class Run:
     def without_fit(self) -> "Run":
         """Return a view of this run whose tracks come from optical flow alone."""
         return self._make_view(self.config, uses_fit=False)
-
-    def with_track_reuse(self) -> "Run":
-        """Return a view that tracks the same queries with flow only once, even across a fit.
-
-        The view keeps all its tracks in memory. Discard it when the flow or the matches change.
-        """
-        view = self._make_view(self.config)
-        view._selections = {}
-        return view
 
     def __repr__(self) -> str:
         """Describe the run in one line."""
@@ -321,9 +338,8 @@ class Run:
         grid = select_grid(
             self.store, lambda: self.video, stride, frame, first, every, masks, label
         )
-        return Tracks.concatenate(
-            [self.pixel_predictor(t, stride, exact).tracks(points) for t, points in grid]
-        )
+        queries = np.concatenate([points for _, points in grid])
+        return self.pixel_predictor(stride, exact).tracks(queries)
 
     @validate_arguments
     def flow(self, source: float, target: float, exact: bool = False) -> Flow:
@@ -342,28 +358,24 @@ class Run:
             >>> run.flow(20, 0).save("backward.flo")  # doctest: +SKIP
         """
         check_frames([source, target], self.store)
-        tracker = self.pixel_predictor(source, 1, exact)
+        tracker = self.pixel_predictor(1, exact)
         (flow,) = compute_flows(tracker, self.store.region, source, [target])
         return flow
 
     @validate_arguments
-    def pixel_predictor(
-        self, frame: float, stride: int = 1, exact: bool = False
-    ) -> CorrectedPredictor:
+    def pixel_predictor(self, stride: int = 1, exact: bool = False) -> CorrectedPredictor:
         """Return the fastest predictor for points of `Region.grid_queries(frame, stride)`.
 
         Args:
-            frame: Time of the grid, in frames.
             stride: Spacing of the grid in original pixels.
             exact: Whether to track every point as a sparse query, regardless of speed.
         """
-        predictor, labels = self.predictor, self.store.labels
-        if exact or isinstance(predictor.sparse.tracker, FieldTracker):
-            return predictor
-        dense = DensePredictor(
-            predictor.sparse, frame, stride, None if labels is None else labels[round(frame)]
-        )
-        return CorrectedPredictor(predictor.sparse, predictor.corrections, dense)
+        predictor = self.predictor
+        tracker = predictor.sparse.tracker
+        tracker = tracker.without_flow() if isinstance(tracker, InterpolatingTracker) else tracker
+        arguments = tracker, predictor.rules, predictor.sparse.chunk, self._output_guard
+        dense = TrackPredictor(*arguments) if exact else DensePredictor(*arguments, stride)
+        return CorrectedPredictor(predictor.sparse, predictor.field, predictor.corrections, dense)
 
     @property
     def video(self) -> VideoSource:

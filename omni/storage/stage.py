@@ -41,8 +41,8 @@ class Stage:
         folder: Folder for the array files.
         key: Hash of the stage's inputs and settings. Partial work with another key is discarded.
         arrays: Shape and dtype of each array, by name.
-        items: Number of items if each is one row of every array. Otherwise, the first row of each
-            item followed by the total number of rows.
+        items: Number of items if each is one row of every array. Otherwise, the index of each item
+            in every array, such as a slice of rows.
 
     Attributes:
         arrays: Writable memory maps by name.
@@ -51,11 +51,11 @@ class Stage:
     """
 
     def __init__(
-        self, folder: Path, key: str, arrays: dict[str, tuple], items: int | Sequence[int]
+        self, folder: Path, key: str, arrays: dict[str, tuple], items: int | Sequence[Any]
     ):
         self._folder, self._names = folder, list(arrays)
-        self._starts = range(items + 1) if isinstance(items, int) else items
-        items = len(self._starts) - 1
+        self._indices = range(items) if isinstance(items, int) else items
+        items = len(self._indices)
         state_path = self._state_path
         expected = {"key": key, "arrays": _serialize_layout(arrays), "items": items}
         if read_json(state_path) != expected or not self._restore(arrays, items):
@@ -108,9 +108,9 @@ class Stage:
 
     def _compute_checksum(self, item: int) -> int:
         """Return 1 + the CRC-32 of an item across all arrays; 0 is reserved for unwritten items."""
-        checksum, rows = 0, slice(self._starts[item], self._starts[item + 1])
+        checksum, index = 0, self._indices[item]
         for array in self.arrays.values():
-            checksum = zlib.crc32(np.ascontiguousarray(array[rows]).data, checksum)
+            checksum = zlib.crc32(np.ascontiguousarray(array[index]).data, checksum)
         return 1 + checksum
 
     def mark_done(self, item: int) -> None:

@@ -25,6 +25,7 @@ import logging
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -216,7 +217,7 @@ class Store:
             name: Name of the stage in the manifest.
             key: Hash of the stage's inputs and settings.
             arrays: Shape and dtype of each array, by name.
-            items: Number of independently resumable items, or their row offsets; see `Stage`.
+            items: Number of independently resumable items, or their row offsets and the total.
 
         Raises:
             OmniError: The files cannot be written, or the lock on the run was lost.
@@ -227,7 +228,8 @@ class Store:
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
             self._invalidate_stage(name)
-            stage = Stage(self.folder, key, arrays, items)
+            rows = items if isinstance(items, int) else [slice(*ends) for ends in pairwise(items)]
+            stage = Stage(self.folder, key, arrays, rows)
         except OSError as error:
             raise make_write_error(self.folder, error) from None
         try:

@@ -1,17 +1,15 @@
-"""Predict the track of any query, from optical flow and the fitted field.
+"""Predict the track of any query, from the long tracks and the field, or else from optical flow.
 
-A tracker locates queries in other frames. A predictor validates them, runs a tracker in chunks, and
-returns `Tracks`. By default, a query passes through these steps, which `trackers.fused` calls:
+A tracker locates queries in other frames, one window at a time. There are three:
 
-1. `omni.correspondences` tracks it with optical flow alone.
-2. `trackers.field_step` refines that track by the field, as one more step of the same interface.
-3. A spline smooths the track, and gives its positions between frames.
-4. `visibility.rules` decides where the point is visible.
-5. `trackers.uncertainty` gives each position an error ellipse.
+- `trackers.interpolated`, the default after a fit, combines the `interpolation` of the long tracks
+  with the field's own track (`trackers.field_step`).
+- `trackers.field_alone` reads the track from the field.
+- `trackers.flow_alone` chains optical flow, which needs no fit.
 
-`trackers.field_alone` reads the track from the field instead. `predictor` runs either tracker and
-has the colors along the track checked. `dense` interpolates its tracks to every pixel of a frame,
-and `edits` wraps both to apply manual corrections.
+`predictor` validates queries, leads them through a tracker's windows, has `visibility.rules` decide
+where they are visible, and returns `Tracks`. `dense` does so for every pixel of a frame, and
+`edits` wraps both to apply manual corrections.
 """
 
 import lazy_loader

@@ -1,22 +1,31 @@
-"""Track all pixels of a frame by adaptive subdivision.
+"""Track all pixels of a frame by adaptive subdivision, on the tracker's device.
 
 The frame is divided into square cells, whose four corners and center are tracked as ordinary
 queries. If one affine motion explains all five tracks, the pixels of the cell are interpolated
-bilinearly. Otherwise the cell is split into four, down to single pixels. A pixel's track is
-therefore either that of a sparse query or close to it.
+bilinearly. Otherwise the cell is split into four, down to the spacing of the lattice. A pixel's
+track is therefore either that of a nearby sparse query or close to it.
 
-Shapes: N pixels, C cells, M times. A lattice index (x, y) counts the spacings of the finest grid.
+Shapes: N pixels, C cells, Q nodes, M times. Nodes are the points of the lattice that are tracked,
+and a lattice position (x, y) counts its spacings. Other positions are in processing pixels.
 """
 
-import numpy as np
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from pathlib import Path
 
-from omni.geometry.coords import REFERENCE_SIDE_PX, length, pixel_centers, tolerance_scale
-from omni.geometry.tracks import ARRAY_DTYPES
-from omni.io.tracks.api import Tracks
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
+from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.progress import Progress, no_progress
-from omni.runtime.threads import chunk_slices
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.visibility.rules import hide_outside
+from omni.tracking.estimate import TrackEstimate
+from omni.tracking.predictor import Block, Points, TrackPredictor
+from omni.tracking.trackers.field_alone import FieldAloneTracker
+from omni.tracking.trackers.interface import Tracker
+from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["DensePredictor"]
 
@@ -25,140 +34,230 @@ LARGEST_CELL_PX = 8.0
 passes between their corners and centers is found only if it has a label."""
 
 FINEST_SPACING_PX = 0.5
-"""Approximate spacing in processing pixels below which pixels share a track. It bounds the cost of
-videos that are much larger than their flow."""
+"""Approximate spacing of the lattice in processing pixels. It bounds the cost of videos that are
+much larger than their flow."""
 
-TOLERANCE_PX = 0.4
+TOLERANCE_PX = 0.2
 """Mean error of a center's visible positions up to which its cell is interpolated, in processing
 pixels at a 256 px short side."""
 
-_CELL_POINTS = np.array([(0, 0), (2, 0), (0, 2), (2, 2), (1, 1)])
+FIELD_COARSENING = 2
+"""Factor on both for the field alone, which maps every pixel itself and takes only their depths and
+visibility from the nodes."""
+
+TEAR_PX = 2.0
+"""Error of a center at which its cell has torn at that time, at a 256 px short side. Its pixels
+then move with their nearest corners, because nothing lies between two surfaces."""
+
+NUM_JUDGED_FRAMES = 8
+"""Number of frames in which cells are judged. They are fixed, so that a track does not depend on
+which other times are requested."""
+
+MAX_BAND_POSITIONS = 2**21
+"""Points of the lattice times frames of a window in one band of rows."""
+
+_CELL_POINTS = (0, 0), (2, 0), (0, 2), (2, 2), (1, 1)
 """The corners and the center (x, y) of a cell, in half sides."""
 
-_Arrays = dict[str, np.ndarray]
-"""The arrays of `Tracks` by name, with displacements from the query in place of positions."""
+_BLENDED = "visible", "visibility", "confidence", "sigma", "aspect", "correlation"
 
 
-class DensePredictor:
-    """Tracks the points of a pixel grid, at a fraction of the cost of a query for each.
+@dataclass
+class _Band:
+    """The pixels of some rows of a frame, divided into cells.
 
-    A result does not depend on the other points of a call. Consecutive calls on adjacent bands of
-    rows share their work. An instance is not thread-safe.
+    Attributes:
+        nodes: The Q tracked points.
+        node_xy: (Q, 2) their positions.
+        cells: (C, 5) nodes of each cell. A single node counts as a cell without extent.
+        cell: (N,) cell of each pixel.
+        xy: (N, 2) positions of the pixels.
+    """
+
+    nodes: Points
+    node_xy: Tensor
+    cells: Tensor
+    cell: Tensor
+    xy: Tensor
+
+
+class DensePredictor(TrackPredictor):
+    """Tracks the points of pixel grids, at a fraction of the cost of a query for each.
+
+    A result depends neither on the other points of a call nor on the other times. The points of a
+    frame should be in row-major order.
 
     Args:
-        predictor: Predictor of sparse queries.
-        frame: Time of the grid, in frames.
-        stride: Spacing of the grid in original pixels; see `Region.grid_queries`.
-        labels: (h, w) object labels of that frame. A pixel is interpolated only within its object.
+        tracker: Locates the nodes.
+        rules: Decides their visibility.
+        chunk: Number of nodes to process at once.
+        output_guard: See `TrackPredictor`.
+        stride: Spacing of the grids in original pixels; see `Region.grid_queries`.
     """
 
     def __init__(
         self,
-        predictor: TrackPredictor,
-        frame: float,
+        tracker: Tracker,
+        rules: VisibilityRules,
+        chunk: int,
+        output_guard: Callable[[Path], None] | None = None,
         stride: int = 1,
-        labels: np.ndarray | None = None,
     ):
-        self._region = region = predictor.store.region
-        self._predictor, self._frame, self._labels = predictor, frame, labels
-        self._spacing = stride * max(1, round(FINEST_SPACING_PX / (stride * region.scale)))
-        grid = pixel_centers(region.extent, stride) + region.corner
-        self._origin = grid[0, 0]
-        self._last = ((grid[-1, -1] - self._origin) // self._spacing).astype(int)
-        largest = LARGEST_CELL_PX * min(region.extent) / REFERENCE_SIDE_PX / self._spacing
-        self._sides = 2 ** np.arange(round(np.log2(largest)), 0, -1)
-        self._times = np.empty(0)
-        self._tracked: dict[tuple[int, int], _Arrays] = {}
-        self._previous: dict[tuple[int, int], _Arrays] = {}
+        super().__init__(tracker, rules, chunk, output_guard)
+        region, device = self.store.region, self.tracker.device
+        coarsening = FIELD_COARSENING if isinstance(tracker, FieldAloneTracker) else 1
+        finest, self._tolerance = coarsening * FINEST_SPACING_PX, coarsening * TOLERANCE_PX
+        spacing = stride * max(1, round(finest / (stride * region.scale)))
+        extent = np.array(region.extent[::-1])
+        origin = np.minimum(stride, extent) / 2
+        last = (np.ceil((extent - origin) / stride) - 1) * stride // spacing
+        largest = LARGEST_CELL_PX * min(region.extent) / REFERENCE_SIDE_PX / spacing
+        self._sides = [2**k for k in range(round(np.log2(largest)), 0, -1)]
+        to_processing = np.array(region.size[::-1]) / extent
+        vectors = np.array([origin * to_processing, spacing * to_processing, last], np.float32)
+        self._origin, self._spacing, self._last = torch.from_numpy(vectors).to(device)
+        self._width, self._scale = int(last[0]) + 1, tolerance_scale(region.size)
+        frames, side = max(map(len, self.tracker.windows.spans)), max(self._sides, default=1)
+        rows = side * max(1, MAX_BAND_POSITIONS // (frames * self._width * side))
+        self._top, self._band_height = region.corner[1] + origin[1], rows * spacing
 
-    def tracks(
-        self,
-        query_points: np.ndarray,
-        times: np.ndarray | None = None,
-        progress: Progress = no_progress,
-    ) -> Tracks:
-        """Track points (N, 3) of the grid; see `TrackPredictor.tracks`."""
-        result = self._predictor.allocate(query_points, times)
-        assert (result.query_points[:, 0] == np.float32(self._frame)).all()
-        if not np.array_equal(result.timeline.times, self._times):
-            self._times, self._tracked = result.timeline.times, {}
-        for rows in chunk_slices(len(result.tracks), self._predictor.chunk):
-            self._previous, self._tracked = self._tracked, {}
-            part = result.subset(rows)  # a view
-            self._subdivide(part.query_points[:, :0:-1], part.arrays)
-            hide_outside(part, self._region)
-            progress(len(part.tracks))
-        return result
+    def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
+        """Divide queries (N, 3) into bands of rows that end with the largest cells."""
+        bands = (queries[:, 1] - np.float32(self._top)) // np.float32(self._band_height)
+        changes = np.flatnonzero((np.diff(queries[:, 0]) != 0) | (np.diff(bands) != 0)) + 1
+        bounds = [0, *changes.tolist(), len(queries)] if len(queries) else []
+        return (slice(start, stop) for start, stop in pairwise(bounds))
 
-    def _subdivide(self, xy: np.ndarray, result: _Arrays) -> None:
-        """Fill `result` with the tracks of pixels (N, 2), from the largest cells that fit them."""
-        position = (xy - self._origin) / self._spacing
-        pending, labels = np.arange(len(xy)), self._lookup_labels(xy)
-        for side in self._sides:
-            cells, index = np.unique(position[pending] // side, axis=0, return_inverse=True)
-            lattice = (cells[:, None] * side + _CELL_POINTS * side // 2).clip(0, self._last)
-            tracked, index = self._track_lattice(lattice.astype(int)), index.reshape(-1)
-            cell_labels = self._lookup_labels(self._origin + lattice * self._spacing)
-            fits = self._is_affine(tracked, lattice)[index]
-            fits &= (cell_labels[index] == labels[pending, None]).all(1)
-            rows, index, pending = pending[fits], index[fits], pending[~fits]
-            corners = {name: values[index, :4] for name, values in tracked.items()}
-            weight = _compute_bilinear_weights(position[rows], lattice[index])
-            for name, values in _interpolate(corners, weight).items():
-                result[name][rows] = values
-        nearest = np.rint(position[pending]).astype(int).clip(0, self._last)
-        for name, values in self._track_lattice(nearest).items():
-            result[name][pending] = values
-        result["tracks"] += xy[:, None]
+    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> _Band:
+        """Subdivide the pixels (N, 3) of a band, and start its nodes in their window."""
+        device, time = self.tracker.device, queries[0, 0]
+        xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
+        position = ((xy - self._origin) / self._spacing * 1024).round() / 1024  # exact on nodes
+        span, labels = self.tracker.windows.spans[home], self._load_labels(time)
+        frames = span.start + evenly_spaced_indices(len(span), NUM_JUDGED_FRAMES).astype(float)
+        nodes, paths = list[Points](), list[Tensor]()
+        keys, cells = xy.new_empty(0, dtype=torch.long), list[Tensor]()
+        cell, pending = (
+            torch.empty_like(xy[:, 0], dtype=torch.long),
+            torch.arange(len(xy), device=device),
+        )
+        for side in (*self._sides, 0):
+            if side:
+                corner, points = (
+                    position[pending] // side * side,
+                    torch.tensor(_CELL_POINTS) * side // 2,
+                )
+            else:
+                corner, points = position[pending].round(), torch.zeros(5, 2)
+            first, index = self._encode(corner).unique(return_inverse=True)
+            wanted = self._encode(self._decode(first)[:, None] + points.to(device))
+            new = wanted.unique()
+            new = new[~torch.isin(new, keys)]
+            if len(new):
+                keys, new_xy = torch.cat([keys, new]), self._to_pixels(new)
+                nodes.append(self.start_points(new_xy, np.full(len(new), time), home, no_progress))
+                if side:
+                    tracks = self.track_points(nodes[-1], home, home, frames, False)
+                    paths.append(torch.dstack([tracks.xy - new_xy[:, None], tracks.visible]))
+            ordered = keys.sort()
+            rows = ordered.indices[torch.searchsorted(ordered.values, wanted)]
+            fits = torch.ones_like(pending, dtype=torch.bool)
+            if side:
+                node_xy, tracked = self._to_pixels(wanted), torch.cat(paths)[rows]
+                error, seen = _measure_error(tracked[..., :2], node_xy), tracked[..., 2].mean(1)
+                fits = ((error * seen).sum(1) <= self._tolerance * self._scale * seen.sum(1))[index]
+                if labels is not None:
+                    own = labels[locate_pixels(xy[pending], self.store.size)]
+                    fits &= (
+                        labels[locate_pixels(node_xy, self.store.size)][index] == own[:, None]
+                    ).all(1)
+            cell[pending[fits]] = index[fits] + sum(map(len, cells))
+            cells.append(rows)
+            if not len(pending := pending[~fits]):
+                break
+        progress(len(xy))
+        return _Band(Points.concatenate(nodes), self._to_pixels(keys), torch.cat(cells), cell, xy)
 
-    def _is_affine(self, tracked: _Arrays, lattice: np.ndarray) -> np.ndarray:
-        """Test whether the corners of each cell (C, 5, 2) predict its center where it is seen."""
-        motion, seen = tracked["tracks"], tracked["visible"].mean(1)
-        weight = _compute_bilinear_weights(lattice[:, 4], lattice)
-        error = length(np.einsum("ck,cktd->ctd", weight, motion[:, :4]) - motion[:, 4])
-        twist = length(motion[:, 0] + motion[:, 3] - motion[:, 1] - motion[:, 2]) / 4
-        tolerance = TOLERANCE_PX * tolerance_scale(self._region.size) / self._region.scale
-        return (np.hypot(error, twist) * seen).sum(1) <= tolerance * seen.sum(1)
+    def _hand_over(self, points: _Band, window: int, successor: int) -> _Band:
+        return replace(points, nodes=super()._hand_over(points.nodes, window, successor))
 
-    def _track_lattice(self, lattice: np.ndarray) -> _Arrays:
-        """Track lattice points (..., 2) as sparse queries, except those that were just tracked."""
-        keys = list(map(tuple, lattice.reshape(-1, 2).tolist()))
-        self._tracked |= {key: self._previous[key] for key in keys if key in self._previous}
-        missing = sorted(set(keys) - self._tracked.keys())
-        xy = self._origin + np.reshape(missing, (-1, 2)) * self._spacing
-        queries = np.insert(xy[:, ::-1], 0, self._frame, axis=1)
-        arrays = self._predictor.tracks(queries, self._times).arrays
-        arrays["tracks"] = (arrays["tracks"] - xy[:, None]).astype(np.float32)
-        for row, key in enumerate(missing):
-            self._tracked[key] = {name: values[row] for name, values in arrays.items()}
-        return {
-            name: np.array([self._tracked[key][name] for key in keys], dtype).reshape(
-                *lattice.shape[:-1], *arrays[name].shape[1:]
-            )
-            for name, dtype in ARRAY_DTYPES.items()
-        }
+    def _track_blocks(
+        self, points: _Band, blocks: list[Block], times: np.ndarray, check_appearance: bool
+    ) -> Iterator[TrackEstimate]:
+        """Track the nodes of a band in one window, and interpolate the pixels of each block."""
+        band, (_, columns, window, batch, home) = points, blocks[0]
+        nodes = self.track_points(band.nodes, window, home, times[columns], check_appearance)
+        motion, cell_xy = nodes.xy - band.node_xy[:, None], band.node_xy[band.cells]
+        torn = _measure_error(motion[band.cells], cell_xy) > TEAR_PX * self._scale
+        # A corner that has left the frame says nothing about the visibility of a pixel within it.
+        informative = (nodes.visibility > 0) + 1e-6
+        values = informative * torch.stack(
+            [
+                informative.new_ones(()).expand_as(informative),
+                *(getattr(nodes, name) for name in _BLENDED),
+            ]
+        )
+        values = values.transpose(0, 1).contiguous()
+        for block in blocks:
+            rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
+            cell, xy = band.cell[rows], band.xy[rows]
+            corners, weight = band.cells[cell, :4].T, _weight_corners(xy, cell_xy[cell])
+            nearest = corners.gather(0, weight.max(0, keepdim=True).indices)[0]
+            if window == home and isinstance(self.tracker, FieldAloneTracker):
+                moved = self.tracker.move_pixels(
+                    band.nodes.state, home, corners, weight, xy, times[columns]
+                )
+            else:
+                moved = _blend(motion, corners, weight)
+                pixel, column = torn[cell].nonzero().unbind(1)
+                moved[pixel, column] = motion[nearest[pixel], column]
+                moved += xy[:, None]
+            blended = _blend(values, corners, weight + 1e-4)
+            arrays = dict(zip(_BLENDED, (blended[:, 1:] / blended[:, :1]).unbind(1), strict=True))
+            in_frame = inside(moved, self.store.size)
+            arrays["visible"] = (arrays["visible"] > 0.5) & in_frame
+            arrays |= {name: arrays[name] * in_frame for name in ("visibility", "confidence")}
+            others = {
+                name: getattr(nodes, name)[nearest] for name in ("source", "unverified", "bridged")
+            }
+            yield TrackEstimate(xy=moved, **arrays, **others)
 
-    def _lookup_labels(self, xy: np.ndarray) -> np.ndarray:
-        """Return the labels (...) at positions (..., 2) in original pixels; 0 without labels."""
-        if self._labels is None:
-            return np.zeros(xy.shape[:-1], np.uint8)
-        flow_graph = self._predictor.flow.scene.flow_graph
-        return self._labels[flow_graph.locate_pixels(self._region.to_processing(xy))]
+    def _encode(self, lattice: Tensor) -> Tensor:
+        """Return the indices (...) of whole lattice positions (..., 2), clamped to the lattice."""
+        x, y = torch.minimum(lattice.clamp(min=0), self._last).long().unbind(-1)
+        return y * self._width + x
+
+    def _decode(self, keys: Tensor) -> Tensor:
+        return torch.stack([keys % self._width, keys // self._width], -1).float()
+
+    def _to_pixels(self, keys: Tensor) -> Tensor:
+        return self._origin + self._decode(keys) * self._spacing
+
+    def _load_labels(self, time: float) -> Tensor | None:
+        """Return the object labels (h, w) at a time. No pixel is interpolated across them."""
+        labels = self.store.labels
+        return None if labels is None else torch.tensor(labels[round(time)]).to(self.tracker.device)
 
 
-def _compute_bilinear_weights(position: np.ndarray, lattice: np.ndarray) -> np.ndarray:
-    """Return the weights (N, 4) of the corners of cells (N, 5, 2) at positions (N, 2)."""
-    low, high = lattice[:, 0], lattice[:, 3]
-    x, y = ((position - low) / np.maximum(high - low, 1)).clip(0, 1).T
-    return np.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1).astype(np.float32)
+def _weight_corners(xy: Tensor, cell_xy: Tensor) -> Tensor:
+    """Return the bilinear weights (4, N) of the corners of cells (N, 5, 2) at positions (N, 2)."""
+    low, high = cell_xy[:, 0], cell_xy[:, 3]
+    x, y = ((xy - low) / (high - low).clamp(min=1e-6)).clamp(0, 1).T
+    return torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y])
 
 
-def _interpolate(corners: _Arrays, weight: np.ndarray) -> _Arrays:
-    """Blend the tracks (N, 4, M, ...) of the corners around N pixels by weights (N, 4)."""
-    result = {"tracks": np.einsum("nk,nktd->ntd", weight, corners["tracks"])}
-    # A corner that has left the frame says nothing about the visibility of a pixel within it.
-    informative = (corners["visibility"] > 0) + np.float32(1e-6)
-    weight = (weight[..., None] + np.float32(1e-4)) * informative
-    for name in corners.keys() - result.keys():
-        result[name] = (weight * corners[name]).sum(1) / weight.sum(1)
-    return result | {"visible": result["visible"] > 0.5}
+def _measure_error(motion: Tensor, cell_xy: Tensor) -> Tensor:
+    """Return how far (C, M) the displacements (C, 5, M, 2) of cells (C, 5, 2) are from affine."""
+    weight = _weight_corners(cell_xy[:, 4], cell_xy).T[..., None, None]
+    miss = (weight * motion[:, :4]).sum(1) - motion[:, 4]
+    twist = (motion[:, 0] + motion[:, 3] - motion[:, 1] - motion[:, 2]) / 4
+    return torch.hypot(*(miss.square() + twist.square()).sqrt().unbind(-1))
+
+
+def _blend(values: Tensor, corners: Tensor, weight: Tensor) -> Tensor:
+    """Sum the rows `corners` (4, N) of values (Q, ...) with weights (4, N), giving (N, ...)."""
+    rows, weight = values.flatten(1), weight[..., None]
+    total = rows.index_select(0, corners[0]).mul_(weight[0])
+    for index, share in zip(corners[1:], weight[1:], strict=True):
+        total.addcmul_(rows.index_select(0, index), share)
+    return total.view(-1, *values.shape[1:])

@@ -1,65 +1,99 @@
-"""Predict the track of any query at any time, in chunks of bounded memory.
+"""Predict the track of any query at any time, window by window and in bounded memory.
 
-Shapes: N queries, M requested times.
+Shapes: N queries, M requested times. Queries are (t, y, x) in original pixels.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby, pairwise
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import numpy as np
+import torch
+from torch import Tensor
 
-from omni.config import TrackSource
 from omni.correspondences.interface import Selection
-from omni.correspondences.tracker import FlowTracker
-from omni.field.motion import MotionField
+from omni.geometry.records import ArrayRecord
 from omni.geometry.tracks import ARRAY_DTYPES, check_queries, check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.memory import require_memory
-from omni.runtime.progress import Progress, no_progress
-from omni.tracking.trackers.field_alone import FieldTracker
-from omni.tracking.trackers.fused import FusedTracker
+from omni.runtime.progress import Progress, fractional_progress, no_progress
+from omni.runtime.threads import chunk_slices
+from omni.tracking.estimate import TrackEstimate
 from omni.tracking.trackers.interface import Tracker
-from omni.tracking.visibility.rules import VisibilityRules, add_nearest_frames
+from omni.tracking.visibility.rules import Origins, VisibilityRules
 
-__all__ = ["TrackPredictor"]
+__all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
 
 BYTES_PER_POSITION = 60
 """Memory that is required per point and time: for the result, and for a copy of it."""
 
+MAX_BLOCK_POSITIONS = 2**19
+"""Number of positions that are returned at once."""
+
+MAX_SWEEP_QUERIES = 2**23
+"""Number of queries that pass through the windows together, about one frame of 4K video."""
+
+UNREACHED = -1
+"""The window of the times to which a query cannot be followed, such as those of another shot."""
+
+
+class Block(NamedTuple):
+    """A part of a result, which is computed in one window.
+
+    Attributes:
+        rows: Its queries.
+        columns: (m,) indices of its times.
+        window: The window, or `UNREACHED`.
+        batch: The queries with which its own are started and handed over.
+        home: The window of these queries.
+    """
+
+    rows: slice
+    columns: np.ndarray
+    window: int
+    batch: range
+    home: int
+
+    @property
+    def size(self) -> int:
+        """Number of positions."""
+        return (self.rows.stop - self.rows.start) * len(self.columns)
+
+
+@dataclass
+class Points(ArrayRecord):
+    """Queries that have reached a window, with the state that their tracker keeps there."""
+
+    origins: Origins
+    state: Any
+
 
 class TrackPredictor:
-    """Validates queries, runs a tracker on them, and returns `Tracks`.
+    """Validates queries, leads them through the windows of a tracker, and returns `Tracks`.
 
     Args:
-        flow: Tracker that uses optical flow alone. It also provides the video and the settings.
-        field: Fitted field, on the flow tracker's device. None tracks with flow alone.
+        tracker: Locates the queries.
+        rules: Decides the visibility.
         chunk: Number of points to process at once.
-        source: "fused" to refine the tracks from flow by the field, or "field" for it alone.
         output_guard: Check that the returned tracks apply to a path before saving to it.
 
     Attributes:
         store: The preprocessed video.
-        rules: Decides the visibility.
-        tracker: The tracker that `source` selects.
     """
 
     def __init__(
         self,
-        flow: FlowTracker,
-        field: MotionField | None,
+        tracker: Tracker,
+        rules: VisibilityRules,
         chunk: int,
-        source: TrackSource = "fused",
         output_guard: Callable[[Path], None] | None = None,
     ):
-        self.flow, self.field, self.store = flow, field, flow.store
-        self.rules = VisibilityRules(flow.scene, flow.settings, flow.matches)
-        self.tracker: Tracker = (
-            FieldTracker(field, self.store.region, self.rules)
-            if source == "field" and field is not None
-            else FusedTracker(flow, field, self.rules)
-        )
-        self._chunker, self._output_guard = AdaptiveChunker(chunk, flow.device), output_guard
+        self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
+        self._chunker, self._output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
+        self._batch_size = chunk
 
     @property
     def chunk(self) -> int:
@@ -88,73 +122,240 @@ class TrackPredictor:
         Raises:
             OmniError: A query or time is outside the video, or the result would not fit in memory.
         """
-        result = self.allocate(query_points, times)
-        queries, count = result.query_points, len(result.timeline.times)
-
-        def track_chunk(rows: slice) -> None:
-            part = self._predict(queries[rows], result.timeline.times, progress, check_appearance)
-            for name, values in result.arrays.items():
-                values[rows] = part.arrays[name][:, :count]
-
-        self._chunker.map(track_chunk, len(queries))
-        return result
-
-    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
-        """Return fused and smoothed tracks in every frame and in processing pixels, for warping.
-
-        They have the probabilities and the source of each position, to which no rule of visibility
-        has been applied. See `tracks` for the arguments and errors.
-        """
-        queries = check_queries(query_points, self.store.num_frames, self.store.region)
-        fused = FusedTracker(self.flow, self.field, self.rules)
-        return Selection.concatenate(
-            self._chunker.map(
-                lambda rows: fused.track_smoothly(queries[rows], progress), len(queries)
-            )
-        )
-
-    def allocate(self, query_points: np.ndarray, times: np.ndarray | None) -> Tracks:
-        """Validate the arguments of `tracks`, and return its result with uninitialized arrays."""
-        store = self.store
-        queries = check_queries(query_points, store.num_frames, store.region)
-        times = np.arange(store.num_frames) if times is None else times
-        timeline = store.timeline.at(check_times(times, store.num_frames))
-        shape = len(queries), len(timeline.times)
-        require_memory(
-            BYTES_PER_POSITION * shape[0] * shape[1],
-            f"tracking {shape[0]} queries at {shape[1]} times",
-            "track fewer points at once or use a larger stride, or export with --dense, which "
-            "needs little memory",
-        )
-        arrays = {name: np.empty(shape, dtype) for name, dtype in ARRAY_DTYPES.items()}
-        arrays["tracks"] = np.empty((*shape, 2), np.float32)
+        queries, times = self._validate(query_points, times)
+        arrays = self._collect(queries, times, progress, check_appearance, self.to_arrays)
         return Tracks(
             **arrays,
             query_points=queries,
-            size=store.video_size,
-            timeline=timeline,
+            size=self.store.video_size,
+            timeline=self.store.timeline.at(times),
             output_guard=self._output_guard,
         )
 
-    def _predict(
-        self, queries: np.ndarray, times: np.ndarray, progress: Progress, check_appearance: bool
-    ) -> Tracks:
-        """Track a chunk of queries at `times`, followed by any frames that the check needs."""
-        all_times = add_nearest_frames(queries, times) if check_appearance else times
-        xy, visibility, ellipses = self.tracker.estimate(queries, all_times, progress)
-        tracks = Tracks(
-            tracks=xy,
-            visible=visibility.visible,
-            visibility=visibility.probability,
-            confidence=visibility.confidence,
-            sigma=ellipses.sigma,
-            aspect=ellipses.aspect,
-            correlation=ellipses.correlation,
-            query_points=queries,
-            size=self.store.video_size,
-            timeline=self.store.timeline.at(all_times),
+    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
+        """Return tracks in every frame and in processing pixels, with the source of each position.
+
+        Their appearance is not checked. See `tracks` for the arguments and errors.
+        """
+
+        def convert(estimate: TrackEstimate) -> dict[str, np.ndarray]:
+            names = "xy", "confidence", "visibility", "sigma", "source"
+            return {name: getattr(estimate, name).cpu().numpy() for name in names}
+
+        return Selection(**self._collect(*self._validate(query_points), progress, False, convert))
+
+    def plan(self, queries: np.ndarray, times: np.ndarray, first_row: int = 0) -> list[Block]:
+        """Divide the tracks of valid queries (N, 3), sorted by time, at times (M,) into blocks.
+
+        Rows are counted from `first_row`. The plan does not depend on the free memory.
+        """
+        windows, blocks = self.tracker.windows, list[Block]()
+        for rows in self._list_batches(queries):
+            time, batch = (
+                queries[rows.start, 0],
+                range(first_row + rows.start, first_row + rows.stop),
+            )
+            home = int(windows.find(time))
+            assigned = windows.assign_times(home, times)
+            if not windows.covers(home, time):
+                assigned[:] = UNREACHED
+            for window in np.unique(assigned).tolist():
+                columns = np.flatnonzero(assigned == window)
+                for part in chunk_slices(len(batch), MAX_BLOCK_POSITIONS // len(columns) or 1):
+                    part_rows = slice(batch[part].start, batch[part].stop)
+                    blocks.append(Block(part_rows, columns, window, batch, home))
+        return blocks
+
+    def compute(
+        self,
+        queries: np.ndarray,
+        times: np.ndarray,
+        blocks: Sequence[Block],
+        progress: Progress = no_progress,
+        check_appearance: bool = True,
+    ) -> Iterator[tuple[int, TrackEstimate]]:
+        """Compute any of the blocks of `plan`, in the order that loads each window least often.
+
+        Args:
+            queries: (N, 3) queries to which the rows of the blocks refer.
+            times: (M,) times to which their columns refer.
+            blocks: Blocks in the order of the plan.
+            progress: See `tracks`. A point counts in proportion to the times that are computed.
+            check_appearance: See `tracks`.
+
+        Yields:
+            The index of a block in `blocks`, and its tracks.
+        """
+        batches = [
+            list(group) for _, group in groupby(range(len(blocks)), lambda k: blocks[k].batch)
+        ]
+        for _, group in groupby(batches, lambda ks: blocks[ks[0]].batch.start // MAX_SWEEP_QUERIES):
+            yield from self._sweep(queries, times, blocks, list(group), progress, check_appearance)
+
+    def to_arrays(
+        self, estimate: TrackEstimate, names: Iterable[str] = ARRAY_DTYPES
+    ) -> dict[str, np.ndarray]:
+        """Convert a result of `compute` to arrays of `Tracks` by name, in original pixels."""
+        region = self.store.region
+        converted = {
+            "tracks": region.to_original(estimate.xy),
+            "sigma": estimate.sigma / region.scale,
+        }
+        values = vars(estimate) | converted
+        return {name: values[name].cpu().numpy() for name in names}
+
+    def _validate(
+        self, query_points: np.ndarray, times: np.ndarray | None = None
+    ) -> tuple[np.ndarray, np.ndarray]:
+        store = self.store
+        queries = check_queries(query_points, store.num_frames, store.region)
+        times = check_times(
+            np.arange(store.num_frames) if times is None else times, store.num_frames
         )
-        if check_appearance:
-            requested = np.arange(len(all_times)) < len(times)
-            self.rules.mark_contradicted(tracks, visibility.unverified & requested)
-        return tracks
+        require_memory(
+            BYTES_PER_POSITION * len(queries) * len(times),
+            f"tracking {len(queries)} queries at {len(times)} times",
+            "track fewer points at once or use a larger stride, or export with --dense, which "
+            "needs little memory",
+        )
+        return queries, times
+
+    def _collect(
+        self,
+        queries: np.ndarray,
+        times: np.ndarray,
+        progress: Progress,
+        check_appearance: bool,
+        convert: Callable[[TrackEstimate], dict[str, np.ndarray]],
+    ) -> dict[str, Any]:
+        """Compute all blocks, and assemble the arrays (N, M, ...) that `convert` makes of them."""
+        empty = convert(TrackEstimate.stay(torch.empty(0, 2), torch.empty(0, 0)))
+        shape, order = (len(queries), len(times)), np.argsort(queries[:, 0], kind="stable")
+        arrays = {name: np.empty((*shape, *v.shape[2:]), v.dtype) for name, v in empty.items()}
+        blocks = self.plan(queries := queries[order], times)
+        for index, estimate in self.compute(queries, times, blocks, progress, check_appearance):
+            rows, columns = order[blocks[index].rows], blocks[index].columns
+            cells = rows if len(columns) == len(times) else np.ix_(rows, columns)  # much faster
+            for name, values in convert(estimate).items():
+                arrays[name][cells] = values
+        return arrays
+
+    def _sweep(
+        self,
+        queries: np.ndarray,
+        times: np.ndarray,
+        blocks: Sequence[Block],
+        batches: list[list[int]],
+        progress: Progress,
+        check_appearance: bool,
+    ) -> Iterator[tuple[int, TrackEstimate]]:
+        """Compute the blocks of batches, each of which is a list of indices into `blocks`."""
+        firsts, advances = [blocks[batch[0]] for batch in batches], []
+        for batch, first in zip(batches, firsts, strict=True):
+            advances.append(fractional_progress(progress, len(first.batch)))
+            for k in (k for k in batch if blocks[k].window == UNREACHED):
+                block = blocks[k]
+                yield k, self._stay(queries[block.rows], times[block.columns])
+                advances[-1](block.size / (len(block.batch) * len(times)))
+
+        early = self.tracker.start_share
+
+        def start(index: int) -> Any:
+            batch, home = firsts[index].batch, firsts[index].home
+            reached = [blocks[k] for k in batches[index] if blocks[k].window != UNREACHED]
+            share = early * sum(block.size for block in reached) / (len(batch) * len(times))
+            report = lambda count: advances[index](share * count / len(batch))  # noqa: E731
+            return self._start(np.array(queries[batch.start : batch.stop]), home, report)
+
+        routes = [
+            (first.home, {blocks[k].window for k in batch} - {UNREACHED})
+            for batch, first in zip(batches, firsts, strict=True)
+        ]
+        for index, window, points in self.tracker.windows.sweep(routes, start, self._hand_over):
+            ks = [k for k in batches[index] if blocks[k].window == window]
+            parts = self._track_blocks(points, [blocks[k] for k in ks], times, check_appearance)
+            for k, estimate in zip(ks, parts, strict=True):
+                yield k, estimate
+                advances[index]((1 - early) * blocks[k].size / (len(blocks[k].batch) * len(times)))
+            self.store.release()
+
+    def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
+        """Divide queries (N, 3), sorted by time, into batches that start in the same window."""
+        windows, (times, firsts) = self.tracker.windows, np.unique(queries[:, 0], return_index=True)
+        nearest = zip(windows.find(times), times, strict=True)
+        homes = [window if windows.covers(window, t) else UNREACHED for window, t in nearest]
+        changes = firsts[np.flatnonzero(np.diff(homes)) + 1].tolist()
+        for start, stop in pairwise([0, *changes, len(queries)]):
+            for first in range(start, stop, self._batch_size):
+                yield slice(first, min(first + self._batch_size, stop))
+
+    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> Any:
+        """Start a batch of queries (N, 3) in their window."""
+        xy = torch.from_numpy(self.store.region.query_positions(queries)).to(self.tracker.device)
+        return self.start_points(xy, queries[:, 0].copy(), home, progress)
+
+    def _hand_over(self, points: Any, window: int, successor: int) -> Any:
+        """Continue a result of `_start` in the next window."""
+        return self._map_chunks(
+            points,
+            lambda part: replace(part, state=self.tracker.hand_over(part.state, window, successor)),
+        )
+
+    def _track_blocks(
+        self,
+        points: Any,
+        blocks: list[Block],
+        times: np.ndarray,
+        check_appearance: bool,
+    ) -> Iterator[TrackEstimate]:
+        """Yield the tracks of the blocks of one batch in one window."""
+        for rows, columns, window, batch, home in blocks:
+            part = points.subset(slice(rows.start - batch.start, rows.stop - batch.start))
+            yield self.track_points(part, window, home, times[columns], check_appearance)
+
+    def start_points(self, xy: Tensor, times: np.ndarray, home: int, progress: Progress) -> Points:
+        """Start queries (N, 2), in processing pixels, at times (N,) of their window."""
+
+        def start_chunk(rows: slice) -> Points:
+            state = self.tracker.start(home, xy[rows], times[rows], progress)
+            origins = Origins(torch.from_numpy(times[rows]).to(xy.device), xy[rows].clone())
+            between = np.flatnonzero(times[rows] % 1)
+            for frame in np.unique(nearest := np.rint(times[rows][between])):
+                # Colors exist only in whole frames.
+                group = between[nearest == frame]
+                moved = self.tracker.track(
+                    state.subset(group), home, home, np.array([frame], float)
+                )
+                origins.xy[group] = moved.xy[:, 0]
+            return Points(origins, state)
+
+        return Points.concatenate(self._chunker.map(start_chunk, len(xy)))
+
+    def track_points(
+        self, points: Points, window: int, home: int, times: np.ndarray, check_appearance: bool
+    ) -> TrackEstimate:
+        """Track points that have reached a window to times (M,) in it; see `compute`."""
+        frames = np.rint(times) if check_appearance else times
+        all_times, columns = np.unique([times, frames], return_inverse=True)
+        requested, nearest = torch.from_numpy(columns.reshape(2, -1)).to(self.tracker.device)
+
+        def track_chunk(part: Points) -> TrackEstimate:
+            estimate = self.tracker.track(part.state, window, home, all_times)
+            in_frames = estimate.xy[:, nearest] if check_appearance else None
+            if not np.array_equal(times, all_times):
+                estimate = estimate.select_times(requested)
+            return self.rules.apply(part.origins, times, estimate, in_frames)
+
+        return self._map_chunks(points, track_chunk)
+
+    def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
+        """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""
+        xy, device = self.store.region.query_positions(queries), self.tracker.device
+        points = Origins(*(torch.tensor(values).to(device) for values in (queries[:, 0], xy)))
+        sigma = self.rules.compute_lost_sigma(points.measure_elapsed(times))
+        return self.rules.apply(points, times, TrackEstimate.stay(points.xy, sigma))
+
+    def _map_chunks(self, points: Points, process: Callable[[Points], Any]) -> Any:
+        """Apply a function to chunks that fit in memory, and concatenate the records it returns."""
+        parts = self._chunker.map(lambda rows: process(points.subset(rows)), len(points))
+        return parts[0] if len(parts) == 1 else parts[0].concatenate(parts)

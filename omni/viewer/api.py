@@ -114,17 +114,17 @@ class RunApi:
     def load_tracks(self, source: str) -> bytes:
         """Return the encoded tracks of the run's stored queries, or of a subset if they are many.
 
-        They are read from the file that this source wrote, or else tracked again.
+        They are read from the run's best file if this source wrote it, or else tracked again.
         """
         run, paths = self._select_source(source), RunPaths(self.folder)
         default = self._list_sources()[0]
         source = default if source in ("auto", "uncorrected") else source
-        candidates = (("flow", paths.chains), (default, paths.tracks))
-        files = {name: path for name, path in candidates if path.is_file()}
-        if not files:
+        candidates = (default, paths.tracks), ("flow", paths.chains), ("", paths.preliminary)
+        written = next(((name, path) for name, path in candidates if path.is_file()), None)
+        if written is None:
             return _NO_TRACKS
-        tracks = _limit_tracks(Tracks.load(files.get(source) or files.get(default) or paths.chains))
-        if source not in files:
+        tracks = _limit_tracks(Tracks.load(written[1]))
+        if source != (written[0] or source):  # preliminary tracks stand in for any source
             cached = self._retracked.get(source)
             if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
                 self._retracked[source] = run.predictor.sparse.tracks(tracks.query_points)

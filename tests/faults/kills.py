@@ -37,7 +37,7 @@ SETTINGS = [
         "output.render_frames=4",
     )
 ]
-RESULTS = ["chains.npz", "tracks.npz", "overlay.mp4", "color.mp4", "depth.mp4"]
+RESULTS = ["tracks.npz", "overlay.mp4", "color.mp4", "depth.mp4"]
 SIGNALS = ["SIGINT", "SIGTERM", "SIGUSR1"]
 
 
@@ -65,8 +65,8 @@ STAGE_STARTED = {
     "frames": lambda run: (run / "config.yaml").exists(),
     "flow": lambda run: (run / "store" / "flow.partial.npy").exists(),
     "evidence": lambda run: (run / "store" / "evidence.partial.npy").exists(),
-    "chains": lambda run: (run / "store" / "evidence.npy").exists(),
-    "fit": lambda run: (run / "chains.npz").exists(),
+    "long tracks": lambda run: (run / "store" / "evidence.npy").exists(),
+    "fit": lambda run: any((run / "long_tracks").glob("*.npz")),
     "export": is_fitted,
     "visualize": lambda run: (run / "tracks.npz").exists(),
 }

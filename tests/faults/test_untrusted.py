@@ -17,12 +17,11 @@ import pytest
 import readers
 import tifffile
 import torch
-from fits import make_trainer
+from fits import make_predictor, make_trainer
 from PIL import Image
 
 from omni.cli import main
 from omni.config import load_config
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError, OmniError
 from omni.evaluation.truth import load_truth
 from omni.field.checkpoint import FORMAT_VERSION, load_checkpoint, save_checkpoint
@@ -37,7 +36,6 @@ from omni.runtime import memory
 from omni.runtime.archives import read_arrays
 from omni.storage import lock
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 CPU = torch.device("cpu")
 
@@ -271,7 +269,10 @@ from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.visibility.rules import VisibilityRules
 from omni.correspondences.tracker import FlowTracker
+from omni.pipeline.state.long_tracks import LongTrackFiles
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
@@ -285,11 +286,19 @@ def limit_memory(megabytes):
 limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-predictor = TrackPredictor(FlowTracker(store), MotionField.single(store, trainer.field), 1 << 14)
+field, flow = MotionField.single(store, trainer.field), FlowTracker(store)
+files = LongTrackFiles.plan(store, config)
+tracker = InterpolatingTracker(field.chain, files.read, store, flow.for_window)
+predictor = TrackPredictor(tracker, VisibilityRules(flow.scene, None, tracker.device), 1 << 14)
 points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])
+track = tracker.track
+def track_greedily(state, *arguments):
+    torch.empty(len(state), 1 << 18)  # a megabyte per point, as with a very large field
+    return track(state, *arguments)
+tracker.track = track_greedily
 limit_memory(400)  # enough for the result, but not for all points in one chunk
-predictor.tracks(points, np.linspace(0, 5, 2000))
+assert len(predictor.tracks(points).tracks) == len(points)
 print("chunk", predictor.chunk)
 """
 
@@ -320,5 +329,5 @@ def test_oversized_prediction_is_rejected_early(small_store, monkeypatch):
     monkeypatch.setattr("omni.tracking.predictor.check_queries", lambda queries, *_: queries)
     points = np.broadcast_to(np.float32([0, 5, 5]), (1 << 30, 3))
     with pytest.raises(OmniError, match="1073741824 queries.* memory"):
-        predictor = TrackPredictor(FlowTracker(small_store), None, 64)
+        predictor = make_predictor(small_store)
         predictor.tracks(points)

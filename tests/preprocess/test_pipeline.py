@@ -11,13 +11,13 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from fits import make_predictor
 from PIL import Image
 from random_weights import make_dinov2
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.dis import DisFlow
@@ -27,7 +27,6 @@ from omni.preprocess.pretrained import weights as published
 from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 NUM_FRAMES, SIZE = 10, (60, 80)
 
@@ -390,7 +389,7 @@ def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     config = replace(make_config(), descriptors=DescriptorConfig(weights=str(dinov2)))
     store = prepare(folder, tmp_path / "run", config, progress=False)
     assert np.isfinite(store.descriptors).all() and store.descriptors[0, 0].size <= 2100
-    tracks = TrackPredictor(FlowTracker(store), None, 64).tracks(np.array([[0, 0.5, 0.5]])).tracks
+    tracks = make_predictor(store).tracks(np.array([[0, 0.5, 0.5]])).tracks
     assert np.isfinite(tracks).all()
 
 

@@ -5,6 +5,7 @@ import shutil
 import sys
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -159,6 +160,14 @@ def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
 def test_cuda_run_gives_the_same_results_on_the_cpu(run, on_cpu):
     assert run.device.type == "cuda" and on_cpu.store.descriptors is not None
     assert_tracks_close(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))
+
+
+@pytest.mark.parametrize("source", ["fused", "field"])
+def test_sparse_and_dense_tracks_on_cuda_equal_those_on_the_cpu(run, on_cpu, source):
+    run, on_cpu = run.with_source(source), on_cpu.with_source(source)
+    assert run.predictor.sparse.tracker.device == run.field.device
+    queries = [[0, 16, 14], [2.5, 30, 50], [5, 20, 35]]
+    assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
     assert_tracks_close(run.at(2.5), on_cpu.at(2.5))
     assert_tracks_close(run.dense(0), on_cpu.dense(0))
 
@@ -183,6 +192,11 @@ def test_points_are_handed_over_between_windows_on_cuda(clip, tmp_path):
     tracks, expected = (field.track(queries).xy for field in (run.field, on_cpu.field))
     np.testing.assert_allclose(tracks, expected, atol=TOLERANCE_PX)
     np.testing.assert_allclose(run.field([14, 16], 0, 5).cpu(), expected[0, 5], atol=TOLERANCE_PX)
+    assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
+    dense, reference = run.dense(5, 4), on_cpu.dense(5, 4)
+    np.testing.assert_allclose(dense.tracks, reference.tracks, atol=TOLERANCE_PX)
+    # Rounding can change which long tracks are consulted about the visibility.
+    assert np.isclose(dense.visibility, reference.visibility, atol=0.01).mean() > 0.99
 
 
 def test_viewer_on_cuda_returns_the_cpu_tracks(run, on_cpu):
@@ -255,9 +269,25 @@ def test_synchronizations_do_not_grow_with_the_query_frames(run, monkeypatch):
     for name, value in ("MAX_CONFIDENCE", 2), ("MIN_VISIBILITY", -1):  # re-detect every point
         monkeypatch.setattr(f"omni.correspondences.steps.redetection.{name}", value)
     monkeypatch.setattr("omni.correspondences.selection.network.GPU_BATCH_POSITIONS", 6)
+    run = run.without_fit()
     one = count_waits(lambda: run.tracks([[0, 20, 30]]))
     assert count_waits(lambda: run.tracks([[t, 20, 30] for t in range(6)])) == one
     assert any("redetection" in line for _, line in WAITS)
+
+
+@pytest.mark.parametrize("source", ["fused", "field"])
+@pytest.mark.parametrize("exact", [False, True])
+@pytest.mark.parametrize("run", ["cuda:1"], indirect=True)
+def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkeypatch):
+    """Both calls fit in one batch, and pass through the same levels of subdivision."""
+    for module in ("tracking.trackers.interpolated", "field.handover"):
+        monkeypatch.setattr(f"omni.{module}.BATCH_POSITIONS", {"cuda": 2**20})
+    predictor = run.with_source(source).pixel_predictor(1, exact)
+    pixels = run.store.region.grid_queries(0, 1)
+    # The colors take a second look in any frame that has a suspect, so keep these frames the same.
+    parts = pixels[::7], pixels[::7].repeat(7, 0) if exact else pixels
+    few, many = (count_waits(partial(predictor.tracks, part)) for part in parts)
+    assert many == few and many
 
 
 def test_mapping_points_copies_nothing_to_the_host(run):

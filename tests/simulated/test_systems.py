@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import omni
 from tests.faults.kills import write_clip
 
 pytestmark = [
@@ -134,8 +135,7 @@ def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run
     run, output, errors = resumed_run
     assert "taking over" in errors and "still running" not in errors
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
-    for name in ("chains.npz", "tracks.npz"):
-        assert (run / name).read_bytes() == (linux_run / name).read_bytes()
+    assert (run / "tracks.npz").read_bytes() == (linux_run / "tracks.npz").read_bytes()
     assert not [path for path in run.rglob("*") if INVALID_WINDOWS_NAME.search(path.name)]
     assert not [path for path in run.rglob("*") if ".tmp" in path.name or path.name == "lock"]
     stages = json.loads((run / "report.json").read_text(encoding="utf-8"))["stages"]
@@ -150,8 +150,10 @@ def test_batch_expands_a_glob_and_keeps_only_tracks(system, clip, linux_run, tmp
         "batch", tmp_path / "clips" / "*", "-o", runs, *options, "--config", "cpu", *TINY_SETTINGS
     )
     assert output == "2 videos: 2 done\n"
+    flow_run = omni.load(linux_run, "cpu").without_fit()
+    expected = flow_run.tracks(flow_run.queries()).to_bytes()
     for run in (runs / "clips-a", runs / "clips-b"):
-        assert (run / "chains.npz").read_bytes() == (linux_run / "chains.npz").read_bytes()
+        assert (run / "chains.npz").read_bytes() == expected
         assert not (run / "store").exists()
 
 

@@ -19,6 +19,8 @@ from torch import Tensor
 
 from omni.cli.doctor.findings import Finding
 from omni.config import Config, FlowConfig, load_config
+from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.evaluation.example import render_example
@@ -37,7 +39,6 @@ from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.weights import find_weights
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["check_device"]
 
@@ -143,9 +144,8 @@ class _Comparison:
     def check_tracker(self) -> Iterator[Finding]:
         """Compare the tracks that the selection network chooses from the same flows."""
         trackers = (FlowTracker(self.store, device=device) for device in (_CPU, self.device))
-        expected, actual = (
-            TrackPredictor(flow, None, len(self.queries)).select(self.queries) for flow in trackers
-        )
+        queries = FrameQueries.from_points(self.queries, self.store.region, FlowGraph(self.store))
+        expected, actual = (tracker.track_smoothly(queries) for tracker in trackers)
         yield _compare_tracks("tracks", actual.xy, expected.xy)
 
     def check_fit(self, model: str) -> Iterator[Finding]:

@@ -1,7 +1,7 @@
 """CPU kernels for the grid operations of the field, with their derivatives.
 
 Each has a counterpart in PyTorch, which defines the operation and runs on every device: see
-`omni.field.model.grid_coupling` and `omni.field.model.volume`.
+`grid_coupling`, `plane_coupling` and `volume` in `omni.field.model`.
 
 Shapes: N points, T frames, K depth knots, G nodes per side of a grid, V voxels.
 """
@@ -15,6 +15,7 @@ __all__ = [
     "couple",
     "couple_backward",
     "limit_slopes",
+    "map_planes",
     "sample_voxels",
     "sample_voxels_backward",
     "smoothness_gradient",
@@ -137,6 +138,37 @@ def couple_backward(
         result[n, axis] += g * slope * scale
         result[n, axis_b] += g * slope_b * scale_b * inside_b
         result[n, axis_c] += g * slope_c * scale_c * inside_c
+    return result
+
+
+@kernel
+def map_planes(
+    motion: np.ndarray,
+    boxes: np.ndarray,
+    frames: np.ndarray,
+    points: np.ndarray,
+    inverse: bool,
+    limit: np.float32,
+) -> np.ndarray:
+    """Apply `PlaneCoupling` or its inverse to points (N, 3) of frames (N,), without derivatives."""
+    result = points.copy()
+    for n in range(len(points)):
+        x, y, z = points[n, 0], points[n, 1], points[n, 2]
+        t = np.uint64(min(max(frames[n], 0), len(motion) - 1))
+        k = np.uint64(np.rint(min(z, np.float32(len(boxes) - 1))) if z > _ZERO else _ZERO)
+        a, b, c, d = motion[t, k, 0], motion[t, k, 1], motion[t, k, 3], motion[t, k, 4]
+        shift_x, shift_y, g, h = motion[t, k, 2], motion[t, k, 5], motion[t, k, 6], motion[t, k, 7]
+        if inverse:
+            x, y = boxes[k, 0] + boxes[k, 2] * x, boxes[k, 1] + boxes[k, 3] * y
+            divisor = min(max(_ONE + g * x + h * y, _ONE / limit), limit)
+            x, y = x / divisor, y / divisor
+            result[n, 0], result[n, 1] = a * x + b * y + shift_x, c * x + d * y + shift_y
+        else:
+            x, y, determinant = x - shift_x, y - shift_y, a * d - b * c
+            x, y = (d * x - b * y) / determinant, (a * y - c * x) / determinant
+            divisor = min(max(_ONE - g * x - h * y, _ONE / limit), limit)
+            result[n, 0] = (x / divisor - boxes[k, 0]) / boxes[k, 2]
+            result[n, 1] = (y / divisor - boxes[k, 1]) / boxes[k, 3]
     return result
 
 

@@ -6,9 +6,11 @@ fit a small residual, and surfaces keep moving with their band while they are oc
 Shapes: T frames, K depth knots.
 """
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
+from omni.field.model import kernels
 from omni.field.model.bands import DepthBands
 from omni.geometry.splines import clamp_inclusive
 
@@ -40,6 +42,13 @@ class PlaneCoupling(nn.Module):
 
     def forward(self, points: Tensor, times: Tensor, bands: DepthBands, inverse: bool) -> Tensor:
         """Map points (..., 3) from pixels to the unit square, or back, at times (...)."""
+        if points.device.type == "cpu" and not (points.requires_grad or times.is_floating_point()):
+            flat = times.expand(points.shape[:-1]).reshape(-1), points.reshape(-1, 3)
+            motion, boxes, frames, xyz = map(kernels.to_array, (self.motion, self.boxes, *flat))
+            mapped = kernels.map_planes(
+                motion, boxes, frames, xyz, inverse, np.float32(MAX_FORESHORTENING)
+            )
+            return torch.from_numpy(mapped).view(points.shape)
         x, y, z = points.unbind(-1)
         a, b, shift_x, c, d, shift_y, g, h, left, top, width, height = self._gather(
             bands.find_knot(z), times

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
+from omni.errors import OmniError
 from omni.geometry.tracks import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
@@ -21,9 +22,11 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     MoSca ignores the other arrays, which let omni read the file back.
 
     Raises:
-        OmniError: A time is fractional or repeated.
+        OmniError: The times are not the frames 0, 1, 2, ...
     """
     require_integer_frames(tracks)
+    if not np.array_equal(tracks.timeline.times, np.arange(len(tracks.timeline.times))):
+        raise OmniError("MoSca's file holds every frame in order, without times: omit --times")
     with open(path, "wb") as file:
         np.savez(
             file,

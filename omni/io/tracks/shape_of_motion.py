@@ -61,7 +61,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         _log.warning(
             "no track starts in frame %.60s, whose files are empty: Shape of Motion expects tracks "
             "from the foreground of every frame",
-            tracks.timeline.format_frames(empty),
+            ", ".join(stems[index] for index in empty),
         )
     path.mkdir()
     (path / _INDEX_NAME).write_text(json.dumps(stems), encoding="utf-8")

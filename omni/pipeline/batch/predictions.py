@@ -24,7 +24,6 @@ from pydantic import TypeAdapter, ValidationError
 
 from omni.config import Config, parse_config
 from omni.config.merging import to_dict
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.evaluation.baselines import Method, predict_baseline
 from omni.evaluation.metrics import Mode, sample_queries
@@ -46,7 +45,6 @@ from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.report import reset_timing
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 __all__ = [
     "FITTED_METHODS",
@@ -235,8 +233,7 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     if method == "field":
         return run.tracks(query_points, source="field")
     if method == "track":
-        flow = FlowTracker(run.store, run.config.tracking, device=run.device)
-        return TrackPredictor(flow, None, run.config.output.chunk).tracks(query_points)
+        return run.without_fit().predictor.tracks(query_points)
     return predict_baseline(run.store, query_points, cast(Method, method))
 
 

@@ -1,17 +1,18 @@
 """Stream dense tracks to a file, resumably and with bounded memory.
 
-Batches of tracks are stored with their checksums in the folder `.NAME.partial` next to the output,
-and are converted to its format once all are finished. A transform is applied only then, so the
-stored batches never depend on it.
+Blocks of tracks are stored with their checksums in the folder `.NAME.partial` next to the output,
+and are converted to its format once all are finished. Manual corrections and a transform are
+applied only then, so the stored blocks never depend on them.
 """
 
 import hashlib
 import logging
 import math
 import shutil
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
@@ -29,17 +30,21 @@ from omni.pipeline.run import Run
 from omni.preprocess.cost import format_bytes
 from omni.runtime.files import atomic_path, make_write_error, remove
 from omni.runtime.hashing import digest, digest_files
+from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar
 from omni.runtime.provenance import code_revision
 from omni.runtime.threads import chunk_slices
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.stage import Stage
+from omni.tracking.predictor import Block, TrackPredictor
 
 __all__ = ["write_dense"]
 
 POSITIONS_PER_BATCH = 1 << 19
-"""Number of positions, counted in every frame of the video, that are tracked between two saves."""
+"""Number of positions, counted in every frame of the video, that are transformed at once."""
+
+QUERY_BYTES = 12
 
 log = logging.getLogger(__name__)
 
@@ -56,47 +61,58 @@ def write_dense(
 ) -> None:
     """Track the points of a grid and save them; see `export` for the arguments.
 
-    Logs the size first. The batches of an interrupted call are reused if nothing that determines
+    Logs the size first. The blocks of an interrupted call are reused if nothing that determines
     them has changed.
 
     Raises:
         OmniError: The file cannot be written, the disk is full, or another process is writing it.
     """
-    num_frames = run.store.num_frames
-    times = check_times(np.arange(num_frames) if times is None else times, num_frames)
-    batch_size = max(1, POSITIONS_PER_BATCH // max(num_frames, len(times)))
-    starts, checksums = [0], []
-    for _, points in grid:
-        for rows in chunk_slices(len(points), batch_size):
-            starts.append(starts[-1] + len(points[rows]))
-        checksums.append(hashlib.sha256(points.tobytes()).hexdigest())
-    shape = starts[-1], len(times)
+    store, predictor = run.store, run.pixel_predictor(grid.stride, exact)
+    times = check_times(store.timeline.times if times is None else times, store.num_frames)
     file_format = find_format(path, options.get("format", ""))
     dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES
-    layout: dict[str, tuple] = {name: (shape, dtype) for name, dtype in dtypes.items()}
-    layout |= {"tracks": ((*shape, 2), np.float32), "query_points": ((shape[0], 3), np.float32)}
-    num_bytes = sum(math.prod(sides) * np.dtype(kind).itemsize for sides, kind in layout.values())
-    output_bytes = max(num_bytes, file_format.position_bytes * math.prod(shape))
+    steps, staged_times, staged_dtypes = list[Callable[[Tracks], Tracks]](), times, dtypes
+    if predictor.corrections.edits:  # they need every frame and every array
+        staged_times, staged_dtypes = np.union1d(store.timeline.times, times), ARRAY_DTYPES
+        columns = np.searchsorted(staged_times, times)
+        steps.append(lambda batch: predictor.apply_corrections(batch).select_times(columns))
+    if transform:
+        steps.append(partial(_keep_shape, transform))
+    blocks, checksums, count = list[Block](), list[str](), 0
+    for _, points in grid:
+        blocks += predictor.uncorrected.plan(points, staged_times, count)
+        checksums.append(hashlib.sha256(points.tobytes()).hexdigest())
+        count += len(points)
+    layout = _lay_out(staged_dtypes, count, len(staged_times))
+    num_bytes = _count_bytes(_lay_out(dtypes, count, len(times))) + QUERY_BYTES * count
+    output_bytes = max(num_bytes, file_format.position_bytes * count * len(times))
     log.info(
         "%s: %s tracks from %d frame%s at %d times, %s of arrays",
-        *(path, f"{shape[0]:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
+        *(path, f"{count:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
         format_bytes(output_bytes),
     )
-    key = digest(_describe_tracker(run), checksums, starts, times.tolist(), exact)
+    key = digest(_describe_tracker(run), checksums, staged_times.tolist(), grid.stride, exact)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):
-            _require_space(path, folder, (2 if transform else 1) * num_bytes + output_bytes)
-            stage = Stage(folder, key, layout, starts)
+            staged_bytes = _count_bytes(layout) + QUERY_BYTES * count
+            _require_space(path, folder, staged_bytes + bool(steps) * num_bytes + output_bytes)
+            stage = Stage(folder, key, layout, [_index_block(block) for block in blocks])
             try:
-                _track_batches(run, grid, stage, batch_size, exact, times)
+                queries = _map_batches(({"": points} for _, points in grid), folder)[""]
+                _track_blocks(predictor.uncorrected, queries, staged_times, blocks, stage)
                 check_replaceable(path, options.get("format", ""))
+                timeline = store.timeline.at(staged_times)
                 with atomic_path(path, folder) as temporary:
-                    size, timeline = run.store.video_size, run.store.timeline.at(times)
                     _transform_batches(
-                        Tracks.from_fields(**stage.arrays, size=size, timeline=timeline),
-                        transform,
-                        batch_size,
+                        Tracks.from_fields(
+                            **stage.arrays,
+                            query_points=queries,
+                            size=store.video_size,
+                            timeline=timeline,
+                        ),
+                        steps,
+                        dtypes,
                         folder,
                     ).save(temporary, **options)
             finally:
@@ -113,75 +129,119 @@ def write_dense(
 
 def _describe_tracker(run: Run) -> list[object]:
     """List the code, settings and files that determine a run's tracks."""
-    checkpoints = []
+    files = [run.paths.matches, SELECTOR_WEIGHTS_PATH]
     if fitted := run.fitted:
         windows = RunPaths(fitted.checkpoint.parent).windows.glob("*.pt")
-        checkpoints = [fitted.checkpoint, *sorted(windows)]
+        files += [fitted.checkpoint, *sorted(windows), *sorted(run.paths.long_tracks.glob("*.npz"))]
     return [
         __version__,
         code_revision(),
         [run.store.manifest[part] for part in ("stages", "video")],
         vars(run.config.tracking),
-        run.config.output.source,
-        repr(run.predictor.corrections.edits),
-        digest_files(*checkpoints, run.paths.matches, SELECTOR_WEIGHTS_PATH),
+        [type(run.predictor.sparse.tracker).__name__, run.config.output.chunk],
+        digest_files(*files),
     ]
 
 
-def _track_batches(
-    run: Run,
-    grid: Grid,
-    stage: Stage,
-    batch_size: int,
-    exact: bool,
+def _lay_out(dtypes: Mapping[str, str], count: int, num_times: int) -> dict[str, tuple]:
+    """Return the shape and the dtype of each array of some tracks, by name."""
+    shape = count, num_times
+    return {
+        name: ((*shape, 2) if name == "tracks" else shape, kind) for name, kind in dtypes.items()
+    }
+
+
+def _count_bytes(layout: dict[str, tuple]) -> int:
+    return sum(math.prod(shape) * np.dtype(kind).itemsize for shape, kind in layout.values())
+
+
+def _index_block(block: Block) -> tuple[slice, slice | np.ndarray]:
+    """Return the index of a block in the arrays. Consecutive times are faster as a slice."""
+    first, last = block.columns[[0, -1]].tolist()
+    consecutive = last - first + 1 == len(block.columns)
+    return block.rows, slice(first, last + 1) if consecutive else block.columns
+
+
+def _track_blocks(
+    predictor: TrackPredictor,
+    queries: np.ndarray,
     times: np.ndarray,
+    blocks: list[Block],
+    stage: Stage,
 ) -> None:
-    """Fill the batches of `stage` that are not done yet."""
+    """Fill the blocks of `stage` that are not done yet."""
     if stage.done.any():
-        log.info("resuming: %d of %d batches are done", stage.done.sum(), len(stage.done))
-    batch = start = 0
-    with progress_bar("dense tracks", len(stage.arrays["tracks"]), unit="tracks") as bar:
-        for frame, points in grid:
-            tracker = run.pixel_predictor(frame, grid.stride, exact)
-            for rows in chunk_slices(len(points), batch_size):
-                queries = points[rows]
-                if stage.done[batch]:
-                    bar.update(len(queries))
-                else:
-                    tracks = tracker.tracks(queries, times, bar.update)
-                    for name, array in stage.arrays.items():
-                        values = cast_array(getattr(tracks, name), array.dtype)
-                        array[start : start + len(queries)] = values
-                    stage.mark_done(batch)
-                    stage.flush()
-                batch, start = batch + 1, start + len(queries)
+        log.info("resuming: %d of %d blocks are done", stage.done.sum(), len(stage.done))
+    pending = np.flatnonzero(~stage.done).tolist()
+    with progress_bar("dense tracks", len(queries), unit="tracks") as bar:
+        bar.update(sum(blocks[k].size for k in np.flatnonzero(stage.done)) // max(len(times), 1))
+        for k, tracks in predictor.compute(
+            queries, times, [blocks[k] for k in pending], bar.update
+        ):
+            values, index = (
+                predictor.to_arrays(tracks, stage.arrays),
+                _index_block(blocks[pending[k]]),
+            )
+            for name, array in stage.arrays.items():
+                array[index] = cast_array(values[name], array.dtype)
+            stage.mark_done(pending[k])
+            stage.flush()
+            release_pages([queries])
 
 
 def _transform_batches(
-    tracks: Tracks, transform: Callable[[Tracks], Tracks] | None, batch_size: int, folder: Path
+    tracks: Tracks,
+    steps: list[Callable[[Tracks], Tracks]],
+    dtypes: Mapping[str, str],
+    folder: Path,
 ) -> Tracks:
-    """Apply a transform, if any, and return the result mapped from temporary files in `folder`."""
-    if transform is None:
+    """Apply functions, if any, and return the arrays `dtypes` mapped from files in `folder`."""
+    if not steps:
         return tracks
-    arrays, count = tracks.arrays | {"query_points": tracks.query_points}, len(tracks.tracks)
-    with ExitStack() as stack, progress_bar("transforming", count, unit="tracks") as bar:
-        files = {name: stack.enter_context(TemporaryFile(dir=folder)) for name in arrays}
-        for rows in chunk_slices(count, batch_size):
-            batch = transform(tracks.subset(rows))
-            if batch.tracks.shape != (shape := tracks.tracks[rows].shape):
-                raise OmniError(
-                    f"transform changed tracks of shape {shape} to {batch.tracks.shape}: it must "
-                    "keep their number and times"
-                )
-            for name, array in arrays.items():
-                files[name].write(cast_array(getattr(batch, name), array.dtype).tobytes())
+    count, num_times = tracks.visible.shape
+    names, batch = {**dtypes, "query_points": "<f4"}, tracks
+
+    def transform() -> Iterator[dict[str, np.ndarray]]:
+        nonlocal batch
+        for rows in chunk_slices(count, max(1, POSITIONS_PER_BATCH // max(num_times, 1))):
+            batch = tracks.subset(rows)
+            for step in steps:
+                batch = step(batch)
+            yield {name: cast_array(getattr(batch, name), kind) for name, kind in names.items()}
             bar.update(len(batch.tracks))
-        mapped: dict[str, Any] = {
-            name: np.memmap(files[name], array.dtype, "r", shape=array.shape)
-            for name, array in arrays.items()
-        }
+            release_pages(tracks.arrays.values())
+
+    with progress_bar("transforming", count, unit="tracks") as bar:
+        mapped: dict[str, Any] = _map_batches(transform(), folder)
     # The transform may have changed the size or the timeline.
-    return replace(batch, **mapped, compact=tracks.compact)
+    return Tracks.from_fields(**mapped, size=batch.size, timeline=batch.timeline)
+
+
+def _keep_shape(transform: Callable[[Tracks], Tracks], tracks: Tracks) -> Tracks:
+    """Apply a transform; raise `OmniError` if it changes the number of tracks or times."""
+    result = transform(tracks)
+    if result.tracks.shape != tracks.tracks.shape:
+        raise OmniError(
+            f"transform changed tracks of shape {tracks.tracks.shape} to {result.tracks.shape}: it "
+            "must keep their number and times"
+        )
+    return result
+
+
+def _map_batches(batches: Iterable[dict[str, np.ndarray]], folder: Path) -> dict[str, np.ndarray]:
+    """Concatenate arrays by name in temporary files, and map these into memory."""
+    with ExitStack() as stack:
+        files: dict[str, Any] = defaultdict(lambda: stack.enter_context(TemporaryFile(dir=folder)))
+        last: dict[str, np.ndarray] = {}
+        for last in batches:
+            for name, values in last.items():
+                files[name].write(values.tobytes())
+        for file in files.values():
+            file.flush()
+        return {
+            name: np.memmap(files[name], values.dtype, mode="r").reshape(-1, *values.shape[1:])
+            for name, values in last.items()
+        }
 
 
 def _require_space(path: Path, folder: Path, num_bytes: int) -> None:

@@ -122,8 +122,6 @@ def export(
     loaded = as_run(run, device)
     opened = (loaded if edits else loaded.uncorrected()).with_source(source)
     store, output = opened.store, opened.config.output
-    if output.source == "field" and opened.fitted:
-        reject_options("--exact has no effect on tracks from the field alone", exact=exact)
     stride = grid or (1 if dense else output.grid)
     selected = select_grid(
         store, lambda: opened.video, stride, default_frame=output.frame, **placement
@@ -305,7 +303,7 @@ def export_maps(
         stride = grid or max(1, round(1 / region.scale))
         points = region.grid_queries(frame, stride)
         with progress_bar("tracking the grid", len(points), unit="tracks") as bar:
-            tracks = opened.pixel_predictor(frame, stride).tracks(points, None, bar.update)
+            tracks = opened.pixel_predictor(stride).tracks(points, None, bar.update)
         if kind == "stmap_back":
             maps = compute_inverse_stmaps(tracks, stride, region)
         else:
@@ -353,7 +351,7 @@ def export_flow(
             "whole frames, or NAME.flo with a single one of --times"
         )
     make_folder(pattern.parent)
-    tracker = opened.pixel_predictor(reference, 1, exact)
+    tracker = opened.pixel_predictor(1, exact)
     flows = compute_flows(tracker, store.region, reference, times.tolist())
     for path, flow in zip(paths, flows, strict=True):
         flow.save(path, visible_only)

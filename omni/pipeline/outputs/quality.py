@@ -21,8 +21,6 @@ from omni.pipeline.queries import object_queries
 from omni.pipeline.run import Run
 from omni.storage.report import record_stage
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.storage.window import select_window
-from omni.tracking.visibility.contradiction import AppearanceCheck
 from omni.tracking.visibility.rules import is_lost
 
 __all__ = ["Quality", "assess_quality", "log_quality", "record_quality"]
@@ -134,16 +132,18 @@ def _sample_long_tracks(run: Run) -> Iterator[_Samples]:
     """
     store, files = run.store, run.state.plan_long_tracks(run.store)
     for index, span in enumerate(files.windows):
-        window, tracks = select_window(store, span), files.read(index)
+        tracks = files.read(index)
         xy, sigma, weights = tracks.xy.numpy(), tracks.sigma.numpy(), tracks.confidence.numpy()
-        start, frames = (weights / sigma).argmax(1), np.arange(len(span))
+        start, frames = tracks.starts.numpy(), np.arange(len(span))
         rows = np.arange(len(xy))
         origin = xy[rows, start]
         labels = _look_up_labels(run, span.start + start, origin)
         weights = weights * inside(xy, store.size)
         reliable = sigma < RELIABLE_SIGMA_PX * tolerance_scale(store.size)
-        reliable &= ~AppearanceCheck(window.frames).find_contradictions(
-            start, origin, frames, xy, reliable & (weights > 0)
+        queries = store.region.make_queries(0, origin)
+        queries[:, 0] = span.start + start
+        reliable &= ~run.predictor.rules.find_contradicted(
+            queries, np.array(span), store.region.to_original(xy), reliable & (weights > 0)
         )
         # A track is exact where it starts, so it is judged there by the better adjacent frame.
         adjacent = np.abs(frames - start[:, None]) == 1
@@ -162,15 +162,16 @@ def _sample_flow(run: Run) -> Iterator[_Samples]:
         labels = _look_up_labels(run, t, pixels)
         area = np.bincount(labels)[labels]
         chosen = rng.random(len(pixels)) * area < NUM_FLOW_SAMPLES
-        xy, frames = pixels[chosen], np.full(chosen.sum(), t)
+        xy, region = pixels[chosen], store.region
+        queries = region.make_queries(t, xy)
         reliable, in_view = np.zeros((2, len(xy)), bool)
         targets = np.flatnonzero(shots == shots[t])
         targets = targets[np.abs(targets - t) <= FLOW_GAP_FRAMES]
         for target in {int(targets[0]), int(targets[-1])} - {t}:
             moved, confidence = _follow_flow(run, t, target, xy)
             consistent = (confidence > 0.5) & ~predictor.scene.blank_frames[[t, target]].any()
-            contradicted = predictor.rules.appearance.find_contradictions(
-                frames, xy, np.array([target]), moved[:, None], consistent[:, None]
+            contradicted = predictor.rules.find_contradicted(
+                queries, np.array([target]), region.to_original(moved[:, None]), consistent[:, None]
             )
             reliable |= consistent & ~contradicted[:, 0]
             in_view |= inside(moved, store.size)
@@ -183,7 +184,7 @@ def _follow_flow(
     run: Run, source: int, target: int, xy: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Compose flow like `FlowGraph.compose`, but in the cutout of an object that it loses."""
-    flow = run.predictor.sparse.flow
+    flow = run.flow_tracker
     moved, confidence = flow.scene.flow_graph.compose(source, target, xy)
     for tracker, rows in assign_objects(flow.objects, np.full(len(xy), source), xy):
         cutout, coverage = tracker.cutout, tracker.measure_coverage

@@ -38,6 +38,7 @@ def compute_long_tracks(run: Run, cluster: Executor | None = None) -> None:
         track_windows(run.store, run.config, device, matches, cluster)
         record["windows"] = [[span[0], span[-1]] for span in files.windows]
         record["tracks"] = [len(files.read(index).xy) for index in range(len(files.windows))]
+    run.state.reload()  # an open run may have fallen back to optical flow
 
 
 def track_windows(

@@ -74,7 +74,7 @@ def preprocess(
         estimate = estimate_run(run, work, video.region(0).extent, outputs, points)
         if cluster:
             estimate.caveats.append("for this machine alone")
-        is_slow = work.segments or (estimate.fits and run.config.output.source == "field")
+        is_slow = work.segments or estimate.fits
         log.info("estimate for %d frames at %dx%d: %s", len(video), *work.size[::-1], estimate)
         record_estimate(folder, estimate.to_json())
         display.enter_context(show_run_progress(estimate.phases))

@@ -12,15 +12,9 @@ from omni.pipeline.stages.request import Request
 from omni.runtime.files import remove
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
-__all__ = ["export_early_tracks", "export_tracks", "write_previews"]
+__all__ = ["export_tracks", "write_previews"]
 
 log = logging.getLogger(__name__)
-
-
-def export_early_tracks(run: Run, request: Request) -> None:
-    """Write `chains.npz` before a fit, as a preview, if the final tracks need the same work."""
-    if request.previews and run.config.output.source == "fused":
-        log.info("tracks without the field: %s", write_flow_tracks(run, request.queries))
 
 
 def export_tracks(run: Run, request: Request) -> None:

@@ -27,8 +27,8 @@ from omni.storage.store import Store
 
 __all__ = ["LongTrackFiles"]
 
-_ARRAY_NAMES = ("tracks", "sigma", "confidence")
-"""Names of the fields of `LongTracks` in a file."""
+_ARRAYS = {"tracks": "<f4", "sigma": "<f4", "confidence": "<f4", "source": "|u1"}
+"""Names and dtypes of the fields of `LongTracks` in a file."""
 
 
 @dataclass(frozen=True)
@@ -77,6 +77,7 @@ class LongTrackFiles:
             tracks=tracks.xy.numpy(),
             sigma=tracks.sigma.numpy(),
             confidence=tracks.confidence.numpy(),
+            source=tracks.source.numpy(),
             times=np.array(span),
             key=np.array(self.key),
         )
@@ -105,10 +106,10 @@ class LongTrackFiles:
     def _load(self, index: int) -> LongTracks | None:
         span = self.windows[index]
         with suppress(OmniError):
-            data = read_arrays(self._get_path(index), (*_ARRAY_NAMES, "times", "key"), ("key",))
-            arrays = [data[name] for name in _ARRAY_NAMES]
+            data = read_arrays(self._get_path(index), (*_ARRAYS, "times", "key"), ("key",))
+            arrays = [data[name] for name in _ARRAYS]
             is_current = np.array_equal(data["times"], span) and str(data["key"]) == self.key
-            if is_current and all(array.dtype == np.float32 for array in arrays):
+            if is_current and all(data[name].dtype == dtype for name, dtype in _ARRAYS.items()):
                 tracks = LongTracks(*map(torch.tensor, arrays))
                 return tracks if tracks.is_plausible(len(span)) else None
         return None

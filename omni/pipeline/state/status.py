@@ -19,7 +19,7 @@ from omni.config import Config, to_yaml
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.motion import MotionField
-from omni.field.progress import has_same_frames, load_windows, read_fit_progress
+from omni.field.progress import fit_key, has_same_frames, load_windows, read_fit_progress
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.pipeline.state.edit_log import EditLog
@@ -40,7 +40,8 @@ class RunStage(StrEnum):
 
     PREPROCESS is all the preprocessing that the settings ask for, except the optical flow of the
     objects' CUTOUTS, which only tracking needs. OBJECTS requires object labels even if the settings
-    do not. The FIT reads the LONG_TRACKS, but stays valid without them once it is finished.
+    do not. The FIT reads the LONG_TRACKS, and stays valid without them once it is finished,
+    but queries need both.
     """
 
     PREPROCESS = auto()
@@ -162,13 +163,14 @@ class RunState:
         checkpoint, folder = load_checkpoint(path), self.paths.folder
         fitted, problem = None, "belongs to other frames and is not used"
         if has_same_frames(checkpoint, store):
-            field, config, step = load_windows(path, checkpoint, store, device)
+            field, config, step, finished = load_windows(path, checkpoint, store, device)
             fitted = LoadedFit(field, step, path)
             pins = [] if path == self.paths.checkpoint else EditLog(path.parent).active
-            if (status := self._inspect_checkpoint(path, store, pins)) is Status.COMPLETE:
+            key = fit_key(store, self.config, hash_supervision(self.load_matches(), pins))
+            if finished and checkpoint["key"] == key:
                 return fitted
             problem = "is out of date because its inputs or settings changed"
-            if status is Status.PARTIAL or checkpoint.get("finished") is not True:
+            if not finished:
                 total = config.optim.steps * len(checkpoint["windows"])
                 problem = f"is unfinished (step {step} of {total})"
                 if field.frames[-1] + 1 < checkpoint["windows"][-1][1]:
@@ -201,11 +203,8 @@ class RunState:
         return Status.PARTIAL if len(missing) < len(files.windows) else Status.STALE
 
     def _inspect_fit(self) -> Status:
-        return self._inspect_checkpoint(self.paths.checkpoint, Store(self.paths.folder))
-
-    def _inspect_checkpoint(self, path: Path, store: Store, pins: Sequence[Edit] = ()) -> Status:
-        supervision = hash_supervision(self.load_matches(), pins)
-        step, finished = read_fit_progress(path, store, self.config, supervision)
+        store, supervision = Store(self.paths.folder), hash_supervision(self.load_matches())
+        step, finished = read_fit_progress(self.paths.checkpoint, store, self.config, supervision)
         return Status.COMPLETE if finished else Status.PARTIAL if step else Status.STALE
 
 

@@ -174,7 +174,7 @@ class Corrections:
 
 
 def compute_review_priority(tracks: Tracks) -> np.ndarray:
-    """Estimate how much a pin would help in each frame of each track.
+    """TrackEstimate how much a pin would help in each frame of each track.
 
     Returns:
         (N, T) probability that the point is visible but mislocated, smoothed over time because a

@@ -16,7 +16,6 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.tracking.edits.corrections import match_query
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.predictor import TrackPredictor
 
 __all__ = ["Explanation", "explain_track"]
 
@@ -114,7 +113,7 @@ def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Expl
     else:
         unedited, keypoints, index = sparse.tracks(points), points, np.zeros_like(frames)
         override = np.where((track.tracks != unedited.tracks)[0].any(1), PINNED_NEIGHBOR, "")
-    best, second, visibility, occluder = (v[index, frames] for v in _trace(sparse, keypoints))
+    best, second, visibility, occluder = (v[index, frames] for v in _trace(predictor, keypoints))
     edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
     return Explanation(
         track=track,
@@ -125,13 +124,15 @@ def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Expl
     )
 
 
-def _trace(predictor: TrackPredictor, keypoints: np.ndarray) -> tuple[np.ndarray, ...]:
+def _trace(predictor: CorrectedPredictor, keypoints: np.ndarray) -> tuple[np.ndarray, ...]:
     """Return four (S, T) arrays: the two best sources, the visibility and the occluder's depth."""
-    sources, visibility = predictor.tracker.name_sources(keypoints)
+    selected = predictor.select(keypoints)
+    sources, visibility = np.array(TRACK_SOURCES)[selected.source], selected.visibility
     best, occluder = sources[..., 0], np.full(visibility.shape, np.nan)
     if predictor.field is not None:
         tracks = predictor.field.track(keypoints)
         in_field = (best == TRACK_SOURCES[FIELD]) & np.isfinite(tracks.depth)
         best = np.where(in_field, np.char.mod("field at depth %.0f", tracks.depth), best)
         occluder = np.where(in_field, tracks.occluder, np.nan)
-    return best, sources[..., 1], visibility, occluder
+    second = np.where(sources[..., 1] == TRACK_SOURCES[FIELD], "", sources[..., 1])
+    return best, second, visibility, occluder

@@ -93,7 +93,7 @@ def track_through_pins(
         keypoints, lambda points: predictor.tracks(points, times, check_appearance=False), region
     )
     joined = join_at_pins(tracks, len(keypoints), region)
-    reconstruction = predictor.flow.scene.reconstructions.get(round(keypoints[0, 0]))
+    reconstruction = predictor.rules.scene.reconstructions.get(round(keypoints[0, 0]))
     pinned = snap_to_static_scene(joined, reconstruction, region)
     # Colors are compared only now, because pins move the positions between them.
     predictor.rules.mark_contradicted_by_all(pinned.corrected, keypoints)

@@ -10,10 +10,10 @@ from functools import partial
 import numpy as np
 
 from omni.correspondences.interface import Selection
+from omni.field.motion import MotionField
 from omni.geometry.tracks import check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Corrections, Edit, Query
 from omni.tracking.edits.pin_influence import ControlPoints
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
@@ -27,11 +27,12 @@ class CorrectedPredictor:
 
     Args:
         sparse: Predictor of uncorrected tracks, which also tracks the pins.
+        field: The fitted field, or None.
         corrections: The edits. Defaults to none.
-        dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of one grid.
+        dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of grids.
 
     Attributes:
-        field: The fitted field, or None.
+        uncorrected: The predictor that `tracks` calls.
         region: Processed region of the video.
         rules: Decides the visibility.
         scene: Properties of the video that all queries share.
@@ -41,12 +42,13 @@ class CorrectedPredictor:
     def __init__(
         self,
         sparse: TrackPredictor,
+        field: MotionField | None,
         corrections: Corrections | None = None,
-        dense: DensePredictor | None = None,
+        dense: TrackPredictor | None = None,
     ):
-        self.sparse, self.corrections = sparse, corrections or Corrections()
-        self.field, self.region, self.rules = sparse.field, sparse.store.region, sparse.rules
-        self.scene, self.flow_graph = sparse.flow.scene, sparse.flow.scene.flow_graph
+        self.sparse, self.field, self.corrections = sparse, field, corrections or Corrections()
+        self.region, self.rules, self.scene = sparse.store.region, sparse.rules, sparse.rules.scene
+        self.flow_graph, self.uncorrected = self.scene.flow_graph, dense or sparse
         self._dense, self._solver = dense, partial(track_through_pins, sparse)
 
     def with_corrections(self, edits: Sequence[Edit]) -> "CorrectedPredictor":
@@ -54,7 +56,7 @@ class CorrectedPredictor:
         if tuple(edits) == self.corrections.edits:
             return self
         corrections = replace(self.corrections, edits=tuple(edits))
-        return CorrectedPredictor(self.sparse, corrections, self._dense)
+        return CorrectedPredictor(self.sparse, self.field, corrections, self._dense)
 
     def tracks(
         self,
@@ -63,7 +65,7 @@ class CorrectedPredictor:
         progress: Progress = no_progress,
     ) -> Tracks:
         """Track queries (N, 3) at times (M,) and correct them; see `TrackPredictor.tracks`."""
-        predictor = self._dense or self.sparse
+        predictor = self.uncorrected
         if not self.corrections.edits:
             return predictor.tracks(query_points, times, progress)
         frames = np.arange(self.sparse.store.num_frames)

@@ -1,45 +1,46 @@
-"""The interface through which `TrackPredictor` runs a tracker.
+"""The interface through which `TrackPredictor` runs a tracker, one window at a time.
 
-Shapes: N queries, T frames, M requested times. Queries are valid (t, y, x) in original pixels.
+Shapes: N queries, M requested times. Positions are in processing pixels. Times are frames of the
+whole video and stay on the host, whereas everything else is on the tracker's device.
 """
 
-from typing import NamedTuple, Protocol
+from typing import Protocol, TypeVar
 
 import numpy as np
+import torch
+from torch import Tensor
 
+from omni.field.windows import Windows
+from omni.geometry.records import ArrayRecord
 from omni.runtime.progress import Progress
-from omni.tracking.visibility.rules import Visibility
+from omni.tracking.estimate import TrackEstimate
 
-__all__ = ["Ellipses", "Estimate", "Tracker"]
+__all__ = ["Tracker"]
 
-
-class Ellipses(NamedTuple):
-    """Error ellipses (N, M), with sigma in original pixels; see `Tracks` for the attributes."""
-
-    sigma: np.ndarray
-    aspect: np.ndarray
-    correlation: np.ndarray
+_State = TypeVar("_State", bound=ArrayRecord)
 
 
-class Estimate(NamedTuple):
-    """The tracks of a chunk of queries, before their appearance is checked.
+class Tracker(Protocol[_State]):
+    """Locates queries at other times.
+
+    A track must depend on its own query alone, and not on which other times are requested. What a
+    tracker knows of its queries within one window is their state, a record with one row each.
 
     Attributes:
-        xy: (N, M, 2) float32 positions in original pixels.
-        visibility: Whether the points are visible there.
-        ellipses: Uncertainty of the positions.
+        windows: The parts of the video in which it works.
+        device: Device of its tensors.
+        start_share: Approximate fraction of its work that `start` does.
     """
 
-    xy: np.ndarray
-    visibility: Visibility
-    ellipses: Ellipses
+    windows: Windows
+    device: torch.device
+    start_share: float
 
+    def start(self, window: int, xy: Tensor, times: np.ndarray, progress: Progress) -> _State:
+        """Return the state of queries (N, 2) at times (N,) of a window, and report them as done."""
 
-class Tracker(Protocol):
-    """Locates queries at other times."""
+    def hand_over(self, state: _State, window: int, successor: int) -> _State:
+        """Continue the tracks of a window in the one that `Windows.find_next` gives."""
 
-    def estimate(self, queries: np.ndarray, times: np.ndarray, progress: Progress) -> Estimate:
-        """Track queries (N, 3) to times (M,), and report the finished points to `progress`."""
-
-    def name_sources(self, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the names (N, T, 2) of the two best sources, and the raw visibility (N, T)."""
+    def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
+        """Track queries from the window `home` to times (M,) of the one that they have reached."""

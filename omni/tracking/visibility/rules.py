@@ -2,7 +2,7 @@
 
 The rules apply in this order:
 
-1. The tracker's probabilities give a flag. At its query, a point is visible.
+1. The tracker gives probabilities and a flag. At its query, a point is visible.
 2. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 3. A point is lost where no flow connects the frame to its query, or where its colors contradict the
@@ -13,48 +13,34 @@ The rules apply in this order:
 Shapes: N queries, T frames, M times, S keypoints. Queries are (t, y, x) in original pixels.
 """
 
+from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import NamedTuple
 
 import numpy as np
-from scipy.ndimage import median_filter
-from scipy.spatial import cKDTree
+import torch
+from torch import Tensor
 
-from omni.config import TrackingConfig
 from omni.correspondences.imported.verification import verify_tracks
-from omni.correspondences.interface import (
-    AGREEMENT_RADIUS_PX,
-    CUTOUT,
-    IMPORTED,
-    Selection,
-    estimate_inlier_probability,
-)
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, MIN_SIGMA_PX
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.smoothing import interpolate_frames
-from omni.field.motion import FieldTracks
-from omni.geometry.coords import inside, length, tolerance_scale
+from omni.geometry.coords import inside, locate_pixels, tolerance_scale
+from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
+from omni.tracking.estimate import TrackEstimate
 from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = [
-    "LOST_SIGMA_FRACTION",
     "VISIBLE_PROBABILITY",
-    "Visibility",
+    "Origins",
     "VisibilityRules",
-    "add_nearest_frames",
-    "flag_visible",
     "hide_outside",
-    "is_at_query",
     "is_lost",
     "set_visible",
 ]
 
 VISIBLE_PROBABILITY = 0.5
 """Visibility above which a point counts as visible. That of a lost point is limited to it."""
-
-MEDIAN_WINDOW_FRAMES = 3
-"""Length of the median filter that suppresses single-frame flicker of the visibility flag."""
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
@@ -64,22 +50,27 @@ LOST_SIGMA_FRACTION = 0.15
 number of frames since the query."""
 
 
-class Visibility(NamedTuple):
-    """The visibility of a tracker's positions, before their colors are compared with the query.
+@dataclass
+class Origins(ArrayRecord):
+    """Where tracks start.
 
     Attributes:
-        visible: (N, M) flags.
-        probability: (N, M) probability that the point is visible.
-        confidence: (N, M) probability that it is visible and correctly located.
-        unverified: (N, M) mask of the positions whose colors remain to be compared.
-        disconnected: (N, M) mask of the positions that are lost because no flow reaches them.
+        time: (N,) times of the queries.
+        xy: (N, 2) positions in the nearest frames, in processing pixels.
     """
 
-    visible: np.ndarray
-    probability: np.ndarray
-    confidence: np.ndarray
-    unverified: np.ndarray
-    disconnected: np.ndarray
+    time: Tensor
+    xy: Tensor
+
+    @property
+    def frame(self) -> Tensor:
+        """(N,) indices of those frames."""
+        return self.time.round().long()
+
+    def measure_elapsed(self, times: np.ndarray) -> Tensor:
+        """Return the absolute time (N, M) from each query to times (M,), in frames."""
+        elapsed = (torch.tensor(times).to(self.time) - self.time[:, None]).abs()
+        return elapsed * (elapsed >= QUERY_TOLERANCE_FRAMES)
 
 
 class VisibilityRules:
@@ -87,93 +78,71 @@ class VisibilityRules:
 
     Args:
         scene: Properties of the video.
-        settings: Thresholds of the flags.
         matches: Another tracker's tracks. A position that they confirm is never contradicted.
+        device: Device of the tracker's results.
 
     Attributes:
         scene: Properties of the video.
-        appearance: The comparison of colors, in processing pixels.
     """
 
-    def __init__(self, scene: SceneAnalysis, settings: TrackingConfig, matches: Tracks | None):
-        self.scene, self.appearance = scene, AppearanceCheck(scene.store.frames)
-        self._region, self._settings, self._matches = scene.store.region, settings, matches
+    def __init__(self, scene: SceneAnalysis, matches: Tracks | None, device: torch.device):
+        self.scene, self._appearance = scene, AppearanceCheck(scene.store.frames, device)
+        self._region, self._matches, self._device = scene.store.region, matches, device
 
-    def judge_selection(
-        self, queries: np.ndarray, times: np.ndarray, xy: np.ndarray, tracks: Selection
-    ) -> Visibility:
-        """Decide the visibility of tracks that started from optical flow.
-
-        Args:
-            queries: (N, 3) queries.
-            times: (M,) times in frames.
-            xy: (N, M, 2) positions at these times, in processing pixels.
-            tracks: The tracks in every frame.
-        """
-        at_query, observable = is_at_query(queries, times), self._is_observable(queries, times, xy)
-        source = tracks.source[:, np.rint(times).astype(int), 0]
-        # Cutouts and other trackers can cross the frames in which whole-frame flow fails.
-        lost = self._is_disconnected(queries, times) & ~np.isin(source, (CUTOUT, IMPORTED))
-        flags = interpolate_frames(flag_visible(tracks, self._settings), times) > 0.5
-        visible = (at_query | (flags & ~lost)) & observable
-        probability, confidence = (
-            np.where(at_query, 1, interpolate_frames(values, times)) * observable
-            for values in (tracks.visibility, tracks.confidence)
-        )
-        return Visibility(
-            visible=visible,
-            probability=np.where(lost, np.minimum(probability, VISIBLE_PROBABILITY), probability),
-            confidence=confidence * ~lost,
-            unverified=visible & (source != IMPORTED),
-            disconnected=lost,
-        )
-
-    def judge_field_tracks(
-        self, queries: np.ndarray, times: np.ndarray, tracks: FieldTracks, sigma: np.ndarray
-    ) -> Visibility:
-        """Decide the visibility of tracks from the field alone.
+    def apply(
+        self,
+        origins: Origins,
+        times: np.ndarray,
+        tracks: TrackEstimate,
+        in_frames: Tensor | None = None,
+    ) -> TrackEstimate:
+        """Return a tracker's estimate after the rules 1 to 3.
 
         Args:
-            queries: (N, 3) queries.
+            origins: Queries of the tracks.
             times: (M,) times in frames.
             tracks: The tracks at these times.
-            sigma: (N, M) their standard deviations in processing pixels.
+            in_frames: (N, M, 2) their positions in the nearest frames, where the colors are
+                compared with the query. None skips that comparison.
         """
-        observable = self._is_observable(queries, times, self._region.to_processing(tracks.xy))
-        probability = np.where(is_at_query(queries, times), 1, tracks.visibility) * observable
-        visible = probability > VISIBLE_PROBABILITY
-        return Visibility(
-            visible=visible,
-            probability=probability,
-            confidence=probability * estimate_inlier_probability(sigma, self._region.size),
-            # A point that no surface covers is invisible only because of its appearance.
-            unverified=visible | ((probability > 0) & np.isnan(tracks.occluder)),
-            disconnected=np.zeros_like(visible),
+        elapsed = origins.measure_elapsed(times)
+        at_query = elapsed == 0
+        observable = ~torch.stack(
+            [*self._find_unobservable(origins, times, tracks.xy).values()]
+        ).any(0)
+        lost = self._is_disconnected(origins, times) & ~tracks.bridged
+        if in_frames is not None:
+            tested = tracks.unverified & observable & ~lost & ~at_query
+            lost |= self._find_contradicted(origins, times, in_frames, tested)
+        visibility = tracks.visibility.masked_fill(at_query, 1) * observable
+        sigma = tracks.sigma.hypot(lost * self.compute_lost_sigma(elapsed))
+        return replace(
+            tracks,
+            visible=(tracks.visible | at_query) & observable & ~lost,
+            visibility=torch.where(lost, visibility.clamp(max=VISIBLE_PROBABILITY), visibility),
+            confidence=tracks.confidence.masked_fill(at_query, 1) * (observable & ~lost),
+            sigma=sigma.masked_fill(at_query, MIN_SIGMA_PX),
+            aspect=tracks.aspect.masked_fill(at_query | lost, 1),
+            correlation=tracks.correlation.masked_fill(at_query | lost, 0),
         )
 
-    def mark_contradicted(self, tracks: Tracks, tested: np.ndarray) -> None:
-        """Mark in place the positions among `tested` (N, M) whose colors contradict their query.
-
-        The times of the tracks must be a result of `add_nearest_frames`.
-        """
-        queries, times = tracks.query_points, tracks.timeline.times
-        between, starts = queries[:, 0] % 1 != 0, queries.copy()
-        columns = _find_columns(times, queries[between, 0])
-        starts[between, :0:-1] = tracks.tracks[between, columns]
-        xy, elapsed = tracks.tracks[:, _find_columns(times, times)], np.abs(times - queries[:, :1])
-        lost = self.find_contradicted(starts, times, xy, tested & (elapsed > 0))
-        self._mark_lost(tracks, lost, elapsed)
+    def compute_lost_sigma(self, elapsed: Tensor) -> Tensor:
+        """Return sigma (...) in processing pixels of points that are lost for a time (...)."""
+        return LOST_SIGMA_FRACTION * min(self._region.size) * elapsed.sqrt()
 
     def mark_contradicted_by_all(self, track: Tracks, keypoints: np.ndarray) -> None:
         """Mark in place where one track contradicts each of the queries (S, 3) it passes through.
 
-        Its times must include every frame.
+        Its times must be ascending and include every frame.
         """
         times, count = track.timeline.times, len(keypoints)
-        xy = track.tracks[:, _find_columns(times, times)].repeat(count, 0)
-        lost = self.find_contradicted(keypoints, times, xy, track.visible.repeat(count, 0))
-        elapsed = np.abs(times - keypoints[:, :1]).min(0, keepdims=True)
-        self._mark_lost(track, np.asarray(lost.all(0, keepdims=True)), elapsed)
+        xy = track.tracks[:, np.searchsorted(times, np.rint(times))].repeat(count, 0)
+        lost = self.find_contradicted(keypoints, times, xy, track.visible.repeat(count, 0)).all(0)
+        elapsed = torch.from_numpy(np.abs(times[lost] - keypoints[:, :1]).min(0))
+        drift = self.compute_lost_sigma(elapsed).numpy() / self._region.scale
+        track.sigma[0, lost] = np.hypot(track.sigma[0, lost], drift)
+        track.visibility[0, lost] = np.minimum(track.visibility[0, lost], VISIBLE_PROBABILITY)
+        track.visible[0, lost] = track.confidence[0, lost] = 0
 
     def find_contradicted(
         self, queries: np.ndarray, times: np.ndarray, xy: np.ndarray, tested: np.ndarray
@@ -186,25 +155,10 @@ class VisibilityRules:
             xy: (N, M, 2) positions in original pixels.
             tested: (N, M) mask of the positions to test.
         """
-        starts, frames = np.rint(queries[:, 0]).astype(int), np.rint(times).astype(int)
-        region, origin = self._region, queries[:, :0:-1]
-        lost = self.appearance.find_contradictions(
-            starts, region.to_processing(origin), frames, region.to_processing(xy), tested
+        origins, positions = self._to_device(queries, xy)
+        return (
+            self._find_contradicted(origins, times, positions, self._upload(tested)).cpu().numpy()
         )
-        if not lost.any() or (matches := self._verified_matches) is None:
-            return lost
-        radius = AGREEMENT_RADIUS_PX * tolerance_scale(region.size) / region.scale
-        for t in np.unique(starts[lost.any(1)]):
-            rows = np.flatnonzero(lost.any(1) & (starts == t))
-            seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
-            if len(seen):
-                distance, nearest = cKDTree(matches.tracks[seen, t]).query(origin[rows])
-                index = np.ix_(seen[nearest], frames)
-                agrees = matches.visible[index] & (
-                    length(matches.tracks[index] - xy[rows]) < radius
-                )
-                lost[rows] &= ~(agrees & (np.asarray(distance) < radius)[:, None])
-        return lost
 
     def name_reasons(
         self, track: Tracks, unedited: Tracks, raw_visibility: np.ndarray, occluder: np.ndarray
@@ -214,72 +168,93 @@ class VisibilityRules:
         Args:
             track: Final track of one query in every frame.
             unedited: The same track before any of its frames were hidden manually.
-            raw_visibility: (T,) visibility according to the tracker alone.
+            raw_visibility: (T,) visibility before the colors were compared.
             occluder: (T,) depth of the surface that covers the point, or NaN if it is unknown.
         """
-        queries, times = track.query_points, track.timeline.times
-        xy, occluded = (
-            self._region.to_processing(track.tracks),
-            raw_visibility < VISIBLE_PROBABILITY,
+        times, (origins, xy) = (
+            track.timeline.times,
+            self._to_device(track.query_points, track.tracks),
         )
+        by_rule = self._find_unobservable(origins, times, xy)
+        by_rule["no reliable flow"] = self._is_disconnected(origins, times)
         reasons = {
             "": track.visible,
-            "hidden manually": unedited.visible,
-            **self._find_unobservable(queries, times, xy),
-            "no reliable flow": self._is_disconnected(queries, times),
+            "hidden manually": (track.visibility == 0) & (unedited.visibility > 0),
+            **{name: mask.cpu().numpy() for name, mask in by_rule.items()},
             "appearance contradicts the query": is_lost(unedited),
         }
         by_surface = np.char.mod("occluded by a surface at depth %.0f", occluder)
         occlusion = np.where(np.isfinite(occluder), by_surface, "occluded")
-        conditions = [*(mask[0] for mask in reasons.values()), occluded]
+        conditions = [*(mask[0] for mask in reasons.values()), raw_visibility < VISIBLE_PROBABILITY]
         return np.select(conditions, [*reasons, occlusion], "low confidence")
 
+    def _find_contradicted(
+        self, origins: Origins, times: np.ndarray, xy: Tensor, tested: Tensor
+    ) -> Tensor:
+        """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
+        starts, frames = origins.frame, np.rint(times).astype(int)
+        lost = self._appearance.find_contradictions(starts, origins.xy, frames, xy, tested)
+        if not lost.any() or (matches := self._verified_matches) is None:
+            return lost
+        radius, suspect = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size), lost.any(1)
+        for t in starts[suspect].unique().tolist():
+            seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
+            if len(seen):
+                rows, index = (suspect & (starts == t)).nonzero()[:, 0], np.ix_(seen, [t, *frames])
+                paths = self._upload(self._region.to_processing(matches.tracks[index]))
+                distance, nearest = torch.cdist(origins.xy[rows], paths[:, 0]).min(1)
+                agrees = (paths[nearest, 1:] - xy[rows]).norm(dim=-1) < radius
+                agrees &= self._upload(matches.visible[index])[nearest, 1:]
+                lost[rows] &= ~(agrees & (distance < radius)[:, None])
+        return lost
+
     def _find_unobservable(
-        self, queries: np.ndarray, times: np.ndarray, xy: np.ndarray
-    ) -> dict[str, np.ndarray]:
+        self, origins: Origins, times: np.ndarray, xy: Tensor
+    ) -> dict[str, Tensor]:
         """Return an (N, M) mask for each reason, given positions (N, M, 2) in processing pixels."""
-        scene, frames = self.scene, np.rint(times).astype(int)
-        overlay, locate, shots = scene.overlay, scene.flow_graph.locate_pixels, scene.store.shots
-        query_on_overlay = overlay[locate(self._region.query_positions(queries))]
-        covered = overlay[locate(xy)] & ~query_on_overlay[:, None]
+        scene, size, frames = self.scene, self._region.size, np.rint(times).astype(int)
+        shots, outside = scene.store.shots, ~inside(xy, size)
+        covered = torch.zeros_like(outside)
+        if scene.overlay.any():
+            overlay = self._upload(scene.overlay)
+            covered = (
+                overlay[locate_pixels(xy, size)]
+                & ~overlay[locate_pixels(origins.xy, size)][:, None]
+            )
         return {
-            "in another shot": shots[frames] != shots[np.rint(queries[:, :1]).astype(int)],
-            "out of frame": ~inside(xy, self._region.size),
-            "blank frame": np.broadcast_to(scene.blank_frames[frames], covered.shape),
+            "in another shot": self._differs(shots, origins, frames),
+            "out of frame": outside,
+            "blank frame": self._upload(scene.blank_frames[frames]).expand_as(outside),
             "under a border or logo": covered,
         }
 
-    def _is_observable(self, queries: np.ndarray, times: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        return ~np.any(list(self._find_unobservable(queries, times, xy).values()), axis=0)
-
-    def _is_disconnected(self, queries: np.ndarray, times: np.ndarray) -> np.ndarray:
+    def _is_disconnected(self, origins: Origins, times: np.ndarray) -> Tensor:
         """Return an (N, M) mask of the times that no reliable flow connects to the query."""
-        starts, frames = np.rint(queries[:, :1]).astype(int), np.rint(times).astype(int)
-        return self.scene.components[frames] != self.scene.components[starts]
+        apart = self._differs(self.scene.components, origins, np.rint(times).astype(int))
+        # Flow bridges a blank frame, but a query within it shows no surface to follow.
+        return apart | self._upload(self.scene.blank_frames)[origins.frame, None]
 
-    def _mark_lost(self, tracks: Tracks, lost: np.ndarray, elapsed: np.ndarray) -> None:
-        """Mark the positions `lost` (N, M) in place, given their time (N, M) since the query."""
-        drift = LOST_SIGMA_FRACTION * min(self._region.extent) * np.sqrt(elapsed[lost])
-        tracks.sigma[lost] = np.hypot(tracks.sigma[lost], drift)
-        tracks.visibility[lost] = np.minimum(tracks.visibility[lost], VISIBLE_PROBABILITY)
-        tracks.visible[lost] = tracks.confidence[lost] = 0
+    def _differs(self, labels: np.ndarray, origins: Origins, frames: np.ndarray) -> Tensor:
+        """Return an (N, M) mask of the frames (M,) whose label (T,) is not that of the query."""
+        return self._upload(labels[frames]) != self._upload(labels)[origins.frame, None]
+
+    def _to_device(self, queries: np.ndarray, xy: np.ndarray) -> tuple[Origins, Tensor]:
+        """Convert queries (N, 3) and their positions (N, M, 2) from original pixels."""
+        arrays = (
+            queries[:, 0],
+            self._region.query_positions(queries),
+            self._region.to_processing(xy),
+        )
+        time, origin, positions = (self._upload(values.astype(np.float32)) for values in arrays)
+        return Origins(time, origin), positions
+
+    def _upload(self, values: np.ndarray) -> Tensor:
+        return torch.from_numpy(np.array(values)).to(self._device)
 
     @cached_property
     def _verified_matches(self) -> Tracks | None:
         matches = self._matches
         return None if matches is None else verify_tracks(matches, self.scene.store).tracks
-
-
-def flag_visible(tracks: Selection, settings: TrackingConfig) -> np.ndarray:
-    """Return (N, T) flags: median-filtered confidence or visibility exceeds its threshold.
-
-    For a Jaccard index J, the optimal confidence threshold is J / (1 + J), or 0.4 at J = 0.67. The
-    default is lower, so that textureless surfaces are less often flagged as occluded.
-    """
-    scores = np.stack([tracks.confidence, tracks.visibility])
-    confidence, visibility = median_filter(scores, (1, 1, MEDIAN_WINDOW_FRAMES), mode="nearest")
-    flags = confidence > settings.confidence_threshold
-    return flags | (visibility > settings.visibility_threshold)
 
 
 def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
@@ -292,27 +267,6 @@ def hide_outside(tracks: Tracks, region: Region) -> None:
     set_visible(tracks, ~region.contains(tracks.tracks), False)
 
 
-def is_at_query(queries: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Return an (N, M) mask of the times (M,) at which the queries (N, 3) were given."""
-    return np.abs(times - queries[:, :1]) < QUERY_TOLERANCE_FRAMES
-
-
 def is_lost(tracks: Tracks) -> np.ndarray:
     """Return an (N, M) mask of the positions that are lost, rather than occluded or unseen."""
     return ~tracks.visible & (tracks.confidence == 0) & (tracks.visibility > 0)
-
-
-def add_nearest_frames(queries: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Append to `times` the frames in which colors are compared, since none exist in between.
-
-    >>> add_nearest_frames(np.array([[6.8, 0, 0]]), np.array([3, 0.4])).tolist()
-    [3.0, 0.4, 0.0, 7.0]
-    """
-    needed = np.rint(np.concatenate([times, queries[queries[:, 0] % 1 != 0, 0]]))
-    return np.concatenate([times, np.setdiff1d(needed, times)])
-
-
-def _find_columns(times: np.ndarray, wanted: np.ndarray) -> np.ndarray:
-    """Return the index in `times` of the frame that is nearest to each `wanted` time."""
-    order = np.argsort(times)
-    return order[np.searchsorted(times[order], np.rint(wanted))]

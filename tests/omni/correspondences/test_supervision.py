@@ -5,10 +5,13 @@ import shutil
 import numpy as np
 import pytest
 import torch
+from footage import pan
 
 from omni.config import Config, SamplingConfig
 from omni.correspondences.flow.chain_tracks import track_chains
+from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.supervision import build_supervision, track_samples
+from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
@@ -19,14 +22,14 @@ CPU = torch.device("cpu")
 @pytest.mark.parametrize("tracker", ["full", "chains"])
 def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, tracker, monkeypatch):
     if tracker == "chains":
-        monkeypatch.delattr("omni.correspondences.supervision.FlowTracker")
+        monkeypatch.delattr("omni.correspondences.tracker.FlowTracker.track")
     config = Config(sampling=SamplingConfig(tracker=tracker))
     tracks = track_samples(small_store, config, CPU)
     xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
     frames = tracks.confidence.argmax(1)
     queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
     expected = [[scene.track(*query, t) for t in range(scene.num_frames)] for query in queries]
-    assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= 0.25
+    assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= np.float32(MIN_SIGMA_PX)
     distance = np.linalg.norm(xy - expected, axis=-1)[visible]
     assert np.median(distance) < 0.05 and np.quantile(distance, 0.9) < 0.5
     on_square = np.mean([scene.on_square(*query) for query in queries])
@@ -56,6 +59,22 @@ def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
     assert tracks.is_confident.any(0).all()
     first, last = tracks.confidence[:, :10].any(1), tracks.confidence[:, 10:].any(1)
     assert not (first & last).any()
+
+
+def test_tracks_that_fill_gaps_land_on_a_thin_moving_object(write_store, tmp_path, monkeypatch):
+    """The object covers 0.4% of the frame, and lies between the first tracks."""
+    grid = pixel_centers((96, 128), 12).reshape(-1, 2)
+    first = np.ones(len(grid), int), grid.astype(np.float32) + np.float32([2, 0])
+    monkeypatch.setattr("omni.correspondences.supervision.sample_queries", lambda *_, **__: first)
+    frames, xy = np.uint8(pan(9, 0, 0))[..., None].repeat(3, -1), pixel_centers((96, 128))
+    masks = [(abs(xy[..., 0] - 31 - 4 * t) < 1) & (abs(xy[..., 1] - 48) < 12) for t in range(9)]
+    frames[np.array(masks)] = 250, 240, 40
+    pairs = [(i, j) for i in range(9) for j in range(9) if abs(i - j) == 1]
+    flows = {(i, j): np.float32(masks[i][..., None] * [4 * (j - i), 0]) for i, j in pairs}
+    config = Config(sampling=SamplingConfig(num_tracks=90, tracker="chains"))
+    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), config, CPU)
+    on_object = np.abs(np.diff(tracks.xy, axis=1) - (4, 0)).max((1, 2)) < 0.5
+    assert not on_object[: len(grid)].any() and 0 < on_object[len(grid) :].mean() < 0.5
 
 
 def make_tracks(store, positions, visible, sigma):

@@ -13,6 +13,7 @@ from training_helpers import CPU
 
 from omni.config import ModelConfig
 from omni.errors import OmniError
+from omni.field.handover import BATCH_POSITIONS
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import VoxelGrid
@@ -171,7 +172,7 @@ def test_a_point_that_is_occluded_during_the_hand_over_does_not_follow_its_occlu
 def test_results_do_not_depend_on_the_other_times_or_queries(field, monkeypatch):
     queries = np.float32([[0, 65, 41], [12, 100, 150], [5.5, 70, 130], [16, 20, 20]])
     times, everything = np.arange(0, 16.5, 0.5), field.track(queries, np.arange(0, 16.5, 0.5))
-    monkeypatch.setattr("omni.field.motion.BATCH_POSITIONS", {"cpu": 8})
+    monkeypatch.setitem(BATCH_POSITIONS, "cpu", 8)
     for columns in ([26], [3, 20, 0], []):
         for name, values in vars(field.track(queries, times[columns])).items():
             assert_close(values, getattr(everything, name)[:, columns], 1e-3)

@@ -18,7 +18,7 @@ from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import fit_key, load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
-from omni.field.windows import plan_windows
+from omni.field.windows import Windows, plan_windows
 from omni.geometry.coords import grid_queries, length
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
@@ -63,6 +63,45 @@ def test_a_pan_shortens_the_windows(plan):
 
 def test_windows_end_at_cuts_and_skip_shots_of_one_frame(plan):
     assert plan(12, cuts=[1, 5, 6, 11]) == [range(1, 5), range(6, 11)]
+
+
+FIVE_WINDOWS = Windows([range(3 * k, 3 * k + 4) for k in range(5)])
+
+
+def test_a_time_is_assigned_to_the_first_window_on_the_way():
+    times = np.array([0, 3, 5.5, 6, 9, 9.5, 12, 15])
+    assert FIVE_WINDOWS.assign_times(2, times).tolist() == [0, 1, 1, 2, 2, 3, 3, 4]
+    assert FIVE_WINDOWS.assign_times(0, times).tolist() == [0, 0, 1, 1, 2, 3, 3, 4]
+
+
+def test_times_beyond_a_cut_are_reached_only_where_the_shot_resumes():
+    spans, times = [range(3), range(3, 6), range(6, 9)], np.array([1, 4, 7])
+    assert Windows(spans).assign_times(0, times).tolist() == [0, -1, -1]
+    assert Windows(spans, [0, 1, 0]).assign_times(2, times).tolist() == [0, -1, 2]
+    assert Windows(spans, [0, 1, 0]).assign_times(1, times).tolist() == [-1, 1, -1]
+
+
+def test_a_sweep_leads_each_batch_only_as_far_as_needed_in_two_passes():
+    routes, visits = [(2, {0, 2, 4}), (4, {3}), (0, {0, 1}), (1, set())], []
+
+    def start(batch):
+        visits.append(routes[batch][0])
+        return [routes[batch][0]]
+
+    def hand_over(path, window, successor):
+        assert path[-1] == window
+        visits.append(successor)
+        return [*path, successor]
+
+    assert list(FIVE_WINDOWS.sweep(routes, start, hand_over)) == [
+        (2, 0, [0]),
+        (2, 1, [0, 1]),
+        (0, 2, [2]),
+        (0, 4, [2, 3, 4]),
+        (1, 3, [4, 3]),
+        (0, 0, [2, 1, 0]),
+    ]
+    assert visits == [0, 1, 2, 3, 4, 4, 3, 1, 0]
 
 
 def fit(store, folder, windows=(0, 1, 2), stop_at=None):

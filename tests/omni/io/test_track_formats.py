@@ -637,6 +637,13 @@ def test_files_of_mosca_are_read_without_their_depth_and_queries(tmp_path):
         Tracks.load(tmp_path / "t.npz", (20, 20))
 
 
+def test_mosca_refuses_a_selection_of_times(tmp_path):
+    np.savez(tmp_path / "t.npz", tracks=np.ones((3, 2, 2)), visibility=np.ones((3, 2), bool))
+    tracks = Tracks.load(tmp_path / "t.npz", (20, 20)).select_times([2, 0])
+    with pytest.raises(OmniError, match="--times"):
+        tracks.save(tmp_path / "out.npz", format="mosca")
+
+
 def test_resizing_transforms_the_covariance():
     tracks = replace(make_tracks(), aspect=np.float32(1.5), correlation=np.float32(0.4))
     resized = tracks.resized((3 * tracks.size[0], 2 * tracks.size[1]))

@@ -12,12 +12,12 @@ import numpy as np
 import psutil
 import pytest
 import torch
+from fits import make_predictor
 
 import omni
 from omni.apps.paint import paint
 from omni.cli import main
 from omni.config import load_config, to_yaml
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.training.trainer import Trainer
 from omni.geometry.coords import grid_queries
@@ -31,7 +31,6 @@ from omni.pipeline.stages.fitting import fit
 from omni.pipeline.stages.matches import import_matches
 from omni.storage import lock
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 
 def exact_tracks(scene, size=None, frames=None):
@@ -280,8 +279,7 @@ def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"])
     assert (run / "checkpoint.pt").read_bytes() == fitted
     queries = grid_queries(again.store.video_size, 2, 24)
-    for name in ("chains.npz", "tracks.npz"):
-        np.testing.assert_array_equal(Tracks.load(run / name).query_points, queries)
+    np.testing.assert_array_equal(Tracks.load(run / "tracks.npz").query_points, queries)
     assert load_config(str(run / "config.yaml")).output.grid == 24
     np.testing.assert_array_equal(omni.load(run, "cpu").at(1.5).query_points, queries)
 
@@ -393,7 +391,7 @@ def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
     assert "has no fit: only tracks from optical flow" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
-    expected = TrackPredictor(FlowTracker(Store.open(run)), None, 8192).tracks(points)
+    expected = make_predictor(Store.open(run)).tracks(points)
     np.testing.assert_array_equal(Tracks.load(tmp_path / "t.npz").tracks, expected.tracks)
     main(["export", str(run), "-o", str(tmp_path / "m.####.exr"), "--map", "stmap", "--grid", "8"])
     main(["visualize", str(run), "-o", str(tmp_path / "v.mp4")])

@@ -2,13 +2,12 @@
 
 import numpy as np
 import pytest
+from fits import make_predictor
 
-from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import grid_queries, length
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.predictor import TrackPredictor
 
 TIMES = np.arange(6)
 FRAME = 2
@@ -16,7 +15,11 @@ FRAME = 2
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk=4096)
+    return make_predictor(fitted.trainer.store, fitted.field)
+
+
+def make_dense(predictor, stride=1):
+    return DensePredictor(predictor.tracker.without_flow(), predictor.rules, 4096, stride=stride)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -30,9 +33,7 @@ def cells_of_eight_pixels():
 @pytest.fixture(scope="module")
 def pixels(predictor):
     """Track all pixels of the original video, which is twice the processing size."""
-    return DensePredictor(predictor, FRAME).tracks(
-        grid_queries(predictor.store.video_size, FRAME, 1)
-    )
+    return make_dense(predictor).tracks(grid_queries(predictor.store.video_size, FRAME, 1))
 
 
 def test_pixels_move_with_their_layer(pixels, scene):
@@ -69,10 +70,12 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
 
 
 def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
-    asked, tracks = [], predictor.tracks
-    monkeypatch.setattr(predictor, "tracks", lambda q, t: asked.append(len(q)) or tracks(q, t))
-    tracker = DensePredictor(predictor, FRAME)
-    bands = [tracker.tracks(band) for band in np.array_split(pixels.query_points, 5)]
+    monkeypatch.setattr("omni.tracking.dense.MAX_BAND_POSITIONS", 1)
+    dense, asked = make_dense(predictor), []
+    start = dense.tracker.start
+    monkeypatch.setattr(dense.tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))
+    assert len(dense.plan(pixels.query_points, TIMES)) > 1
+    bands = [dense.tracks(band) for band in np.array_split(pixels.query_points, 5)]
     np.testing.assert_allclose(np.vstack([b.tracks for b in bands]), pixels.tracks, atol=1e-3)
     assert sum(asked) < len(pixels.tracks) / 2
 
@@ -80,21 +83,24 @@ def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypa
 @pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
 def test_any_grid_and_time_is_supported(predictor, frame, stride):
     queries, times = grid_queries(predictor.store.video_size, frame, stride), np.array([3.5])
-    dense = DensePredictor(predictor, frame, stride).tracks(queries, times)
+    dense = make_dense(predictor, stride).tracks(queries, times)
     sparse = predictor.tracks(queries, times)
     assert np.quantile(length(dense.tracks - sparse.tracks), 0.95) < 1
 
 
-def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor):
-    labels, query = np.zeros(predictor.store.size, np.uint8), np.array([[FRAME, 3.5, 3.5]])
-    labels[1, 1] = 1
-    dense = DensePredictor(predictor, FRAME, labels=labels).tracks(query)
+def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, monkeypatch):
+    store, query = predictor.store, np.array([[FRAME, 2.5, 2.5]])
+    labels = np.zeros((store.num_frames, *store.size), np.uint8)
+    labels[FRAME, 1, 1] = 1
+    predictor.tracks(query)  # loads the long tracks without the labels
+    monkeypatch.setattr(type(store), "labels", labels)
+    dense = make_dense(predictor).tracks(query)
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
 
 
 def test_corrections_apply_to_interpolated_pixels(predictor):
     query = (float(FRAME), 21.5, 45.5)
     corrections = Corrections([Edit("hide", query, 3, 4)])
-    corrected = CorrectedPredictor(predictor, corrections, DensePredictor(predictor, FRAME))
+    corrected = CorrectedPredictor(predictor, None, corrections, make_dense(predictor))
     visible = corrected.tracks(np.array([query]), np.array([1, 3])).visible
     assert visible.tolist() == [[True, False]]

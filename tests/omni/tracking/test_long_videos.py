@@ -2,13 +2,12 @@
 
 import numpy as np
 import pytest
+from fits import make_predictor
 
 from omni.config import load_config
-from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import grid_queries, length
 from omni.io.images.writing import write_image
 from omni.preprocess.pipeline import prepare
-from omni.tracking.predictor import TrackPredictor
 from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow
@@ -25,27 +24,27 @@ def clip():
 
 
 @pytest.fixture(scope="module")
-def make_predictor(tmp_path_factory):
+def preprocess_parts(tmp_path_factory):
     def make(*parts):
         folder = tmp_path_factory.mktemp("frames")
         for t, frame in enumerate(np.concatenate(parts)):
             write_image(folder / f"{t:03}.png", frame)
         run, config = tmp_path_factory.mktemp("run"), load_config("draft", [])
-        return TrackPredictor(FlowTracker(prepare(folder, run, config, progress=False)), None, 4096)
+        return make_predictor(prepare(folder, run, config, progress=False))
 
     return make
 
 
 @pytest.fixture(scope="module")
-def reference(clip, make_predictor):
-    return make_predictor(clip.video).tracks(QUERIES)
+def reference(clip, preprocess_parts):
+    return preprocess_parts(clip.video).tracks(QUERIES)
 
 
 @pytest.fixture(scope="module")
-def two_shots(clip, make_predictor):
+def two_shots(clip, preprocess_parts):
     """Return a predictor for the clip preceded by a shot that pans one pixel per frame."""
     wide = make_clip("cloth", 2, (SIZE[0], SIZE[1] + EXTRA_FRAMES), 1).video[0]
-    return make_predictor([wide[:, t : t + SIZE[1]] for t in range(EXTRA_FRAMES)], clip.video)
+    return preprocess_parts([wide[:, t : t + SIZE[1]] for t in range(EXTRA_FRAMES)], clip.video)
 
 
 def measure_agreement(tracks, reference):
@@ -56,8 +55,8 @@ def measure_agreement(tracks, reference):
     return same[reference.visible].mean()
 
 
-def test_a_pause_after_the_query_changes_little(clip, make_predictor, reference):
-    tracks = make_predictor(clip.video[[0] * EXTRA_FRAMES], clip.video).tracks(QUERIES)
+def test_a_pause_after_the_query_changes_little(clip, preprocess_parts, reference):
+    tracks = preprocess_parts(clip.video[[0] * EXTRA_FRAMES], clip.video).tracks(QUERIES)
     assert measure_agreement(tracks, reference) > 0.75
 
 
@@ -75,7 +74,7 @@ def test_static_points_move_with_the_camera_in_every_section(two_shots):
     )
     expected = two_shots.store.region.to_processing(expected)
     known = np.arange(EXTRA_FRAMES + FRAMES) == frames[:, None]
-    reconstructions = two_shots.flow.scene.reconstructions
+    reconstructions = two_shots.rules.scene.reconstructions
     paths = reconstructions.static_hypotheses(
         expected * known[..., None], known, np.ones(known.shape), frames
     )

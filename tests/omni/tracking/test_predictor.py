@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from fits import make_predictor
 
 from omni.config import Config
 from omni.correspondences.tracker import FlowTracker
@@ -12,14 +13,18 @@ from omni.pipeline.run import Run
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.predictor import TrackPredictor
 
 TIMES = np.arange(6)
 
 
 @pytest.fixture(scope="module")
 def predictor(fitted):
-    return TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk=4096)
+    return make_predictor(fitted.trainer.store, fitted.field)
+
+
+@pytest.fixture(scope="module")
+def flow_predictor(small_store):
+    return make_predictor(small_store)
 
 
 def make_queries(scene, frame, square):
@@ -59,18 +64,18 @@ def test_both_surfaces_are_tracked_forward_and_backward(predictor, scene, frame,
     assert np.linalg.norm(expected[:, 5] - expected[:, 0], axis=-1).min() > 4, "there is motion"
 
 
-def test_field_tracks_the_square(predictor, scene):
+def test_field_tracks_the_square(fitted, scene):
     queries = make_queries(scene, 0, True)
     expected, visible = compute_truth(scene, queries)
-    estimate = predictor.field.track(queries.astype(np.float32), TIMES)
+    estimate = fitted.field.track(queries.astype(np.float32), TIMES)
     distance = np.linalg.norm(estimate.xy - expected, axis=-1)
     assert np.median(distance[visible]) < 0.5
 
 
-def test_field_is_the_identity_at_the_query_time(predictor, scene):
+def test_field_is_the_identity_at_the_query_time(fitted, scene):
     queries = make_queries(scene, 2, False).astype(np.float32)
     queries[:, 0] = 2.5
-    estimate = predictor.field.track(queries, np.array([2.5]))
+    estimate = fitted.field.track(queries, np.array([2.5]))
     np.testing.assert_allclose(estimate.xy[:, 0], queries[:, :0:-1], atol=1e-3)
 
 
@@ -105,7 +110,7 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     whole = predictor.tracks(queries)
-    parts, done = TrackPredictor(FlowTracker(fitted.trainer.store), fitted.field, chunk), []
+    parts, done = make_predictor(fitted.trainer.store, fitted.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
     # On some CPUs the field's rounding depends on the batch size, which can change a sampled color
     # by one gray level.
@@ -116,32 +121,34 @@ def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
 
 @pytest.mark.parametrize("max_states, max_positions", [(1, 1), (2000, 500)])
 def test_candidate_batch_size_does_not_change_results(
-    predictor, scene, monkeypatch, max_states, max_positions
+    flow_predictor, scene, monkeypatch, max_states, max_positions
 ):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
-    whole = predictor.tracks(queries)
+    whole = flow_predictor.tracks(queries)
     monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CHAIN_STATES", max_states)
     monkeypatch.setattr(
         "omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", max_positions
     )
-    parts = predictor.tracks(queries)
+    parts = flow_predictor.tracks(queries)
     np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
     np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
 
 
-def test_progress_is_reported_within_a_chunk(predictor, scene, monkeypatch):
+def test_progress_is_reported_within_a_chunk(flow_predictor, scene, monkeypatch):
     """In a long video, a single chunk can take minutes."""
     monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", 1)
     queries, done = make_queries(scene, 0, True), []
-    predictor.tracks(queries, progress=done.append)
+    flow_predictor.tracks(queries, progress=done.append)
     assert len(queries) > 1 and done == [1] * len(queries)
 
 
 @pytest.mark.parametrize("method", ["tracks", "select"])
-def test_progress_is_reported_during_chaining(predictor, scene, method):
+def test_progress_is_reported_during_chaining(small_store, scene, method):
     """Chaining takes half of the time, so omitting it would distort the time estimate."""
     queries, done, before = make_queries(scene, 0, True), [], []
-    with predictor.flow.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
+    flow = FlowTracker(small_store)
+    predictor = make_predictor(small_store, flow=flow)
+    with flow.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
         getattr(predictor, method)(queries, progress=done.append)
     assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
     assert sum(done) == len(queries)
@@ -176,7 +183,7 @@ def test_query_order_is_preserved(predictor, scene):
 def test_flow_alone_moves_a_query_between_frames_along_its_path(small_store, scene, time):
     xy = make_queries(scene, 0, True)[:, :0:-1] / 2
     queries = small_store.region.make_queries(time, scene.track(xy, 0, time))
-    result = TrackPredictor(FlowTracker(small_store), None, chunk=4096).tracks(queries)
+    result = make_predictor(small_store).tracks(queries)
     expected = 2 * np.stack([scene.track(xy, 0, t) for t in TIMES], 1)
     assert np.median(np.linalg.norm(result.tracks - expected, axis=-1)) < 0.2
     assert np.linalg.norm(expected[:, 2] - expected[:, 1], axis=-1).min() > 2, "there is motion"
@@ -184,7 +191,7 @@ def test_flow_alone_moves_a_query_between_frames_along_its_path(small_store, sce
 
 def test_corrections_leave_the_wrapped_predictor_unchanged(predictor):
     query = (0.0, 20.0, 44.0)
-    view = CorrectedPredictor(predictor).with_corrections([Edit("hide", query, 2, 3)])
+    view = CorrectedPredictor(predictor, None).with_corrections([Edit("hide", query, 2, 3)])
     assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
     assert explain_track(view, query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()
@@ -198,7 +205,7 @@ def test_an_added_step_refines_the_tracks_and_decides_their_visibility(small_sto
 
     flow = FlowTracker(small_store)
     flow.steps.append(OccludeLastFrames())
-    visible = TrackPredictor(flow, None, 64).tracks(make_queries(scene, 0, True)).visible
+    visible = make_predictor(small_store, flow=flow).tracks(make_queries(scene, 0, True)).visible
     assert visible[:, :4].mean() > 0.9 and not visible[:, 4:].any()
 
 
@@ -231,16 +238,16 @@ def test_invalid_query_is_reported_with_its_index(predictor, query, message):
     assert "query 1" in str(caught.value) or "finite" in message
 
 
-def test_rendered_frame_resembles_the_input(predictor, fitted):
-    color, depth = (image.detach().numpy() for image in predictor.field.render(3, (24, 32)))
+def test_rendered_frame_resembles_the_input(fitted):
+    color, depth = (image.detach().numpy() for image in fitted.field.render(3, (24, 32)))
     observed = fitted.trainer.store.frames[3] / 255
     assert color.shape == (24, 32, 3) and depth.shape == (24, 32)
     assert np.abs(color - observed).mean() < 0.9 * np.abs(observed - observed.mean((0, 1))).mean()
-    assert predictor.field.render(3)[0].shape == (48, 64, 3)
+    assert fitted.field.render(3)[0].shape == (48, 64, 3)
 
 
-def test_the_square_lies_in_front_of_the_background(predictor, scene):
-    depth = predictor.field.render(2, scene.size)[1].detach().numpy()
+def test_the_square_lies_in_front_of_the_background(fitted, scene):
+    depth = fitted.field.render(2, scene.size)[1].detach().numpy()
     square = scene.on_square(pixel_centers(scene.size).astype(np.float64), 2)
     assert depth[square].mean() < depth[~square].mean() - 0.1
 
@@ -248,7 +255,7 @@ def test_the_square_lies_in_front_of_the_background(predictor, scene):
 def test_tracking_works_without_a_field(fitted, scene):
     queries = make_queries(scene, 0, True)
     expected, visible = compute_truth(scene, queries)
-    result = TrackPredictor(FlowTracker(fitted.trainer.store), None, 4096).tracks(queries)
+    result = make_predictor(fitted.trainer.store).tracks(queries)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2
 
@@ -277,9 +284,7 @@ def test_points_under_a_static_overlay_are_not_visible(tmp_path, write_store):
     frames[:, :, :20] = 5
     pairs = [(t, t + step) for t in range(8) for step in (1, -1) if 0 <= t + step < 8]
     flows = {(i, j): np.full((64, 96, 2), (4 * (i - j), 0), np.float32) for i, j in pairs}
-    predictor = TrackPredictor(
-        FlowTracker(write_store(tmp_path / "run", frames, pairs, flows)), None, 4096
-    )
+    predictor = make_predictor(write_store(tmp_path / "run", frames, pairs, flows))
     tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # original pixels
     np.testing.assert_allclose(tracks.tracks[0, :, 0], 84 - 8 * np.arange(8), atol=1)
     assert tracks.visible[0].tolist() == [True] * 6 + [False] * 2

@@ -7,9 +7,13 @@ Shapes: T frames, N tracks. Points have shape (T, 2, N), so that operations run 
 memory, and are in pixels at a 256 px short side.
 """
 
+import math
+
 import numpy as np
 from scipy.linalg import solveh_banded
 from scipy.ndimage import gaussian_filter1d
+
+from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["fit_homographies", "project", "to_matrices"]
 
@@ -28,7 +32,7 @@ PERSPECTIVE_PENALTY = np.array([0, 0, 0, 0, 0, 0, 3e5, 3e5])
 DAMPING = 1e-4 * ACCELERATION_PENALTY
 """Levenberg damping, which keeps the normal equations regular without any tracks."""
 
-AFFINE_RIDGE = np.diag([20, 20, 1e-4])
+AFFINE_RIDGE = (20.0, 20.0, 1e-4)
 """Ridge penalty on the change of an affine transform between adjacent frames."""
 
 CAUCHY_SCALES_PX = (3.0, 1.5, 1.0)
@@ -83,23 +87,52 @@ def _chain_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
     transforms = np.tile(np.eye(2, 3), (len(xy), 1, 1))
     transforms[reference, :, 2] = np.average(xy[reference], 1, total)
     summed = (xy[reference] - transforms[reference, :, 2:]) * total
-    canonical = np.ones((3, len(total)))
     for t in [*range(reference + 1, len(xy)), *range(reference - 1, -1, -1)]:
         transform = transforms[t - 1 if t > reference else t + 1].copy()
         support = weight[t] * np.minimum(total, 1)
-        if (usable := support > 0.02).sum() >= 3:
-            canonical[:2] = summed / total
-            motion = xy[t] - transform @ canonical
-            residual = motion - np.sort(motion[:, usable])[:, usable.sum() // 2, None]
-            for scale in CAUCHY_SCALES_PX:
-                weighted = canonical * (support / (1 + np.square(residual / scale).sum(0)))
-                step = np.linalg.solve(weighted @ canonical.T + AFFINE_RIDGE, weighted @ motion.T).T
-                residual = motion - step @ canonical
-            transform += step
-            transform[:, :2] = _limit_scale(transform[:, :2])
-        summed += weight[t] * (np.linalg.inv(transform[:, :2]) @ (xy[t] - transform[:, 2:]))
+        if (count := np.count_nonzero(usable := support > 0.02)) >= 3:
+            canonical = summed / total
+            motion = xy[t] - transform[:, :2] @ canonical - transform[:, 2:]
+            median = np.partition(motion[:, usable], count // 2)[:, count // 2]
+            transform += _fit_affine_step(
+                *(as_input(v, np.float64) for v in (canonical, motion, support, median))
+            )
+        (a, b), (c, d) = transform[:, :2].tolist()
+        conformal, shear = math.hypot(a + d, b - c) / 2, math.hypot(a - d, b + c) / 2
+        if abs(conformal - shear) < SCALE_RANGE[0] or conformal + shear > SCALE_RANGE[1]:
+            (a, b), (c, d) = transform[:, :2] = _limit_scale(transform[:, :2])  # singular values
+        inverse = np.array([[d, -b], [-c, a]]) / (a * d - b * c)
+        summed += weight[t] * (inverse @ (xy[t] - transform[:, 2:]))
         transforms[t], total = transform, total + weight[t]
     return transforms
+
+
+@kernel
+def _fit_affine_step(
+    points: np.ndarray, motion: np.ndarray, support: np.ndarray, shift: np.ndarray
+) -> np.ndarray:
+    """Robustly fit an affine map (2, 3) from points (2, N) to their motion, from a shift (2,)."""
+    step = np.zeros((2, 3))
+    step[0, 2], step[1, 2] = shift[0], shift[1]
+    for scale in CAUCHY_SCALES_PX:
+        system = np.zeros((3, 5))  # the normal equations, with one right-hand side per axis
+        for n in range(len(support)):
+            row = points[0, n], points[1, n], 1.0, motion[0, n], motion[1, n]
+            dx = row[3] - (step[0, 0] * row[0] + step[0, 1] * row[1] + step[0, 2])
+            dy = row[4] - (step[1, 0] * row[0] + step[1, 1] * row[1] + step[1, 2])
+            robust = support[n] / (1 + (dx * dx + dy * dy) / (scale * scale))
+            for i in range(3):
+                for j in range(5):
+                    system[i, j] += robust * row[i] * row[j]
+        for i in range(3):  # Gauss-Jordan elimination, since LAPACK takes seconds to compile
+            system[i, i] += AFFINE_RIDGE[i]
+            for other in range(3):
+                factor = system[other, i] / system[i, i] * (other != i)
+                for j in range(5):
+                    system[other, j] -= factor * system[i, j]
+        for i in range(3):
+            step[0, i], step[1, i] = system[i, 3] / system[i, i], system[i, 4] / system[i, i]
+    return step
 
 
 def _limit_scale(linear: np.ndarray) -> np.ndarray:

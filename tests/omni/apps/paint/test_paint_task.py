@@ -48,7 +48,10 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
 
 
 def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
-    monkeypatch.setattr("omni.tracking.trackers.field_step.combine_with_field", lambda *_: None)
+    monkeypatch.setattr(
+        "omni.tracking.trackers.interpolated.weight_field",
+        lambda tracks, *_: (0 * tracks.support, 0 * tracks.support),
+    )
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255
     paint(plate_run, {0: image})

@@ -8,6 +8,7 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from sliding_square import SIZE, get_velocity, is_on_square, make_video
 
 from omni.apps.paint.key_frames import PaintLayer
 from omni.apps.paint.painting import Painter, composite_over
@@ -18,9 +19,9 @@ from omni.pipeline import Run
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
 from omni.storage.store import Store
-from tests.omni.field.sliding_square import SIZE, get_velocity, is_on_square, make_video
 from tests.simulated.devices import simulated
 
+SETTINGS = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6".split()
 PIXELS = pixel_centers((128, 192))
 GRAY = np.full((128, 192, 3), 100, np.uint8)
 ON_SQUARE, IN_ITS_PATH, ON_BOTH = np.s_[48:80, 24:56], np.s_[30:90, 90:150], np.s_[50:80, 30:100]
@@ -33,8 +34,7 @@ def store(write_store, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def fields(store):
-    settings = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6"
-    config, fitted = load_config("default", settings.split()), []
+    config, fitted = load_config("default", SETTINGS), []
     track_windows(store, config, torch.device("cpu"))
     fit = Fit.plan(store, config, store.run / "checkpoint.pt")
     for index in range(len(fit.windows)):
@@ -55,7 +55,9 @@ class RunWithField(Run):
 
 
 def make_painter(store, *layers, fields=(), **options):
-    run = RunWithField(store.run, load_config(), fields[0].gain.device.type if fields else "cpu")
+    run = RunWithField(
+        store.run, load_config("default", SETTINGS), fields[0].gain.device.type if fields else "cpu"
+    )
     if fields:
         spans = [range(6), range(5, 10)][: len(fields)]
         field = MotionField(store, spans, fields.__getitem__, run.device)
@@ -72,10 +74,13 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 6, "cpu"), (2, None, "cuda")]
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, None, "cuda")]
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
-    """Points that are hidden in the frame that two windows share stay with the field."""
+    """Points that are hidden in the frame that two windows share stay with the field.
+
+    A fit that lacks a window is not used at all.
+    """
     paint = make_paint(IN_ITS_PATH)
     with simulated() if device == "cuda" else nullcontext():
         fitted = [deepcopy(field).to(device) for field in fields[:windows]]

@@ -7,12 +7,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from fits import make_predictor
 
 from omni.config import load_config
 from omni.correspondences.appearance import measure_alignment
 from omni.correspondences.selection.error_model import NUM_AXES, NUM_SCALARS, compute_error_features
 from omni.correspondences.selection.network import load_default_network
-from omni.correspondences.tracker import FlowTracker
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
@@ -21,7 +21,6 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
 from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 from scripts.synthetic.clip import make_clip
 
 SCRIPTS = Path(__file__).resolve().parents[4] / "scripts"
@@ -82,9 +81,7 @@ def test_ellipses_do_not_depend_on_the_processing_size():
 
 
 def test_ellipses_round_trip_and_default_to_circles(small_store, tmp_path):
-    tracks = TrackPredictor(FlowTracker(small_store), None, 256).tracks(
-        np.array([[0, 12.0, 9.0], [2.5, 9.0, 20.0]])
-    )
+    tracks = make_predictor(small_store).tracks(np.array([[0, 12.0, 9.0], [2.5, 9.0, 20.0]]))
     assert (np.linalg.eigvalsh(tracks.covariance) > 0).all() and tracks.correlation.any()
     tracks.save(tmp_path / "full.npz")
     np.testing.assert_array_equal(Tracks.load(tmp_path / "full.npz").covariance, tracks.covariance)
@@ -118,9 +115,7 @@ def test_errors_of_a_new_clip_lie_within_their_ellipses(tmp_path):
     config = load_config("cpu", ["flow.workers=1", "descriptors.provider=none"])
     preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config)
     truth = load_truth(tmp_path / "truth.npz")
-    tracks = TrackPredictor(FlowTracker(Store.open(tmp_path / "run")), None, 1024).tracks(
-        truth.query_points
-    )
+    tracks = make_predictor(Store.open(tmp_path / "run")).tracks(truth.query_points)
     swapped = replace(tracks, aspect=1 / tracks.aspect)
     predicted, wrong = (evaluate(item, truth, "given")["sigma"] for item in (tracks, swapped))
     # The coverage of a single clip deviates from the average by several percent.

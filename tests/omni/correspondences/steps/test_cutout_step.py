@@ -5,6 +5,7 @@ import shutil
 import cv2
 import numpy as np
 import pytest
+from fits import make_predictor
 from footage import pan
 
 import omni
@@ -16,7 +17,6 @@ from omni.errors import DamagedError
 from omni.preprocess import pipeline
 from omni.storage.stage import Stage
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
 
 NUM_FRAMES, SIDE_PX, SPEED_PX = 16, 20, 7
 WALL = slice(48, 80)
@@ -71,8 +71,9 @@ def test_points_are_recovered_after_a_full_occlusion(run):
     tracks = run.tracks(QUERIES)
     assert np.median(error_after_occlusion(tracks)) < 1
     assert not tracks.visible[:, 7:9].any()
-    whole_frame = TrackPredictor(FlowTracker(run.store), None, 256)
-    whole_frame.flow.steps.clear()
+    flow = FlowTracker(run.store)
+    flow.steps.clear()
+    whole_frame = make_predictor(run.store, flow=flow)
     assert np.median(error_after_occlusion(whole_frame.tracks(QUERIES))) > 10
 
 

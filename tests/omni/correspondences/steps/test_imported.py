@@ -8,7 +8,7 @@ from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.steps.imported import ImportedStep
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.tracking.visibility.rules import flag_visible
+from omni.tracking.trackers.flow_alone import flag_visible
 
 SIDE, NUM_FRAMES = 96, 8
 TIMES = np.arange(NUM_FRAMES)

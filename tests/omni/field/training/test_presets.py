@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from bending_flag import SIZE, TIMES, compute_truth, is_on_flag, make_tracks, make_video
+from fits import make_predictor
 from PIL import Image
 from random_weights import make_dinov2
 from safetensors.torch import save_file
@@ -19,7 +20,6 @@ import omni
 from omni.cli import main
 from omni.config import load_config, presets
 from omni.correspondences.long_tracks import Supervision
-from omni.correspondences.tracker import FlowTracker
 from omni.field.model.volume import HashVolume
 from omni.field.motion import MotionField
 from omni.field.progress import fit_key
@@ -30,7 +30,6 @@ from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.run import Run
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.predictor import TrackPredictor
 
 REDUCED = {
     "model": dict(bands=2, hidden=32, code_dim=8, hash_levels=6, hash_log2_size=13, hash_hidden=32),
@@ -208,8 +207,8 @@ def test_explain_names_the_depth_of_a_point_and_of_its_occluder(fit):
     """The flag covers the point from frame 5 on."""
     trainer = fit("default")
     field = MotionField.single(trainer.store, trainer.field)
-    predictor = TrackPredictor(FlowTracker(trainer.store), field, 64, "field")
-    explanation = explain_track(CorrectedPredictor(predictor), (0, 69, 142))
+    predictor = make_predictor(trainer.store, field, source="field")
+    explanation = explain_track(CorrectedPredictor(predictor, field), (0, 69, 142))
     assert set(explanation.source[1:]) == {f"field at depth {field.list_bands(0)[1].near}"}
     reasons = [reason[:-2] for reason in explanation.invisible_reason]
     assert reasons == [""] * 5 + ["occluded by a surface at depth"] * 3

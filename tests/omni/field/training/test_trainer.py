@@ -7,18 +7,16 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from fits import get_field
+from fits import get_field, make_predictor
 from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 
 from omni.config import Term
-from omni.correspondences.tracker import FlowTracker
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import read_fit_progress
 from omni.field.training.trainer import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
-from omni.tracking.predictor import TrackPredictor
 
 pytestmark = pytest.mark.usefixtures("short_transfer")
 
@@ -306,7 +304,5 @@ def test_a_two_frame_video_can_be_fitted_and_tracked(write_store, tiny_config, s
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
     trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
     trainer.run()
-    tracks = TrackPredictor(FlowTracker(store), get_field(trainer), 64).tracks(
-        [[0, 10, 10], [1, 20, 30]]
-    )
+    tracks = make_predictor(store, get_field(trainer)).tracks([[0, 10, 10], [1, 20, 30]])
     assert trainer.rollbacks == 0 and np.isfinite(tracks.tracks).all()

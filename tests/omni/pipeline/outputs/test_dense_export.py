@@ -129,9 +129,9 @@ def test_scattered_queries_are_not_arranged_as_images(run):
 
 
 @pytest.mark.parametrize("change", ["nothing", "frame", "edit", "damage"])
-def test_interrupted_export_reuses_only_valid_batches(run, tmp_path, monkeypatch, change):
-    monkeypatch.setattr("omni.pipeline.outputs.dense.POSITIONS_PER_BATCH", 6 * 4)
-    original, calls = DensePredictor.tracks, []
+def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch, change):
+    monkeypatch.setattr("omni.tracking.predictor.MAX_BLOCK_POSITIONS", 6 * 4)
+    original, calls = DensePredictor.to_arrays, []
 
     def track_or_stop(self, *arguments):
         calls.append(None)
@@ -139,7 +139,7 @@ def test_interrupted_export_reuses_only_valid_batches(run, tmp_path, monkeypatch
             raise KeyboardInterrupt
         return original(self, *arguments)
 
-    monkeypatch.setattr(DensePredictor, "tracks", track_or_stop)
+    monkeypatch.setattr(DensePredictor, "to_arrays", track_or_stop)
     with pytest.raises(KeyboardInterrupt):
         omni.export(run, "d.npz", dense=True, grid=16)
     assert not (tmp_path / "d.npz").exists()
@@ -169,7 +169,7 @@ def test_resumed_export_applies_only_its_own_transform(run, tmp_path, monkeypatc
 
     with pytest.raises(omni.OmniError, match="transform"):
         omni.export(run, "d.npz", dense=True, grid=16, transform=fail_in_last_batch)
-    monkeypatch.setattr(DensePredictor, "tracks", None)  # every batch must be reused
+    monkeypatch.setattr(DensePredictor, "to_arrays", None)  # every block must be reused
     omni.export(run, "d.npz", dense=True, grid=16, transform=shift and make_shift(shift))
     written = omni.Tracks.load("d.npz")
     np.testing.assert_allclose(written.tracks, expected.tracks + (shift or 0), atol=1e-3)

@@ -5,6 +5,7 @@ import time
 
 import numpy as np
 import pytest
+from sliding_square import make_video
 
 import omni
 from omni.errors import DamagedError, OmniError
@@ -14,7 +15,6 @@ from omni.pipeline.stages.fitting import fit_field
 from omni.pipeline.stages.long_tracks import compute_long_tracks
 from omni.pipeline.state.status import RunStage
 from omni.runtime import workers
-from tests.omni.field.sliding_square import make_video
 
 SETTINGS = """model.window=4 optim.steps=1 optim.warm_start_steps=0 sampling.num_tracks=40
 sampling.tracker=chains device=cpu threads=1 output.render_frames=1 output.render_side=16""".split()
@@ -133,6 +133,7 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, 
     omni.fit(run)
     assert len(tracked) == 2 and assess_quality(run).overall > 0.5
     shutil.rmtree(run.paths.long_tracks)
+    run.state.reload()
     assert run.state.is_complete(RunStage.FIT)
     omni.visualize(run)
     with pytest.raises(DamagedError, match="omni fit"):

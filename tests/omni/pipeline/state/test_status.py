@@ -37,15 +37,13 @@ VIDEOS = ["clip.mp4", "clip", "clip/####.png"]
 RUN = Path("runs/clip")  # the default folder of all three
 
 PREPROCESSING = ["frames", "flow", "evidence"]
-CHAINS = "chaining flow"
 COMMANDS = {
     "preprocess -o runs/clip --masks mask.png --set flow.chain=true": [
         *("frames", "masks", "flow", "evidence", "chained")
     ],
-    "track": [*PREPROCESSING, CHAINS, "plate.mp4"],
+    "track": [*PREPROCESSING, "chaining flow", "plate.mp4"],
     "optimize": [
         *PREPROCESSING,
-        CHAINS,
         "long tracks",
         "warm start",
         "initial volume",

@@ -3,14 +3,15 @@
 import cv2
 import numpy as np
 import pytest
+import torch
+from fits import get_field, make_predictor, make_trainer
 from footage import pan
 
+from omni.config import load_config
 from omni.correspondences.tracker import FlowTracker
-from omni.field.motion import FieldTracks
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.predictor import TrackPredictor
 from omni.tracking.visibility.contradiction import AppearanceCheck
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
@@ -35,21 +36,17 @@ def store(write_store, tmp_path_factory):
     return write_store(tmp_path_factory.mktemp("ball"), frames, pairs, flows)
 
 
-class StaticField:
-    """A field that has missed the ball too, and is sure of it."""
-
-    def track(self, queries, times=range(5)):
-        ones = np.ones((len(queries), len(times)), np.float32)
-        xy = ones[..., None] * queries[:, None, :0:-1]
-        return FieldTracks(xy, 0.9 * ones, 0.2 * ones, 0.5 * ones, 0 * ones, np.nan * ones)
+@pytest.fixture(scope="module")
+def field(store):
+    """A field that has missed the ball too, since it starts from the flow."""
+    config = load_config("cpu", ["sampling.num_tracks=200", "optim.warm_start_steps=0"])
+    return get_field(make_trainer(store, config, store.run / "c.pt", torch.device("cpu")))
 
 
-@pytest.mark.parametrize(
-    ("source", "field"),
-    [("fused", None), ("fused", StaticField()), ("field", StaticField())],
-)
+@pytest.mark.parametrize("source", ["flow", "fused", "field"])
 def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
-    predictor = TrackPredictor(FlowTracker(store), field, 64, source)
+    field = None if source == "flow" else field
+    predictor = make_predictor(store, field, source=source)
     tracks = predictor.tracks(QUERIES)
     assert tracks.visible.tolist() == [[True] + [False] * 4, [True] * 5]
     error = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1)
@@ -59,13 +56,14 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
     (message,) = caplog.messages
     assert "1 of 2" in message and "0,81,41 in frames 1-4" in message
     assert (
-        "appearance" in explain_track(CorrectedPredictor(predictor), QUERIES[0]).invisible_reason[3]
+        "appearance"
+        in explain_track(CorrectedPredictor(predictor, field), QUERIES[0]).invisible_reason[3]
     )
 
 
 @pytest.mark.parametrize("reason", [None, "returns", "leaves", "covered", "few times"])
 def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, reason):
-    predictor = TrackPredictor(FlowTracker(store), None, 64)
+    predictor = make_predictor(store)
     tracks = predictor.tracks(QUERIES[1:])
     tracks.visible[0, 1:], tracks.visibility[0, 1:], tracks.confidence[0, 1:] = False, 0.3, 0.1
     tracks.visible[0, 4] = reason == "returns"
@@ -81,7 +79,7 @@ def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, rea
 
 def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
     x, y = 2 * BALL[2]
-    predictor = CorrectedPredictor(TrackPredictor(FlowTracker(store), None, 64)).with_corrections(
+    predictor = CorrectedPredictor(make_predictor(store), None).with_corrections(
         [Edit("pin", (0.0, 81.0, 41.0), 2, x=x, y=y)]
     )
     tracks = predictor.tracks(QUERIES[:1])
@@ -92,9 +90,11 @@ def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
 
 def test_imported_track_confirms_a_change_of_appearance(store):
     """The other tracker says that the query stays where it is, so the ball was a light spot."""
-    other = TrackPredictor(FlowTracker(store), None, 64).tracks(QUERIES)
+    other = make_predictor(store).tracks(QUERIES)
     other.visible[:], other.sigma[:] = True, 1
-    assert TrackPredictor(FlowTracker(store, matches=other), None, 64).tracks(QUERIES).visible.all()
+    assert (
+        make_predictor(store, flow=FlowTracker(store, matches=other)).tracks(QUERIES).visible.all()
+    )
 
 
 CHANGES = {
@@ -116,10 +116,10 @@ def test_only_a_different_surface_contradicts(change, color):
     changed = CHANGES[change](draw_ball((60, 48), color).astype(np.float32))
     frames = np.stack([draw_ball((30, 30), color), changed.clip(0, 255).astype(np.uint8)])
     found = AppearanceCheck(frames).find_contradictions(
-        np.zeros(2, int),
-        np.full((2, 2), 30.5),
+        torch.zeros(2, dtype=torch.long),
+        torch.full((2, 2), 30.5),
         np.array([1]),
-        np.array([[(60.5, 48.5)], [(30.5, 30.5)]]),
-        np.ones((2, 1), bool),
+        torch.tensor([[(60.5, 48.5)], [(30.5, 30.5)]]),
+        torch.ones((2, 1), dtype=torch.bool),
     )
     assert found[:, 0].tolist() == [False, True]

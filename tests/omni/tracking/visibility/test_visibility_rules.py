@@ -4,7 +4,7 @@ import numpy as np
 
 from omni.config import TrackingConfig
 from omni.correspondences.interface import Selection
-from omni.tracking.visibility.rules import flag_visible
+from omni.tracking.trackers.flow_alone import flag_visible
 
 
 def test_visibility_flag_ignores_single_frame_flicker():

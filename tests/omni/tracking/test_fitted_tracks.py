@@ -1,0 +1,298 @@
+"""The sparse and dense tracks of fitted runs, which are interpolated from their long tracks."""
+
+import shutil
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from fits import fit_run
+from footage import pan
+from sliding_square import compute_truth, is_on_square, make_video
+
+import omni
+from omni.config import load_config
+from omni.correspondences.interface import FIELD, LONG_TRACKS
+from omni.correspondences.tracker import FlowTracker
+from omni.field import progress
+from omni.geometry.coords import grid_queries, inside, length, pixel_centers
+from omni.pipeline.run import Run
+from omni.pipeline.stages.long_tracks import track_windows
+from omni.pipeline.state.long_tracks import LongTrackFiles
+from omni.storage.store import Store
+from omni.tracking.dense import DensePredictor
+from omni.tracking.edits.corrections import Edit
+
+SETTINGS = "threads=1 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
+CONFIG = load_config("default", SETTINGS.split())
+
+SQUARE, BACKGROUND = (0.0, 65.0, 41.0), (0.0, 109.0, 151.0)
+"""Queries far from the outline of the square. Original pixels are half of a processing pixel."""
+
+
+@pytest.fixture(scope="module")
+def run(write_store, tmp_path_factory):
+    """A run of eight frames in one window."""
+    return fit_run(write_store(tmp_path_factory.mktemp("one"), *make_video(8)), CONFIG)
+
+
+@pytest.fixture(scope="module")
+def long_run(write_store, tmp_path_factory):
+    """A run of 16 frames in five windows."""
+    store = write_store(tmp_path_factory.mktemp("five"), *make_video(16))
+    run = fit_run(store, load_config(CONFIG, ["model.window=4", "sampling.num_tracks=150"]))
+    assert len(run.field.list_volumes()) == 5
+    return run
+
+
+@pytest.fixture
+def run_copy(run, tmp_path):
+    return Run(shutil.copytree(run.folder, tmp_path / "run"), run.config, "cpu")
+
+
+@pytest.fixture
+def chained(monkeypatch):
+    """Return a list that receives the positions of all queries of the flow tracker."""
+    track, positions = FlowTracker.track, []
+
+    def record(self, queries, *arguments):
+        positions.extend(queries.xy.tolist())
+        return track(self, queries, *arguments)
+
+    monkeypatch.setattr(FlowTracker, "track", record)
+    return positions
+
+
+def make_queries(time):
+    """Return a grid of queries that are at least three processing pixels from the outline."""
+    queries = grid_queries((128, 192), 0, 10) + np.float32([time, 0, 0])
+    corners = queries[:, None, :0:-1] / 2 + [(-3, -3), (-3, 3), (3, -3), (3, 3)]
+    on_square = is_on_square(corners, time)
+    return queries[on_square.all(1) | ~on_square.any(1)]
+
+
+def assert_same_tracks(tracks, expected):
+    np.testing.assert_allclose(tracks.tracks, expected.tracks, atol=0.01)
+    np.testing.assert_allclose(tracks.visibility, expected.visibility, atol=0.01)
+    np.testing.assert_allclose(tracks.sigma, expected.sigma, rtol=0.01)
+    np.testing.assert_array_equal(tracks.visible, expected.visible)
+
+
+@pytest.mark.parametrize("time", [0, 3.4, 7])
+@pytest.mark.parametrize("name", ["run", "long_run"])
+def test_tracks_follow_both_surfaces_at_any_time(request, name, time):
+    run, queries = request.getfixturevalue(name), make_queries(time)
+    times = np.arange(0, run.store.num_frames - 1, 0.75)
+    tracks, (truth, visible) = run.tracks(queries, times), compute_truth(queries, times)
+    error, square = length(tracks.tracks / 2 - truth), is_on_square(queries[:, :0:-1] / 2, time)
+    # A point that has been occluded at the end of a window need not be found again.
+    scored = visible if name == "run" else visible & visible.all(1, keepdims=True)
+    for surface in (square[:, None], ~square[:, None]):
+        assert np.median(error[scored & surface]) < 0.2
+        assert np.quantile(error[scored & surface], 0.9) < 1
+        assert tracks.visible[scored & surface].mean() > 0.9
+    assert not tracks.visible[~inside(tracks.tracks, tracks.size)].any()
+
+
+def test_occluded_points_are_hidden_and_move_on_with_their_surface(run):
+    queries = make_queries(0)
+    tracks, (truth, visible) = run.tracks(queries), compute_truth(queries, np.arange(8))
+    occluded = ~visible & inside(truth, run.store.size)
+    assert occluded.sum() > 50 and tracks.visible[occluded].mean() < 0.2
+    assert np.median(length(tracks.tracks / 2 - truth)[occluded]) < 1
+    assert np.median(tracks.sigma[occluded]) > np.median(tracks.sigma[visible])
+
+
+@pytest.mark.parametrize("name", ["run", "long_run"])
+def test_error_ellipses_and_probabilities_are_valid(request, name):
+    run = request.getfixturevalue(name)
+    for tracks in (run.tracks(make_queries(2.5), [0, 2.5, 3.25, 7]), run.dense(2, 3)):
+        assert all(np.isfinite(values).all() for values in tracks.arrays.values())
+        assert (tracks.sigma > 0).all() and (tracks.aspect > 0).all()
+        assert (np.abs(tracks.correlation) < 1).all() and (tracks.aspect != 1).any()
+        assert tracks.confidence.min() >= 0 and tracks.visibility.max() <= 1
+        assert (tracks.confidence <= tracks.visibility + 1e-6).all()
+
+
+def test_long_tracks_replace_the_flow_tracker(run, chained, tmp_path):
+    run.tracks([SQUARE, BACKGROUND])
+    for exact in (False, True):
+        omni.export(run, tmp_path / "d.npz", dense=True, grid=4, exact=exact)
+    assert not chained
+
+
+def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tmp_path, chained):
+    frames, xy = np.uint8(pan(6, 0, 0) / 2)[..., None].repeat(3, -1), pixel_centers((96, 128))
+    path = np.array([(30.5 + 6 * t, 40.5 + 2 * t) for t in range(6)])
+    masks = np.stack([length(xy - center) < 4 for center in path])
+    frames[masks] = 250, 240, 40
+    pairs = [(i, j) for i in range(6) for j in range(6) if abs(i - j) in (1, 2)]
+    flows = {(i, j): np.float32(masks[i][..., None] * (path[j] - path[i])) for i, j in pairs}
+    store = write_store(tmp_path, frames, pairs, flows)
+    track_windows(store, CONFIG, torch.device("cpu"))
+    files = LongTrackFiles.plan(store, CONFIG)
+    tracks = files.read(0)
+    files.write(0, tracks.subset(length(tracks.xy.numpy() - path).min(1) > 6))
+    run, queries = fit_run(store, CONFIG), [(0, 81, 61), (0, 150, 200)]
+    chained.clear()
+    interpolated = run.pixel_predictor(exact=True).tracks(np.array(queries))
+    assert length(interpolated.tracks[0, -1] / 2 - path[-1]) > 10 and not chained
+    tracks = run.tracks(queries)
+    assert length(tracks.tracks[0] / 2 - path).max() < 1 and tracks.visible.all()
+    assert chained == [path[0].tolist()]
+
+
+@pytest.mark.parametrize("source", ["fused", "field"])
+def test_tracks_depend_neither_on_the_batches_nor_on_the_times(long_run, source):
+    run = long_run.with_source(source)
+    queries = np.vstack([make_queries(time)[::11] for time in (14, 0, 7.5)])
+    times = np.arange(0, 15.5, 0.5)
+    whole = run.tracks(queries, times)
+    small = replace(run.config, output=replace(run.config.output, chunk=16))
+    assert_same_tracks(Run(run.folder, small, "cpu").tracks(queries, times), whole)
+    assert_same_tracks(run.tracks(queries[3:4], times), whole.subset(slice(3, 4)))
+    for columns in ([30], [7], [19, 0, 12]):
+        assert_same_tracks(run.tracks(queries, times[columns]), whole.select_times(columns))
+
+
+def test_flow_equals_the_dense_tracks_in_its_target_frame(long_run):
+    images = long_run.dense(7).to_images()
+    for target in (0, 8, 15):
+        flow, visible = long_run.flow(7, target)
+        moved = flow + pixel_centers(long_run.store.video_size)
+        np.testing.assert_allclose(moved, images["tracks"][:, :, target], atol=0.01)
+        np.testing.assert_array_equal(visible, images["visible"][:, :, target])
+
+
+def test_selection_honors_the_source(run):
+    queries = make_queries(0)
+    fused, field = (run.with_source(name).predictor.select(queries) for name in ("fused", "field"))
+    assert (field.source == FIELD).all() and (fused.source == LONG_TRACKS).any()
+    np.testing.assert_allclose(2 * field.xy, run.field.track(queries).xy, atol=1e-3)
+    np.testing.assert_allclose(2 * fused.xy, run.tracks(queries).tracks, atol=1e-3)
+
+
+def test_dense_tracks_of_the_field_are_maps_of_3d_points(run):
+    """At some depth, the field must map each pixel to all positions of its track."""
+    tracks = run.with_source("field").dense(2).subset(slice(None, None, 97))
+    xy, frames = tracks.query_points[:, None, None, :0:-1].copy(), np.arange(8)
+    bands = run.field.list_bands(2)
+    limits = np.array([(band.near, band.far) for band in bands], np.float32)
+    depths = np.tile(np.linspace(limits.min(), limits.max(), 200), (len(xy), 1))
+    for _ in range(3):  # refine the best depth
+        paths = run.field(xy, 2, frames, depths[..., None]).numpy()
+        error = length(paths - tracks.tracks[:, None]).max(-1)
+        best, step = depths[np.arange(len(xy)), error.argmin(1)], depths[0, 1] - depths[0, 0]
+        depths = best[:, None] + np.linspace(-step, step, 41)
+    assert error.min(1).max() < 0.01
+
+
+READS = {
+    "export": lambda run, path: omni.export(run, path, dense=True, grid=8, frame=7),
+    "export every": lambda run, path: omni.export(run, path, dense=True, grid=8, every=3),
+    "flow": lambda run, _: run.flow(15, 0),
+    "field": lambda run, _: run.field.track([(t, 65, 41) for t in (15, 0, 7, 4, 11)]),
+}
+
+
+@pytest.mark.parametrize("read", READS)
+def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
+    loads, load_field, read_tracks = Counter(), progress.load_field, LongTrackFiles.read
+    monkeypatch.setattr("omni.tracking.dense.MAX_BAND_POSITIONS", 2**12)  # several bands
+    monkeypatch.setattr(
+        progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
+    )
+    monkeypatch.setattr(
+        LongTrackFiles, "read", lambda files, k: loads.update([k]) or read_tracks(files, k)
+    )
+    READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
+    assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
+
+
+def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
+    options = {"dense": True, "grid": 8, "every": 7, "all_arrays": True}
+    omni.export(long_run, tmp_path / "whole.npz", **options)
+    convert, calls = DensePredictor.to_arrays, []
+
+    def convert_or_stop(*arguments):
+        calls.append(None)
+        if len(calls) in (4, 12):
+            raise KeyboardInterrupt
+        return convert(*arguments)
+
+    monkeypatch.setattr(DensePredictor, "to_arrays", convert_or_stop)
+    for _ in range(2):
+        with pytest.raises(KeyboardInterrupt):
+            omni.export(long_run, tmp_path / "d.npz", **options)
+    omni.export(long_run, tmp_path / "d.npz", **options)
+    assert len(calls) == 3 * 5 + 2, "each frame has a block in each window, and none is repeated"
+    resumed, whole = (omni.Tracks.load(tmp_path / name) for name in ("d.npz", "whole.npz"))
+    np.testing.assert_equal(resumed.arrays, whole.arrays)
+
+
+def test_dense_export_with_a_pin_equals_the_dense_tracks(run_copy, tmp_path):
+    unpinned, query = run_copy.dense(0, 8), (0.0, 68.0, 44.0)
+    run_copy.edits.add(Edit("pin", query, 5, x=90.0, y=72.0))
+    omni.export(run_copy, tmp_path / "d.npz", dense=True, grid=8, times=[5, 2], all_arrays=True)
+    written = omni.Tracks.load(tmp_path / "d.npz")
+    assert_same_tracks(written, run_copy.dense(0, 8).select_times([5, 2]))
+    (row,) = np.flatnonzero((written.query_points == query).all(1))
+    np.testing.assert_allclose(written.tracks[row, 0], (90, 72), atol=0.01)
+    np.testing.assert_allclose(unpinned.tracks[row, 5], (84, 68), atol=1)
+
+
+def test_missing_long_tracks_fall_back_to_flow_with_a_warning(run_copy, chained, caplog):
+    shutil.rmtree(run_copy.paths.long_tracks)
+    queries = np.array([SQUARE, BACKGROUND])
+    tracks = run_copy.tracks(queries)
+    assert "optical flow alone" in caplog.text and "omni fit" in caplog.text and len(chained) == 2
+    assert length(tracks.tracks / 2 - compute_truth(queries, np.arange(8))[0]).max() < 0.5
+
+
+@pytest.fixture(scope="module")
+def cutaway_run(write_store, tmp_path_factory):
+    """A run of nine frames, of which frame 4 is a shot of its own."""
+    frames, pairs, flows = make_video(9)
+    frames[4] = frames[4, ::-1, ::-1, ::-1].copy()
+    pairs = [pair for pair in pairs if 4 not in pair]
+    store = write_store(tmp_path_factory.mktemp("cutaway"), frames, pairs, flows)
+    store.meta("frames").update(cuts=[4, 5], shots=[0, 1, 0])
+    store.update_manifest(stages=store.manifest["stages"])
+    return fit_run(Store.open(store.run), CONFIG)
+
+
+@pytest.mark.parametrize("frame", [1, 7])
+def test_tracks_continue_where_their_shot_resumes(cutaway_run, frame, caplog):
+    queries = make_queries(frame)
+    truth, visible = compute_truth(queries, np.arange(9))
+    tracks, others = cutaway_run.tracks(queries), np.arange(9) != 4
+    assert not tracks.visible[:, 4].any() and "optical flow alone" not in caplog.text
+    square = is_on_square(queries[:, :0:-1] / 2, frame)
+    for surface in (square, ~square):
+        cells = np.ix_(surface & visible.all(1), others)
+        assert np.quantile(length(tracks.tracks / 2 - truth)[cells], 0.9) < 1
+        assert tracks.visible[cells].mean() > 0.9
+
+
+@pytest.mark.parametrize("source", ["fused", "field"])
+def test_a_query_in_a_shot_of_one_frame_is_visible_only_there(cutaway_run, source):
+    run = cutaway_run.with_source(source)
+    for tracks in (run.tracks([(4, 65, 41)]), run.dense(4, 16)):
+        assert (tracks.visible == (np.arange(9) == 4)).all() and np.isfinite(tracks.sigma).all()
+        assert length(tracks.tracks - tracks.query_points[:, None, :0:-1]).max() < 1e-3
+
+
+@pytest.mark.parametrize("time, frames", [(3.5, [4]), (4.5, [4]), (3.4, [0, 1, 2, 3, 5, 6, 7, 8])])
+def test_a_query_at_a_cut_belongs_to_the_shot_of_its_nearest_frame(cutaway_run, time, frames):
+    tracks = cutaway_run.tracks([(time, 20, 150)], np.append(np.arange(9), time))
+    assert tracks.visible[0, -1] and set(np.flatnonzero(tracks.visible[0, :-1])) <= set(frames)
+    assert tracks.visible[0, :-1].any() == (len(frames) > 1)
+
+
+def test_a_query_in_a_blank_frame_is_lost(run_copy):
+    run_copy.predictor.scene._contrast[3] = 0
+    tracks = run_copy.tracks([(3, 20, 150), (2, 20, 150)])
+    assert not tracks.visible[0].any() and tracks.sigma[0, 0] > 20
+    assert tracks.visible[1].tolist() == [t != 3 for t in range(8)]
