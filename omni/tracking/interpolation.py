@@ -123,6 +123,13 @@ class Anchors(ArrayRecord):
     error: Tensor
     own: LongTracks | None = None
 
+    def follow_own_tracks(self, rows: Tensor, tracks: LongTracks) -> None:
+        """Make the queries `rows` (n,) follow the given tracks alone, in place."""
+        for name, values in vars(self.own).items():
+            values[rows] = getattr(tracks, name)
+        self.distance[rows, :-1], self.distance[rows, -1], self.error[rows, -1] = torch.inf, 0, 0
+        self.error[rows, :-1] = MAX_COLOR_ERROR
+
 
 class Interpolation(NamedTuple):
     """Interpolated tracks in M frames, with the evidence for them.

@@ -32,7 +32,7 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.supervision import track_fully
 from omni.correspondences.tracker import FlowTracker
 from omni.field.handover import NUM_HANDOVER_FRAMES, FieldPoints, WindowChain
-from omni.field.motion import predict_sigma
+from omni.field.motion import WELL_RENDERED_ERROR, predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES
 from omni.field.windows import Windows
 from omni.geometry.coords import inside, tolerance_scale
@@ -80,7 +80,8 @@ class _State(ArrayRecord):
         anchors: The long tracks that they follow.
         points: The queries in the field.
         contradiction: (N,) extent to which the long tracks contradict the field.
-        ceiling: (N,) visibility with which they entered the window, which they cannot exceed.
+        ceiling: (N,) visibility with which they entered the window. It limits the support from
+            the long tracks, but not from the field.
         variance: (N,) variance of the positions at which they entered it.
         seam: (N, 2) positions in the outermost frame of the previous window.
     """
@@ -198,21 +199,19 @@ class InterpolatingTracker:
             entry, ceiling = points.time, ceiling * consistent
         ceiling, sigma = ceiling * inside(xy, self._store.size), seen.sigma[rows, best]
         hidden = (ceiling <= VISIBLE_PROBABILITY) & (state.ceiling > VISIBLE_PROBABILITY)
-        if self._get_flow_tracker and len(rows := hidden.nonzero()[:, 0]):
-            found, *values = self._find_again(state.anchors.subset(rows), window, successor)
-            if len(rows := rows[found]):
-                entry = entry.clone()
-                entry[rows], xy[rows], ceiling[rows], sigma[rows] = (v[found] for v in values)
-                times = entry[rows].cpu() + spans[successor].start
-                again = self._chain.start(successor, xy[rows], times)
-                for name, tensor in vars(points).items():
-                    tensor[rows] = getattr(again, name).to(tensor.dtype)
-        return replace(
-            self._enter(successor, entry, xy, points, state.time),
-            ceiling=ceiling,
-            variance=sigma.square(),
-            seam=seen.xy[:, -1],
-        )
+        own = None
+        if self._get_flow_tracker and len(lost := hidden.nonzero()[:, 0]):
+            own = self._track_hidden(state.anchors.subset(lost), window, successor)
+            confidence, frame = own.confidence.max(1)
+            found = (confidence > VISIBLE_PROBABILITY).nonzero()[:, 0]
+            entry, again, frame = entry.clone(), lost[found], frame[found]
+            entry[again], ceiling[again] = frame, confidence[found]
+            xy[again], sigma[again] = own.xy[found, frame], own.sigma[found, frame]
+        entered = self._enter(successor, entry, xy, points, state.time)
+        if own is not None:
+            entered.anchors.follow_own_tracks(lost, own)
+            entered.contradiction[again] = 2 * WELL_RENDERED_ERROR  # it did not see them either
+        return replace(entered, ceiling=ceiling, variance=sigma.square(), seam=seen.xy[:, -1])
 
     @torch.no_grad()
     def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
@@ -290,14 +289,10 @@ class InterpolatingTracker:
             time, torch.zeros_like(xy), anchors, points, contradiction, zero + 1, zero, xy
         )
 
-    def _find_again(self, anchors: Anchors, window: int, successor: int) -> tuple[Tensor, ...]:
-        """Track points that a handover does not see through both windows, with optical flow.
+    def _track_hidden(self, anchors: Anchors, window: int, successor: int) -> LongTracks:
+        """Track points that a handover does not see with flow, and return the successor's frames.
 
         No long track can follow them, because each ends with its window.
-
-        Returns:
-            A mask (N,) of the points that are found in the successor, and for each its best frame
-            (N,) in that window, with the position (N, 2), confidence (N,) and sigma (N,) there.
         """
         assert self._get_flow_tracker is not None
         old, new = (self.windows.spans[index] for index in (window, successor))
@@ -305,11 +300,8 @@ class InterpolatingTracker:
         frames = anchors.frame.cpu().numpy() + old.start - both.start
         queries = FrameQueries(frames, anchors.xy.cpu().numpy())
         tracks = track_fully(self._get_flow_tracker(both), queries, len(queries))
-        first, rows = new.start - both.start, torch.arange(len(tracks))
-        confidence, frame = tracks.confidence[:, first : first + len(new)].max(1)
-        xy, sigma = tracks.xy[rows, first + frame], tracks.sigma[rows, first + frame]
-        values = confidence > VISIBLE_PROBABILITY, frame, xy, confidence, sigma
-        return tuple(tensor.to(self.device) for tensor in values)
+        inner = slice(new.start - both.start, new.stop - both.start)
+        return LongTracks(*(values[:, inner].to(self.device) for values in vars(tracks).values()))
 
     def _cross_cutaway(self, xy: Tensor, source: int, target: int) -> tuple[Tensor, Tensor]:
         """Move points (N, 2) along a stored flow, and mark (N,) where it is reliable."""
@@ -324,15 +316,17 @@ class InterpolatingTracker:
         field, error = self._chain.track(state.points, window, window, frames), state.points.error
         elapsed = (torch.from_numpy(local).to(self.device) - state.anchors.frame[:, None]).abs()
         field_sigma = predict_sigma(error[:, None], elapsed, field.visibility)
+        # A point that entered the window hidden follows the long tracks of its occluder.
+        tracks = tracks._replace(support=tracks.support.minimum(state.ceiling[:, None]))
         position, visibility = weight_field(
-            tracks, field, field_sigma, error, state.contradiction, self._scale
+            tracks, field, field_sigma, error, state.contradiction * state.ceiling, self._scale
         )
         xy = tracks.xy.lerp(field.xy, (position * (elapsed > 0))[..., None])
         if (seam := self.windows.find_seam(window, home)) and seam[0] in frames:
             xy[:, int(np.searchsorted(frames, seam[0]))] = state.seam
         support = tracks.support.lerp(field.visibility, visibility)
         visibility = ((support - VISIBLE_SUPPORT) / SUPPORT_SOFTNESS).sigmoid()
-        visibility = torch.minimum(visibility.masked_fill(elapsed == 0, 1), state.ceiling[:, None])
+        visibility = torch.where(elapsed == 0, state.ceiling[:, None], visibility)
         # Beyond the radius, one of them has failed, which says no more about the other.
         distance = (field.xy - tracks.xy).norm(dim=-1).clamp(max=AGREEMENT_RADIUS_PX * self._scale)
         lengths = torch.stack([tracks.sigma, tracks.scatter[:2].sum(0).sqrt(), distance])

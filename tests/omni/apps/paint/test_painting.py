@@ -74,10 +74,10 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, None, "cuda")]
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, 9, "cuda")]
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
-    """Points that are hidden in the frame that two windows share stay with the field.
+    """Points that are hidden in the frame that two windows share return by way of flow.
 
     A fit that lacks a window is not used at all.
     """
