@@ -1,16 +1,25 @@
 """Find the moving objects in the key frames of a window.
 
 Proposals are followed through the key frames, best first. A proposal is rejected if its masks do
-not keep moving, and joins a known object if it keeps moving with it.
+not keep moving, and joins a known object if it keeps moving with it. In one frame, SAM 2 often
+takes objects that touch for one. Such a group comes apart in other key frames, and is then dropped
+in favor of the proposals of its members.
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import chain, pairwise
+from itertools import chain, combinations, pairwise
 
 import numpy as np
 
 from omni.preprocess.objects.motion import MotionEvidence
-from omni.preprocess.objects.proposals import Proposal, move_together, propose_objects
+from omni.preprocess.objects.proposals import (
+    MIN_MEMBER_FRACTION,
+    Proposal,
+    is_member,
+    move_alike,
+    move_together,
+    propose_objects,
+)
 from omni.preprocess.objects.regions import (
     dilate,
     erode,
@@ -40,6 +49,10 @@ MIN_SUPPORTING_FRACTION = 0.3
 MIN_RELATIVE_PROMINENCE = 0.15
 """Smallest prominence relative to the frame's most prominent object. It excludes bystanders."""
 
+MIN_DECIDING_FRAMES = 3
+"""Number of key frames that must show a mask to be a group or a static occluder. The parts of a
+deforming object also move differently now and then."""
+
 MAX_REJECTIONS = 3
 """Number of rejected proposals that ends the search."""
 
@@ -62,6 +75,7 @@ def discover_objects(
 
     Returns:
         The known objects, completed by any parts that they missed, followed by the new ones.
+        New objects that are visible only briefly come last, and are the first to exceed `limit`.
     """
     objects, rejected = list(known), list[KeyMasks]()
     regions = _find_unexplained_regions(evidence, known)
@@ -71,7 +85,8 @@ def discover_objects(
         return list(chain.from_iterable(found))
 
     proposals = list(chain.from_iterable(segmenter.map(propose, regions)))
-    for _ in range(2 * limit):
+    sightings = proposals  # the untrimmed proposals show where objects are seen separately
+    for _ in range(3 * limit):
         least = {
             t: MIN_RELATIVE_PROMINENCE * max((frame.prominence(o[t]) for o in objects), default=0)
             for t, frame in evidence.items()
@@ -79,7 +94,8 @@ def discover_objects(
         trimmed = (_trim(p, objects + rejected, evidence[p.t]) for p in proposals)
         proposals = [p for p in trimmed if p and evidence[p.t].prominence(p.mask) >= least[p.t]]
         proposals.sort(key=lambda proposal: -proposal.score)
-        if len(objects) >= limit:
+        is_full = len(known) + sum(map(_is_lasting, objects[len(known) :])) >= limit
+        if is_full:
             proposals = [
                 p
                 for p in proposals
@@ -87,17 +103,31 @@ def discover_objects(
             ]
         if not proposals or len(rejected) == MAX_REJECTIONS:
             break
-        masks = _follow_proposal(segmenter, proposals.pop(0), list(evidence))
+        masks = _follow_proposal(segmenter, best := proposals.pop(0), list(evidence))
+        if sum(f.is_static_occluder(masks[t]) for t, f in evidence.items()) >= MIN_DECIDING_FRAMES:
+            # SAM 2 may have joined an object behind the occluder to it, which is tried again.
+            rejected.append({t: evidence[t].dominant_part(mask) for t, mask in masks.items()})
+            proposals.append(best)
+            continue
+        if _comes_apart(masks, sightings, evidence):
+            # Rejecting the group would also exclude its members, so only its repeats are dropped.
+            proposals = [
+                p
+                for p in proposals
+                if fraction_inside(masks[p.t], p.mask) < 1 - MIN_MEMBER_FRACTION
+            ]
+            continue
         owners = [k for k, other in enumerate(objects) if _belong_together(masks, other, evidence)]
         if not _is_supported(masks, evidence):
             rejected.append(masks)
         elif owners:
             objects[owners[0]] = {t: mask | objects[owners[0]][t] for t, mask in masks.items()}
-        elif len(objects) < limit and _is_prominent(masks, evidence, least):
+        elif not is_full and _is_prominent(masks, evidence, least):
             objects.append(masks)
         else:
             rejected.append(masks)
-    return objects
+    new = sorted(objects[len(known) :], key=lambda masks: not _is_lasting(masks))
+    return [*objects[: len(known)], *new][:limit]
 
 
 def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
@@ -146,9 +176,30 @@ def _follow_proposal(segmenter: Segmenter, proposal: Proposal, keys: list[int]) 
     return {t: masks[t] for t in keys}
 
 
+def _is_lasting(masks: KeyMasks) -> bool:
+    """Return whether an object is visible in most key frames."""
+    return sum(mask.any() for mask in masks.values()) > len(masks) / 2
+
+
 def _is_supported(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> bool:
     visible = sum(mask.any() for mask in masks.values())
-    return len(find_moving_frames(masks, evidence)) >= max(2, MIN_SUPPORTING_FRACTION * visible)
+    needed = max(2, round(MIN_SUPPORTING_FRACTION * visible))
+    return len(find_moving_frames(masks, evidence)) >= needed
+
+
+def _comes_apart(
+    masks: KeyMasks, proposals: Sequence[Proposal], evidence: Mapping[int, MotionEvidence]
+) -> bool:
+    """Return whether the pieces of masks, or proposals in them, repeatedly move differently."""
+    count = 0
+    for t, frame in evidence.items():
+        pieces = [*split_regions(masks[t]), *(p.mask for p in proposals if p.t == t)]
+        members = [piece for piece in pieces if is_member(piece, masks[t])]
+        count += any(
+            not (move_together(a, b, frame) or move_alike(a, b, frame))
+            for a, b in combinations(members, 2)
+        )
+    return count >= MIN_DECIDING_FRAMES
 
 
 def _belong_together(

@@ -20,7 +20,7 @@ from omni.preprocess.objects.regions import dilate, erode, split_regions
 from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow, upsample_map
 from omni.storage.store import Store
 
-__all__ = ["MotionDetector", "MotionEvidence"]
+__all__ = ["MAX_VELOCITY_DIFFERENCE", "MotionDetector", "MotionEvidence"]
 
 GRID_SIDE_PX = 128
 """Short side of the grid, unless the frames are smaller."""
@@ -42,6 +42,12 @@ MIN_COLOR_GAIN_LEVELS = 4.0
 
 MIN_CONFIRMED_FRACTION = 0.3
 """Part of a moving region that must be confirmed; other regions are errors of the flow."""
+
+MIN_SCENE_PARALLAX_FRACTION = 0.05
+"""Part of an occluder's speed that the static scene's parallax must reach to explain it."""
+
+MAX_VELOCITY_DIFFERENCE = 0.5
+"""Largest relative difference between velocities that count as alike."""
 
 _SAMPLE_SPACING_PX = 5
 _MIN_SAMPLES = 32
@@ -68,6 +74,28 @@ class MotionEvidence:
         """Return the area that the moving part of a mask sweeps per frame: size times speed."""
         speed = np.hypot(*self.velocity[mask & self.moving].T)
         return float(speed.sum() / max(1, len(speed)) ** 0.5)
+
+    def dominant_part(self, mask: np.ndarray) -> np.ndarray:
+        """Return the part of an (r, c) mask that moves with about its median velocity."""
+        if not mask.any():
+            return mask
+        median = np.median(self.velocity[mask], 0)
+        difference = np.linalg.norm(self.velocity - median, axis=-1)
+        return mask & (difference <= MAX_VELOCITY_DIFFERENCE * np.hypot(*median))
+
+    def is_static_occluder(self, mask: np.ndarray) -> bool:
+        """Return whether an (r, c) mask looks like a near pillar or trunk that the camera passes.
+
+        Its base is outside the frame, so its parallax continues nowhere and counts as motion. It
+        crosses the whole frame, and slides sideways along the parallax of the static scene.
+        """
+        crossed = [mask[0].any() and mask[-1].any(), mask[:, 0].any() and mask[:, -1].any()]
+        if not any(crossed) or not len(static := self.velocity[~dilate(self.moving | mask, 3)]):
+            return False
+        u, v = np.median(self.velocity[mask], 0)
+        along, across = np.quantile(abs(static @ [[u, -v], [v, u]]), 0.95, axis=0)
+        least = max(2 * across, MIN_SCENE_PARALLAX_FRACTION * (u * u + v * v))
+        return bool(crossed[int(abs(v) > abs(u))] and along > least)
 
 
 class MotionDetector:

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.motion import MotionEvidence
+from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
 from omni.preprocess.objects.regions import dilate, fraction_inside, resize_mask, split_regions
 from omni.preprocess.objects.segmenter import Segmenter
 
-__all__ = ["Proposal", "move_together", "propose_objects"]
+__all__ = ["Proposal", "is_member", "move_alike", "move_together", "propose_objects"]
 
 MAX_POINT_PROMPTS = 4
 """Number of points that are tried in a region, besides its bounding box."""
@@ -27,8 +27,8 @@ object can be at rest, like the foot on the ground."""
 MIN_GAIN_FRACTION = 0.06
 """Part of a region that another mask must explain."""
 
-MAX_VELOCITY_DIFFERENCE = 0.5
-"""Largest relative difference in velocity across the contact between parts of one object."""
+MIN_MEMBER_FRACTION = 0.1
+"""Part of a mask that can count as another object in it. Smaller parts are usually limbs."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -59,7 +59,8 @@ def propose_objects(
             is_moving = fraction_inside(mask, evidence.moving) >= MIN_MOVING_FRACTION
             if is_moving and quality >= MIN_QUALITY:
                 candidates.append((mask, float(quality)))
-        parts = _select_parts(candidates, region, evidence.moving)
+        single = [pair for pair in candidates if not _is_group(*pair, candidates, evidence)]
+        parts = _select_parts(single, region, evidence.moving)
         remaining = untried
         if len(prompt) == 1:  # always try a point, because a box can cut off parts at rest
             remaining = untried & ~np.any([mask for mask, _ in parts], 0)
@@ -87,6 +88,32 @@ def propose_objects(
     return proposals
 
 
+def _is_group(
+    mask: np.ndarray,
+    quality: float,
+    candidates: list[tuple[np.ndarray, float]],
+    evidence: MotionEvidence,
+) -> bool:
+    """Return whether a mask contains a better candidate that does not move with the rest of it."""
+    for part, part_quality in candidates:
+        rest = mask & ~dilate(part, 1)
+        if (
+            part_quality > quality
+            and is_member(part, mask)
+            and is_member(rest, mask)
+            and not move_together(part, rest, evidence)
+        ):
+            return True
+    return False
+
+
+def is_member(part: np.ndarray, group: np.ndarray) -> bool:
+    """Return whether an (r, c) mask lies mostly in another, and is a substantial part of it."""
+    return (
+        fraction_inside(part, group) > 0.5 and fraction_inside(group, part) >= MIN_MEMBER_FRACTION
+    )
+
+
 def _select_parts(
     candidates: list[tuple[np.ndarray, float]], region: np.ndarray, moving: np.ndarray
 ) -> list[tuple[np.ndarray, float]]:
@@ -108,8 +135,10 @@ def move_together(first: np.ndarray, second: np.ndarray, evidence: MotionEvidenc
         return True
     if not (dilate(first, 2) & second).any():
         return False
-    a, b = (
-        np.median(evidence.velocity[mask & dilate(other, 8)], 0)
-        for mask, other in ((first, second), (second, first))
-    )
+    return move_alike(first & dilate(second, 8), second & dilate(first, 8), evidence)
+
+
+def move_alike(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:
+    """Return whether two nonempty (r, c) masks have similar median velocities."""
+    a, b = (np.median(evidence.velocity[mask], 0) for mask in (first, second))
     return bool(np.hypot(*(a - b)) <= MAX_VELOCITY_DIFFERENCE * max(np.hypot(*a), np.hypot(*b)))
