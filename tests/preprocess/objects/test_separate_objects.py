@@ -5,8 +5,9 @@ import pytest
 import torch
 from footage import SIZE, pan
 
-from omni.preprocess.objects.discovery import discover_objects
+from omni.preprocess.objects.discovery import _comes_apart, discover_objects
 from omni.preprocess.objects.motion import MotionEvidence
+from omni.preprocess.objects.proposals import Proposal, _is_group
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import find_weights
@@ -44,6 +45,39 @@ def test_static_occluder_crosses_the_frame_and_follows_the_parallax(
 def test_dominant_part_excludes_an_object_behind_the_occluder():
     evidence = make_evidence([(BOX, (-1, 1)), (PILLAR, (2, 0))])
     assert np.array_equal(evidence.dominant_part(PILLAR | BOX), PILLAR)
+
+
+def make_pair(gap):
+    """Return the masks of two squares that are `gap` pixels apart."""
+    return [(abs(Y - 40) < 10) & (X >= x) & (X < x + 20) for x in (20, 40 + gap)]
+
+
+@pytest.mark.parametrize(
+    ("gap", "velocities", "expected"),
+    [
+        (8, 5 * [(-2, 0)], True),
+        (0, 5 * [(0, 2)], True),
+        (8, 5 * [(2, 0)], False),
+        (0, 2 * [(-2, 0)] + 3 * [(2, 0)], False),
+    ],
+    ids=["apart", "sliding past", "split by an occluder", "swinging limb"],
+)
+def test_mask_is_a_group_if_its_parts_keep_moving_differently(gap, velocities, expected):
+    a, b = make_pair(gap)
+    evidence = {t: make_evidence([(a, (2, 0)), (b, v)]) for t, v in enumerate(velocities)}
+    proposals = [Proposal(t, part, 1.0) for t in evidence for part in (a, b) if not gap]
+    assert _comes_apart(dict.fromkeys(evidence, a | b), proposals, evidence) == expected
+
+
+@pytest.mark.parametrize(
+    ("velocity", "quality", "expected"),
+    [((-2, 0), 0.9, True), ((2, 0), 0.9, False), ((-2, 0), 0.7, False)],
+    ids=["neighbor", "rider", "limb"],
+)
+def test_candidate_yields_to_a_better_part_with_its_own_motion(velocity, quality, expected):
+    a, b = make_pair(0)
+    evidence = make_evidence([(a, (2, 0)), (b, velocity)])
+    assert _is_group(a | b, 0.8, [(a | b, 0.8), (b, quality)], evidence) == expected
 
 
 @pytest.mark.slow
