@@ -143,8 +143,8 @@ class ModelConfig:
     """Architecture of the bijections and the canonical volume."""
 
     window: Annotated[Int, Field(ge=4, le=1000)] = 100
-    """Largest number of frames that share one volume. Longer shots and wide pans are split into
-    overlapping windows."""
+    """Largest number of frames that share one volume. Longer shots are split into overlapping
+    windows, and so are wide pans and scenes in which many surfaces appear or deform."""
     bands: Annotated[Int, Field(ge=1, le=32)] = 12
     """Largest number of depth bands per window. Each holds an object or a group of surfaces that
     move together."""

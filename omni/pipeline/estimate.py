@@ -20,7 +20,7 @@ from omni.errors import OmniError
 from omni.field.progress import read_fit_progress
 from omni.field.training.initialization.warm_start import RAYS_FACTOR
 from omni.field.training.sampling import count_rays
-from omni.field.windows import OVERLAP_FRACTION
+from omni.field.windows import count_shared_frames
 from omni.pipeline.inputs.grid import choose_grid_stride
 from omni.pipeline.run import Run
 from omni.pipeline.state.status import hash_supervision
@@ -240,7 +240,7 @@ def _estimate_fit(
 ) -> Estimate:
     """Estimate the long tracks and the rest of a fit, if no cut or pan shortens a window."""
     model, optim, on_gpu = config.model, config.optim, work.device != "cpu"
-    overlap = round(OVERLAP_FRACTION * model.window)
+    overlap = count_shared_frames(model.window)
     windows = max(1, math.ceil((work.num_frames - overlap) / (model.window - overlap)))
     length = overlap + (work.num_frames - overlap) / windows
     if (left := windows - fitted_steps / optim.steps) <= 0:

@@ -123,6 +123,11 @@ class Anchors(ArrayRecord):
     error: Tensor
     own: LongTracks | None = None
 
+    def weight_long_tracks(self) -> Tensor:
+        """Return the weights (N, K) of the long tracks, which sum to 1."""
+        count = self.index.shape[1]
+        return _weight_proposals(self.distance[:, :count], self.error[:, :count])
+
     def follow_own_tracks(self, rows: Tensor, tracks: LongTracks) -> None:
         """Make the queries `rows` (n,) follow the given tracks alone, in place."""
         for name, values in vars(self.own).items():

@@ -1,7 +1,8 @@
 """The tracks of a fitted run: its long tracks, interpolated and combined with the field.
 
 `omni.tracking.interpolation` and `field_step` give a position in each frame of a window. This
-module adds the uncertainty and the times between frames, and leads tracks from window to window.
+module adds the uncertainty and the times between frames, leads tracks from window to window, and
+lets `omni.tracking.linking` re-detect those that are lost.
 
 Shapes: N queries, M requested times, F frames. Positions are in processing pixels, and `_PX`
 constants apply at a 256 px short side.
@@ -25,6 +26,7 @@ from omni.correspondences.interface import (
     IMPORTED,
     LONG_TRACKS,
     MIN_SIGMA_PX,
+    REDETECTED,
     FrameQueries,
     estimate_inlier_probability,
 )
@@ -45,6 +47,14 @@ from omni.storage.store import Store
 from omni.storage.window import select_window
 from omni.tracking.estimate import TrackEstimate
 from omni.tracking.interpolation import Anchors, TrackInterpolator
+from omni.tracking.linking import (
+    Appearance,
+    DescriptorBasis,
+    Links,
+    Sightings,
+    TrackLinker,
+    find_descriptor_basis,
+)
 from omni.tracking.trackers.field_step import measure_contradiction, weight_field
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
@@ -59,6 +69,9 @@ SUPPORT_SOFTNESS = 0.12
 SIGMA_COEFFICIENTS = (0.97, 0.33, 0.42, 0.38, 0.06, 0.38)
 """Factor and exponents of sigma as a product of `_Frames.terms`. They are fitted to generated clips
 by `scripts/calibrate_field.py`."""
+
+LINK_SIGMA_PX = 5.0
+"""Standard deviation of a re-detected position, about a third of the spacing of the features."""
 
 MIN_TERM_PX = 0.02
 """Length that is added to those terms, none of which can vouch for a position alone."""
@@ -84,6 +97,8 @@ class _State(ArrayRecord):
             the long tracks, but not from the field.
         variance: (N,) variance of the positions at which they entered it.
         seam: (N, 2) positions in the outermost frame of the previous window.
+        appearance: What they are re-detected by, if the video has features.
+        links: Where they are re-detected in this window.
     """
 
     time: Tensor
@@ -94,6 +109,8 @@ class _State(ArrayRecord):
     ceiling: Tensor
     variance: Tensor
     seam: Tensor
+    appearance: Appearance | None = None
+    links: Links | None = None
 
 
 class _Frames(NamedTuple):
@@ -108,6 +125,7 @@ class _Frames(NamedTuple):
         scatter: (3, N, F) second moments xx, yy and xy that give the shape of the error.
         source: (N, F) source of the position of the most influential long track.
         by_field: (N, F) mask of the positions that the field confirms or replaces.
+        linked: (N, F) mask of the positions that are visible only because they are re-detected.
     """
 
     xy: Tensor
@@ -116,6 +134,21 @@ class _Frames(NamedTuple):
     scatter: Tensor
     source: Tensor
     by_field: Tensor
+    linked: Tensor
+
+
+class _Window(NamedTuple):
+    """What is loaded of a window.
+
+    Attributes:
+        interpolator: Follows its long tracks.
+        linker: Re-detects queries among them, if the video has features.
+        probes: Frames in which a track is judged, whichever times are requested.
+    """
+
+    interpolator: TrackInterpolator
+    linker: TrackLinker | None
+    probes: np.ndarray
 
 
 class InterpolatingTracker:
@@ -143,8 +176,8 @@ class InterpolatingTracker:
         self.device, self._scale = chain.device, tolerance_scale(store.size)
         self.windows = Windows(spans, store.shots[[span.start for span in spans]].tolist())
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
-        load = partial(_load_interpolator, chain, read_long_tracks, store)
-        self._get_interpolator = lru_cache(2)(load)  # both sides of a handover
+        load = partial(_load_window, chain, read_long_tracks, store, find_descriptor_basis(store))
+        self._get_window = lru_cache(2)(load)  # both sides of a handover
         self._get_flow_tracker = make_flow_tracker and lru_cache(2)(
             lambda span: make_flow_tracker(select_window(store, span))
         )
@@ -166,7 +199,13 @@ class InterpolatingTracker:
             xy = xy.clone()
             seeds = points.subset(between).seeds
             xy[between] = self._chain.get_reader(window).move(seeds, frames[between])[:, :2]
-        state = self._enter(window, frames, xy, points, time.to(self.device))
+        anchors = self._anchor(window, frames, xy)
+        state = self._enter(window, anchors, points, time.to(self.device))
+        if linker := self._get_window(window).linker:
+            state.appearance = linker.describe(
+                frames, xy, anchors.index, anchors.weight_long_tracks()
+            )
+        state = self._link(state, window)
         for t in np.unique(np.floor(times[between])):
             rows = between[np.floor(times[between]) == t]
             near, weights = self._weight_frames(window, times[rows])
@@ -207,11 +246,12 @@ class InterpolatingTracker:
             entry, again, frame = entry.clone(), lost[found], frame[found]
             entry[again], ceiling[again] = frame, confidence[found]
             xy[again], sigma[again] = own.xy[found, frame], own.sigma[found, frame]
-        entered = self._enter(successor, entry, xy, points, state.time)
+        entered = self._enter(successor, self._anchor(successor, entry, xy), points, state.time)
         if own is not None:
             entered.anchors.follow_own_tracks(lost, own)
             entered.contradiction[again] = 2 * WELL_RENDERED_ERROR  # it did not see them either
-        return replace(entered, ceiling=ceiling, variance=sigma.square(), seam=seen.xy[:, -1])
+        entered.ceiling, entered.variance, entered.seam = ceiling, sigma.square(), seen.xy[:, -1]
+        return self._link(replace(entered, appearance=state.appearance), successor)
 
     @torch.no_grad()
     def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
@@ -231,11 +271,14 @@ class InterpolatingTracker:
             start = batch.anchors.frame[:, None] + span.start
             elapsed = torch.from_numpy(frames).to(self.device) != start
             sigma = compute_sigma(tracks.terms) * self._scale * elapsed + MIN_SIGMA_PX
+            sigma = sigma.masked_fill(tracks.linked, LINK_SIGMA_PX * self._scale)
             values = torch.stack([tracks.visibility, sigma, *_describe_shape(tracks.scatter)])
             visibility, sigma, aspect, correlation = _interpolate_linearly(values, frames, times)
-            sigma = (sigma.square() + batch.variance[:, None]).sqrt()
+            linked = tracks.linked[:, nearest]  # which owes nothing to the previous windows
+            sigma = (sigma.square() + batch.variance[:, None] * ~linked).sqrt()
             source, by_field = tracks.source[:, nearest], tracks.by_field[:, nearest]
             best = torch.where(source == IMPORTED, source, LONG_TRACKS)
+            best = best.masked_fill(linked, REDETECTED)
             visible = visibility > VISIBLE_PROBABILITY
             return TrackEstimate(
                 xy=xy,
@@ -249,7 +292,7 @@ class InterpolatingTracker:
                     [best.masked_fill(by_field, FIELD), torch.where(by_field, best, source)], -1
                 ),
                 unverified=visible & (source != IMPORTED),
-                bridged=(source == CUTOUT) | (source == IMPORTED),
+                bridged=(source == CUTOUT) | (source == IMPORTED) | linked,
             )
 
         return state.map_batches(
@@ -261,11 +304,9 @@ class InterpolatingTracker:
         """Return the terms (5, N, T) of `compute_sigma` in a home window, to calibrate it."""
         return self._track_frames(state, window, window, np.array(self.windows.spans[window])).terms
 
-    def _enter(
-        self, window: int, frames: Tensor, xy: Tensor, points: FieldPoints, time: Tensor
-    ) -> _State:
+    def _anchor(self, window: int, frames: Tensor, xy: Tensor) -> Anchors:
         """Start tracks at positions (N, 2) in frames (N,) that count from the window's start."""
-        interpolator, reader = self._get_interpolator(window), self._chain.get_reader(window)
+        interpolator = self._get_window(window).interpolator
         size = BATCH_POSITIONS[self.device.type] // 32  # each compares patches at many positions
         parts = map(interpolator.anchor, frames.split(size), xy.split(size))
         anchors = Anchors.concatenate(list(parts))
@@ -276,8 +317,12 @@ class InterpolatingTracker:
                 flow = self._get_flow_tracker(self.windows.spans[window])
                 own = track_fully(flow, queries, len(queries))
             anchors = interpolator.add_own_tracks(anchors, rows, own)
-        # Fixed frames, so that the verdict on the field does not depend on the requested times.
-        probes = evenly_spaced_indices(len(self.windows.spans[window]), NUM_PROBE_FRAMES)
+        return anchors
+
+    def _enter(self, window: int, anchors: Anchors, points: FieldPoints, time: Tensor) -> _State:
+        """Return the state of queries that are visible where they enter a window."""
+        (interpolator, _, probes), xy = self._get_window(window), anchors.xy
+        reader = self._chain.get_reader(window)
         local, contradiction = torch.from_numpy(probes).to(self.device), torch.empty_like(time)
         for part in chunk_slices(len(xy), BATCH_POSITIONS[self.device.type] // len(probes)):
             tracks = interpolator.interpolate(anchors.subset(part), probes)
@@ -288,6 +333,26 @@ class InterpolatingTracker:
         return _State(
             time, torch.zeros_like(xy), anchors, points, contradiction, zero + 1, zero, xy
         )
+
+    def _link(self, state: _State, window: int) -> _State:
+        """Re-detect the queries where they are not seen, if the video has features."""
+        _, linker, probes = self._get_window(window)
+        if linker is None:
+            return state
+
+        start, local = self.windows.spans[window].start, torch.from_numpy(probes).to(self.device)
+
+        def link_batch(batch: _State) -> Links:
+            assert batch.appearance is not None
+            tracks, entry = self._track_frames(batch, window, window, start + probes), batch.anchors
+            xy = torch.cat([tracks.xy, entry.xy[:, None]], 1)
+            seen = torch.column_stack([tracks.visibility, batch.ceiling]) > VISIBLE_PROBABILITY
+            frames = torch.column_stack([local.expand(len(batch), -1), entry.frame])
+            sightings = Sightings(frames, xy, seen & inside(xy, self._store.size))
+            return linker.link(batch.appearance, sightings)
+
+        size = BATCH_POSITIONS[self.device.type] // len(probes)
+        return replace(state, links=state.map_batches(link_batch, size))
 
     def _track_hidden(self, anchors: Anchors, window: int, successor: int) -> LongTracks:
         """Track points that a handover does not see with flow, and return the successor's frames.
@@ -312,7 +377,8 @@ class InterpolatingTracker:
     def _track_frames(self, state: _State, window: int, home: int, frames: np.ndarray) -> _Frames:
         """Track queries to ascending frames (F,) of a window."""
         local = frames - self.windows.spans[window].start
-        tracks = self._get_interpolator(window).interpolate(state.anchors, local)
+        interpolator, linker, _ = self._get_window(window)
+        tracks = interpolator.interpolate(state.anchors, local)
         field, error = self._chain.track(state.points, window, window, frames), state.points.error
         elapsed = (torch.from_numpy(local).to(self.device) - state.anchors.frame[:, None]).abs()
         field_sigma = predict_sigma(error[:, None], elapsed, field.visibility)
@@ -327,12 +393,22 @@ class InterpolatingTracker:
         support = tracks.support.lerp(field.visibility, visibility)
         visibility = ((support - VISIBLE_SUPPORT) / SUPPORT_SOFTNESS).sigmoid()
         visibility = torch.where(elapsed == 0, state.ceiling[:, None], visibility)
+        linked = torch.zeros_like(visibility, dtype=torch.bool)
+        if linker and state.links and len(rows := state.links.found.any(1).nonzero()[:, 0]):
+            columns = torch.from_numpy(local).to(self.device)
+            moved, confidence = linker.carry(state.links.subset(rows), columns, xy[rows])
+            lost = (visibility[rows] <= VISIBLE_PROBABILITY) | ~inside(xy[rows], self._store.size)
+            linked[rows] = lost & (confidence > VISIBLE_PROBABILITY)
+            xy[rows] = moved.where(lost[..., None], xy[rows])
+            visibility[rows] = confidence.where(linked[rows], visibility[rows])
         # Beyond the radius, one of them has failed, which says no more about the other.
         distance = (field.xy - tracks.xy).norm(dim=-1).clamp(max=AGREEMENT_RADIUS_PX * self._scale)
         lengths = torch.stack([tracks.sigma, tracks.scatter[:2].sum(0).sqrt(), distance])
         others = torch.stack([elapsed.clamp(min=1).float().log(), 1 - visibility])
         terms = torch.cat([(lengths / self._scale + MIN_TERM_PX).log(), others])
-        return _Frames(xy, visibility, terms, tracks.scatter, tracks.source, position > 0)
+        return _Frames(
+            xy, visibility, terms, tracks.scatter, tracks.source, (position > 0) & ~linked, linked
+        )
 
     def _weight_frames(self, window: int, times: np.ndarray) -> tuple[np.ndarray, Tensor]:
         """Return the frames (F,) on which times (M,) depend, and their weights (M, F)."""
@@ -343,12 +419,17 @@ class InterpolatingTracker:
         return used + span.start, matrix[:, used].float().to(self.device)
 
 
-def _load_interpolator(
-    chain: WindowChain, read_long_tracks: Callable[[int], LongTracks], store: Store, window: int
-) -> TrackInterpolator:
-    span = chain.windows.spans[window]
-    labels = None if store.labels is None else store.labels[span.start : span.stop]
-    return TrackInterpolator(read_long_tracks(window), chain.get_reader(window), labels)
+def _load_window(
+    chain: WindowChain,
+    read_long_tracks: Callable[[int], LongTracks],
+    store: Store,
+    basis: DescriptorBasis | None,
+    window: int,
+) -> _Window:
+    tracks, part = read_long_tracks(window), select_window(store, chain.windows.spans[window])
+    probes = evenly_spaced_indices(part.num_frames, NUM_PROBE_FRAMES)
+    linker = basis and TrackLinker(tracks, part, basis, probes, chain.device)
+    return _Window(TrackInterpolator(tracks, chain.get_reader(window), part.labels), linker, probes)
 
 
 def compute_sigma(terms: Tensor) -> Tensor:
