@@ -61,7 +61,7 @@ def plan_windows(store: Store, config: Config) -> list[range]:
             # Equal lengths avoid a short last window.
             overlap = count_shared_frames(longest)
             count = -(-(remaining - overlap) // (longest - overlap))
-            step = -(-(remaining - overlap) // count)
+            step = max(overlap, -(-(remaining - overlap) // count))  # no frame is in three windows
             windows.append(range(start, start + step + overlap))
             start += step
     return windows or [store.span]

@@ -57,8 +57,8 @@ MIN_SIMILARITY = 0.75
 RIVAL_DISTANCE_PX = 32.0
 """Distance, of two patches, beyond which a similar track shows that an appearance is ambiguous."""
 
-MIN_OCCLUSION_FRAMES = 12
-"""Time from the nearest sighting up to which nothing is linked. Flow bridges a shorter occlusion
+MIN_OCCLUSION_FRAMES = 16
+"""Time from the nearest sighting up to which nothing is linked. Stored flows bridge such a gap
 more precisely, and a point that has just turned away resembles its neighbors."""
 
 NUM_VOTERS = 16

@@ -8,6 +8,7 @@ from itertools import pairwise
 import numpy as np
 import pytest
 import torch
+from fits import fit_run
 from sliding_square import compute_truth, make_video
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from training_helpers import CPU, at_step, diff_states
@@ -18,14 +19,14 @@ from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import fit_key, load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
-from omni.field.windows import Windows, plan_windows
-from omni.geometry.coords import grid_queries, length
+from omni.field.windows import Windows, measure_change, plan_windows
+from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
 from omni.runtime.threads import torch_threads
 from omni.storage.window import select_window
 
-SETTINGS = "model.window=6 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
+SETTINGS = "model.window=8 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
 FILES = ["checkpoint.pt", "windows/0001.pt", "windows/0002.pt"]
 TIMES = np.arange(16)
@@ -46,12 +47,18 @@ def plan(write_store, tmp_path):
     return plan
 
 
-@pytest.mark.parametrize("count, limit", [(2, 4), (5, 4), (20, 20), (21, 20), (130, 30)])
+@pytest.mark.parametrize(
+    "count, limit", [(2, 4), (5, 4), (20, 20), (21, 20), (130, 30), (41, 40), (130, 40)]
+)
 def test_windows_are_bounded_overlap_and_cover_the_video(plan, count, limit):
     windows = plan(count, f"model.window={limit}")
     lengths = [len(window) for window in windows]
     assert set().union(*windows) == set(range(count)) and (len(windows) == 1) == (count <= limit)
-    assert max(lengths) <= min(limit, min(lengths) + 1) and sum(lengths) < 1.3 * count
+    assert max(lengths) <= min(limit, min(lengths) + 1)
+    if limit >= 40:
+        assert sum(lengths) < 1.3 * count
+    else:  # the least overlap is more than a fifth
+        assert sum(lengths) == count + (len(windows) - 1) * min(8, limit // 2)
     assert all(a.start < b.start < a.stop < b.stop for a, b in pairwise(windows))
 
 
@@ -59,6 +66,76 @@ def test_a_pan_shortens_the_windows(plan):
     windows = plan(60, speed_px=2)
     assert set().union(*windows) == set(range(60))
     assert all(32 <= 2 * (len(window) - 1) <= 1.5 * 32 for window in windows)
+
+
+@pytest.mark.parametrize(
+    "count, limit, shared", [(6, 4, 2), (11, 7, 3), (24, 16, 8), (52, 30, 8), (108, 60, 12)]
+)
+def test_windows_share_a_fifth_but_at_least_eight_frames_or_half(plan, count, limit, shared):
+    assert plan(count, f"model.window={limit}") == [range(limit), range(limit - shared, count)]
+
+
+@pytest.mark.parametrize("count, limit", [(16, 6), (25, 16)])
+def test_no_frame_lies_in_three_windows(plan, count, limit):
+    windows = plan(count, f"model.window={limit}")
+    assert all(a.stop <= c.start for a, c in zip(windows, windows[2:], strict=False))
+
+
+XY = pixel_centers((64, 80))
+STILL = np.zeros_like(XY)
+
+
+@pytest.fixture
+def write_flow(write_store, tmp_path):
+    """Return a function that writes a video in which all frames have the same flows (64, 80, 2)."""
+
+    def write_flow(count, backward, forward):
+        flows = {(t, t - 1): np.float32(backward) for t in range(1, count)}
+        flows |= {(t - 1, t): np.float32(forward) for t in range(1, count)}
+        return write_store(tmp_path, np.zeros((count, 64, 80, 3), np.uint8), list(flows), flows)
+
+    return write_flow
+
+
+def make_shear(shift_px):
+    """Return flows that move each column down by a function of x, and back."""
+    flow = np.stack([STILL[..., 0], shift_px(XY[..., 0] - 0.5)], -1)
+    return flow, -flow
+
+
+CHANGES = {
+    "still": (STILL, STILL, 0),
+    "zoom in": ((XY - (40, 32)) / -4, (XY - (40, 32)) / 3, 0),
+    "a pan reveals a fifth": (STILL - (16, 0), STILL + (16, 0), 0.2),
+    "a quarter has no way back": (STILL, 5.0 * (XY[..., 1:] < 16) + STILL, 0.25),
+    # The second difference of x² / 1024 at a step of 8 px is 1 / 8 px.
+    "bending": (*make_shear(lambda x: x**2 / 1024), 1 / 64),
+    # Two of the eight inner columns lie at the tear, and count no more than in full. The right
+    # half moves by three of the eight rows, which leave the frame.
+    "tearing": (*make_shear(lambda x: 24.0 * (x > 36)), 2 / 8 + 3 / 16),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_change_is_the_fraction_that_appears_plus_the_deformation(write_flow, name):
+    *flows, expected = CHANGES[name]
+    change = measure_change(write_flow(3, *flows))
+    np.testing.assert_allclose(change, [0, expected, expected], atol=0.003)
+
+
+@pytest.mark.parametrize(
+    "flows, lengths",
+    [
+        ((STILL, STILL), [90]),
+        ((STILL, 5.0 * (XY[..., 1:] < 8) + STILL), [53, 53]),  # 81 frames fit and share 16
+        (make_shear(lambda x: 2.0 * (x // 8 % 2)), [37, 37, 36]),  # 48 frames, the least, share 10
+    ],
+    ids=["static", "turnover", "deformation"],
+)
+def test_change_shortens_the_windows(write_flow, flows, lengths):
+    windows = plan_windows(write_flow(90, *flows), load_config("default"))
+    assert [len(window) for window in windows] == lengths
+    assert set().union(*windows) == set(range(90))
 
 
 def test_windows_end_at_cuts_and_skip_shots_of_one_frame(plan):
@@ -130,7 +207,7 @@ def assert_same_fit(store, folder):
 
 @pytest.fixture(scope="module")
 def store(write_store, tmp_path_factory):
-    """A run that is fitted in the windows 0-5, 5-10 and 10-15."""
+    """A run that is fitted in the windows 0-7, 4-11 and 8-15."""
     store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
     with torch_threads(1):
         track_windows(store, CONFIG, CPU)
@@ -150,21 +227,29 @@ def test_a_window_of_a_store_renumbers_its_frames_and_flows(store):
         np.testing.assert_array_equal(window.consistency[k], store.consistency[index])
 
 
+@pytest.fixture(scope="module")
+def converged(write_store, tmp_path_factory):
+    """The same windows, fitted until they agree in the frames that they share."""
+    store = write_store(tmp_path_factory.mktemp("converged"), *make_video(len(TIMES)))
+    config = load_config(CONFIG, ["optim.warm_start_steps=100", "optim.steps=60"])
+    return fit_run(store, config).field
+
+
 @pytest.mark.parametrize("frame", [0, 7.5, 15])
-def test_tracks_are_handed_over_between_windows(store, frame):
+def test_tracks_are_handed_over_between_windows(store, converged, frame):
     queries = np.float32(grid_queries(store.video_size, 0, 10) + [frame, 0, 0])
     times = np.arange(0, 15.5, 0.5)
     truth, visible = compute_truth(queries, times)
-    field = open_windows(store, store.run)
-    tracks, moves_right = field.track(queries, times), truth[:, 1, 0] > truth[:, 0, 0]
+    tracks, moves_right = converged.track(queries, times), truth[:, 1, 0] > truth[:, 0, 0]
     error = length(tracks.xy / 2 - truth).max(1)
-    cycle = length(field(tracks.xy, times, frame).numpy() - queries[:, None, :0:-1]).max(1) / 2
+    back = converged(tracks.xy, times, frame).numpy()
+    cycle = length(back - queries[:, None, :0:-1]).max(1) / 2
     for surface in (moves_right, ~moves_right):
-        assert np.median(error[surface & visible.all(1)]) < 0.75
+        assert np.quantile(error[surface & visible.all(1)], 0.6) < 0.25
         assert np.median(cycle[surface & visible.all(1)]) < 0.1
 
 
-@pytest.mark.parametrize(("frame", "end", "beyond"), [(0, 5, 5.001), (15, 10, 9.999)])
+@pytest.mark.parametrize(("frame", "end", "beyond"), [(0, 7, 7.001), (15, 8, 7.999)])
 def test_tracks_are_continuous_where_the_window_changes(store, frame, end, beyond):
     field, queries = open_windows(store, store.run), grid_queries(store.video_size, frame, 5)
     mapped = field(queries[:, None, :0:-1], frame, [end, beyond]).numpy()
@@ -191,7 +276,7 @@ def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path)
     with pytest.raises(KeyboardInterrupt):
         fit(store, tmp_path, windows=(2, 0), stop_at=(0, 2))
     assert read_fit_progress(tmp_path / FILES[0], store, CONFIG) == (6, False)
-    assert open_windows(store, tmp_path).frames == range(6)
+    assert open_windows(store, tmp_path).frames == range(8)
     assert fit(store, tmp_path) == [(0, 3), (0, 4), *((1, step) for step in range(1, 5))]
     assert_same_fit(store, tmp_path)
 
@@ -216,7 +301,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
     record = Fit.plan(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
     assert_same_fit(store, tmp_path)
-    assert record["steps"] == 12 and record["windows"] == [[0, 5], [5, 10], [10, 15]]
+    assert record["steps"] == 12 and record["windows"] == [[0, 7], [4, 11], [8, 15]]
     assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))
     for name in ("", "window-2", "window-3"):
         tags = EventAccumulator(str(tmp_path / "tensorboard" / name)).Reload().Tags()
@@ -238,7 +323,7 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
     DAMAGE[damage](run / FILES[1])
     with pytest.raises(DamagedError, match=r"0001\.pt .* run `omni fit`"):
         opened.render(7)
-    assert open_windows(store, run).frames == range(6)
+    assert open_windows(store, run).frames == range(8)
     *_, finding = diagnose_pipeline(run)
     assert finding.status == "problem" and "0001.pt" in str(finding)
     assert not read_fit_progress(run / FILES[0], store, CONFIG)[1]

@@ -42,7 +42,7 @@ def run(write_store, tmp_path_factory):
 def long_run(write_store, tmp_path_factory):
     """A run of 16 frames in five windows."""
     store = write_store(tmp_path_factory.mktemp("five"), *make_video(16))
-    run = fit_run(store, load_config(CONFIG, ["model.window=4", "sampling.num_tracks=150"]))
+    run = fit_run(store, load_config(CONFIG, ["model.window=5", "sampling.num_tracks=150"]))
     assert len(run.field.list_volumes()) == 5
     return run
 

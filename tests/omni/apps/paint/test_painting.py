@@ -21,7 +21,7 @@ from omni.pipeline.stages.long_tracks import track_windows
 from omni.storage.store import Store
 from tests.simulated.devices import simulated
 
-SETTINGS = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=6".split()
+SETTINGS = "sampling.num_tracks=600 optim.warm_start_steps=20 optim.steps=10 model.window=7".split()
 PIXELS = pixel_centers((128, 192))
 GRAY = np.full((128, 192, 3), 100, np.uint8)
 ON_SQUARE, IN_ITS_PATH, ON_BOTH = np.s_[48:80, 24:56], np.s_[30:90, 90:150], np.s_[50:80, 30:100]
@@ -59,7 +59,7 @@ def make_painter(store, *layers, fields=(), **options):
         store.run, load_config("default", SETTINGS), fields[0].gain.device.type if fields else "cpu"
     )
     if fields:
-        spans = [range(6), range(5, 10)][: len(fields)]
+        spans = [range(7), range(4, 10)][: len(fields)]
         field = MotionField(store, spans, fields.__getitem__, run.device)
         run.fitted = SimpleNamespace(field=field)
     return Painter(run, layers, **options)
@@ -74,10 +74,10 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, 9, "cuda")]
+    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, None, "cuda")]
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
-    """Points that are hidden in the frame that two windows share return by way of flow.
+    """Points that are hidden in the frames that two windows share return by way of flow.
 
     A fit that lacks a window is not used at all.
     """
@@ -90,6 +90,12 @@ def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_fram
         edge = painter.render(4, GRAY)[50:78, 90:104, 3]
     assert ((edge > 0.02) & (edge < 0.98)).any()
     assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))
+
+
+def test_frames_are_reported_in_which_much_paint_returns_by_way_of_flow(store, fields):
+    """The square hides much of the paint in all shared frames, which are 4 to 6."""
+    painter = make_painter(store, make_paint(np.s_[36:90, 80:116]), fields=fields)
+    assert list(painter.find_flow_frames()) == [7, 8, 9]
 
 
 def test_paint_across_two_surfaces_moves_with_both(store, fields):

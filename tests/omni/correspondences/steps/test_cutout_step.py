@@ -141,7 +141,7 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
 @pytest.mark.slow
 def test_a_fit_in_windows_keeps_the_object_in_its_own_band(run, tmp_path):
     folder = shutil.copytree(run.folder, tmp_path / "run")
-    settings = ["model.window=10", "sampling.num_tracks=300"]
+    settings = ["model.window=11", "sampling.num_tracks=300"]  # handed over at the edge of the wall
     omni.fit(folder, CONFIG, [*settings, "optim.warm_start_steps=20", "optim.steps=4"])
     fitted = omni.load(folder)
     field = fitted.field

@@ -85,7 +85,7 @@ def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, mo
         return call(self, function, *args, **kwargs)
 
     monkeypatch.setattr(Cluster, "call", count_call)
-    write_clip(Path("a.mp4").absolute(), 0, 7)
+    write_clip(Path("a.mp4").absolute(), 0, 6)
     settings = "device=cpu model.window=4 flow.max_gap=1 optim.steps=3 optim.warm_start_steps=3"
     command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
     main([*command, "-o", "local"])

@@ -35,8 +35,8 @@ def get_status(run):
 
 @pytest.fixture(scope="module")
 def finished(write_store, tmp_path_factory):
-    """A run with the long tracks of the frames 0-3 and 3-6."""
-    run = open_run(write_store(tmp_path_factory.mktemp("run"), *make_video(7)).run)
+    """A run with the long tracks of the frames 0-3 and 2-5."""
+    run = open_run(write_store(tmp_path_factory.mktemp("run"), *make_video(6)).run)
     assert get_status(run) == "missing"
     compute_long_tracks(run)
     return run
@@ -60,8 +60,8 @@ def tracked(monkeypatch):
 def test_files_and_report_describe_each_window(finished):
     files, record = read_files(finished), finished.report["stages"]["long_tracks"]
     assert get_status(finished) == "complete" and sorted(files) == FILES
-    assert record["windows"] == [[0, 3], [3, 6]] and record["tracks"] == [40, 40]
-    assert files[FILES[1]]["times"].tolist() == [3, 4, 5, 6]
+    assert record["windows"] == [[0, 3], [2, 5]] and record["tracks"] == [40, 40]
+    assert files[FILES[1]]["times"].tolist() == [2, 3, 4, 5]
     assert files[FILES[1]]["tracks"].shape == (40, 4, 2)
 
 
@@ -83,7 +83,7 @@ CRAFTED = {
     "empty": lambda data: {name: data[name][:0] for name in ("tracks", "sigma", "confidence")},
     "other shape": lambda data: {"tracks": data["tracks"][:, :3]},
     "scalar": lambda data: {"tracks": np.float32(1)},
-    "other window": lambda data: {"times": data["times"] - 3},
+    "other window": lambda data: {"times": data["times"] - 2},
     "not finite": lambda data: {"tracks": data["tracks"] * np.nan},
     "huge": lambda data: {"tracks": data["tracks"] * 1e30},
     "zero sigma": lambda data: {"sigma": data["sigma"] * 0},
@@ -101,7 +101,7 @@ def test_only_a_damaged_window_is_tracked_again(run, finished, tracked, damage):
         path.write_bytes(path.read_bytes()[:-99]) if damage == "truncated" else path.unlink()
     assert get_status(run) == "partial"
     compute_long_tracks(run)
-    assert tracked == [range(3, 7)]
+    assert tracked == [range(2, 6)]
     np.testing.assert_equal(read_files(run), expected)
 
 
