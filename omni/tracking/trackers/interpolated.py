@@ -2,7 +2,7 @@
 
 `omni.tracking.interpolation` and `field_step` give a position in each frame of a window. This
 module adds the uncertainty and the times between frames, leads tracks from window to window, and
-lets `omni.tracking.linking` re-detect those that are lost.
+applies `omni.tracking.alignment` and `linking` to those that are too smooth or lost.
 
 Shapes: N queries, M requested times, F frames. Positions are in processing pixels, and `_PX`
 constants apply at a 256 px short side.
@@ -45,6 +45,7 @@ from omni.runtime.progress import Progress
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.storage.window import select_window
+from omni.tracking.alignment import PatchAligner
 from omni.tracking.estimate import TrackEstimate
 from omni.tracking.interpolation import Anchors, TrackInterpolator
 from omni.tracking.linking import (
@@ -73,6 +74,10 @@ by `scripts/calibrate_field.py`."""
 LINK_SIGMA_PX = 5.0
 """Standard deviation of a re-detected position, about a third of the spacing of the features."""
 
+MIN_HANDOVER_VISIBILITY = 0.9
+"""Visibility up to which a point is also tracked with flow at a handover. One that has just passed
+behind an occluder is still more likely visible than not, but would continue on that occluder."""
+
 MIN_TERM_PX = 0.02
 """Length that is added to those terms, none of which can vouch for a position alone."""
 
@@ -97,6 +102,7 @@ class _State(ArrayRecord):
             the long tracks, but not from the field.
         variance: (N,) variance of the positions at which they entered it.
         seam: (N, 2) positions in the outermost frame of the previous window.
+        alignment: (N,) extent to which their patches are aligned along their tracks.
         appearance: What they are re-detected by, if the video has features.
         links: Where they are re-detected in this window.
     """
@@ -109,6 +115,7 @@ class _State(ArrayRecord):
     ceiling: Tensor
     variance: Tensor
     seam: Tensor
+    alignment: Tensor | None = None
     appearance: Appearance | None = None
     links: Links | None = None
 
@@ -126,6 +133,7 @@ class _Frames(NamedTuple):
         source: (N, F) source of the position of the most influential long track.
         by_field: (N, F) mask of the positions that the field confirms or replaces.
         linked: (N, F) mask of the positions that are visible only because they are re-detected.
+        by_flow: (N, F, 2) positions according to the long tracks alone.
     """
 
     xy: Tensor
@@ -135,6 +143,7 @@ class _Frames(NamedTuple):
     source: Tensor
     by_field: Tensor
     linked: Tensor
+    by_flow: Tensor
 
 
 class _Window(NamedTuple):
@@ -205,7 +214,7 @@ class InterpolatingTracker:
             state.appearance = linker.describe(
                 frames, xy, anchors.index, anchors.weight_long_tracks()
             )
-        state = self._link(state, window)
+        state = self._probe(state, window)
         for t in np.unique(np.floor(times[between])):
             rows = between[np.floor(times[between]) == t]
             near, weights = self._weight_frames(window, times[rows])
@@ -237,7 +246,7 @@ class InterpolatingTracker:
             points = self._chain.start(successor, xy, torch.full((len(xy),), first))
             entry, ceiling = points.time, ceiling * consistent
         ceiling, sigma = ceiling * inside(xy, self._store.size), seen.sigma[rows, best]
-        hidden = (ceiling <= VISIBLE_PROBABILITY) & (state.ceiling > VISIBLE_PROBABILITY)
+        hidden = (ceiling <= MIN_HANDOVER_VISIBILITY) & (state.ceiling > VISIBLE_PROBABILITY)
         own = None
         if self._get_flow_tracker and len(lost := hidden.nonzero()[:, 0]):
             own = self._track_hidden(state.anchors.subset(lost), window, successor)
@@ -251,7 +260,7 @@ class InterpolatingTracker:
             entered.anchors.follow_own_tracks(lost, own)
             entered.contradiction[again] = 2 * WELL_RENDERED_ERROR  # it did not see them either
         entered.ceiling, entered.variance, entered.seam = ceiling, sigma.square(), seen.xy[:, -1]
-        return self._link(replace(entered, appearance=state.appearance), successor)
+        return self._probe(replace(entered, appearance=state.appearance), successor)
 
     @torch.no_grad()
     def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
@@ -334,25 +343,25 @@ class InterpolatingTracker:
             time, torch.zeros_like(xy), anchors, points, contradiction, zero + 1, zero, xy
         )
 
-    def _link(self, state: _State, window: int) -> _State:
-        """Re-detect the queries where they are not seen, if the video has features."""
-        _, linker, probes = self._get_window(window)
-        if linker is None:
-            return state
-
+    def _probe(self, state: _State, window: int) -> _State:
+        """Decide from the probe frames which queries to align, and where they are re-detected."""
+        (_, linker, probes), video = self._get_window(window), self._chain.get_reader(window).frames
         start, local = self.windows.spans[window].start, torch.from_numpy(probes).to(self.device)
 
-        def link_batch(batch: _State) -> Links:
-            assert batch.appearance is not None
+        def probe_batch(batch: _State) -> _State:
             tracks, entry = self._track_frames(batch, window, window, start + probes), batch.anchors
             xy = torch.cat([tracks.xy, entry.xy[:, None]], 1)
             seen = torch.column_stack([tracks.visibility, batch.ceiling]) > VISIBLE_PROBABILITY
-            frames = torch.column_stack([local.expand(len(batch), -1), entry.frame])
-            sightings = Sightings(frames, xy, seen & inside(xy, self._store.size))
-            return linker.link(batch.appearance, sightings)
+            seen &= inside(xy, self._store.size)
+            aligner, links = PatchAligner(video, entry.frame, entry.xy), None
+            compared = seen[:, :-1] & seen[:, -1:] & (local != entry.frame[:, None])
+            alignment = aligner.judge(local, tracks.xy, tracks.by_flow, compared)
+            if linker and batch.appearance:
+                frames = torch.column_stack([local.expand(len(batch), -1), entry.frame])
+                links = linker.link(batch.appearance, Sightings(frames, xy, seen))
+            return replace(batch, alignment=alignment, links=links)
 
-        size = BATCH_POSITIONS[self.device.type] // len(probes)
-        return replace(state, links=state.map_batches(link_batch, size))
+        return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))
 
     def _track_hidden(self, anchors: Anchors, window: int, successor: int) -> LongTracks:
         """Track points that a handover does not see with flow, and return the successor's frames.
@@ -380,7 +389,8 @@ class InterpolatingTracker:
         interpolator, linker, _ = self._get_window(window)
         tracks = interpolator.interpolate(state.anchors, local)
         field, error = self._chain.track(state.points, window, window, frames), state.points.error
-        elapsed = (torch.from_numpy(local).to(self.device) - state.anchors.frame[:, None]).abs()
+        columns = torch.from_numpy(local).to(self.device)
+        elapsed = (columns - state.anchors.frame[:, None]).abs()
         field_sigma = predict_sigma(error[:, None], elapsed, field.visibility)
         # A point that entered the window hidden follows the long tracks of its occluder.
         tracks = tracks._replace(support=tracks.support.minimum(state.ceiling[:, None]))
@@ -388,26 +398,37 @@ class InterpolatingTracker:
             tracks, field, field_sigma, error, state.contradiction * state.ceiling, self._scale
         )
         xy = tracks.xy.lerp(field.xy, (position * (elapsed > 0))[..., None])
-        if (seam := self.windows.find_seam(window, home)) and seam[0] in frames:
-            xy[:, int(np.searchsorted(frames, seam[0]))] = state.seam
         support = tracks.support.lerp(field.visibility, visibility)
         visibility = ((support - VISIBLE_SUPPORT) / SUPPORT_SOFTNESS).sigmoid()
         visibility = torch.where(elapsed == 0, state.ceiling[:, None], visibility)
+        if state.alignment is not None and len(rows := state.alignment.nonzero()[:, 0]):
+            video, anchors = self._chain.get_reader(window).frames, state.anchors.subset(rows)
+            aligned = PatchAligner(video, anchors.frame, anchors.xy).align(columns, xy[rows])
+            share = state.alignment[rows, None] * (visibility[rows] > VISIBLE_PROBABILITY)
+            xy[rows] = xy[rows].lerp(aligned, share[..., None])
         linked = torch.zeros_like(visibility, dtype=torch.bool)
         if linker and state.links and len(rows := state.links.found.any(1).nonzero()[:, 0]):
-            columns = torch.from_numpy(local).to(self.device)
             moved, confidence = linker.carry(state.links.subset(rows), columns, xy[rows])
             lost = (visibility[rows] <= VISIBLE_PROBABILITY) | ~inside(xy[rows], self._store.size)
             linked[rows] = lost & (confidence > VISIBLE_PROBABILITY)
             xy[rows] = moved.where(lost[..., None], xy[rows])
             visibility[rows] = confidence.where(linked[rows], visibility[rows])
+        if (seam := self.windows.find_seam(window, home)) and seam[0] in frames:
+            xy[:, int(np.searchsorted(frames, seam[0]))] = state.seam
         # Beyond the radius, one of them has failed, which says no more about the other.
         distance = (field.xy - tracks.xy).norm(dim=-1).clamp(max=AGREEMENT_RADIUS_PX * self._scale)
         lengths = torch.stack([tracks.sigma, tracks.scatter[:2].sum(0).sqrt(), distance])
         others = torch.stack([elapsed.clamp(min=1).float().log(), 1 - visibility])
         terms = torch.cat([(lengths / self._scale + MIN_TERM_PX).log(), others])
         return _Frames(
-            xy, visibility, terms, tracks.scatter, tracks.source, (position > 0) & ~linked, linked
+            xy,
+            visibility,
+            terms,
+            tracks.scatter,
+            tracks.source,
+            (position > 0) & ~linked,
+            linked,
+            tracks.xy,
         )
 
     def _weight_frames(self, window: int, times: np.ndarray) -> tuple[np.ndarray, Tensor]:
