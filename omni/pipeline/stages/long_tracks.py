@@ -1,6 +1,6 @@
 """The long tracks stage: track sampled points through each window with optical flow.
 
-The fit learns from these tracks, and the quality summary and the overlay read them too.
+The fit learns from these tracks, and every query is interpolated between them.
 """
 
 from functools import partial
