@@ -22,8 +22,11 @@ CONVERGENCE_PX = 0.002
 MAX_SHIFT_PX = 3.0
 """A subset that moves farther from its initial position counts as lost."""
 
+MIN_INSIDE_FRACTION = 0.5
+"""Fraction of a subset that must lie inside the image. Less constrains its center poorly."""
+
 BORDER_TOLERANCE_PX = 0.25
-"""Distance by which a subset may extend beyond the outermost pixel centers, to allow for noise."""
+"""Distance by which a sample may lie beyond the outermost pixel centers, to allow for noise."""
 
 SUBSETS_PER_BATCH = 1000
 """Batch size that bounds memory use."""
@@ -53,8 +56,9 @@ class SubsetMatcher:
             gradient: (N, 2, 2) initial deformation gradients.
 
         Returns:
-            Positions (N, 2) and their zero-mean normalized cross-correlation (N,). A subset that is
-            lost or extends beyond the image keeps its start position and has correlation 0.
+            Positions (N, 2) and their zero-mean normalized cross-correlation (N,). Only the part of
+            a subset inside the image is compared. A subset that is lost, or of which less than half
+            is inside, keeps its start position and has correlation 0.
         """
         spline = _fit_spline(image)
         positions, zncc = start.astype(np.float32), np.zeros(len(start), np.float32)
@@ -68,7 +72,7 @@ class SubsetMatcher:
 
 
 class _SubsetBatch:
-    """Reference subsets with precomputed Jacobians and inverse Hessians.
+    """Reference subsets with precomputed Jacobians.
 
     Args:
         reference: (H, W) grayscale reference image.
@@ -87,10 +91,7 @@ class _SubsetBatch:
         # Jacobian (N, P, 6): three affine parameters for x, then three for y.
         jacobian = image_gradients[row, column][..., None] * basis[:, None]
         self.jacobian = jacobian.reshape(*row.shape, 6)
-        self.jacobian -= self.jacobian.mean(1, keepdims=True)
-        self.values, self.contrast = _normalize_subsets(reference[row, column].astype(np.float32))
-        hessian = (self.jacobian.mT @ self.jacobian).astype(np.float64)
-        self.inverse_hessian = np.linalg.pinv(hessian, hermitian=True)
+        self.values = reference[row, column].astype(np.float32)
 
     def align(
         self, spline: np.ndarray, start: np.ndarray, gradient: np.ndarray
@@ -101,16 +102,17 @@ class _SubsetBatch:
         warps[:, :2, 1] = gradient[..., 1]
         warps[:, :2, 2] = start
         zncc, active = np.zeros(len(start), np.float32), np.arange(len(start))
+        inside = np.ones(self.values.shape, bool)
+        last_center = np.subtract(spline.shape[::-1], 0.5)
         for _ in range(MAX_ITERATIONS):
             linear, center = warps[active, :2, :2], warps[active, :2, 2]
-            x, y = np.moveaxis(self.offsets @ linear.mT + center[:, None], -1, 0)
-            values, _ = _normalize_subsets(
-                _sample_spline(spline, x.astype(np.float32), y.astype(np.float32))
-            )
-            zncc[active] = (values * self.values[active]).sum(-1)
-            residuals = (values - self.values[active]) * self.contrast[active, None]
-            rhs = (residuals[:, None] @ self.jacobian[active])[:, 0].astype(np.float64)
-            step = (self.inverse_hessian[active] @ rhs[..., None])[..., 0]
+            samples = self.offsets @ linear.mT + center[:, None]
+            # Samples beyond the border are mirrored. They still correlate well, but bias the
+            # position. They stay excluded, because a mask that alternates prevents convergence.
+            beyond = np.maximum(0.5 - samples, samples - last_center) > BORDER_TOLERANCE_PX
+            inside[active] &= ~(beyond[..., 0] | beyond[..., 1])
+            values = _sample_spline(spline, *np.moveaxis(samples.astype(np.float32), -1, 0))
+            step, zncc[active] = self._solve_step(active, values, inside[active])
             # A step is (u, du/dx, du/dy, v, dv/dx, dv/dy) for the translation (u, v) in pixels.
             increment = np.tile(np.eye(3), (len(active), 1, 1))
             increment[:, :2] += step.reshape(-1, 2, 3)[..., [1, 2, 0]]
@@ -120,10 +122,26 @@ class _SubsetBatch:
                 break
         xy = warps[:, :2, 2]
         lost = ~(np.hypot(*(xy - start).T) < MAX_SHIFT_PX)
-        # Samples beyond the border are mirrored. They still correlate well, but bias the position.
-        extent = np.abs(warps[:, :2, :2]).sum(-1) * self.offsets.max() + 0.5 - BORDER_TOLERANCE_PX
-        lost |= ((xy < extent) | (xy + extent > spline.shape[::-1])).any(-1)
+        lost |= inside.mean(1) < MIN_INSIDE_FRACTION
         return np.where(lost[:, None], start, xy), np.where(lost, 0, zncc)
+
+    def _solve_step(
+        self, active: np.ndarray, values: np.ndarray, inside: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Return the Gauss-Newton steps (N, 6) and the correlations (N,) of some subsets.
+
+        Args:
+            active: (N,) indices of the subsets.
+            values: (N, P) samples of the deformed image.
+            inside: (N, P) bool mask of the samples to compare.
+        """
+        reference, contrast = _normalize_subsets(self.values[active], inside)
+        values, _ = _normalize_subsets(values, inside)
+        jacobian = _subtract_mean(self.jacobian[active], inside)
+        residuals = (values - reference) * contrast[:, None]
+        hessian = (jacobian.mT @ jacobian).astype(np.float64)
+        step = np.linalg.pinv(hessian, hermitian=True) @ (jacobian.mT @ residuals[..., None])
+        return step[..., 0], (values * reference).sum(-1)
 
 
 def _fit_spline(image: np.ndarray) -> np.ndarray:
@@ -148,8 +166,14 @@ def _sample_spline(spline: np.ndarray, x: np.ndarray, y: np.ndarray) -> np.ndarr
     return map_coordinates(spline, indices, np.float32, order=3, mode="mirror", prefilter=False)
 
 
-def _normalize_subsets(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Normalize (N, P) subsets to zero mean and unit norm; also return the (N,) original norms."""
-    values = values - values.mean(1, keepdims=True)
+def _subtract_mean(values: np.ndarray, inside: np.ndarray) -> np.ndarray:
+    """Center (N, P, C) values on their mean over the (N, P) mask, and set the others to 0."""
+    weights = inside[..., None].astype(np.float32)
+    return (values - weights.mT @ values / np.maximum(weights.sum(1, keepdims=True), 1)) * weights
+
+
+def _normalize_subsets(values: np.ndarray, inside: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Normalize the masked part of (N, P) subsets to zero mean and unit norm; return (N,) norms."""
+    values = _subtract_mean(values[..., None], inside)[..., 0]
     contrast = np.sqrt((values**2).sum(1)) + np.float32(1e-3)
     return values / contrast[:, None], contrast

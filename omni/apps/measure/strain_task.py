@@ -150,8 +150,8 @@ def compute_strain_maps(
 
     Yields:
         (R, C) arrays by name: the displacements `u` (right) and `v` (up) in pixels, and the
-        attributes of `Strain`. They are NaN where the surface is occluded or a subset leaves the
-        image.
+        attributes of `Strain`. They are NaN where the surface is occluded or more than half of
+        a subset leaves the image.
 
     Raises:
         OmniError: The points are not such a grid, the frame does not exist, or the video cannot be

@@ -74,16 +74,19 @@ def test_occluded_subsets_leave_a_gap_in_the_strain():
     assert np.isnan(strain.xx[inner]).any() and np.nanmax(np.abs(strain.xx)) == 0
 
 
-@pytest.mark.parametrize("shift", [(-1.5, 0), (1.5, 0), (0, -4.5), (0, 0.7), (0, 0)])
-def test_strain_is_empty_exactly_where_a_subset_leaves_the_image(shift):
+@pytest.mark.parametrize(
+    "shift", [(-1.5, 0), (1.5, 0), (0, -4.5), (0, 0.7), (0, 0), (20.3, 0), (-12.4, 11.6)]
+)
+def test_strain_is_unbiased_at_the_border_and_empty_where_most_of_a_subset_is_outside(shift):
     surface, crop = make_speckle_image(), np.s_[100:173, 100:189]
     points = np.stack(np.meshgrid(np.arange(16.5, 73, STEP), np.arange(16.5, 57, STEP)), -1)
     flat, shifted = points.reshape(-1, 2), deform(surface, np.eye(2), shift)
     positions, score = SubsetMatcher(surface[crop], flat, 33).find(
-        shifted[crop], flat + shift, np.tile(np.eye(2), (len(flat), 1, 1))
+        shifted[crop], flat + shift + 0.4, np.tile(np.eye(2), (len(flat), 1, 1))
     )
     displacement = (positions.reshape(points.shape) - points) * (1, -1)
     result = compute_strain(displacement, score.reshape(points.shape[:2]) > 0.8, STEP, 40, "small")
-    inside = ((points + shift >= 16.5) & (points + shift <= (72.5, 56.5))).all(-1)
+    pixels = (points + shift)[..., None, :] + np.arange(-16, 17)[:, None]
+    inside = ((pixels >= 0.5) & (pixels <= (88.5, 72.5))).mean(-2).prod(-1) >= 0.5
     np.testing.assert_array_equal(np.isfinite(result.largest), inside)
     assert np.nanmax(np.abs(result.largest)) < 5e-4
