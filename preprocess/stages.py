@@ -71,11 +71,13 @@ def write_frames(job: Job) -> None:
 
     source = job.source
     job.run_stage("frames", source.num_frames, fill)
+    damaged = np.flatnonzero(source.damaged_frames).tolist()
     job.update_manifest(
         video={
             "size": list(source.size),
             **({"region": list(source.crop)} if source.crop else {}),
             "num_frames": source.num_frames,
+            **({"damaged": damaged} if damaged else {}),
             **serialize_timeline(source.timeline),
         }
     )

@@ -151,6 +151,7 @@ class _VideoRecord(_Record):
         size: (H, W) of the original frames.
         region: Processed x, y, width and height in pixels; absent for the full frame.
         num_frames: Number of stored frames.
+        damaged: Indices of the stored frames that are damaged in the source; absent if none are.
         fps: Stored frames per second; None if unknown.
         frames: Source numbering of the stored frames; see `Timeline`.
     """
@@ -158,6 +159,7 @@ class _VideoRecord(_Record):
     size: Annotated[list[_Side], Field(min_length=2, max_length=2)]
     region: Annotated[list[_Index], Field(min_length=4, max_length=4)] = []
     num_frames: Annotated[int, Field(ge=2)]
+    damaged: list[_Index] = []
     fps: _Positive | None
     frames: _TimelineRecord
 
@@ -172,6 +174,8 @@ class _VideoRecord(_Record):
         columns = self.frames.numbers, self.frames.positions, self.frames.seconds, self.frames.names
         if any(column is not None and len(column) != self.num_frames for column in columns):
             raise ValueError("expected one timeline entry per frame")
+        if any(index >= self.num_frames for index in self.damaged):
+            raise ValueError("a damaged frame is outside the video")
         return self
 
 

@@ -411,6 +411,11 @@ class Store:
         return assign_shots(meta["cuts"], meta["shots"], self.num_frames)
 
     @property
+    def damaged_frames(self) -> np.ndarray:
+        """Bool mask (T,) of the frames that are damaged in the video file, or inherit damage."""
+        return np.isin(self.span, self.manifest["video"].get("damaged", []))
+
+    @property
     def timeline(self) -> Timeline:
         """Source frame numbers, timestamps and file names of the stored frames."""
         return parse_timeline(self.manifest["video"], self.num_frames)

@@ -39,6 +39,10 @@ class _StoreWindow(Store):
         return self._parent.shots[self.span]
 
     @property
+    def damaged_frames(self) -> np.ndarray:
+        return self._parent.damaged_frames[self.span]
+
+    @property
     def timeline(self) -> Timeline:
         timeline = self._parent.timeline.at(np.array(self.span))
         return replace(timeline, times=timeline.times - self.span.start)

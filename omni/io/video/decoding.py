@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
@@ -19,6 +19,7 @@ from av.video.stream import VideoStream
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
 from omni.io.images.display import DisplayTransform
+from omni.io.video.damage import DamageLog, make_packet_check
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties, read_side_data
 from omni.runtime.memory import available_memory, require_memory
@@ -54,6 +55,7 @@ class VideoInfo:
         first_seconds: Timestamp of the first frame.
         origin_seconds: Timestamp at which playback starts; nonzero in transport streams.
         has_audio: Whether the file has an audio track.
+        damaged: (T,) bool mask of the frames that are damaged, or may refer to a damaged frame.
     """
 
     size: tuple[int, int]
@@ -63,24 +65,7 @@ class VideoInfo:
     first_seconds: float
     origin_seconds: float
     has_audio: bool
-
-
-@dataclass
-class _DamageLog:
-    """A record of the errors encountered while decoding a file.
-
-    Attributes:
-        first_position: Number of frames decoded before the first error, or None without errors.
-        packets: Number of packets read, including damaged ones.
-    """
-
-    first_position: int | None = None
-    packets: int = 0
-
-    def record(self, count: int) -> None:
-        """Record a decoding error that occurred after `count` frames."""
-        if self.first_position is None:
-            self.first_position = count
+    damaged: np.ndarray
 
 
 @dataclass
@@ -99,7 +84,7 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
     """Decode a video once to determine its size, timing and stream properties.
 
     The header is not sufficient, because a truncated file declares more frames than it contains.
-    Missing frames and the choice among several streams are logged.
+    Missing and damaged frames and the choice among several streams are logged.
 
     Args:
         path: Video file.
@@ -108,30 +93,34 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
     Raises:
         OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
-    size, timestamps, damage = None, _Timestamps(), _DamageLog()
+    size, timestamps, damage = None, _Timestamps(), DamageLog()
     with _open_video_stream(path) as (container, stream):
         _log_stream_choice(path, container, stream)
         tick_seconds = float(stream.time_base or 0)
         # AVI stores no presentation times, so reordered frames carry those of other frames.
         is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
-        for frame in _decode_intact_frames(container, stream, damage):
+        # The last frames may be reordered with later ones, and inherit their damage.
+        limit = stop + _MAX_REORDERED_FRAMES * bool(stream.codec_context.has_b_frames)
+        is_damaged = make_packet_check(stream.codec_context)
+        for frame in _decode_stream(container, stream, damage, is_damaged):
             frame_size = _read_display_transform(stream, frame).size((frame.height, frame.width))
             if size is None:
                 size, display = frame_size, _read_display_transform(stream, frame)
                 properties = StreamProperties.read(container, stream, frame)
-            if frame_size != size:
+            if frame_size != size and not 0 < stop <= len(timestamps.seconds):
                 raise OmniError(
                     f"{path} changes its size at frame {len(timestamps.seconds)}, from "
                     f"{size[1]}x{size[0]} to {frame_size[1]}x{frame_size[0]}: re-encode it at a "
                     "constant size"
                 )
             timestamps.seconds.append(None if frame.pts is None else frame.pts * tick_seconds)
-            if stop and len(timestamps.seconds) == stop + _MAX_REORDERED_FRAMES * is_shuffled:
+            if stop and len(timestamps.seconds) == limit:
                 break
         if is_shuffled and None not in timestamps.seconds:
             ordered = sorted(second or 0.0 for second in timestamps.seconds)
             timestamps.seconds = [second - ordered[0] for second in ordered]
         timestamps.seconds = timestamps.seconds[: stop or None]
+        damaged = damage.find_damaged_frames(stream.codec_context)[: stop or None]
         declared_fps, declared_frames = float(stream.average_rate or 0), stream.frames
         declared_seconds = _read_declared_duration(container, stream)
         has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
@@ -153,10 +142,10 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
     is_truncated = reached_end and missing_seconds > max(
         0.1 * declared_seconds, 0.999 / timeline.fps
     )
-    _warn_about_missing_frames(path, timeline.numbers.astype(int).tolist(), damage, is_truncated)
-    return VideoInfo(
-        size, timeline, properties, display, timestamps.seconds[0] or 0, origin, has_audio
-    )
+    has_errors = damage.first_position is not None and damage.first_position < (stop or math.inf)
+    _warn_about_defects(path, timeline, damaged, has_errors, is_truncated)
+    first_seconds = timestamps.seconds[0] or 0
+    return VideoInfo(size, timeline, properties, display, first_seconds, origin, has_audio, damaged)
 
 
 def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, DisplayTransform]]:
@@ -169,7 +158,7 @@ def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, 
     """
     with _open_video_stream(path) as (container, stream):
         for position, frame in enumerate(
-            _deinterlace(_decode_intact_frames(container, stream, _DamageLog()))
+            _deinterlace(_decode_stream(container, stream, DamageLog()))
         ):
             if position in selected:
                 yield frame, _read_display_transform(stream, frame)
@@ -223,6 +212,10 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
         codec.options = {"max_pixels": str(max_pixels)}
         # Frame threading would make the detection of damaged frames nondeterministic.
         stream.thread_type = "SLICE"
+        if codec.name == "h264":  # With slice threads, it neither conceals nor flags errors.
+            codec.thread_count = 1
+        elif codec.name == "libdav1d":  # It has its own frame threads, which report errors late.
+            codec.options["max_frame_delay"] = "1"
         yield container, stream
 
 
@@ -258,20 +251,39 @@ def _log_stream_choice(path: Path, container: InputContainer, stream: VideoStrea
         _log.info("%s holds %d video streams: using stream %d, %s", path, count, stream.index, size)
 
 
-def _decode_intact_frames(
-    container: InputContainer, stream: VideoStream, damage: _DamageLog
+def _decode_stream(
+    container: InputContainer,
+    stream: VideoStream,
+    damage: DamageLog,
+    is_damaged: Callable[[av.Packet], bool] = lambda packet: False,
 ) -> Iterator[av.VideoFrame]:
-    """Yield frames in display order, skipping corrupt ones and recording them in `damage`."""
-    count = 0
-    for frames in _decode_packets(container, stream, damage):
-        if frames is None:
-            damage.record(count)
-        for frame in frames or ():
-            if frame.is_corrupt:
-                damage.record(count)
-                continue
+    """Yield all decodable frames in display order, and record them and any errors in `damage`.
+
+    Frames with concealed errors are kept, so that the positions match those of other programs.
+    """
+    decoder = _choose_decoder(stream)
+    # A parser completes a packet when it sees the next one, and takes that one's flags.
+    flags_early = container.format.name == "mpegts"
+    timestamps: dict[int | None, int | None] = {}
+    for packet in _read_packets(container, stream, damage):
+        index = damage.packets
+        if packet is not None:
+            if packet.is_corrupt:
+                damage.record_incomplete(index + flags_early)
+            if is_damaged(packet):
+                damage.record_error(index)
+            # The decoder reorders frames. Their packet's index travels in place of the timestamp,
+            # which may be missing or repeated.
+            timestamps[index], packet.pts = packet.pts, index
+        try:
+            frames = decoder.decode(packet)
+        except av.FFmpegError:
+            damage.record_error(index)
+            continue
+        for frame in frames:
+            damage.record_frame(frame, index if frame.pts is None else frame.pts)
+            frame.pts = timestamps.get(frame.pts)
             yield frame
-            count += 1
 
 
 def _deinterlace(frames: Iterator[av.VideoFrame]) -> Iterator[av.VideoFrame]:
@@ -319,19 +331,18 @@ def _apply_filter(graph: Graph, frame: av.VideoFrame | None) -> Iterator[av.Vide
             return
 
 
-def _decode_packets(
-    container: InputContainer, stream: VideoStream, damage: _DamageLog
-) -> Iterator[list[av.VideoFrame] | None]:
-    """Yield the frames of each packet, or None if it is damaged, and then flush the decoder."""
-    decoder = _choose_decoder(stream)
+def _read_packets(
+    container: InputContainer, stream: VideoStream, damage: DamageLog
+) -> Iterator[av.Packet | None]:
+    """Yield and count the readable packets, and then None, which flushes a decoder."""
     try:
         for packet in container.demux(stream):
-            damage.packets += packet.dts is not None or packet.size > 0
             if packet.size:
-                yield _decode_packet(decoder, packet)
+                yield packet
+            damage.packets += packet.dts is not None or packet.size > 0
     except av.FFmpegError:
-        yield None
-    yield _decode_packet(decoder, None)
+        damage.record_error(damage.packets)
+    yield None
 
 
 def _choose_decoder(stream: VideoStream) -> av.VideoCodecContext:
@@ -344,15 +355,6 @@ def _choose_decoder(stream: VideoStream) -> av.VideoCodecContext:
     for name in "options", "color_primaries", "color_trc":
         setattr(decoder, name, getattr(stream.codec_context, name))
     return decoder
-
-
-def _decode_packet(
-    decoder: av.VideoCodecContext, packet: av.Packet | None
-) -> list[av.VideoFrame] | None:
-    try:
-        return decoder.decode(packet)
-    except av.FFmpegError:
-        return None
 
 
 def _read_display_transform(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
@@ -429,10 +431,11 @@ def _build_timeline(timestamps: _Timestamps, tick_seconds: float, declared_fps: 
     return replace(timeline, seconds=uniform_seconds if is_uniform else seconds)
 
 
-def _warn_about_missing_frames(
-    path: Path, numbers: list[int], damage: _DamageLog, is_truncated: bool
+def _warn_about_defects(
+    path: Path, timeline: Timeline, damaged: np.ndarray, has_errors: bool, is_truncated: bool
 ) -> None:
-    """Log which frames are missing."""
+    """Log one warning that names the missing frames and the (T,) `damaged` ones."""
+    numbers = timeline.numbers.astype(int).tolist()
     gaps = [
         f"{before + 1}" if after == before + 2 else f"{before + 1} to {after - 1}"
         for before, after in pairwise(numbers)
@@ -440,10 +443,16 @@ def _warn_about_missing_frames(
     ]
     if is_truncated:
         gaps.append(f"all after {numbers[-1]}")
-    damaged = damage.first_position is not None
-    if not gaps and not damaged:
+    has_errors = has_errors or bool(damaged.any())
+    if not gaps and not has_errors:
         return
-    problem = "is truncated" if is_truncated else "is damaged" if damaged else "has pauses"
-    missing = f"it lacks frames {', '.join(gaps)}" if gaps else "no frame is missing"
-    errors = "; later frames may show artifacts" if damaged and not is_truncated else ""
-    _log.warning("%s %s: %s%s; using %d frames", path, problem, missing, errors, len(numbers))
+    problem = "is truncated" if is_truncated else "is damaged" if has_errors else "has pauses"
+    facts = [f"it lacks frames {', '.join(gaps)}" if gaps else "no frame is missing"]
+    facts.append(f"using {len(numbers)} frames")
+    if damaged.any():
+        facts.append(
+            f"frames {timeline.format_frames(np.flatnonzero(damaged).tolist())} may show wrong "
+            "content, so tracks in them are unreliable: use an intact copy of the file, or select "
+            "other frames with --frames"
+        )
+    _log.warning("%s %s: %s", path, problem, "; ".join(facts))

@@ -89,6 +89,12 @@ class VideoSource:
         """Frame numbers and times of the selected frames."""
         return self.media.timeline.select_range(self.frames)
 
+    @property
+    def damaged_frames(self) -> np.ndarray:
+        """Bool mask (T,) of the selected frames that a damaged video file may show wrongly."""
+        info = self.media.info
+        return np.zeros(len(self), bool) if info is None else info.damaged[self.frames]
+
     def __len__(self) -> int:
         return len(self.frames)
 

@@ -128,6 +128,9 @@ def test_damaged_manifest_is_rejected(tmp_path, text):
         ("video", {"fps": "24"}),
         ("video", {"region": [60, 0, 8, 8]}),
         ("video", {"num_frames": 99}),
+        ("video", {"damaged": [99]}),
+        ("video", {"damaged": [-1]}),
+        ("video", {"damaged": "all"}),
         ("frames", {"shots": [0, 1]}),
     ],
 )
