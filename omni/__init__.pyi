@@ -5,6 +5,7 @@ from .correspondences.imported.adapters import TapirAdapter as TapirAdapter
 from .errors import OmniError as OmniError
 from .field.motion import MotionField as MotionField
 from .io.flo import Flow as Flow
+from .io.tracks.api import TrackBatch as TrackBatch
 from .io.tracks.api import Tracks as Tracks
 from .pipeline.batch.cluster import Cluster as Cluster
 from .pipeline.loading import load as load

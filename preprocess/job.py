@@ -30,9 +30,9 @@ from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.objects.stage import segmentation_weights
-from omni.preprocess.parallel import worker_count
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.shots import find_cuts
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
 from omni.runtime.executor import Executor
 from omni.runtime.hashing import digest
@@ -311,7 +311,7 @@ class Job:
             size=self.size,
             flow_size=self.flow_size,
             provider=self.provider.name if self.provider else "",
-            workers=self.provider.workers if self.provider else worker_count(0),
+            workers=self.provider.workers if self.provider else count_usable_cores(),
             device=self.device if pending else "cpu",
             disk=file_bytes(missing),
         )

@@ -1,6 +1,5 @@
 """Process the items of a stage on a thread pool, recording progress so that it can resume."""
 
-import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -8,6 +7,7 @@ from contextlib import closing
 import numpy as np
 from tqdm import tqdm
 
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
 from omni.storage.stage import Stage
 
@@ -21,10 +21,7 @@ _FLUSH_INTERVAL_S = 10.0
 
 def worker_count(workers: int) -> int:
     """Return `workers` if positive, otherwise the number of cores available to this process."""
-    if workers > 0:
-        return workers
-    get_affinity = getattr(os, "sched_getaffinity", None)
-    return len(get_affinity(0)) if get_affinity else os.cpu_count() or 1
+    return workers if workers > 0 else count_usable_cores()
 
 
 def run_items(

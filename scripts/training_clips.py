@@ -10,7 +10,6 @@ No evaluation clip is used. RAFT's weights are downloaded on first use.
 import argparse
 import json
 import multiprocessing
-import os
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, replace
@@ -29,6 +28,7 @@ from omni.errors import OmniError
 from omni.io.video.writing import write_video
 from omni.pipeline.stages.fitting import fit
 from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.provenance import code_revision
 from scripts.synthetic.clip import make_clip
@@ -204,7 +204,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--work", type=Path, default=Path("runs/training"), help="Folder for clips and checkpoints."
     )
-    parser.add_argument("--workers", type=int, default=os.cpu_count(), help="Number of processes.")
+    parser.add_argument(
+        "--workers", type=int, default=count_usable_cores(), help="Number of processes."
+    )
     parser.add_argument(
         "--set", action="append", default=[], metavar="KEY=VALUE", help="Override a setting."
     )

@@ -9,6 +9,7 @@ Shapes: N points, M times, S samples per ray, H x W pixels.
 import copy
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -24,6 +25,7 @@ from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.tracks import QueryOrder, check_queries, check_times, convert_queries
+from omni.runtime.isolation import isolate_methods
 from omni.storage.store import Store
 
 __all__ = ["WELL_RENDERED_ERROR", "Band", "FieldTracks", "MotionField", "Surfaces", "predict_sigma"]
@@ -98,12 +100,14 @@ class FieldTracks(ArrayRecord):
     occluder: np.ndarray
 
 
+@isolate_methods(differentiable=True)
 class MotionField(nn.Module):
     """The motion, density and color of a video at any position and time.
 
     Use `Run.field` to get one. Positions are (x, y) in pixels of the original video. Times are
     frame indices, which may be fractional. Arguments may be tensors, arrays or numbers, and are
-    broadcast against each other. Results are float32 tensors on the field's device.
+    broadcast against each other. Results are float32 tensors on the field's device, also
+    under autocast. They have gradients if an argument requires them and the caller's mode allows.
 
     Depth is an order, not a distance: 0 is nearest. A long video has several canonical volumes, so
     depths and canonical positions are only comparable within `select_volume`. At most three volumes
@@ -135,16 +139,13 @@ class MotionField(nn.Module):
         super().__init__()
         self.frames = range(spans[0].start, spans[-1].stop)
         self._store = store
-
-        def load_reader(index: int) -> FieldReader:
-            return FieldReader(load(index), store.frames[spans[index].start : spans[index].stop])
-
-        self.chain = WindowChain(spans, load_reader, device)
+        # Closures could not be pickled.
+        self.chain = WindowChain(spans, partial(_load_reader, store, spans, load), device)
 
     @classmethod
     def single(cls, store: Store, field: Field) -> Self:
         """Wrap a field that covers all frames of a store."""
-        return cls(store, [range(field.num_frames)], lambda index: field, field.gain.device)
+        return cls(store, [range(field.num_frames)], [field].__getitem__, field.gain.device)
 
     @property
     def device(self) -> torch.device:
@@ -313,7 +314,7 @@ class MotionField(nn.Module):
         window = self._require_window(time)
         span, reader = self.chain.windows.spans[window], self.chain.get_reader(window)
         view = copy.copy(self)
-        view._modules = {"chain": WindowChain([span], lambda _: reader, self.device)}
+        view._modules = {"chain": WindowChain([span], [reader].__getitem__, self.device)}
         view.frames = span
         return view
 
@@ -384,6 +385,12 @@ def predict_sigma(error: Tensor, elapsed: Tensor, visibility: Tensor) -> Tensor:
     """
     a, b, c, d = SIGMA_COEFFICIENTS
     return a * error.clamp(min=MIN_ERROR) ** b * elapsed**c * (d * (1 - visibility)).exp()
+
+
+def _load_reader(
+    store: Store, spans: Sequence[range], load: Callable[[int], Field], index: int
+) -> FieldReader:
+    return FieldReader(load(index), store.frames[spans[index].start : spans[index].stop])
 
 
 def _to_host(values: ArrayLike | Tensor) -> Tensor:

@@ -6,6 +6,7 @@ untrusted.
 """
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Any
@@ -135,14 +136,17 @@ def load_windows(
     later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
     progress = [(step, state["finished"]), *((s["step"], s["finished"]) for s in later if s)]
     steps, finished = zip(*progress, strict=True)
-
-    def load(index: int) -> Field:
-        if index == 0:
-            return field
-        path = window_path(checkpoint, index)
-        if saved := read_window(path, key, index):
-            return load_field(path, len(spans[index]), size, device, saved)[0]
-        raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
-
+    load = partial(_load_window, checkpoint.absolute(), key, spans, field, device)
     motion = MotionField(store, spans[: len(steps)], load, device)
     return motion, config, sum(steps), len(steps) == len(spans) and all(finished)
+
+
+def _load_window(
+    checkpoint: Path, key: str, spans: list[range], first: Field, device: torch.device, index: int
+) -> Field:
+    if index == 0:
+        return first
+    path = window_path(checkpoint, index)
+    if saved := read_window(path, key, index):
+        return load_field(path, len(spans[index]), first.size, device, saved)[0]
+    raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")

@@ -237,6 +237,9 @@ def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
     positions = [by_name.get(stem, -1) for stem in stems]
     if numbers is not None and -1 in positions:
         frame_numbers = _infer_frame_numbering(files, numbers, source)
+        if media.is_sequence and len(files) < len(media):
+            unnamed = positions.index(-1)
+            _announce_doubtful_number(files[unnamed], numbers[unnamed], source)
         by_number = {number: position for position, number in enumerate(frame_numbers.tolist())}
         pairs = zip(positions, numbers, strict=True)
         positions = [
@@ -246,10 +249,25 @@ def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
         if media.is_partial:  # comparing the counts requires the full length
             return _match_positions(files, source.with_all_frames())
         if len(files) == len(media) and not by_name.keys() & set(stems):
+            _log.warning(
+                "the names of %s to %s match no frames of %s: assuming one per frame, in order",
+                *(path.name for path in (files[0], files[-1], source.path)),
+            )
             return list(range(len(files)))
     if positions == [-1] and numbers is None:
         return [source.frames[0]]
     return positions
+
+
+def _announce_doubtful_number(file: Path, number: int, source: VideoSource) -> None:
+    """Warn about a number in a name such as `object_2.png`, which need not count frames."""
+    if not file.stem.isdecimal() and number in source.media.timeline.numbers:
+        _log.warning(
+            "assuming %s is frame %d of %s. If not, name it like the file of its frame",
+            file.name,
+            number,
+            source.path.name,
+        )
 
 
 def _infer_frame_numbering(
@@ -269,7 +287,7 @@ def _infer_frame_numbering(
     if 0 not in numbers:
         program = "FFmpeg" if first else "OpenCV"
         details = files[0].name, numbers[0], source.path.name, first, program
-        _log.info("assuming %s is frame %d of %s, counted from %d, as %s does", *details)
+        _log.warning("assuming %s is frame %d of %s, counted from %d, as %s does", *details)
     counts_decoded_frames = max(numbers) < len(media) + first
     return (timeline.positions if counts_decoded_frames else timeline.numbers) + first
 

@@ -103,7 +103,7 @@ def optimize(
             queries that omni chooses; or `module:function`, or an entry point of `omni.trackers`.
             It receives (T, H, W, 3) uint8 RGB frames and (N, 3) queries (t, y, x) in their pixels,
             and returns positions (N, T, 2) as (x, y) and their visibility (N, T). The run keeps
-            the result; add `matches="none"` to call the same tracker again.
+            the result. It is called again unless it has an unchanged attribute `cache_key`.
         matches_size: (H, W) of the frames that the positions of `matches` refer to, or (1, 1) if
             they are normalized. Defaults to the size that they state, or else to the video's.
         matches_order: Order of their axes of points (n) and frames (t), and of their coordinates.

@@ -4,9 +4,11 @@
 `omni.storage.layout` names their files.
 """
 
+import copy
 import logging
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
 
@@ -35,6 +37,7 @@ from omni.pipeline.state.edit_log import EditLog, check_edits
 from omni.pipeline.state.status import LoadedFit, RunState
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
+from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.store import Store
@@ -61,11 +64,13 @@ _VELOCITY_STEP_FRAMES = 0.05
 _Value = TypeVar("_Value")
 
 
+@isolate_methods()
 class Run:
     """A processed video, in which any point can be tracked.
 
     Use `omni.optimize` or `omni.load` to get one. A run without a fitted motion field tracks with
     optical flow alone. Files are read on first use and cached until `state.reload` is called.
+    A pickle or a copy of a run refers to the same folder, and reads its files again.
 
     Frame indices count the processed frames from 0. Positions are in pixels of the original video,
     with the center of the top-left pixel at (0.5, 0.5).
@@ -82,6 +87,7 @@ class Run:
         paths: Locations of the run's files.
         state: Status of the run's stages, and access to their files.
         edits: Manual corrections, which apply to everything that is read from the run.
+        max_threads: The setting `threads`, which applies during each call that is given this run.
     """
 
     @validate_arguments
@@ -97,19 +103,25 @@ class Run:
         self.state = RunState(self.paths, config, video)
         self._device = config.device if device is None else device
         self._corrected = self._uses_fit = True
-        self._cache = self.state.cache
+        self.max_threads = config.threads
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out what has been loaded, and make the paths valid in any working directory."""
+        folder, state = self.folder.absolute(), copy.copy(self.state)
+        state.paths, state.cache = RunPaths(folder), {}
+        located = {"folder": folder, "paths": state.paths, "edits": EditLog(folder)}
+        return vars(self) | located | {"state": state}
 
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
-        if key not in self._cache:
-            self._cache[key] = compute()
-        return cast(_Value, self._cache[key])
+        if key not in self.state.cache:
+            self.state.cache[key] = compute()
+        return cast(_Value, self.state.cache[key])
 
     def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
         """Return a restricted view that shares this run's cache."""
         view = Run(self.folder, config, self._device, self.state.video)
         view.state = self.state
         view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
-        view._cache = self._cache
         return view
 
     @property
@@ -133,7 +145,7 @@ class Run:
         This is the refit if corrections are enabled and all of its pins are still active.
         """
         path = self.state.find_checkpoint(self.edits.active if self._corrected else ())
-        if not self._uses_fit or (path not in self._cache and not path.is_file()):
+        if not self._uses_fit or (path not in self.state.cache and not path.is_file()):
             return None
         return self._cached(path, lambda: self.state.load_fit(path, self.store, self.device))
 
@@ -167,7 +179,9 @@ class Run:
             tracker, flow = self._make_tracker(field), self.flow_tracker
             rules = VisibilityRules(flow.scene, flow.matches, tracker.device)
             sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard)
-            return CorrectedPredictor(sparse, field)
+            # The copy has an empty cache, so that the predictor does not refer to itself.
+            reopen = partial(getattr, copy.copy(self), "predictor")
+            return CorrectedPredictor(sparse, field, reopen=reopen)
 
         key = output.source, field, self._corrected
         return self._cached(key, make_predictor).with_corrections(edits)
@@ -375,7 +389,10 @@ class Run:
         tracker = tracker.without_flow() if isinstance(tracker, InterpolatingTracker) else tracker
         arguments = tracker, predictor.rules, predictor.sparse.chunk, self._output_guard
         dense = TrackPredictor(*arguments) if exact else DensePredictor(*arguments, stride)
-        return CorrectedPredictor(predictor.sparse, predictor.field, predictor.corrections, dense)
+        reopen = partial(Run.pixel_predictor, copy.copy(self), stride, exact)
+        return CorrectedPredictor(
+            predictor.sparse, predictor.field, predictor.corrections, dense, reopen
+        )
 
     @property
     def video(self) -> VideoSource:

@@ -14,6 +14,7 @@ import numpy as np
 from pydantic import BeforeValidator, FiniteFloat, PlainValidator, TypeAdapter, ValidationError
 
 from omni.errors import OmniError, short_repr
+from omni.runtime.isolation import isolate
 
 __all__ = ["describe_problems", "validate_arguments"]
 
@@ -36,7 +37,7 @@ _REQUIREMENT_BY_ERROR_TYPE = {
 
 
 def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
-    """Decorate a function so that its arguments are converted to their annotated types.
+    """Convert the arguments of a public function to their annotated types, and `isolate` it.
 
     Nested lists and tensors become arrays, NumPy scalars become numbers, and strings and paths are
     interchangeable. A wrong type, an invalid choice or a non-finite scalar raises `OmniError`.
@@ -57,7 +58,7 @@ def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
                 raise OmniError(_explain_argument(name, error)) from None
         return function(*bound.args, **bound.kwargs)
 
-    return validated
+    return isolate(validated)
 
 
 def describe_problems(problems: Sequence[Mapping[str, Any]]) -> str:

@@ -7,12 +7,12 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import psutil
 
 from omni.errors import OmniError
+from omni.runtime.cgroups import iter_cgroups, read_system_file
 
 if TYPE_CHECKING:  # `omni --help` imports this module.
     import numpy as np
@@ -27,6 +27,12 @@ __all__ = [
 ]
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # parameters of mallopt(3)
+
+_CGROUP_FILES = {
+    1: ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
+    2: ("memory.max", "memory.current", ""),
+}
+"""The files of the limit and of the usage, and the prefix of the statistics, by cgroup version."""
 
 _OUT_OF_MEMORY_PATTERN = re.compile(
     "DefaultCPUAllocator|CUDA error: out of memory|ALLOC_FAILED|Insufficient memory"
@@ -84,29 +90,15 @@ def retain_freed_memory() -> None:
 
 def _iter_cgroup_headroom() -> Iterator[int]:
     """Yield the bytes left under the memory limit of this process's cgroup and each ancestor."""
-    for line in _read_text("/proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if not controllers:  # version 2
-            root, limit_file, usage_file, prefix = (
-                "/sys/fs/cgroup",
-                "memory.max",
-                "memory.current",
-                "",
-            )
-        elif "memory" in controllers.split(","):
-            root, prefix = "/sys/fs/cgroup/memory", "total_"
-            limit_file, usage_file = "memory.limit_in_bytes", "memory.usage_in_bytes"
-        else:
-            continue
-        innermost = Path(root + path)
-        for folder in (innermost, *innermost.parents):
-            limit, usage = _read_text(folder / limit_file), _read_text(folder / usage_file)
-            # Version 1 writes a huge number for no limit. Its statistics take milliseconds to read.
-            if limit.isdecimal() and usage.isdecimal() and int(limit) < 2**60:
-                rows = map(str.split, _read_text(folder / "memory.stat").splitlines())
-                cache_keys = (f"{prefix}inactive_file", f"{prefix}active_file")
-                reclaimable = sum(int(row[1]) for row in rows if row[0] in cache_keys)
-                yield max(0, int(limit) - max(0, int(usage) - reclaimable))
+    for version, folder in iter_cgroups("memory"):
+        limit_file, usage_file, prefix = _CGROUP_FILES[version]
+        limit, usage = read_system_file(folder / limit_file), read_system_file(folder / usage_file)
+        # Version 1 writes a huge number for no limit. Its statistics take milliseconds to read.
+        if limit.isdecimal() and usage.isdecimal() and int(limit) < 2**60:
+            rows = map(str.split, read_system_file(folder / "memory.stat").splitlines())
+            cache_keys = (f"{prefix}inactive_file", f"{prefix}active_file")
+            reclaimable = sum(int(row[1]) for row in rows if row[0] in cache_keys)
+            yield max(0, int(limit) - max(0, int(usage) - reclaimable))
 
 
 def require_memory(num_bytes: int, purpose: str, advice: str) -> None:
@@ -136,10 +128,3 @@ def is_out_of_memory(error: BaseException) -> bool:
         or type(error).__name__ == "OutOfMemoryError"
         or (from_library and _OUT_OF_MEMORY_PATTERN.search(str(error)) is not None)
     )
-
-
-def _read_text(path: Path | str) -> str:
-    try:
-        return Path(path).read_text(encoding="utf-8").strip()
-    except OSError:
-        return ""

@@ -1,11 +1,11 @@
 """The code revision and machine description that are recorded with results."""
 
-import os
 import platform
 import subprocess
 from pathlib import Path
 
 from omni import __version__
+from omni.runtime.cores import count_usable_cores
 
 __all__ = ["code_revision", "describe_machine"]
 
@@ -34,4 +34,4 @@ def describe_machine() -> dict[str, object]:
     gpu = torch.cuda.get_device_name() if torch.cuda.is_available() else None
     versions = {"python": platform.python_version(), "torch": torch.__version__}
     versions |= {"opencv": cv2.__version__, "numpy": np.__version__}
-    return {"platform": platform.platform(), "cores": os.cpu_count(), "gpu": gpu, **versions}
+    return {"platform": platform.platform(), "cores": count_usable_cores(), "gpu": gpu, **versions}

@@ -7,6 +7,7 @@ Tasks may start tasks of their own. All of them share the cores of the outermost
 up its core while it waits, so cores that the outer tasks leave idle go to the inner ones.
 """
 
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
+from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
 
 __all__ = [
@@ -25,9 +27,11 @@ __all__ = [
     "count_threads",
     "is_canceled",
     "map_in_order",
+    "no_background_tasks",
     "raise_if_canceled",
     "run_in_slices",
     "run_tasks",
+    "set_torch_threads",
     "single_threaded_opencv",
     "torch_threads",
 ]
@@ -49,6 +53,7 @@ class _Scope:
 
 
 _scope: ContextVar[_Scope | None] = ContextVar("scope", default=None)
+_may_work_ahead = ContextVar("may_work_ahead", default=True)
 _opencv_lock = threading.RLock()
 _opencv_limits: list[int] = []
 """OpenCV's thread count before each open `single_threaded_opencv` block."""
@@ -101,7 +106,25 @@ def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[A
     `run_tasks` for the rest.
     """
     cores = _count_cores()
-    yield from run_tasks(work, items, cores, 2 * cores)
+    if cores == 1 or _may_work_ahead.get():
+        yield from run_tasks(work, items, cores, 2 * cores)
+        return
+    remaining = iter(items)
+    while group := list(islice(remaining, 2 * cores)):
+        yield from list(run_tasks(work, group, cores))
+
+
+@contextmanager
+def no_background_tasks() -> Iterator[None]:
+    """Make each `map_in_order` that starts in the block finish its tasks before it yields.
+
+    Its consumer then never sees the limit on OpenCV's threads, which applies to the whole process.
+    """
+    token = _may_work_ahead.set(False)
+    try:
+        yield
+    finally:
+        _may_work_ahead.reset(token)
 
 
 def run_tasks(
@@ -202,13 +225,23 @@ def _limit_new_thread() -> None:
     torch.set_num_threads(1)
 
 
+def set_torch_threads(count: int) -> None:
+    """Set PyTorch's CPU thread count until the enclosing `torch_threads` block or public call ends.
+
+    A forked process gets one thread, because OpenMP would wait forever for those of its parent.
+    """
+    import torch
+
+    torch.set_num_threads(1 if is_forked() else count)
+
+
 @contextmanager
 def torch_threads(count: int) -> Iterator[None]:
     """Set PyTorch's CPU thread count within the block. Other running threads keep theirs."""
     import torch
 
     previous = torch.get_num_threads()
-    torch.set_num_threads(count)
+    set_torch_threads(count)
     try:
         yield
     finally:
@@ -225,12 +258,23 @@ def single_threaded_opencv() -> Iterator[None]:
 
     with _opencv_lock:
         _opencv_limits.append(cv2.getNumThreads())
-        if len(_opencv_limits) == 1:
-            cv2.setNumThreads(1)
+        if _opencv_limits[-1] > 1:
+            # Unlike 1, 0 does not wait for the pool's threads to end, which a forked process lacks.
+            cv2.setNumThreads(0)
     try:
         yield
     finally:
         with _opencv_lock:
             previous = _opencv_limits.pop()
-            if not _opencv_limits:
+            if not _opencv_limits and previous > 1:
                 cv2.setNumThreads(previous)
+
+
+def _renew_opencv_lock() -> None:
+    """Replace the lock, which a thread that a fork has left behind may hold."""
+    global _opencv_lock
+    _opencv_lock = threading.RLock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_renew_opencv_lock)

@@ -5,6 +5,7 @@ pickles with its parent through two pipes, and cancels its task when its input i
 also happens if the parent is killed.
 """
 
+import faulthandler
 import importlib
 import io
 import logging
@@ -13,6 +14,7 @@ import pickle
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -34,6 +36,7 @@ __all__ = ["Workers", "use_workers"]
 log = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
+_QUOTED_ERROR_BYTES = 600
 _BOOTSTRAP = "import sys; sys.path[:] = sys.argv[2:]; import omni.runtime.workers as w; w.serve()"
 
 _open_workers: ContextVar["Workers | None"] = ContextVar("workers", default=None)
@@ -90,7 +93,7 @@ class Workers:
         """Return `function(*args)`, with its log and its progress bars shown in this process.
 
         Raises:
-            OmniError: The worker was killed.
+            OmniError: The worker crashed or was killed.
         """
         while True:
             raise_if_canceled()
@@ -111,11 +114,13 @@ class _Worker:
 
     def __init__(self, modules: Sequence[str], on_ready: Callable[["_Worker"], None]):
         command = [sys.executable, "-c", _BOOTSTRAP, " ".join(modules), *map(str, sys.path)]
+        # A file, unlike a pipe, needs no reader. `close` closes it.
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115
         self._process: Any = subprocess.Popen(
             command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
+            stderr=self._errors,
             env={"OMP_WAIT_POLICY": "PASSIVE", **os.environ},
             creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
         )
@@ -133,6 +138,8 @@ class _Worker:
     def run(self, threads: int, task: bytes) -> bytes:
         """Return the result of `execute`. If canceled, wait for the task to save its state."""
         bars: dict[int, tqdm] = {}
+        self._errors.seek(0)
+        self._errors.truncate()  # earlier output does not explain a crash of this task
         with suppress(OSError):  # the end of its output reports a dead worker
             _send(self._process.stdin, (threads, task))
         with ExitStack() as stack:
@@ -156,10 +163,23 @@ class _Worker:
                         bars.pop(key).close()
                     case None:
                         self._close_input()
-                        raise OmniError(
-                            f"a worker process ended with code {self._process.wait()}, perhaps "
-                            "for lack of memory: run the same command again with --set threads=1"
-                        )
+                        raise OmniError(self._explain_exit())
+
+    def _explain_exit(self) -> str:
+        """Describe how the process ended, and quote its error output."""
+        code = self._process.wait()
+        self._errors.seek(0)
+        # Python appends its stack and its modules to a native crash. The cause precedes them.
+        before, fatal, after = self._errors.read().partition(b"Fatal Python error")
+        stack = after.partition(b"Extension modules")[0][:_QUOTED_ERROR_BYTES]
+        output = (before[-_QUOTED_ERROR_BYTES:] + fatal + stack).decode(errors="replace")
+        # The system ends a process that exhausts the memory with SIGKILL.
+        cause = ", perhaps for lack of memory" if code == -9 else ""
+        quote = f" ({' '.join(output.split())})" if output.strip() else ""
+        return (
+            f"a worker process ended with code {code}{cause}{quote}: run the same command again "
+            "with --set threads=1"
+        )
 
     def _close_input(self) -> None:
         self.is_alive = False
@@ -173,6 +193,7 @@ class _Worker:
         self._close_input()
         self._reader.join()
         self._process.stdout.close()
+        self._errors.close()
 
 
 def _send(pipe: IO[bytes], message: object) -> None:
@@ -191,6 +212,7 @@ def _read_messages(pipe: IO[bytes], messages: SimpleQueue) -> None:
 def serve() -> None:
     """Run the tasks of the parent process until it closes the input."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the parent too
+    faulthandler.enable(all_threads=False)  # says where native code has crashed
     # Keep libraries away from the pipes.
     source, sink, lock = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb"), threading.RLock()
     for descriptor in (0, 1):

@@ -80,6 +80,11 @@ class Store:
         self._maps: dict[str, PairMaps] = {}
         self.manifest = read_manifest(self.run)
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the mapped arrays, and make the paths valid in any working directory."""
+        paths = {"run": self.run.absolute(), "folder": self.folder.absolute()}
+        return vars(self) | paths | {"_arrays": {}, "_maps": {}}
+
     @classmethod
     def open(cls, run: Path | str) -> "Store":
         """Open and validate the store of a preprocessed run.

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from omni.cli.doctor.findings import Finding
 from omni.errors import short_reason
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import has_unusable_gpu
 from omni.runtime.memory import available_memory
 
@@ -128,7 +129,7 @@ def _command_succeeds(*command: str) -> bool:
 
 
 def _check_memory() -> Finding:
-    free, cores = available_memory(), os.cpu_count()
+    free, cores = available_memory(), count_usable_cores()
     message = f"{free / 1e9:.1f} GB of memory available, {cores} cores"
     if free < _LOW_MEMORY_BYTES:
         return Finding("note", message, "use --config cpu and a lower data.resolution")

@@ -26,11 +26,19 @@ class _Adapter:
     model: Any
 
     @property
-    def cache_key(self) -> str:
-        """Hash of the weights, so that a run does not reuse the tracks of another checkpoint."""
+    def cache_key(self) -> str | None:
+        """Hash of the model's classes, weights, buffers and plain attributes.
+
+        It is None, so that no tracks are reused, if the model is not a module with parameters.
+        """
+        if not self._parameters:
+            return None
         checksum = hashlib.sha256(repr({**vars(self), "model": None}).encode())
-        for parameter in self._parameters:
-            checksum.update(parameter.detach().float().cpu().numpy().tobytes())
+        for name, module in self.model.named_modules():
+            plain = {key: value for key, value in vars(module).items() if _is_plain(value)}
+            checksum.update(repr((name, type(module), sorted(plain.items()))).encode())
+        for tensor in (*self._parameters, *self.model.buffers()):
+            checksum.update(tensor.detach().cpu().double().numpy().tobytes())
         return checksum.hexdigest()
 
     @property
@@ -90,3 +98,9 @@ class CoTrackerAdapter(_Adapter):
         frames = self._to_batch(video).permute(0, 1, 4, 2, 3).contiguous()
         tracks, visible = self.model(frames, queries=points, backward_tracking=True)
         return tracks[0].float().cpu().numpy().swapaxes(0, 1) + 0.5, visible[0].cpu().numpy().T
+
+
+def _is_plain(value: object) -> bool:
+    if isinstance(value, list | tuple):
+        return all(map(_is_plain, value))
+    return value is None or isinstance(value, str | int | float)

@@ -17,7 +17,7 @@ from omni.runtime.arguments import validate_arguments
 if TYPE_CHECKING:
     import torch
 
-__all__ = ["Tracks"]
+__all__ = ["TrackBatch", "Tracks"]
 
 
 class Tracks(TrackData):
@@ -99,3 +99,23 @@ class Tracks(TrackData):
         attributes = {"size": list(self.size), "fps": self.fps}
         dataset = xr.Dataset(self.to_labeled_arrays(), {"xy": ["x", "y"]}, attributes)
         return dataset.set_coords(["frame", "seconds"]).rename(query_points="query")
+
+
+class TrackBatch(list[Tracks]):
+    """A list with the `Tracks` of each video of a batch; see `omni.track_points`."""
+
+    def to_torch(self, device: "torch.device | str" = "cpu") -> "tuple[torch.Tensor, torch.Tensor]":
+        """Return positions (B, T, N, 2) and visibility (B, T, N); see `Tracks.to_torch`.
+
+        Raises:
+            OmniError: The videos differ in their numbers of frames or queries.
+        """
+        import torch
+
+        if len(shapes := {tracks.visible.shape for tracks in self}) != 1:
+            raise OmniError(
+                f"the videos differ in their numbers of queries and frames, {sorted(shapes)}: call "
+                "`to_torch` on each item of the batch"
+            )
+        positions, visible = zip(*(tracks.to_torch(device) for tracks in self), strict=True)
+        return torch.cat(positions), torch.cat(visible)

@@ -5,6 +5,7 @@ import logging
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -117,22 +118,35 @@ def open_media(path: Path, stop: int) -> Media:
     with open(path, "rb") as file:
         if file.read(132)[128:] == b"DICM":
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
-    from omni.io.video.decoding import decode_images, probe_video
+    from omni.io.video.decoding import probe_video
 
     info = probe_video(path, stop)
-
-    def read(frames: range) -> Iterator[np.ndarray]:
-        for image in decode_images(path, frames):
-            yield drop_alpha(image) if image.shape[2] == 4 else image
-
     is_partial = len(info.timeline.times) == stop
-    return Media(path, info.size, info.timeline, read, [path], is_partial, info)
+    return Media(
+        path, info.size, info.timeline, partial(_read_video, path), [path], is_partial, info
+    )
+
+
+def _read_video(path: Path, frames: range) -> Iterator[np.ndarray]:
+    from omni.io.video.decoding import decode_images
+
+    for image in decode_images(path, frames):
+        yield drop_alpha(image) if image.shape[2] == 4 else image
+
+
+def _read_files(files: list[Path], frames: range) -> Iterator[np.ndarray]:
+    return (read_image(files[position]) for position in frames)
 
 
 def _open_sequence(path: Path, files: list[Path]) -> Media:
     numbers = parse_frame_numbers([file.stem for file in files])
     if numbers is None or len(set(numbers)) < len(numbers):
         numbers = list(range(len(files)))
+        _log.warning(
+            "the names in %s have no distinct frame numbers: counting from 0 in the order %s",
+            path,
+            ", ".join(file.name for file in files[:3]) + ", ..." * (len(files) > 3),
+        )
     elif numbers[-1] - numbers[0] >= len(numbers):
         gaps = numbers[-1] - numbers[0] + 1 - len(numbers)
         steps = set(np.diff(numbers).tolist())
@@ -143,9 +157,7 @@ def _open_sequence(path: Path, files: list[Path]) -> Media:
                 gaps,
             )
 
-    def read(frames: range) -> Iterator[np.ndarray]:
-        return (read_image(files[position]) for position in frames)
-
+    read = partial(_read_files, files)
     timeline = Timeline.from_files(numbers, [file.name for file in files])
     return Media(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
 
@@ -158,7 +170,7 @@ def _open_stack(
     read_from: Callable[[Path, range], Iterator[np.ndarray]],
 ) -> Media:
     timeline = Timeline.uniform(count, fps)
-    return Media(path, size, timeline, lambda frames: read_from(path, frames), [path])
+    return Media(path, size, timeline, partial(read_from, path), [path])
 
 
 def _open_animation(path: Path, seconds: np.ndarray) -> Media:
@@ -166,4 +178,4 @@ def _open_animation(path: Path, seconds: np.ndarray) -> Media:
     timeline = Timeline.uniform(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
     timeline = replace(timeline, seconds=seconds if seconds[-1] else timeline.seconds)
     size = first.shape[:2]
-    return Media(path, size, timeline, lambda frames: read_animation(path, frames), [path])
+    return Media(path, size, timeline, partial(read_animation, path), [path])

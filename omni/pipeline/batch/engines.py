@@ -5,7 +5,6 @@ Every engine runs `omni.pipeline.batch.jobs.run_worker`, which claims its own cl
 
 import logging
 import multiprocessing
-import os
 import time
 from collections.abc import Callable
 from contextlib import chdir
@@ -33,6 +32,7 @@ from omni.pipeline.batch.schedulers import (
     wrap_ray_errors,
 )
 from omni.pipeline.state.settings import resolve_settings
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import interruptible
 from omni.storage.layout import RunPaths
@@ -68,7 +68,7 @@ def run_batch(
     """
     runs, resources = Path(runs), resources or Resources()
     check_engine(jobs, engine, address, resources)
-    batch, cores = read_batch(runs), os.cpu_count() or 1
+    batch, cores = read_batch(runs), count_usable_cores()
     local_cpus = resources.cpus if engine == "local" else None
     jobs = min(jobs or max(1, cores // (local_cpus or 2)), len(batch.clips))
     _prefetch_weights(batch)

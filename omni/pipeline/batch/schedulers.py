@@ -1,7 +1,6 @@
 """Request resources from Ray and Slurm, and explain why their jobs wait or fail."""
 
 import logging
-import os
 import re
 import shutil
 import subprocess
@@ -13,6 +12,7 @@ from typing import Any, Literal, get_args
 
 from omni.errors import OmniError, reject_options
 from omni.pipeline.batch.resources import Resources
+from omni.runtime.cores import count_usable_cores
 
 __all__ = [
     "Engine",
@@ -192,7 +192,7 @@ def plan_slurm_jobs(jobs: int, resources: Resources, device: str) -> dict[str, A
             partition=resources.partition,
         )
         log.warning("Slurm (srun) was not found: the jobs run on this machine")
-        threads = resources.cpus or max(1, (os.cpu_count() or 1) // jobs)
+        threads = resources.cpus or max(1, count_usable_cores() // jobs)
     else:
         threads = resources.cpus or SLURM_DEFAULT_CPUS
         log.info("each Slurm job requests %d CPUs, %d GPUs, %d minutes", threads, gpus, minutes)

@@ -4,6 +4,7 @@ The saved copy lets the run be resumed, reopened and edited like the run of any 
 """
 
 import hashlib
+import logging
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -17,6 +18,8 @@ from omni.pipeline.inputs.video import default_folder
 from omni.runtime.files import atomic_path, make_folder, remove
 
 __all__ = ["VideoData", "convert_frames", "locate_video"]
+
+log = logging.getLogger(__name__)
 
 VideoData = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch.Tensor]
 """A video file, folder of frames or pattern, or frames for `convert_frames`."""
@@ -72,7 +75,7 @@ def convert_frames(video: object) -> np.ndarray:
         keeps its precision and is read like any video of high bit depth.
 
     Raises:
-        OmniError: The type or shape is unsupported, or a value is not finite.
+        OmniError: The type or shape is unsupported or ambiguous, or a value is not finite.
     """
     expected = "give a path, or at least 2 frames of shape (T, H, W, 3), (T, 3, H, W) or (T, H, W)"
     try:
@@ -85,6 +88,7 @@ def convert_frames(video: object) -> np.ndarray:
     if frames.ndim == 5 and len(frames) == 1:
         frames = frames[0]
     if frames.ndim == 4 and frames.shape[3] not in _CHANNEL_COUNTS:
+        _check_time_axis(shape)
         frames = np.moveaxis(frames, 1, 3)
     has_layout = frames.ndim == 3 or (frames.ndim == 4 and frames.shape[3] in _CHANNEL_COUNTS)
     # The minimum size also rejects a single (H, W, 3) image.
@@ -93,6 +97,21 @@ def convert_frames(video: object) -> np.ndarray:
     if frames.dtype not in (np.uint8, np.uint16):
         frames = _restore_8_bits(frames)
     return np.ascontiguousarray(frames)
+
+
+def _check_time_axis(shape: tuple[int, ...]) -> None:
+    """Refuse or announce a shape (..., T, C, H, W) that may be (3, T, H, W), as in video models."""
+    first, second = shape[-4:-2]
+    advice = "move the channels last, to (T, H, W, C)"
+    if first != 3 or second == 1:
+        return
+    if second != 3:
+        raise OmniError(
+            f"the video of shape {shape} seems to have 3 channels before {second} frames: {advice}"
+        )
+    log.warning(
+        "reading the video of shape %s as (T, 3, H, W). If it is (3, T, H, W), %s", shape, advice
+    )
 
 
 def _to_numpy(value: object) -> np.ndarray:

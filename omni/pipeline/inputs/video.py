@@ -113,6 +113,7 @@ def open_inputs(
             f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
             "another folder with -o, or delete the existing run folder"
         )
+    _warn_if_time_is_last(source)
     check_output_frame(config, source.num_frames)
     points = queries
     if isinstance(points, Path | str):
@@ -191,3 +192,14 @@ def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSou
     if record.get("fingerprint", source.fingerprint) != source.fingerprint:
         raise OmniError(f"{path} is not the video of {folder}: give the original with --video")
     return source
+
+
+def _warn_if_time_is_last(source: VideoSource) -> None:
+    """Announce the axis order of an array whose frames are so narrow that it may be (H, W, T)."""
+    shape = len(source.media), *source.size
+    if source.path.suffix.lower() in (".npy", ".npz") and shape[2] < min(shape[:2]):
+        log.warning(
+            "reading the array as %d frames of height %d and width %d. If its last axis is time, "
+            "as in MATLAB, move that axis first",
+            *shape,
+        )

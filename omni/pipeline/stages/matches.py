@@ -131,7 +131,7 @@ def import_matches(
     Args:
         run: Open run or run folder.
         matches: Tracks to import; see `Matches`.
-        tracker: Tracker to call instead, unless the run already has its tracks.
+        tracker: Tracker to call instead, unless the run has the tracks of its `cache_key`.
         layout: How to read `matches`.
         video: Source video, whose frames the tracker receives.
 

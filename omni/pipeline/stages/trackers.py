@@ -3,17 +3,16 @@
 Shapes: N queries, T frames.
 """
 
-import inspect
 import pkgutil
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import numpy as np
 import torch
@@ -27,6 +26,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.runtime.files import remove
 from omni.runtime.hashing import digest
+from omni.runtime.isolation import as_caller
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
@@ -48,6 +48,9 @@ Tracker = Callable[[np.ndarray, np.ndarray], Any]
 pixels. `tracks` are (N, T, 2) positions (x, y) in the same pixels, before and after the queries,
 and `visible` (N, T) holds flags or probabilities. Both may be arrays or tensors, or a `Tracks` may
 be returned instead. The center of the top-left pixel is (0.5, 0.5).
+
+Its results are reused only if it has an attribute `cache_key`, a string that changes whenever its
+code, weights or settings do.
 """
 
 ENTRY_POINT_GROUP = "omni.trackers"
@@ -115,22 +118,13 @@ def describe_tracker(tracker: Tracker) -> str:
 
 
 def hash_tracker_inputs(tracker: Tracker, store: Store, config: Config) -> str:
-    """Hash what is known to determine the result of `run_tracker`.
+    """Hash what determines the result of `run_tracker`.
 
-    A tracker is identified by its code, its simple parameters and its `cache_key`, if it has one.
+    Nothing that can be inspected identifies a model, whose weights may be in any file or variable.
+    So a tracker without a `cache_key` gets a new hash each time, and its tracks are never reused.
     """
-    values: list[Any] = []
-    while isinstance(tracker, partial):
-        values, tracker = [*values, *tracker.args, *tracker.keywords.values()], tracker.func
-    code = getattr(tracker, "__code__", None) or getattr(tracker.__call__, "__code__", None)  # type: ignore[operator]
-    with suppress(TypeError, ValueError):
-        values += inspect.getclosurevars(tracker).nonlocals.values()
-    # Integer attributes are left out because they often count calls.
-    values += [v for v in getattr(tracker, "__dict__", {}).values() if type(v) is not int]
-    if code is not None:
-        values += [code.co_code.hex(), *code.co_names, *code.co_consts]
-    simple = [value for value in values if isinstance(value, str | int | float)]
-    identity = describe_tracker(tracker), simple, str(getattr(tracker, "cache_key", ""))
+    stated = getattr(tracker, "cache_key", None)
+    identity = describe_tracker(tracker), uuid4().hex if stated is None else str(stated)
     frames = store.manifest["stages"]["frames"]["key"]
     return digest(identity, frames, config.seed, config.sampling.num_tracks)
 
@@ -216,7 +210,8 @@ def _call_tracker(
     """Call a tracker and check its result; return one array (N, T, 3) of x, y and visibility."""
     name, video = describe_tracker(tracker), read()
     try:
-        result = tracker(video, queries.copy())
+        with as_caller():
+            result = tracker(video, queries.copy())
     except Exception as error:  # the user's code can raise anything
         raise OmniError(
             f"{name} failed on {len(queries)} queries in a video of shape {video.shape} "

@@ -12,7 +12,7 @@ from omni.config import Config
 from omni.field.training.sampling import count_rays
 from omni.io.video.source import VideoSource
 from omni.pipeline.run import Run
-from omni.preprocess.parallel import worker_count
+from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
 from omni.runtime.executor import Executor
 from omni.runtime.memory import available_memory
@@ -117,7 +117,7 @@ def _process_window(
 def _count_jobs(pending: int, window_bytes: int) -> int:
     """Choose how many of the `pending` windows this machine's CPU processes at once."""
     cores = jobs = count_threads()
-    if cores == worker_count(0):  # no limit was asked for
+    if cores == count_usable_cores():  # no limit was asked for
         # Three windows that share two cores finish sooner than two and then one.
         balanced = (n for n in range(cores, 2 * cores) if not 0 < pending % n < cores)
         jobs = next(balanced, cores)

@@ -4,11 +4,10 @@ import logging
 from collections.abc import Sequence
 from pathlib import Path
 
-import torch
-
 from omni.config import Config, load_config, preset_for
 from omni.errors import OmniError
 from omni.runtime.device import choose_device
+from omni.runtime.threads import set_torch_threads
 from omni.storage.layout import RunPaths
 
 __all__ = ["apply_thread_limit", "inference_device", "resolve_settings"]
@@ -17,9 +16,9 @@ log = logging.getLogger(__name__)
 
 
 def apply_thread_limit(config: Config) -> None:
-    """Limit torch to `config.threads` CPU threads, unless that setting is 0."""
+    """Limit torch to `config.threads` CPU threads, if not 0, until the public call ends."""
     if config.threads:
-        torch.set_num_threads(config.threads)
+        set_torch_threads(config.threads)
 
 
 def inference_device(config: Config, requested: str | None = None) -> str:

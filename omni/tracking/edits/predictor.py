@@ -3,9 +3,10 @@
 Shapes: N queries, M requested times.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import numpy as np
 
@@ -13,6 +14,7 @@ from omni.correspondences.interface import Selection
 from omni.field.motion import MotionField
 from omni.geometry.tracks import check_times
 from omni.io.tracks.api import Tracks
+from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
 from omni.tracking.edits.corrections import Corrections, Edit, Query
 from omni.tracking.edits.pin_influence import ControlPoints
@@ -22,6 +24,7 @@ from omni.tracking.predictor import TrackPredictor
 __all__ = ["CorrectedPredictor"]
 
 
+@isolate_methods()
 class CorrectedPredictor:
     """Wraps a predictor, so that its tracks respect manual edits. This is `Run.predictor`.
 
@@ -30,6 +33,8 @@ class CorrectedPredictor:
         field: The fitted field, or None.
         corrections: The edits. Defaults to none.
         dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of grids.
+        reopen: Picklable function that makes this predictor again. A pickle or a copy consists of
+            it and the edits, and not of the files that the trackers have loaded.
 
     Attributes:
         uncorrected: The predictor that `tracks` calls.
@@ -45,18 +50,26 @@ class CorrectedPredictor:
         field: MotionField | None,
         corrections: Corrections | None = None,
         dense: TrackPredictor | None = None,
+        reopen: "Callable[[], CorrectedPredictor] | None" = None,
     ):
         self.sparse, self.field, self.corrections = sparse, field, corrections or Corrections()
         self.region, self.rules, self.scene = sparse.store.region, sparse.rules, sparse.rules.scene
         self.flow_graph, self.uncorrected = self.scene.flow_graph, dense or sparse
         self._dense, self._solver = dense, partial(track_through_pins, sparse)
+        self._reopen = reopen
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Describe how to make this predictor again."""
+        if self._reopen is None:
+            return super().__reduce__()
+        return _restore, (self._reopen, self.corrections.edits)
 
     def with_corrections(self, edits: Sequence[Edit]) -> "CorrectedPredictor":
         """Return a predictor with other edits, which reuses the pinned tracks that remain."""
         if tuple(edits) == self.corrections.edits:
             return self
         corrections = replace(self.corrections, edits=tuple(edits))
-        return CorrectedPredictor(self.sparse, self.field, corrections, self._dense)
+        return CorrectedPredictor(self.sparse, self.field, corrections, self._dense, self._reopen)
 
     def tracks(
         self,
@@ -91,3 +104,7 @@ class CorrectedPredictor:
     def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
         """Call `TrackPredictor.select`. Correct a warp of its result by `control_points`."""
         return self.sparse.select(query_points, progress)
+
+
+def _restore(reopen: Callable[[], CorrectedPredictor], edits: Sequence[Edit]) -> CorrectedPredictor:
+    return reopen().with_corrections(edits)

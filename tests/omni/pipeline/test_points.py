@@ -87,3 +87,32 @@ def test_every_public_name_can_be_imported():
     assert {"optimize", "fit", "Run"} <= set(dir(omni))
     for name in omni.__all__:
         assert getattr(omni, name).__name__ == name
+
+
+def track_quickly(video, queries):
+    return omni.track_points(video, queries, "txy", False, config="draft", overrides=SETTINGS)
+
+
+def test_a_batch_gives_the_tracks_of_each_video():
+    videos = torch.tensor(np.stack([VIDEO, VIDEO[::-1]])).permute(0, 1, 4, 2, 3)
+    queries = torch.tensor([[[0, 40, 30]], [[0, 60, 50]]])
+    positions, visible = track_quickly(videos, queries).to_torch()
+    assert positions.shape == (2, 3, 1, 2) and visible.shape == (2, 3, 1)
+    np.testing.assert_allclose(positions[:, 2, 0], [[36, 28], [64, 52]], atol=1)
+    with pytest.raises(omni.OmniError, match="2 sets of queries for 3 video"):
+        track_quickly([VIDEO] * 3, queries)
+
+
+def test_the_videos_of_a_list_may_differ_in_length_and_queries(tmp_path):
+    np.save(tmp_path / "short.npy", VIDEO[:2])
+    batch = track_quickly([VIDEO, VIDEO[:2]], [[[0, 40, 30]], [[0, 40, 30], [1, 60, 50]]])
+    assert [tracks.visible.shape for tracks in batch] == [(1, 3), (2, 2)]
+    with pytest.raises(omni.OmniError, match="each item"):
+        batch.to_torch()
+    with pytest.raises(omni.OmniError, match="video 1 of the batch: .*missing.mp4"):
+        track_quickly([tmp_path / "short.npy", "missing.mp4"], [[0, 40, 30]])
+
+
+def test_a_cluster_is_not_given_a_temporary_folder():
+    with pytest.raises(omni.OmniError, match="omni.optimize"):
+        omni.track_points(VIDEO, cluster=omni.Cluster("slurm"))

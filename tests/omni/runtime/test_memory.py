@@ -68,7 +68,7 @@ def cgroup_v1_files(folder, limit, used, **stat):
 def test_available_memory_respects_cgroup_limits(monkeypatch, files, expected):
     machine = SimpleNamespace(available=20 * GIB)
     monkeypatch.setattr(memory.psutil, "virtual_memory", lambda: machine)
-    monkeypatch.setattr(memory, "_read_text", lambda path: files.get(Path(path).as_posix(), ""))
+    monkeypatch.setattr(Path, "read_text", lambda path, **_: files.get(path.as_posix(), ""))
     assert available_memory() == expected
 
 

@@ -28,6 +28,11 @@ def fail():
     raise OmniError("bad input")
 
 
+def crash():
+    os.write(2, b"libfoo: corrupt table")
+    os.abort()
+
+
 def save_when_canceled(path):
     path.write_text("running")
     while not is_canceled():
@@ -63,6 +68,12 @@ def test_results_messages_errors_and_a_crash_reach_the_caller(workers, caplog):
         workers.call(fail)
     with pytest.raises(OmniError, match="code 9"):
         workers.call(os._exit, 9)
+
+
+def test_a_native_crash_is_quoted_and_not_blamed_on_memory(workers):
+    with pytest.raises(OmniError, match="libfoo: corrupt table.* in crash") as raised:
+        workers.call(crash)
+    assert "memory" not in str(raised.value)
 
 
 def test_an_interrupt_waits_until_the_worker_has_saved(workers, tmp_path):

@@ -4,6 +4,8 @@ Color models of foreground and background (GrabCut, Rother et al., 2004) are com
 coarse mask by edge-aware weighted least squares smoothing (Farbman et al., 2008).
 """
 
+from concurrent.futures import ThreadPoolExecutor
+
 import cv2
 import numpy as np
 from scipy.sparse.linalg import LinearOperator, cg
@@ -101,9 +103,11 @@ def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     if not MIN_COLOR_SAMPLES <= region.sum() <= region.size - MIN_COLOR_SAMPLES:
         return np.zeros_like(logits)
     background, foreground = np.zeros((1, 65)), np.zeros((1, 65))
-    cv2.setRNGSeed(0)
-    # With zero iterations, GrabCut only fits the mixtures.
-    cv2.grabCut(samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK)
+    # With zero iterations, GrabCut only fits the mixtures. It draws from its thread's generator,
+    # whose state cannot be saved. That of a new thread is always the same, and is not the caller's.
+    arguments = samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(lambda: cv2.grabCut(*arguments)).result()
     levels = (np.arange(NUM_COLOR_BINS) + 0.5) * (256 / NUM_COLOR_BINS)
     colors = np.stack(np.meshgrid(levels, levels, levels, indexing="ij"), -1).reshape(-1, 3)
     ratio = np.log(

@@ -77,7 +77,7 @@ def initialize_field(
         The field and the uint8 pseudo-depth (T, h, w) of every pixel, on that device.
     """
     size = frames.shape[1], frames.shape[2]
-    torch.manual_seed(config.seed)
+    torch.default_generator.manual_seed(config.seed)  # `torch.manual_seed` would reseed GPUs too
     pseudo_depth = estimate_pseudo_depth(tracks, frames, objects, config)
     bijection = _make_bijection(pseudo_depth, size, config).to(device)
     depth = torch.from_numpy(pseudo_depth.depth).to(device)

@@ -212,6 +212,7 @@ def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypa
             raise RuntimeError("out of memory")
         return true_tracks(queries)
 
+    tracker.cache_key = "first"
     with pytest.raises(OmniError, match="RuntimeError: out of memory"):
         import_matches(run, tracker=tracker)
     for _ in range(2):
@@ -221,6 +222,22 @@ def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypa
     assert not list(run.store.folder.glob("tracker-*"))
     import_matches(run, "none", tracker)
     assert len(calls) == 7
+    tracker.cache_key = "second"
+    import_matches(run, tracker=tracker)
+    assert len(calls) == 10
+
+
+def test_the_tracks_of_another_model_are_never_reused(run):
+    model = {"offset": 0.0}  # a change that the function does not show
+
+    def tracker(video, queries):
+        tracks, visible = true_tracks(queries)
+        return tracks + model["offset"], visible
+
+    import_matches(run, tracker=tracker)
+    first, model["offset"] = run.state.load_matches().tracks, 0.25
+    import_matches(run, tracker=tracker)
+    assert np.nanmedian(run.state.load_matches().tracks - first) == pytest.approx(0.25, abs=1e-3)
 
 
 def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):

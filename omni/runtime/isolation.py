@@ -1,0 +1,210 @@
+"""The boundary of the public API, at which omni's global state replaces that of its caller.
+
+Within a public call, torch and NumPy have their default modes. After it, and between the items of
+an iterator that it returns, the caller has its own modes, random numbers and thread count back.
+Only the outermost call does this, so public functions can call each other cheaply.
+"""
+
+import functools
+import inspect
+import os
+import sys
+import threading
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from contextvars import ContextVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+
+import numpy as np
+
+from omni.runtime.cores import count_usable_cores
+from omni.runtime.threads import no_background_tasks, torch_threads
+
+__all__ = ["as_caller", "isolate", "isolate_methods"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+_Class = TypeVar("_Class", bound=type)
+
+_AUTOCAST_DEVICES = "cpu", "cuda", "mps"
+
+
+class _ThreadModes(NamedTuple):
+    """The state of which each thread has its own. The defaults are those of the libraries."""
+
+    gradients: bool = True
+    inference: bool = False
+    autocast: tuple[str, ...] = ()
+    device: str = "cpu"
+    float_errors: Any = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
+
+    @classmethod
+    def read(cls) -> "_ThreadModes":
+        import torch
+
+        autocast = tuple(filter(torch.is_autocast_enabled, _AUTOCAST_DEVICES))
+        device = str(torch.empty(0).device)  # older versions of `get_default_device` miss `with`
+        gradients, inference = torch.is_grad_enabled(), torch.is_inference_mode_enabled()
+        return cls(gradients, inference, autocast, device, np.geterr())
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        import torch
+
+        current = self.read()
+        with ExitStack() as stack:
+            if self.inference != current.inference:
+                stack.enter_context(torch.inference_mode(self.inference))
+            stack.enter_context(torch.set_grad_enabled(self.gradients))
+            for device in set(self.autocast) ^ set(current.autocast):
+                stack.callback(torch.set_autocast_enabled, device, device in current.autocast)
+                torch.set_autocast_enabled(device, device in self.autocast)
+            if self.device != current.device:  # this mode slows every operation
+                stack.enter_context(torch.device(self.device))
+            stack.enter_context(np.errstate(**self.float_errors))
+            yield
+
+
+class _ProcessState:
+    """The state that threads share. The first of concurrent calls saves it, the last restores."""
+
+    def __init__(self) -> None:
+        self._lock, self._calls, self._restore = threading.Lock(), 0, ExitStack()
+
+    def __enter__(self) -> None:
+        with self._lock:
+            if not self._calls:
+                self._replace()
+            self._calls += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._calls -= 1
+            if not self._calls:
+                self._restore.close()
+
+    def renew_lock(self) -> None:
+        """Replace the lock, which a thread that a fork has left behind may hold."""
+        self._lock = threading.Lock()
+
+    def _replace(self) -> None:
+        import torch
+
+        # Layers draw their initial weights from the CPU's generator. Nothing uses that of a GPU.
+        self._restore.callback(torch.set_rng_state, torch.get_rng_state())
+        try:
+            precision = torch.get_float32_matmul_precision()
+        except RuntimeError:  # the caller has set it for single backends
+            precision = "highest"
+        settings: list[tuple[Callable[[Any], None], object, object]] = [
+            (torch.set_default_dtype, torch.get_default_dtype(), torch.float32),
+            # With fewer bits, positions would be rounded to about a pixel.
+            (torch.set_float32_matmul_precision, precision, "highest"),
+            # On a GPU, the gradient of `grid_sample` has no deterministic algorithm.
+            (torch.set_deterministic_debug_mode, torch.get_deterministic_debug_mode(), 0),
+        ]
+        for change, current, default in settings:
+            if current != default:
+                self._restore.callback(change, current)
+                change(default)
+
+
+_process_state = _ProcessState()
+_caller: ContextVar[_ThreadModes | None] = ContextVar("caller", default=None)
+"""The modes of the caller of the outermost public call, or None outside of one."""
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_process_state.renew_lock)
+
+
+def isolate(function: Callable[P, R], differentiable: bool = False) -> Callable[P, R]:
+    """Decorate a public function so that it neither depends on nor changes global state.
+
+    The call uses the `max_threads` of an argument that has them, as a `Run` does. Otherwise it uses
+    the caller's number of torch threads, up to the usable cores.
+
+    Args:
+        function: Function or method. It may return an iterator, also as an item of a tuple.
+        differentiable: Whether the caller's gradient mode stays in effect.
+    """
+
+    @functools.wraps(function)
+    def isolated(*args: P.args, **kwargs: P.kwargs) -> R:
+        # Functions that need no torch, such as `load_config`, must not spend seconds importing it.
+        if _caller.get() is not None or "torch" not in sys.modules:
+            return function(*args, **kwargs)
+        limits = (getattr(value, "max_threads", 0) for value in (*args, *kwargs.values()))
+        threads = next(filter(None, limits), 0)
+        with _own_state(threads, differentiable):
+            result = function(*args, **kwargs)
+        return cast(R, _isolate_iterators(result, threads))
+
+    return isolated
+
+
+def isolate_methods(differentiable: bool = False) -> Callable[[_Class], _Class]:
+    """Return a decorator that applies `isolate` to the public methods and properties of a class."""
+
+    def decorate(cls: _Class) -> _Class:
+        for name, member in list(vars(cls).items()):
+            if name.startswith("_"):
+                continue
+            if inspect.isfunction(member):
+                setattr(cls, name, isolate(member, differentiable))
+            elif isinstance(member, property) and member.fget:
+                setattr(cls, name, member.getter(isolate(member.fget, differentiable)))
+            elif isinstance(member, classmethod):
+                setattr(cls, name, classmethod(isolate(member.__func__, differentiable)))
+        return cls
+
+    return decorate
+
+
+@contextmanager
+def as_caller() -> Iterator[None]:
+    """Return to the caller's state within the block, to run code that the caller has passed in."""
+    with ExitStack() as stack:
+        if (modes := _caller.get()) is not None:
+            stack.callback(_caller.reset, _caller.set(None))
+            _process_state.__exit__()
+            stack.callback(_process_state.__enter__)
+            stack.enter_context(modes.applied())
+        yield
+
+
+@contextmanager
+def _own_state(threads: int, differentiable: bool = False) -> Iterator[None]:
+    import torch
+
+    caller = _ThreadModes.read()
+    # Inference mode always ends here, because a later call may differentiate what this one loads.
+    modes = _ThreadModes(gradients=caller.gradients or not differentiable)
+    threads = threads or min(torch.get_num_threads(), count_usable_cores())
+    token = _caller.set(caller)
+    try:
+        with _process_state, modes.applied(), torch_threads(threads):
+            yield
+    finally:
+        _caller.reset(token)
+
+
+def _isolate_iterators(result: object, threads: int) -> object:
+    if type(result) is tuple:
+        return tuple(_isolate_iterators(part, threads) for part in result)
+    return _iterate(result, threads) if isinstance(result, Iterator) else result
+
+
+def _iterate(items: Iterator[R], threads: int) -> Iterator[R]:
+    """Compute each item in omni's state, and yield it in that of the consumer."""
+    try:
+        while True:
+            with _own_state(threads) if _caller.get() is None else nullcontext():
+                try:
+                    with no_background_tasks():
+                        item = next(items)
+                except StopIteration:
+                    return
+            yield item
+    finally:
+        if isinstance(items, Generator):
+            items.close()
