@@ -4,6 +4,7 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeAlias
 
 import torch
 
@@ -26,7 +27,7 @@ __all__ = ["Request", "Video", "open_requested_video"]
 
 log = logging.getLogger(__name__)
 
-Video = VideoData | Run
+Video: TypeAlias = VideoData | Run
 """A video file, folder of frames or pattern, frames in memory, or the video of a run."""
 
 
