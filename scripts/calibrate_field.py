@@ -25,7 +25,7 @@ from omni.tracking.trackers import interpolated
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""
 
-ONE_SIGMA, TWO_SIGMAS = (1, 0.683), (2, 0.9)
+ONE_SIGMA, TWO_SIGMAS = (1, 0.683), (2, 0.95)
 """Multiples of sigma, and the fractions of the errors that they should cover. Errors have heavy
 tails, so no sigma meets both. The default tracks, whose error bars users report, get the larger."""
 

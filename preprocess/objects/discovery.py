@@ -178,7 +178,7 @@ def _follow_proposal(segmenter: Segmenter, proposal: Proposal, keys: list[int]) 
 
 def _is_lasting(masks: KeyMasks) -> bool:
     """Return whether an object is visible in most key frames."""
-    return sum(mask.any() for mask in masks.values()) > len(masks) / 2
+    return sum(bool(mask.any()) for mask in masks.values()) > len(masks) / 2
 
 
 def _is_supported(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> bool:

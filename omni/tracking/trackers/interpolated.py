@@ -67,7 +67,7 @@ VISIBLE_SUPPORT = 0.45
 SUPPORT_SOFTNESS = 0.12
 """Scale of the logistic function that turns the support into a probability."""
 
-SIGMA_COEFFICIENTS = (0.97, 0.33, 0.42, 0.38, 0.06, 0.38)
+SIGMA_COEFFICIENTS = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
 """Factor and exponents of sigma as a product of `_Frames.terms`. They are fitted to generated clips
 by `scripts/calibrate_field.py`."""
 

@@ -144,9 +144,9 @@ def test_tracks_that_were_seen_elsewhere_with_a_point_are_other_points(relink, f
     assert ((confidence[:, -1] > 0.5) == found).all()
 
 
-def test_nothing_is_redetected_within_twelve_frames_of_a_sighting(relink):
+def test_nothing_is_redetected_within_sixteen_frames_of_a_sighting(relink):
     _, confidence = relink(Square((56, 48), range(6, 31)), probes=FRAMES)
-    assert ((confidence > 0.5) == (FRAMES > 3 + 12)).all()
+    assert ((confidence > 0.5) == (FRAMES > 3 + 16)).all()
 
 
 @pytest.mark.parametrize("drift_px, kept", [(2.5, True), (10, False)])
