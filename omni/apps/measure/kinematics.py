@@ -30,8 +30,8 @@ ANGLE_SIGN_SIGMAS = 4.0
 """Deviation from a straight line, in standard errors, that determines the sign of an angle."""
 
 CUTOFF_HEADROOM = 1.6
-"""Factor applied to the result of `find_lowest_cutoff`, which also removes some real motion, because
-sigma covers the heavy tails of the errors and so exceeds their typical size."""
+"""Factor applied to the result of `find_lowest_cutoff`. That also removes some real motion, because
+sigma covers the heavy tails of the errors, and so exceeds their typical size."""
 
 
 @dataclass(frozen=True)
