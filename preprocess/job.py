@@ -31,6 +31,7 @@ from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
+from omni.preprocess.sensor_pattern import remove_sensor_pattern
 from omni.preprocess.shots import find_cuts
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
@@ -113,8 +114,8 @@ class Job:
 
     @cached_property
     def enhanced_source(self) -> VideoSource:
-        """The video with its contrast enhanced, if it is too dark or flat to track."""
-        return self.source.contrast_enhanced()
+        """The video with its contrast enhanced and its sensor pattern removed, where needed."""
+        return remove_sensor_pattern(self.source.contrast_enhanced())
 
     def _select_provider(self) -> FlowProvider | None:
         """Load the flow provider, or return None if the stored flow can be reused."""

@@ -22,6 +22,7 @@ from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
+from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.job import Job
@@ -156,7 +157,7 @@ def write_flow(job: Job) -> None:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
             )
-            priors = background, shots, _load_draft_flows(job)
+            priors = background, OutlineMotion(job.store.frames), shots, _load_draft_flows(job)
             remote = None
             if job.cluster:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)

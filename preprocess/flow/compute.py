@@ -9,6 +9,7 @@ from tqdm import tqdm
 
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import composition_path
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow
@@ -37,6 +38,7 @@ def compute_flows(
     stage: Stage,
     bar: tqdm,
     background: StaticBackground | None = None,
+    outlines: OutlineMotion | None = None,
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
     originals: np.ndarray | None = None,
@@ -55,6 +57,7 @@ def compute_flows(
         stage: Stage that receives the flow and records progress.
         bar: Progress bar, advanced once per pair.
         background: If given, the flow of static pixels is set to zero.
+        outlines: If given, regions of one color get the motion of their outlines.
         shots: `(T,)` shot ID of each frame, or None for a single shot.
         draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
             `DisFlow`, and other providers ignore them.
@@ -64,12 +67,16 @@ def compute_flows(
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
+    def compose_shorter_flows(source: int, target: int) -> np.ndarray | None:
+        steps = list(pairwise(composition_path(source, target, index, shots)))
+        if len(steps) == 1:
+            return None
+        step_flows = (decode_flow(flow[index[step]]) for step in steps)
+        return reduce(compose, (upsample_map(step_flow, size) for step_flow in step_flows))
+
     def prepare_pair(k: int) -> ImagePair:
         source, target = map(int, pairs[k])
-        flow_init, steps = None, list(pairwise(composition_path(source, target, index, shots)))
-        if len(steps) > 1:
-            step_flows = (decode_flow(flow[index[step]]) for step in steps)
-            flow_init = reduce(compose, (upsample_map(step_flow, size) for step_flow in step_flows))
+        if (flow_init := compose_shorter_flows(source, target)) is not None:
             flow_init = resize_flow(flow_init, frames.shape[1:3])
         first, second = np.asarray(frames[source]), np.asarray(frames[target])
         if getattr(provider, "handles_exposure", False):
@@ -94,10 +101,14 @@ def compute_flows(
             ]
             estimated = list(chain.from_iterable(remote.map(_estimate, batches)))
         for k, values in zip(group, estimated, strict=True):
-            stored = resize_flow(values, size)
+            source, target = pairs[k].tolist()
+            stored = measured = resize_flow(values, size)
             if background is not None:
-                source, target = pairs[k].tolist()
                 stored = background.zero_static_flow(source, target, stored)
+            if outlines is not None and outlines.has_regions(source):
+                composed = compose_shorter_flows(source, target)
+                guess = measured if composed is None else composed
+                stored = outlines.fill_flat_regions(source, target, stored, guess)
             flow[k] = encode_flow(stored)
 
     source = remote or provider

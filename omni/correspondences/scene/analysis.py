@@ -10,6 +10,7 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.scene.reconstruction import ReconstructionCache
 from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.preprocess.flat_regions import find_flat_regions
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.preprocess.static_overlay import find_overlay
 from omni.storage.store import Store
@@ -65,6 +66,17 @@ class SceneAnalysis:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
         mask = find_overlay(self.store.frames)
         return np.zeros(self.store.size, bool) if mask is None else mask
+
+    def is_flat(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the positions (N, 2) in `frames` (N,) that are in flat regions."""
+        flat = np.zeros(len(xy), bool)
+        columns, rows = xy.astype(int).clip(0, np.subtract(self.store.size[::-1], 1)).T
+        for t in np.unique(frames):
+            mask = np.zeros(self.store.size, bool)
+            for region in find_flat_regions(self.store.frames[t]):
+                mask[region.pixels[:, 1], region.pixels[:, 0]] = True
+            flat |= (frames == t) & mask[rows, columns]
+        return flat
 
     @cached_property
     def _contrast(self) -> np.ndarray:

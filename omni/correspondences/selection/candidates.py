@@ -74,6 +74,10 @@ of the longest training clips; over hundreds of frames, even good candidates dri
 MAX_DISTANCE_PX = 20.0
 """Value at which distance features are clamped, which is also the error of a lost chain."""
 
+MAX_FLAT_DISTANCE_PX = 1.0
+"""Mean distance from the reliable part of a chain in a flat region, beyond which the screen-fixed
+and static-scene candidates are invalid."""
+
 LOG_OFFSET_PX = 0.1
 """Added to a distance to keep its logarithm finite. Changing it requires retraining."""
 
@@ -154,6 +158,7 @@ def gather_candidates(
     neighbors: Neighbors,
     frames: np.ndarray,
     reconstructions: ReconstructionCache,
+    flat: np.ndarray,
 ) -> Candidates:
     """Assemble the candidates of N points.
 
@@ -163,6 +168,7 @@ def gather_candidates(
         neighbors: Nodes around each point.
         frames: (N,) query frames.
         reconstructions: Static scene and global motion of the video.
+        flat: (N,) mask of the queries in a flat region; see `omni.preprocess.flat_regions`.
     """
     camera, shots = reconstructions.motion, reconstructions.shots
     count, scale = len(frames), min(camera.size) / REFERENCE_SIDE_PX
@@ -187,11 +193,17 @@ def gather_candidates(
     )
     weights = frame_weights(all_xy, camera.size) * (shots == shots[frames, None])
     zeros = np.zeros((count, len(direct), 2), np.float32)
+    # Inside a flat region, a position that stays behind keeps its color and looks perfect to the
+    # network. The chain follows the region's outline, so it is the only evidence.
+    verified = reliable * weights
+    distance = length(np.stack(xy, 2) - own.xy[:, :, None]) / scale
+    excess = np.einsum("ntk,nt->nk", distance - MAX_FLAT_DISTANCE_PX, verified)
+    refuted = flat[:, None] & (excess > 0)
     return Candidates(
         xy=all_xy,
         features=np.concatenate([np.stack(features, 2), node_features], 2),
         source=np.array(sources + (NODE,) * node_xy.shape[2]),
-        valid=np.concatenate([np.ones((count, len(direct)), bool), neighbors.valid], 1),
+        valid=np.concatenate([~refuted, neighbors.valid], 1),
         offset=np.concatenate([zeros, neighbors.offset], 1),
         contrast=np.concatenate([zeros, neighbors.contrast], 1),
         similarity=similarity,

@@ -90,6 +90,7 @@ def _chain_and_gather(
     start_xy = np.concatenate([xy, grid[nodes % len(grid)]])
     chains = chain_flows(scene.flow_graph, start_frames, start_xy, report_chaining).split(count)
     own_tracks, node_tracks = (SourceTracks.from_chains(part, scene.camera) for part in chains)
+    flat = scene.is_flat(frames, xy)
     batch_size = _count_points(scene, MAX_CANDIDATE_POSITIONS, len(SOURCES) + NUM_NEIGHBORS)
     for rows in chunk_slices(count, batch_size):
         candidates = gather_candidates(
@@ -98,6 +99,7 @@ def _chain_and_gather(
             neighbors.subset(rows),
             frames[rows],
             scene.reconstructions,
+            flat[rows],
         )
         yield candidates, compute_candidate_features(candidates, video)
         report_scoring(len(candidates.xy) / count)

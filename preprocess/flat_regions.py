@@ -1,0 +1,127 @@
+"""Find regions of one color that a sharp outline encloses, as in simulators and cartoons.
+
+Nothing changes inside such a region when it moves, so only its outline shows the motion. Walls and
+sky are not included: they are bounded by the frame, and their edges belong to what is in front.
+
+Positions are array indices (column, row) in processing pixels.
+"""
+
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from scipy.ndimage import gaussian_filter1d
+
+from omni.geometry.coords import length
+
+__all__ = ["FlatRegion", "find_flat_regions"]
+
+MAX_GRADIENT = 1.0
+"""Largest color gradient of a flat pixel after denoising, in gray levels per pixel."""
+
+COLOR_TOLERANCE_GRAY_LEVELS = 10
+"""Largest difference from the color of a region, in any channel."""
+
+MIN_FLAT_PIXELS = 40
+"""Smallest flat area. Flow spans smaller ones by itself."""
+
+MIN_FLAT_FRACTION = 0.8
+"""Fraction of a region, apart from its rim, that must be flat."""
+
+RIM_PX = 4
+"""Width of the band inside the outline that blur and ringing affect."""
+
+MIN_EDGE_GRAY_LEVELS = 20
+"""Smallest color difference across the outline."""
+
+MIN_EDGE_FRACTION = 0.7
+"""Fraction of the outer boundary that must be an edge. The border of the frame is none."""
+
+MAX_REGIONS = 48
+"""Number of flat areas that are examined per frame, largest first, which bounds the time."""
+
+MAX_OUTLINE_POINTS = 256
+"""Approximate limit on the number of samples of an outline."""
+
+_PROFILE_PX = np.arange(-1, 4.5, 0.5, dtype=np.float32)
+"""Distances along the normal at which the edge is searched."""
+
+
+@dataclass(frozen=True, eq=False)
+class FlatRegion:
+    """A connected region of one color.
+
+    Attributes:
+        color: (3,) RGB color in gray levels.
+        pixels: (P, 2) int16 positions of its pixels, including the blurred edge.
+        outline: (M, 2) subpixel positions on its outer edge.
+        normals: (M, 2) outward unit normals there.
+    """
+
+    color: np.ndarray
+    pixels: np.ndarray
+    outline: np.ndarray
+    normals: np.ndarray
+
+
+def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
+    """Find the enclosed regions of one color in an `(h, w, 3)` uint8 RGB frame."""
+    image = cv2.medianBlur(np.asarray(frame), 3)
+    smooth = cv2.GaussianBlur(image.astype(np.float32), (0, 0), 1.2)
+    dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1)))
+    flat = cv2.inRange(dx * dx + dy * dy, np.zeros(3), np.full(3, MAX_GRADIENT**2))
+    _, labels, stats, _ = cv2.connectedComponentsWithStats(flat, connectivity=4)
+    areas, seen, regions = stats[:, cv2.CC_STAT_AREA], np.zeros(flat.shape, bool), []
+    for label in 1 + np.argsort(-areas[1:], kind="stable")[:MAX_REGIONS]:
+        if areas[label] < MIN_FLAT_PIXELS:
+            break
+        core = labels == label
+        if seen[core].mean() > 0.5:
+            continue
+        color = np.median(image[core], axis=0)
+        mask = _grow(image, core, color)
+        seen |= mask > 0
+        inner = cv2.erode(mask, np.ones((2 * RIM_PX + 1,) * 2, np.uint8)) > 0
+        if not mask.any() or (flat[inner] > 0).sum() < MIN_FLAT_FRACTION * inner.sum():
+            continue
+        if outline := _trace_outline(image, mask, color):
+            pixels = cv2.findNonZero(cv2.dilate(mask, np.ones((3, 3), np.uint8)))
+            regions.append(FlatRegion(color, pixels.reshape(-1, 2).astype(np.int16), *outline))
+    return regions
+
+
+def _grow(image: np.ndarray, core: np.ndarray, color: np.ndarray) -> np.ndarray:
+    """Return the uint8 mask of the connected pixels of `color` that cover most of `core`."""
+    similar = cv2.inRange(
+        image, color - COLOR_TOLERANCE_GRAY_LEVELS, color + COLOR_TOLERANCE_GRAY_LEVELS
+    )
+    # Opening cuts the thin bridges to similar colors in the background.
+    similar = cv2.morphologyEx(similar, cv2.MORPH_OPEN, np.ones((3, 3), np.uint8))
+    _, labels = cv2.connectedComponents(similar, connectivity=4)
+    label = np.bincount(labels[core]).argmax()
+    return ((labels == label) & (label > 0)).astype(np.uint8)
+
+
+def _trace_outline(
+    image: np.ndarray, mask: np.ndarray, color: np.ndarray
+) -> tuple[np.ndarray, np.ndarray] | None:
+    """Return the outline and normals of a mask, or None if too little of it is a sharp edge."""
+    contours, _ = cv2.findContours(mask, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_NONE)
+    contour = contours[0][:, 0].astype(np.float32)
+    step = max(1, len(contour) // MAX_OUTLINE_POINTS)
+    tangents = gaussian_filter1d(contour, 2, axis=0, order=1, mode="wrap")[::step]
+    points = contour[::step]
+    normals = tangents[:, ::-1] * np.float32([-1, 1]) / (length(tangents)[:, None] + 1e-6)
+    across = points[:, None] + _PROFILE_PX[:, None] * normals[:, None]
+    colors = cv2.remap(
+        image, across[..., 0], across[..., 1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
+    )
+    contrast = np.abs(colors - color).max(-1)
+    # The edge is at the center of the steepest rise, whatever the color behind it.
+    rise = np.diff(contrast).clip(0) ** 2
+    distance = (rise * (_PROFILE_PX[1:] + _PROFILE_PX[:-1]) / 2).sum(1) / (rise.sum(1) + 1e-6)
+    is_edge = contrast[:, _PROFILE_PX <= 3].max(1) >= MIN_EDGE_GRAY_LEVELS
+    is_edge &= ((points > 0) & (points < np.subtract(mask.shape[::-1], 1))).all(1)
+    if is_edge.mean() < MIN_EDGE_FRACTION:
+        return None
+    return (points + distance[:, None] * normals)[is_edge], normals[is_edge]

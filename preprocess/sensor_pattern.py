@@ -1,0 +1,235 @@
+"""Estimate and remove a pattern that is fixed to the sensor: pixel offsets, stripes, hot pixels.
+
+In dark, thermal and endoscopic video, this pattern can be the strongest fine detail, and flow locks
+onto it. It differs from the detail of a static scene in one way only: it stays in place where the
+coarse image moves. It is therefore detected and estimated only where coarse flow shows motion, and
+a static background keeps all of its detail.
+
+Source: Hardie et al., "Scene-Based Nonuniformity Correction with Video Sequences and
+Registration", Applied Optics 2000.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+import cv2
+import numpy as np
+
+from omni.geometry.coords import inside, length
+from omni.io.video.source import VideoSource
+from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+
+__all__ = ["remove_sensor_pattern"]
+
+logger = logging.getLogger(__name__)
+
+BURST_OFFSETS = (0, 1, 2, 4, 7, 12)
+"""Frames of a burst that are sampled. Their varied gaps reveal both fast and slow motion."""
+
+NUM_BURSTS = 3
+"""Number of bursts, which are spread over the video."""
+
+MAX_SIDE_PX = 540
+"""Short side up to which the pattern is estimated. Finer detail does not reach the flow."""
+
+DETECTION_SIDE_PX = 256
+"""Short side up to which the pattern is detected. It does no harm if it averages out there."""
+
+BLUR_SIGMA_PX = 1.5
+"""Blur that separates the coarse image from the fine detail."""
+
+PATTERN_SIGMA_PX = 4.0
+"""Variations broader than this are left in the frames, unless they are stripes."""
+
+WINDOW_PX = 17
+"""Side of the windows in which frames are compared."""
+
+MIN_MOTION_PX = 0.8
+"""Smallest displacement that separates the scene from the pattern."""
+
+MAX_ERROR_RATIO = 0.5
+"""A window has moved if flow reduces its coarse squared error below this fraction."""
+
+MIN_MOVING_FRACTION = 0.01
+"""Fraction of all sampled pixels that must have moved."""
+
+MIN_EXCESS_CORRELATION = 0.1
+"""Median amount by which moving windows must correlate better in place than along the flow."""
+
+MAX_LOCAL_CORRELATION = 0.95
+"""Limit on the correlation in place if only a small part of the image moves. Detail that is so far
+above the noise is a static surface under a moving shadow or reflection."""
+
+LOCAL_FRACTION = 0.25
+"""Moving fraction below which `MAX_LOCAL_CORRELATION` applies."""
+
+NUM_ROUNDS, NUM_ITERATIONS = 2, 4
+"""Rounds of flow estimation, and updates of the pattern in each."""
+
+
+@dataclass(frozen=True)
+class _Motion:
+    """The `(h, w, 2)` coarse flow between two samples, and the `(h, w)` mask of verified motion."""
+
+    source: int
+    target: int
+    flow: np.ndarray
+    moving: np.ndarray
+
+
+def remove_sensor_pattern(video: VideoSource) -> VideoSource:
+    """Return the video without its sensor pattern, or `video` itself if it shows none.
+
+    Only the processed region is corrected.
+
+    Raises:
+        OmniError: A frame cannot be decoded.
+    """
+    images, pairs = _read_samples(video)
+    if not _has_pattern([_to_gray(_shrink(i, DETECTION_SIDE_PX)) for i in images], pairs):
+        return video
+    logger.info("%s has a pattern that is fixed to the sensor: removing it", video.path.name)
+    region, pattern = video.region(0), np.zeros((*video.size, 3), np.float32)
+    region.crop(pattern)[:] = cv2.resize(
+        _estimate_pattern(images, pairs), region.extent[::-1], interpolation=cv2.INTER_AREA
+    )
+
+    def subtract(frames: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
+        return (cv2.subtract(frame, pattern, dtype=cv2.CV_8U) for frame in frames)
+
+    corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
+    return replace(corrected, crop=video.crop)
+
+
+def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int, int]]]:
+    """Return uint8 RGB samples of the processed region, and the index pairs to compare."""
+    span, region = BURST_OFFSETS[-1] + 1, video.region(0)
+    count = int(np.clip(len(video) // span, 1, NUM_BURSTS))
+    images, pairs = list[np.ndarray](), list[tuple[int, int]]()
+    for start in ((np.arange(count) + 0.5) * len(video) / count - span / 2).clip(0).astype(int):
+        burst, first = replace(video, frames=video.frames[start : start + span]), len(images)
+        images += [
+            _shrink(region.crop(image), MAX_SIDE_PX)
+            for offset, image in enumerate(burst)
+            if offset in BURST_OFFSETS or len(burst) < 8
+        ]
+        pairs += [(i, i + step) for step in (1, 2) for i in range(first, len(images) - step)]
+    return images, pairs
+
+
+def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) -> bool:
+    """Return whether fine detail stays in place where the coarse image moves."""
+    if not pairs or min(grays[0].shape) < 2 * WINDOW_PX:
+        return False
+    details = [gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays]
+    in_place, along_flow = [], []
+    for motion in _find_motion(_without_constant_detail(grays), pairs):
+        first, second = details[motion.source], details[motion.target]
+        in_place.append(_correlate(first, second)[motion.moving])
+        moved = sample(second, motion.flow, cv2.INTER_CUBIC)
+        along_flow.append(_correlate(first, moved)[motion.moving])
+    fixed, moved = np.concatenate(in_place), np.concatenate(along_flow)
+    fraction = len(fixed) / (len(pairs) * grays[0].size)
+    logger.debug("DBG %.3f %s", fraction, len(fixed) and (np.median(fixed - moved.clip(0)).round(2), np.median(fixed).round(2)))
+    return bool(
+        fraction > MIN_MOVING_FRACTION
+        and np.median(fixed - moved.clip(0)) > MIN_EXCESS_CORRELATION
+        and (fraction > LOCAL_FRACTION or np.median(fixed) < MAX_LOCAL_CORRELATION)
+    )
+
+
+def _estimate_pattern(images: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) -> np.ndarray:
+    """Estimate the `(h, w, 3)` float32 pattern, which is zero where nothing moves.
+
+    The pattern at a pixel is what it shows beyond what other pixels show of the same scene point.
+    These have a pattern too, so the estimate is iterated.
+    """
+    pairs = [*pairs, *((j, i) for i, j in pairs)]
+    pattern = np.zeros(images[0].shape, np.float32)
+    grays = _without_constant_detail(list(map(_to_gray, images)))
+    for _ in range(NUM_ROUNDS):
+        motions = list(_find_motion(grays, pairs))
+        for _ in range(NUM_ITERATIONS):
+            for channel in range(3):
+                planes = [image[..., channel] - pattern[..., channel] for image in images]
+                # A full step would oscillate, because both pixels correct the same difference.
+                pattern[..., channel] += 0.7 * _keep_detail(_median_residual(planes, motions))
+        grays = [_to_gray(image - pattern) for image in images]
+    return pattern
+
+
+def _median_residual(planes: Sequence[np.ndarray], motions: Sequence[_Motion]) -> np.ndarray:
+    """Return each pixel's median difference along the flow, over the pairs in which it moves."""
+    residuals = np.empty((*planes[0].shape, len(motions)), np.float32)
+    for k, motion in enumerate(motions):
+        difference = planes[motion.source] - sample(planes[motion.target], motion.flow)
+        residuals[..., k] = np.where(motion.moving, difference, np.inf)
+    residuals.sort()
+    count = np.isfinite(residuals).sum(-1, keepdims=True)
+    middle = np.take_along_axis(residuals, np.dstack([(count - 1) // 2, count // 2]), -1)
+    return np.where(count > 1, middle, 0).mean(-1)
+
+
+def _find_motion(
+    grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]
+) -> Iterator[_Motion]:
+    """Compute and verify the flow of each pair at a scale at which the pattern is faint."""
+    coarse = [_blur(_shrink(gray, DETECTION_SIDE_PX), BLUR_SIGMA_PX) for gray in grays]
+    size, search = grays[0].shape, cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
+    search.setFinestScale(1)
+    for i, j in pairs:
+        first, second = coarse[i], coarse[j]
+        low, high = min(first.min(), second.min()), max(first.max(), second.max())
+        scaled = (cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second))
+        flow = np.nan_to_num(search.calc(*scaled, None))  # type: ignore[call-overload]
+        moved, fixed = (_variance(first - other) for other in (sample(second, flow), second))
+        verified = (moved + 0.01 < MAX_ERROR_RATIO * fixed).astype(np.uint8)
+        flow = resize_flow(flow, size)
+        moving = cv2.resize(verified, size[::-1], interpolation=cv2.INTER_NEAREST) > 0
+        moving &= (length(flow) > MIN_MOTION_PX) & inside(flow + pixel_grid(size) + 0.5, size)
+        yield _Motion(i, j, flow, moving)
+
+
+def _without_constant_detail(grays: Sequence[np.ndarray]) -> list[np.ndarray]:
+    """Subtract the detail that all frames share, whether it is pattern or static scene."""
+    mean = np.mean(grays, axis=0)
+    detail = mean - _blur(cv2.medianBlur(mean, 3), BLUR_SIGMA_PX)
+    return [gray - detail for gray in grays]
+
+
+def _keep_detail(values: np.ndarray) -> np.ndarray:
+    """Remove broad variations, which come from errors of the flow and changes of illumination."""
+    broad = _blur(cv2.medianBlur(values, 3), PATTERN_SIGMA_PX)
+    stripes = np.median(broad, axis=0) + np.median(broad, axis=1)[:, None] - 2 * np.median(broad)
+    return values - broad + stripes
+
+
+def _correlate(first: np.ndarray, second: np.ndarray) -> np.ndarray:
+    """Return the correlation of two zero-mean images in each window."""
+    energy = _window_mean(first * first) * _window_mean(second * second)
+    return _window_mean(first * second) / (np.sqrt(energy.clip(0)) + 0.1)
+
+
+def _variance(values: np.ndarray) -> np.ndarray:
+    return _window_mean(values * values) - _window_mean(values) ** 2
+
+
+def _window_mean(values: np.ndarray) -> np.ndarray:
+    return cv2.blur(values, (WINDOW_PX, WINDOW_PX))
+
+
+def _blur(image: np.ndarray, sigma: float) -> np.ndarray:
+    return cv2.GaussianBlur(image, (0, 0), sigma)
+
+
+def _to_gray(image: np.ndarray) -> np.ndarray:
+    return cv2.cvtColor(image.astype(np.float32), cv2.COLOR_RGB2GRAY)
+
+
+def _shrink(image: np.ndarray, short_side: int) -> np.ndarray:
+    """Reduce an image to at most `short_side` pixels."""
+    scale = short_side / min(image.shape[:2])
+    if scale >= 1:
+        return image
+    return cv2.resize(image, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA)
