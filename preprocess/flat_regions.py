@@ -16,14 +16,24 @@ from omni.geometry.coords import length
 
 __all__ = ["FlatRegion", "find_flat_regions"]
 
-MAX_GRADIENT = 1.0
+MAX_GRADIENT = 1.5
 """Largest color gradient of a flat pixel after denoising, in gray levels per pixel."""
 
-COLOR_TOLERANCE_GRAY_LEVELS = 10
+COLOR_TOLERANCE_GRAY_LEVELS = 8
 """Largest difference from the color of a region, in any channel."""
 
 MIN_FLAT_PIXELS = 40
 """Smallest flat area. Flow spans smaller ones by itself."""
+
+MAX_TEXTURE_GRAY_LEVELS = 0.25
+"""Largest mean deviation from linear shading, after denoising. Flow can follow more than this, and
+is then more accurate than the outline."""
+
+NOISE_FRACTION = 0.8
+"""Fraction of the noise that may remain after denoising."""
+
+MAX_SAMPLES = 2000
+"""Limit on the number of pixels from which color and texture are measured."""
 
 MIN_FLAT_FRACTION = 0.8
 """Fraction of a region, apart from its rim, that must be flat."""
@@ -31,7 +41,7 @@ MIN_FLAT_FRACTION = 0.8
 RIM_PX = 4
 """Width of the band inside the outline that blur and ringing affect."""
 
-MIN_EDGE_GRAY_LEVELS = 20
+MIN_EDGE_GRAY_LEVELS = 15
 """Smallest color difference across the outline."""
 
 MIN_EDGE_FRACTION = 0.7
@@ -52,7 +62,7 @@ class FlatRegion:
     """A connected region of one color.
 
     Attributes:
-        color: (3,) RGB color in gray levels.
+        color: (3,) YCrCb color in gray levels.
         pixels: (P, 2) int16 positions of its pixels, including the blurred edge.
         outline: (M, 2) subpixel positions on its outer edge.
         normals: (M, 2) outward unit normals there.
@@ -66,17 +76,29 @@ class FlatRegion:
 
 def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
     """Find the enclosed regions of one color in an `(h, w, 3)` uint8 RGB frame."""
-    image = cv2.medianBlur(np.asarray(frame), 3)
+    # Noise and compression disturb the saturation most, which has little weight in YCrCb.
+    image = cv2.medianBlur(cv2.cvtColor(np.asarray(frame), cv2.COLOR_RGB2YCrCb), 3)
     smooth = cv2.GaussianBlur(image.astype(np.float32), (0, 0), 1.2)
     dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1)))
     flat = cv2.inRange(dx * dx + dy * dy, np.zeros(3), np.full(3, MAX_GRADIENT**2))
     _, labels, stats, _ = cv2.connectedComponentsWithStats(flat, connectivity=4)
+    coarse = cv2.blur(smooth[..., 0], (5, 5))
     areas, seen, regions = stats[:, cv2.CC_STAT_AREA], np.zeros(flat.shape, bool), []
     for label in 1 + np.argsort(-areas[1:], kind="stable")[:MAX_REGIONS]:
         if areas[label] < MIN_FLAT_PIXELS:
             break
-        core = labels == label
-        if seen[core].mean() > 0.5:
+        x, y, width, height, _ = stats[label]
+        box = np.s_[y : y + height, x : x + width]
+        inner = cv2.erode(
+            (labels[box] == label).astype(np.uint8), np.ones((5, 5), np.uint8), borderValue=(0,)
+        )
+        rows, columns = np.nonzero(inner)
+        step = 1 + len(rows) // MAX_SAMPLES
+        core = rows[::step] + y, columns[::step] + x
+        if len(rows) < MIN_FLAT_PIXELS or seen[core].mean() > 0.5:
+            continue
+        noise = np.abs(image[core][:, 0] - coarse[core]).mean()
+        if _measure_texture(core, coarse[core]) > MAX_TEXTURE_GRAY_LEVELS + NOISE_FRACTION * noise:
             continue
         color = np.median(image[core], axis=0)
         mask = _grow(image, core, color)
@@ -90,7 +112,13 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
     return regions
 
 
-def _grow(image: np.ndarray, core: np.ndarray, color: np.ndarray) -> np.ndarray:
+def _measure_texture(core: tuple[np.ndarray, np.ndarray], luma: np.ndarray) -> float:
+    """Return the mean deviation of (N,) luma values from linear shading, in gray levels."""
+    design = np.c_[np.transpose(core), np.ones(len(luma))]
+    return float(np.abs(luma - design @ np.linalg.lstsq(design, luma, rcond=None)[0]).mean())
+
+
+def _grow(image: np.ndarray, core: tuple[np.ndarray, np.ndarray], color: np.ndarray) -> np.ndarray:
     """Return the uint8 mask of the connected pixels of `color` that cover most of `core`."""
     similar = cv2.inRange(
         image, color - COLOR_TOLERANCE_GRAY_LEVELS, color + COLOR_TOLERANCE_GRAY_LEVELS

@@ -48,8 +48,8 @@ WINDOW_PX = 17
 MIN_MOTION_PX = 0.8
 """Smallest displacement that separates the scene from the pattern."""
 
-MAX_ERROR_RATIO = 0.5
-"""A window has moved if flow reduces its coarse squared error below this fraction."""
+MIN_MOTION_VOTE = 0.3
+"""Mean vote at which a window has moved, from -1 (matches only in place) to 1 (only with flow)."""
 
 MIN_MOVING_FRACTION = 0.01
 """Fraction of all sampled pixels that must have moved."""
@@ -57,9 +57,14 @@ MIN_MOVING_FRACTION = 0.01
 MIN_EXCESS_CORRELATION = 0.1
 """Median amount by which moving windows must correlate better in place than along the flow."""
 
+MAX_NEIGHBOR_CORRELATION = 0.2
+"""Relative correlation of diagonal neighbors above which the constant detail counts as blurred."""
+
+MAX_BLURRED_CORRELATION = 0.75
+"""Limit on the correlation in place for blurred detail, which must be close to the noise."""
+
 MAX_LOCAL_CORRELATION = 0.95
-"""Limit on the correlation in place if only a small part of the image moves. Detail that is so far
-above the noise is a static surface under a moving shadow or reflection."""
+"""Limit on the correlation in place for sharp detail, if only a small part of the image moves."""
 
 LOCAL_FRACTION = 0.25
 """Moving fraction below which `MAX_LOCAL_CORRELATION` applies."""
@@ -123,20 +128,24 @@ def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) 
     if not pairs or min(grays[0].shape) < 2 * WINDOW_PX:
         return False
     details = [gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays]
-    in_place, along_flow = [], []
+    correlations = []
     for motion in _find_motion(_without_constant_detail(grays), pairs):
         first, second = details[motion.source], details[motion.target]
-        in_place.append(_correlate(first, second)[motion.moving])
-        moved = sample(second, motion.flow, cv2.INTER_CUBIC)
-        along_flow.append(_correlate(first, moved)[motion.moving])
-    fixed, moved = np.concatenate(in_place), np.concatenate(along_flow)
-    fraction = len(fixed) / (len(pairs) * grays[0].size)
-    logger.debug("DBG %.3f %s", fraction, len(fixed) and (np.median(fixed - moved.clip(0)).round(2), np.median(fixed).round(2)))
-    return bool(
-        fraction > MIN_MOVING_FRACTION
-        and np.median(fixed - moved.clip(0)) > MIN_EXCESS_CORRELATION
-        and (fraction > LOCAL_FRACTION or np.median(fixed) < MAX_LOCAL_CORRELATION)
-    )
+        others = second, sample(second, motion.flow, cv2.INTER_CUBIC), np.roll(second, 1, (0, 1))
+        correlations.append([_correlate(first, other, motion.moving) for other in others])
+    in_place, along_flow, diagonal = np.concatenate(correlations, axis=1)
+    fraction = len(in_place) / (len(pairs) * grays[0].size)
+    if fraction < MIN_MOVING_FRACTION:
+        return False
+    # A static surface under a moving shadow, haze or reflection also stays in place. It is well
+    # above the noise, and unlike the sensor's pattern, it is blurred by the lens.
+    if np.median(diagonal) > MAX_NEIGHBOR_CORRELATION * np.median(in_place):
+        limit = MAX_BLURRED_CORRELATION
+    else:
+        limit = MAX_LOCAL_CORRELATION if fraction < LOCAL_FRACTION else 1.0
+    excess = np.median(in_place - along_flow.clip(0))
+    logger.debug("DBG %.3f %.2f %.2f %.2f", fraction, excess, np.median(in_place), np.median(diagonal))
+    return bool(excess > MIN_EXCESS_CORRELATION and np.median(in_place) <= limit)
 
 
 def _estimate_pattern(images: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) -> np.ndarray:
@@ -183,8 +192,12 @@ def _find_motion(
         low, high = min(first.min(), second.min()), max(first.max(), second.max())
         scaled = (cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second))
         flow = np.nan_to_num(search.calc(*scaled, None))  # type: ignore[call-overload]
-        moved, fixed = (_variance(first - other) for other in (sample(second, flow), second))
-        verified = (moved + 0.01 < MAX_ERROR_RATIO * fixed).astype(np.uint8)
+        differences = first - sample(second, flow), first - second
+        flicker = np.median(differences[0][::4, ::4])
+        moved, fixed = (_blur((d - flicker) ** 2, BLUR_SIGMA_PX) for d in differences)
+        # Each pixel has one vote, or a strong edge would outvote the static background beside it.
+        votes = (fixed - moved) / (fixed + moved + 0.01)
+        verified = ((_window_mean(votes) > MIN_MOTION_VOTE) & (votes > 0)).astype(np.uint8)
         flow = resize_flow(flow, size)
         moving = cv2.resize(verified, size[::-1], interpolation=cv2.INTER_NEAREST) > 0
         moving &= (length(flow) > MIN_MOTION_PX) & inside(flow + pixel_grid(size) + 0.5, size)
@@ -205,14 +218,11 @@ def _keep_detail(values: np.ndarray) -> np.ndarray:
     return values - broad + stripes
 
 
-def _correlate(first: np.ndarray, second: np.ndarray) -> np.ndarray:
-    """Return the correlation of two zero-mean images in each window."""
+def _correlate(first: np.ndarray, second: np.ndarray, mask: np.ndarray) -> np.ndarray:
+    """Correlate the masked pixels of two zero-mean images, in the window around each of them."""
+    first, second = first * mask, second * mask
     energy = _window_mean(first * first) * _window_mean(second * second)
-    return _window_mean(first * second) / (np.sqrt(energy.clip(0)) + 0.1)
-
-
-def _variance(values: np.ndarray) -> np.ndarray:
-    return _window_mean(values * values) - _window_mean(values) ** 2
+    return _window_mean(first * second)[mask] / (np.sqrt(energy[mask].clip(0)) + 0.1)
 
 
 def _window_mean(values: np.ndarray) -> np.ndarray:

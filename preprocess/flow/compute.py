@@ -102,12 +102,12 @@ def compute_flows(
             estimated = list(chain.from_iterable(remote.map(_estimate, batches)))
         for k, values in zip(group, estimated, strict=True):
             source, target = pairs[k].tolist()
-            stored = measured = resize_flow(values, size)
+            stored = resize_flow(values, size)
             if background is not None:
                 stored = background.zero_static_flow(source, target, stored)
             if outlines is not None and outlines.has_regions(source):
                 composed = compose_shorter_flows(source, target)
-                guess = measured if composed is None else composed
+                guess = stored if composed is None else composed
                 stored = outlines.fill_flat_regions(source, target, stored, guess)
             flow[k] = encode_flow(stored)
 

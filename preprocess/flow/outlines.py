@@ -10,6 +10,7 @@ Shapes: M outline points, B basis functions. Positions are in processing pixels.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 
 import numpy as np
@@ -42,14 +43,33 @@ MIN_FRACTION = 0.6
 MIN_GAIN_FRACTION = 0.05
 """Additional fraction that a later start must explain, so that the flow decides between repeats."""
 
-MAX_AREA_CHANGE = 0.03
-"""Relative change of area up to which a region can have bent, rather than been covered."""
+MIN_SIGNIFICANCE = 2.5
+"""Multiple of the outline's error by which the flow must differ to be replaced."""
+
+MIN_OWN_FRACTION = 0.1
+"""Fraction of an incompletely explained outline that must move unlike the surface outside it.
+Otherwise, all of its edges may belong to occluders."""
+
+FOREIGN_WEIGHT = 0.25
+"""Weight of an edge that moves like the surface outside it."""
+
+MAX_ERROR_RATIO = 0.7
+"""Fraction to which a more flexible model must reduce the error."""
+
+OUTSIDE_PX = 8
+"""Distance from the outline at which the flow of the surface outside it is read."""
 
 NUM_BENDING_CENTERS = 12
 """Number of radial basis functions of a region that bends."""
 
-RIGID, AFFINE = 3, 6
-"""Numbers of leading basis functions of the simpler models; see `_Registration.basis`."""
+CHORD_POINTS, STIFFNESS = 12, 1.0
+"""Span and weight of the chords that keep their length in bending, or limbs would slide."""
+
+NUM_FLOW_SAMPLES = 200
+"""Limit on the number of flow vectors from which a start is computed."""
+
+RIGID, AFFINE, BENDING = 3, 6, 6 + 3 * NUM_BENDING_CENTERS
+"""Numbers of leading basis functions of the motion models; see `_Registration.basis`."""
 
 RIDGE = 0.3
 """Weight of the prior, in outline points. What the outline does not show, such as the spin of a
@@ -73,7 +93,7 @@ class OutlineMotion:
     ) -> np.ndarray:
         """Return a copy of `flow` in which flat regions move with their outlines.
 
-        A region whose outline is not found again keeps its flow.
+        A region keeps its flow if that agrees with the outline, or the outline is not found again.
 
         Args:
             source: Index of the source frame.
@@ -89,39 +109,87 @@ class OutlineMotion:
                 if np.abs(other.color - region.color).max() <= MAX_COLOR_CHANGE_GRAY_LEVELS
             ]
             x, y = region.pixels.T
-            if matches and (motion := _register(region, matches, guess[y, x])) is not None:
-                flow[y, x] = motion
+            if matches and (found := _register(region, matches, guess)):
+                motion, error = found
+                if np.sqrt(np.mean(length(flow[y, x] - motion) ** 2)) > MIN_SIGNIFICANCE * error:
+                    flow[y, x] = motion
         return flow
 
 
 def _register(
     region: FlatRegion, matches: Sequence[FlatRegion], guess: np.ndarray
-) -> np.ndarray | None:
-    """Return the (P, 2) motion of a region's pixels, or None if its outline is not found.
+) -> tuple[np.ndarray, float] | None:
+    """Return the (P, 2) motion of a region's pixels and its error, or None if it is not found.
 
     Args:
         region: Region in the source frame.
         matches: Regions of its color in the target frame. An occluder may have split it.
-        guess: (P, 2) approximate motion.
+        guess: (h, w, 2) approximate flow.
     """
     registration = _Registration(region, matches)
-    start = registration.approximate(guess)
+    own = registration.find_own_edges(guess)
     shifts = np.array([other.pixels.mean(0) for other in matches]) - registration.center
-    nearest = int(length(shifts - start[:2]).argmin())
-    best, explained = registration.fit(start, RIGID)
-    for shift in (np.zeros(2), shifts[nearest]):
-        if explained < COMPLETE_FRACTION:
-            other, fraction = registration.fit(np.r_[shift, np.zeros(len(start) - 2)], RIGID)
-            if fraction > explained + MIN_GAIN_FRACTION:
-                best, explained = other, fraction
-    keeps_area = abs(len(matches[nearest].pixels) / len(region.pixels) - 1) < MAX_AREA_CHANGE
-    # A flexible model could also follow an occluder's edge, so it must explain nearly everything.
-    for count in (AFFINE, len(start)) if keeps_area else (AFFINE,):
-        if explained < COMPLETE_FRACTION:
-            other, fraction = registration.fit(best, count)
-            if fraction >= COMPLETE_FRACTION:
-                best, explained = other, fraction
-    return registration.basis(region.pixels) @ best if explained >= MIN_FRACTION else None
+    best = rigid = _fit_rigid(registration, guess, shifts, own)
+    accepted = rigid.complete or (
+        rigid.inliers.mean() >= MIN_FRACTION and np.mean(rigid.inliers & own) >= MIN_OWN_FRACTION
+    )
+    for count in () if rigid.complete else (AFFINE, BENDING):
+        fit = registration.fit(registration.approximate(guess, count), count)
+        if not fit.complete:
+            fit = registration.fit(rigid.parameters, count)
+        if not fit.complete or (best.complete and fit.error > MAX_ERROR_RATIO * best.error):
+            continue
+        # A flexible model can also follow the edge of an occluder. That changes the area, and
+        # does not improve the edges that are not covered.
+        before, after = (f.distances[rigid.inliers].sum() for f in (rigid, fit))
+        if registration.keeps_area(fit.parameters - rigid.parameters) or (
+            own[fit.inliers & ~rigid.inliers].mean() > 0.5
+            and (not accepted or after < MAX_ERROR_RATIO * before)
+        ):
+            best, accepted = fit, True
+    if not accepted:
+        return None
+    count = BENDING if best.parameters[AFFINE:].any() else AFFINE
+    return registration.basis(region.pixels, count) @ best.parameters[:count], best.error
+
+
+def _fit_rigid(
+    registration: "_Registration", guess: np.ndarray, shifts: np.ndarray, own: np.ndarray
+) -> "_Fit":
+    """Fit a rigid motion, starting from the flow, the nearest of (K, 2) shifts, and rest.
+
+    The (M,) edges that are the region's `own` count more than those that may be an occluder's.
+    """
+    start, weights = registration.approximate(guess, RIGID), np.where(own, 1, FOREIGN_WEIGHT)
+    best = registration.fit(start, RIGID)
+    for shift in (shifts[length(shifts - start[:2]).argmin()], np.zeros(2)):
+        if not best.complete:
+            fit = registration.fit(np.r_[shift, np.zeros(BENDING - 2)], RIGID, weights)
+            gain = np.average(1.0 * fit.inliers - best.inliers, weights=weights)
+            if fit.complete or gain > MIN_GAIN_FRACTION:
+                best = fit
+    return best
+
+
+@dataclass(frozen=True)
+class _Fit:
+    """(B,) motion parameters, and the (M,) distances that they leave between the outlines."""
+
+    parameters: np.ndarray
+    distances: np.ndarray
+
+    @property
+    def inliers(self) -> np.ndarray:
+        return self.distances < INLIER_DISTANCE_PX
+
+    @property
+    def complete(self) -> bool:
+        return bool(self.inliers.mean() >= COMPLETE_FRACTION)
+
+    @property
+    def error(self) -> float:
+        """Root mean square distance, with outliers clamped."""
+        return float(np.sqrt(np.mean(np.minimum(self.distances, INLIER_DISTANCE_PX) ** 2)))
 
 
 class _Registration:
@@ -133,30 +201,35 @@ class _Registration:
         self._centers = region.outline[
             np.linspace(0, len(region.outline), NUM_BENDING_CENTERS, endpoint=False, dtype=int)
         ]
-        self._basis = self.basis(region.outline)
+        self._basis = self.basis(region.outline, BENDING)
         self._points = np.concatenate([other.outline for other in matches])
         self._normals = np.concatenate([other.normals for other in matches])
         self._tree = cKDTree(np.c_[self._points, NORMAL_WEIGHT_PX * self._normals])
 
-    def basis(self, xy: np.ndarray) -> np.ndarray:
-        """Evaluate (N, 2, B) motions at (N, 2): shifts, rotation, scale, shears and local turns."""
+    def basis(self, xy: np.ndarray, count: int) -> np.ndarray:
+        """Evaluate (N, 2, count) motions at (N, 2): shifts, turn, scale, shears, local ones."""
         x, y = ((xy - self.center) / self._radius).T
         one, zero = np.ones_like(x), np.zeros_like(x)
         fields = [(one, zero), (zero, one), (-y, x), (x, y), (x, -y), (y, x)]
-        for center in self._centers:
+        for center in self._centers[: (count - AFFINE) // 3]:
             u, v = ((xy - center) / self._radius).T
             weight = np.exp(-2 * (u * u + v * v))
             fields += [(weight, zero), (zero, weight), (-v * weight, u * weight)]
         return np.array(fields).T
 
-    def approximate(self, motion: np.ndarray) -> np.ndarray:
-        """Return the (B,) rigid parameters that are closest to the (P, 2) motion of the pixels."""
-        x, y = (self._region.pixels - self.center).T
-        turn = (x * motion[:, 1] - y * motion[:, 0]).sum() / (x * x + y * y).sum()
-        return np.r_[motion.mean(0), turn * self._radius, np.zeros(self._basis.shape[2] - RIGID)]
+    def approximate(self, flow: np.ndarray, count: int) -> np.ndarray:
+        """Return (B,) parameters whose first `count` approximate an (h, w, 2) flow."""
+        pixels = self._region.pixels[:: 1 + len(self._region.pixels) // NUM_FLOW_SAMPLES]
+        basis, motion = self.basis(pixels, max(count, AFFINE))[..., :count], flow[*pixels.T[::-1]]
+        parameters = np.zeros(BENDING)
+        parameters[:count] = np.linalg.solve(
+            np.einsum("pda,pdb->ab", basis, basis) + RIDGE * np.eye(count),
+            np.einsum("pdb,pd->b", basis, motion),
+        )
+        return parameters
 
-    def fit(self, start: np.ndarray, count: int) -> tuple[np.ndarray, float]:
-        """Fit the first `count` of (B,) parameters; return all, and the explained fraction."""
+    def fit(self, start: np.ndarray, count: int, weights: np.ndarray | float = 1.0) -> _Fit:
+        """Fit the first `count` of (B,) parameters, with optional (M,) weights of the points."""
         parameters, prior = start.copy(), np.r_[0, 0, np.full(count - 2, RIDGE)]
         for scale in SEARCH_SCALES_PX:
             if count == RIGID:  # a finite rotation by this sine also has a cosine
@@ -164,20 +237,53 @@ class _Registration:
                 parameters[3] = (np.sqrt(1 - sine**2) - 1) * self._radius
             residual, normals, distance = self._match(parameters)
             design = np.einsum("md,mdb->mb", normals, self._basis[..., :count])
-            weighted = design * geman_mcclure(distance, scale)[:, None]
+            weight = weights * geman_mcclure(distance, scale)
+            if count > AFFINE:
+                gradient, excess = self._measure_stretch(parameters)
+                design, residual = np.r_[design, gradient], np.r_[residual, -excess]
+                weight = np.r_[weight, STIFFNESS * geman_mcclure(excess, INLIER_DISTANCE_PX)]
+            weighted = design * weight[:, None]
             # Avoid BLAS, whose rounding depends on the number of threads.
             parameters[:count] += np.linalg.solve(
                 np.einsum("ma,mb->ab", weighted, design) + RIDGE * np.eye(count),
                 np.einsum("mb,m->b", weighted, residual) - prior * parameters[:count],
             )
-        return parameters, float((self._match(parameters)[2] < INLIER_DISTANCE_PX).mean())
+        return _Fit(parameters, self._match(parameters)[2])
+
+    def find_own_edges(self, flow: np.ndarray) -> np.ndarray:
+        """Return an (M,) mask of the outline points that the flow outside does not explain."""
+        outline, normals = self._region.outline, self._region.normals
+        outside = np.rint(outline + OUTSIDE_PX * normals).astype(int)
+        x, y = outside.clip(0, np.subtract(flow.shape[1::-1], 1)).T
+        return self._find_nearest(outline + flow[y, x], normals)[2] > INLIER_DISTANCE_PX
+
+    def keeps_area(self, change: np.ndarray) -> bool:
+        """Return whether a (B,) change moves the outline about as much outward as inward."""
+        outward = (self._basis @ change * self._region.normals).sum(1)
+        return bool(abs(outward.sum()) < 0.5 * np.abs(outward).sum())
+
+    def _measure_stretch(self, parameters: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the (M, B) gradients and (M,) values of the length changes of short chords."""
+        outline = self._region.outline
+        before, basis = (v - np.roll(v, CHORD_POINTS, 0) for v in (outline, self._basis))
+        after = before + basis @ parameters
+        direction = after / (length(after)[:, None] + 1e-6)
+        return np.einsum("md,mdb->mb", direction, basis), length(after) - length(before)
 
     def _match(self, parameters: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Return each moved point's offset along its match's normal, the normal, and a distance."""
+        """Move the outline by (B,) parameters, and apply `_find_nearest`."""
         moved = self._region.outline + self._basis @ parameters
         x, y = self._region.normals.T
         angle = np.arctan2(parameters[2], self._radius + parameters[3])
         turned = np.c_[x * np.cos(angle) - y * np.sin(angle), x * np.sin(angle) + y * np.cos(angle)]
+        return self._find_nearest(moved, turned)
+
+    def _find_nearest(
+        self, moved: np.ndarray, turned: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """Match (M, 2) points with normals; return offsets along the matches' normals, these
+        normals, and distances.
+        """
         separation, nearest = self._tree.query(np.c_[moved, NORMAL_WEIGHT_PX * turned])
         normals = self._normals[nearest]
         residual = ((self._points[nearest] - moved) * normals).sum(1)
