@@ -32,6 +32,10 @@ is then more accurate than the outline."""
 NOISE_FRACTION = 0.8
 """Fraction of the noise that may remain after denoising."""
 
+MIN_OUTLINE_DOMINANCE = 4000
+"""Smallest ratio of the outline's contrast to the texture, times the root of the sampled area. Most
+plain patches of natural footage are far below it, and flow handles them well."""
+
 MAX_SAMPLES = 2000
 """Limit on the number of pixels from which color and texture are measured."""
 
@@ -98,7 +102,9 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
         if len(rows) < MIN_FLAT_PIXELS or seen[core].mean() > 0.5:
             continue
         noise = np.abs(image[core][:, 0] - coarse[core]).mean()
-        if _measure_texture(core, coarse[core]) > MAX_TEXTURE_GRAY_LEVELS + NOISE_FRACTION * noise:
+        texture = _measure_texture(core, coarse[core])
+        min_contrast = MIN_OUTLINE_DOMINANCE * texture / np.sqrt(len(core[0]))
+        if texture > MAX_TEXTURE_GRAY_LEVELS + NOISE_FRACTION * noise or min_contrast > 255:
             continue
         color = np.median(image[core], axis=0)
         mask = _grow(image, core, color)
@@ -106,7 +112,7 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
         inner = cv2.erode(mask, np.ones((2 * RIM_PX + 1,) * 2, np.uint8)) > 0
         if not mask.any() or (flat[inner] > 0).sum() < MIN_FLAT_FRACTION * inner.sum():
             continue
-        if outline := _trace_outline(image, mask, color):
+        if outline := _trace_outline(image, mask, color, min_contrast):
             pixels = cv2.findNonZero(cv2.dilate(mask, np.ones((3, 3), np.uint8)))
             regions.append(FlatRegion(color, pixels.reshape(-1, 2).astype(np.int16), *outline))
     return regions
@@ -131,9 +137,12 @@ def _grow(image: np.ndarray, core: tuple[np.ndarray, np.ndarray], color: np.ndar
 
 
 def _trace_outline(
-    image: np.ndarray, mask: np.ndarray, color: np.ndarray
+    image: np.ndarray, mask: np.ndarray, color: np.ndarray, min_contrast: float
 ) -> tuple[np.ndarray, np.ndarray] | None:
-    """Return the outline and normals of a mask, or None if too little of it is a sharp edge."""
+    """Return the outline and normals of a mask, or None if too little of it is a sharp edge.
+
+    The median contrast across the outline must reach `min_contrast` gray levels.
+    """
     contours, _ = cv2.findContours(mask, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_NONE)
     contour = contours[0][:, 0].astype(np.float32)
     step = max(1, len(contour) // MAX_OUTLINE_POINTS)
@@ -150,6 +159,6 @@ def _trace_outline(
     distance = (rise * (_PROFILE_PX[1:] + _PROFILE_PX[:-1]) / 2).sum(1) / (rise.sum(1) + 1e-6)
     is_edge = contrast[:, _PROFILE_PX <= 3].max(1) >= MIN_EDGE_GRAY_LEVELS
     is_edge &= ((points > 0) & (points < np.subtract(mask.shape[::-1], 1))).all(1)
-    if is_edge.mean() < MIN_EDGE_FRACTION:
+    if is_edge.mean() < MIN_EDGE_FRACTION or np.median(contrast.max(1)) < min_contrast:
         return None
     return (points + distance[:, None] * normals)[is_edge], normals[is_edge]

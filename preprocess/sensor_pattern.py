@@ -144,7 +144,6 @@ def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) 
     else:
         limit = MAX_LOCAL_CORRELATION if fraction < LOCAL_FRACTION else 1.0
     excess = np.median(in_place - along_flow.clip(0))
-    logger.debug("DBG %.3f %.2f %.2f %.2f", fraction, excess, np.median(in_place), np.median(diagonal))
     return bool(excess > MIN_EXCESS_CORRELATION and np.median(in_place) <= limit)
 
 

@@ -50,6 +50,9 @@ MIN_OWN_FRACTION = 0.1
 """Fraction of an incompletely explained outline that must move unlike the surface outside it.
 Otherwise, all of its edges may belong to occluders."""
 
+MIN_OWN_DEFORMED_FRACTION = 0.25
+"""The same fraction among the points that only a change of area explains."""
+
 FOREIGN_WEIGHT = 0.25
 """Weight of an edge that moves like the surface outside it."""
 
@@ -143,7 +146,7 @@ def _register(
         # does not improve the edges that are not covered.
         before, after = (f.distances[rigid.inliers].sum() for f in (rigid, fit))
         if registration.keeps_area(fit.parameters - rigid.parameters) or (
-            own[fit.inliers & ~rigid.inliers].mean() > 0.5
+            own[fit.inliers & ~rigid.inliers].mean() > MIN_OWN_DEFORMED_FRACTION
             and (not accepted or after < MAX_ERROR_RATIO * before)
         ):
             best, accepted = fit, True
