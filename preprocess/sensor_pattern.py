@@ -189,7 +189,9 @@ def _find_motion(
     for i, j in pairs:
         first, second = coarse[i], coarse[j]
         low, high = min(first.min(), second.min()), max(first.max(), second.max())
-        scaled = (cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second))
+        scaled = (
+            cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second)
+        )
         flow = np.nan_to_num(search.calc(*scaled, None))  # type: ignore[call-overload]
         differences = first - sample(second, flow), first - second
         flicker = np.median(differences[0][::4, ::4])

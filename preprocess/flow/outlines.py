@@ -284,9 +284,7 @@ class _Registration:
     def _find_nearest(
         self, moved: np.ndarray, turned: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Match (M, 2) points with normals; return offsets along the matches' normals, these
-        normals, and distances.
-        """
+        """Match (M, 2) points; return offsets along the matches' normals, those, and distances."""
         separation, nearest = self._tree.query(np.c_[moved, NORMAL_WEIGHT_PX * turned])
         normals = self._normals[nearest]
         residual = ((self._points[nearest] - moved) * normals).sum(1)
