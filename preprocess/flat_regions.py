@@ -109,8 +109,8 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
         color = np.median(image[core], axis=0)
         mask = _grow(image, core, color)
         seen |= mask > 0
-        inner = cv2.erode(mask, np.ones((2 * RIM_PX + 1,) * 2, np.uint8)) > 0
-        if not mask.any() or (flat[inner] > 0).sum() < MIN_FLAT_FRACTION * inner.sum():
+        interior = cv2.erode(mask, np.ones((2 * RIM_PX + 1,) * 2, np.uint8)) > 0
+        if not mask.any() or (flat[interior] > 0).sum() < MIN_FLAT_FRACTION * interior.sum():
             continue
         if outline := _trace_outline(image, mask, color, min_contrast):
             pixels = cv2.findNonZero(cv2.dilate(mask, np.ones((3, 3), np.uint8)))
@@ -148,7 +148,7 @@ def _trace_outline(
     step = max(1, len(contour) // MAX_OUTLINE_POINTS)
     tangents = gaussian_filter1d(contour, 2, axis=0, order=1, mode="wrap")[::step]
     points = contour[::step]
-    normals = tangents[:, ::-1] * np.float32([-1, 1]) / (length(tangents)[:, None] + 1e-6)
+    normals = tangents[:, ::-1] * np.array([-1, 1], np.float32) / (length(tangents)[:, None] + 1e-6)
     across = points[:, None] + _PROFILE_PX[:, None] * normals[:, None]
     colors = cv2.remap(
         image, across[..., 0], across[..., 1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
