@@ -22,7 +22,7 @@ __all__ = ["Windows", "count_shared_frames", "measure_change", "plan_windows"]
 OVERLAP_FRACTION = 0.2
 """Fraction of a window that it shares with the next one."""
 
-MIN_OVERLAP_FRAMES = 8
+MIN_OVERLAP_FRAMES = 3
 """Number of frames that windows share at least, unless that is more than half of them. A handover
 needs several, to see a point that is occluded in some, or else the motion of its surface."""
 

@@ -125,11 +125,13 @@ class Sightings(ArrayRecord):
         frames: (N, P + 1) frames.
         xy: (N, P + 1, 2) positions.
         seen: (N, P + 1) mask of those that are visible.
+        earlier: (N,) frame, possibly outside the window, in which they were last seen before.
     """
 
     frames: Tensor
     xy: Tensor
     seen: Tensor
+    earlier: Tensor
 
 
 @dataclass
@@ -197,6 +199,7 @@ class TrackLinker:
         frames, path, seen = sightings.frames, sightings.xy[:, :-1], sightings.seen
         recent = (frames[:, None] - self._probes[:, None]).abs() <= MIN_OCCLUSION_FRAMES
         lost = ~(recent & seen[:, None]).any(-1)
+        lost &= (sightings.earlier[:, None] - self._probes).abs() > MIN_OCCLUSION_FRAMES
         carriers = frames.new_zeros((*lost.shape, NUM_CARRIERS), dtype=torch.int32)
         links = Links(seen[:, :-1], torch.zeros_like(lost), path.clone(), carriers)
         for column, (t, tracks) in enumerate(self._confident.items()):

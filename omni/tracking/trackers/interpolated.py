@@ -102,6 +102,7 @@ class _State(ArrayRecord):
             the long tracks, but not from the field.
         variance: (N,) variance of the positions at which they entered it.
         seam: (N, 2) positions in the outermost frame of the previous window.
+        last_seen: (N,) time at which they were last seen in the previous windows, or else `time`.
         alignment: (N,) extent to which their patches are aligned along their tracks.
         appearance: What they are re-detected by, if the video has features.
         links: Where they are re-detected in this window.
@@ -115,6 +116,7 @@ class _State(ArrayRecord):
     ceiling: Tensor
     variance: Tensor
     seam: Tensor
+    last_seen: Tensor
     alignment: Tensor | None = None
     appearance: Appearance | None = None
     links: Links | None = None
@@ -260,7 +262,12 @@ class InterpolatingTracker:
             entered.anchors.follow_own_tracks(lost, own)
             entered.contradiction[again] = 2 * WELL_RENDERED_ERROR  # it did not see them either
         entered.ceiling, entered.variance, entered.seam = ceiling, sigma.square(), seen.xy[:, -1]
-        return self._probe(replace(entered, appearance=state.appearance), successor)
+        entered.appearance, entered.last_seen = state.appearance, state.last_seen
+        if state.links:
+            probes = torch.from_numpy(spans[window].start + self._get_window(window).probes)
+            onward = (step * probes.to(state.time)).where(state.links.seen, -torch.inf).amax(1)
+            entered.last_seen = step * onward.maximum(step * state.last_seen)
+        return self._probe(entered, successor)
 
     @torch.no_grad()
     def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
@@ -340,7 +347,7 @@ class InterpolatingTracker:
             contradiction[part] = measure_contradiction(tracks, moved, self._scale)
         zero = torch.zeros_like(time)
         return _State(
-            time, torch.zeros_like(xy), anchors, points, contradiction, zero + 1, zero, xy
+            time, torch.zeros_like(xy), anchors, points, contradiction, zero + 1, zero, xy, time
         )
 
     def _probe(self, state: _State, window: int) -> _State:
@@ -358,7 +365,9 @@ class InterpolatingTracker:
             alignment = aligner.judge(local, tracks.xy, tracks.by_flow, compared)
             if linker and batch.appearance:
                 frames = torch.column_stack([local.expand(len(batch), -1), entry.frame])
-                links = linker.link(batch.appearance, Sightings(frames, xy, seen))
+                links = linker.link(
+                    batch.appearance, Sightings(frames, xy, seen, batch.last_seen - start)
+                )
             return replace(batch, alignment=alignment, links=links)
 
         return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))

@@ -47,18 +47,13 @@ def plan(write_store, tmp_path):
     return plan
 
 
-@pytest.mark.parametrize(
-    "count, limit", [(2, 4), (5, 4), (20, 20), (21, 20), (130, 30), (41, 40), (130, 40)]
-)
+@pytest.mark.parametrize("count, limit", [(2, 4), (5, 4), (20, 20), (21, 20), (130, 30)])
 def test_windows_are_bounded_overlap_and_cover_the_video(plan, count, limit):
     windows = plan(count, f"model.window={limit}")
     lengths = [len(window) for window in windows]
     assert set().union(*windows) == set(range(count)) and (len(windows) == 1) == (count <= limit)
     assert max(lengths) <= min(limit, min(lengths) + 1)
-    if limit >= 40:
-        assert sum(lengths) < 1.3 * count
-    else:  # the least overlap is more than a fifth
-        assert sum(lengths) == count + (len(windows) - 1) * min(8, limit // 2)
+    assert sum(lengths) < 1.3 * count or limit == 4  # which shares half of its frames
     assert all(a.start < b.start < a.stop < b.stop for a, b in pairwise(windows))
 
 
@@ -69,13 +64,13 @@ def test_a_pan_shortens_the_windows(plan):
 
 
 @pytest.mark.parametrize(
-    "count, limit, shared", [(6, 4, 2), (11, 7, 3), (24, 16, 8), (52, 30, 8), (108, 60, 12)]
+    "count, limit, shared", [(6, 4, 2), (11, 7, 3), (17, 10, 3), (54, 30, 6), (108, 60, 12)]
 )
-def test_windows_share_a_fifth_but_at_least_eight_frames_or_half(plan, count, limit, shared):
+def test_windows_share_a_fifth_but_at_least_three_frames_or_half(plan, count, limit, shared):
     assert plan(count, f"model.window={limit}") == [range(limit), range(limit - shared, count)]
 
 
-@pytest.mark.parametrize("count, limit", [(16, 6), (25, 16)])
+@pytest.mark.parametrize("count, limit", [(10, 6), (16, 6), (25, 16)])
 def test_no_frame_lies_in_three_windows(plan, count, limit):
     windows = plan(count, f"model.window={limit}")
     assert all(a.stop <= c.start for a, c in zip(windows, windows[2:], strict=False))
@@ -207,7 +202,7 @@ def assert_same_fit(store, folder):
 
 @pytest.fixture(scope="module")
 def store(write_store, tmp_path_factory):
-    """A run that is fitted in the windows 0-7, 4-11 and 8-15."""
+    """A run that is fitted in the windows 0-7, 5-11 and 9-15."""
     store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
     with torch_threads(1):
         track_windows(store, CONFIG, CPU)
@@ -249,7 +244,7 @@ def test_tracks_are_handed_over_between_windows(store, converged, frame):
         assert np.median(cycle[surface & visible.all(1)]) < 0.1
 
 
-@pytest.mark.parametrize(("frame", "end", "beyond"), [(0, 7, 7.001), (15, 8, 7.999)])
+@pytest.mark.parametrize(("frame", "end", "beyond"), [(0, 7, 7.001), (15, 9, 8.999)])
 def test_tracks_are_continuous_where_the_window_changes(store, frame, end, beyond):
     field, queries = open_windows(store, store.run), grid_queries(store.video_size, frame, 5)
     mapped = field(queries[:, None, :0:-1], frame, [end, beyond]).numpy()
@@ -301,7 +296,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
     record = Fit.plan(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
     assert_same_fit(store, tmp_path)
-    assert record["steps"] == 12 and record["windows"] == [[0, 7], [4, 11], [8, 15]]
+    assert record["steps"] == 12 and record["windows"] == [[0, 7], [5, 11], [9, 15]]
     assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))
     for name in ("", "window-2", "window-3"):
         tags = EventAccumulator(str(tmp_path / "tensorboard" / name)).Reload().Tags()

@@ -110,7 +110,7 @@ def relink(write_store, tmp_path_factory):
         index = torch.tensor(QUERY_ROWS, device=device)[:, None]
         frames = torch.from_numpy(np.tile([*probes, 0], (len(own), 1))).to(device)
         queries = linker.describe(frames[:, -1], own[:, 0], index, torch.ones_like(index).float())
-        sightings = Sightings(frames, own[:, frames[0]], frames < BEFORE.frames.stop)
+        sightings = Sightings(frames, own[:, frames[0]], frames < BEFORE.frames.stop, frames[:, -1])
         links = linker.link(queries, sightings)
         carried = linker.carry(links, torch.from_numpy(FRAMES).to(device), own)
         return [values.cpu().numpy() for values in carried]

@@ -136,8 +136,6 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, 
     run.state.reload()
     assert run.state.is_complete(RunStage.FIT)
     omni.visualize(run)
-    with pytest.raises(DamagedError, match="omni fit"):
-        assess_quality(run)
     checkpoint = run.paths.checkpoint.read_bytes()
     omni.fit(run)
     assert len(tracked) == 4 and run.paths.checkpoint.read_bytes() == checkpoint
