@@ -6,8 +6,9 @@ descriptor, which is the mean of the DINOv2 features along it. In a few fixed fr
 the tracks that most resemble a lost query vote on its position. The link holds if
 
 1. they resemble it more than anything does that was seen beside it,
-2. they lie on the same object, and
-3. they were not seen elsewhere while the query was visible, which makes them other points.
+2. they lie on the same object,
+3. they were not seen elsewhere while the query was visible, which makes them other points, and
+4. they lead to most of the query's other links, of which there must be at least one.
 
 Descriptors are comparable between windows, so the length of the occlusion does not matter.
 
@@ -225,6 +226,8 @@ class TrackLinker:
                 )
                 links.xy[rows, column] = xy
                 links.carriers[rows, column] = witnesses[:, :NUM_CARRIERS].int()
+        rows = links.found.any(1).nonzero()[:, 0]
+        links.found[rows] = self._find_consensus(links.subset(rows))
         return links
 
     def carry(self, links: Links, frames: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
@@ -252,6 +255,19 @@ class TrackLinker:
         shift = (moved - xy).norm(dim=-1) / (SAME_POINT_PX * self._scale)
         share = links.found[rows, probe] * (2 * shift - 1).clamp(0, 1)
         return xy.lerp(moved, share[..., None]), confidence
+
+    def _find_consensus(self, links: Links) -> Tensor:
+        """Return the mask (N, P) of the links that lie on one track, if they are the majority.
+
+        Otherwise, a point would jump between look-alikes from one probe frame to the next.
+        """
+        path = self._xy[links.carriers[..., :1].long(), self._probes]  # (N, P, P, 2)
+        moved = path + (links.xy - path.diagonal(0, 1, 2).mT)[:, :, None]
+        meets = (moved - links.xy[:, None]).norm(dim=-1) < MODE_RADIUS_PX * self._scale
+        meets = (meets | meets.mT) & links.found[:, None] & links.found[:, :, None]
+        count, best = meets.sum(-1).max(1)
+        group = meets[torch.arange(len(best), device=best.device), best]
+        return group & ((count > 1) & (2 * count > links.found.sum(1)))[:, None]
 
     def _measure_conflict(
         self, witnesses: Tensor, t: int, xy: Tensor, sightings: Sightings

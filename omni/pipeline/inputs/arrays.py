@@ -103,6 +103,12 @@ def _check_time_axis(shape: tuple[int, ...]) -> None:
     """Refuse or announce a shape (..., T, C, H, W) that may be (3, T, H, W), as in video models."""
     first, second = shape[-4:-2]
     advice = "move the channels last, to (T, H, W, C)"
+    if first != 3 and second == 4:
+        log.warning(
+            "reading the video of shape %s as frames with 4 channels. If it is a batch of gray "
+            "videos, add a last axis of length 1",
+            shape,
+        )
     if first != 3 or second == 1:
         return
     if second != 3:

@@ -89,8 +89,11 @@ def assess_quality(run: Run) -> Quality:
     counts = _count_points(run, starts, lifetimes)
     objects = {}
     for label in np.flatnonzero(counts[1].any(1)).tolist():
-        tracked, judged = counts[:, label, counts[1, label] > 0]
-        objects[label] = float((tracked / judged)[-1 - int(END_FRACTION * len(judged)) :].max())
+        times = np.flatnonzero(counts[1, label])
+        # The end of an object whose only mask is in the last frame is the start of the video.
+        times = times[np.abs(times - lifetimes[label][0]).argsort(kind="stable")]
+        tracked, judged = counts[:, label, times[-1 - int(END_FRACTION * len(times)) :]]
+        objects[label] = float((tracked / judged).max())
     tracked, judged = np.stack([counts[:, 0], counts[:, 1:].sum(1)], 1)
     groups = (judged > 0).sum(0)
     frames = (tracked / judged.clip(1)).sum(0) / groups.clip(1)
@@ -131,7 +134,8 @@ def _count_points(
         judged = np.isin(labels, [label for label, frames in lifetimes.items() if t in frames])
         judged |= found == UNKNOWN_LABEL
         judged &= in_view | ((labels > 0) & (found != UNKNOWN_LABEL))
-        judged &= (t > first) & (shots[first] == shots[t]) & ~run.predictor.scene.blank_frames[t]
+        judged &= np.where(labels > 0, t != first, t > first)
+        judged &= (shots[first] == shots[t]) & ~run.predictor.scene.blank_frames[t]
         for row, mask in zip(
             counts, (judged & on_mask & tracks.visible[:, t], judged), strict=True
         ):
@@ -172,9 +176,10 @@ def record_quality(run: Run) -> dict[str, Any]:
         faults = {"blank": run.predictor.scene.blank_frames, "damaged": store.damaged_frames}
         fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
         converged, verdict = _judge_fit(fit, store)
-        suggestion = _suggest(run, quality, converged, fit.get("diverged", False))
+        breaks = _find_breaks(run)
+        suggestion = _suggest(run, quality, len(breaks) > 0, converged, fit.get("diverged", False))
         numbers = np.rint(store.timeline.numbers).astype(int)
-        lines = [*_describe(quality, faults, store), *filter(None, [verdict])]
+        lines = [*_describe(quality, faults, breaks, store), *filter(None, [verdict])]
         record |= {
             "reliable": round(quality.overall, 3),
             "frames": dict(zip(map(str, numbers), quality.frames.round(3).tolist(), strict=True)),
@@ -194,8 +199,10 @@ def log_quality(record: dict[str, Any]) -> None:
     log.log(level, "quality: %s", "\n  ".join(record["summary"]))
 
 
-def _describe(quality: Quality, faults: dict[str, np.ndarray], store: Store) -> Iterator[str]:
-    """Yield the lines of the summary that concern the tracks, and the masks (T,) `faults`."""
+def _describe(
+    quality: Quality, faults: dict[str, np.ndarray], breaks: np.ndarray, store: Store
+) -> Iterator[str]:
+    """Yield the lines of the summary that concern the tracks; `faults` holds masks (T,)."""
     yield f"{quality.overall:.0%} of the video is tracked reliably"
     if quality.objects:
         yield "tracked to the end: " + _join(
@@ -209,10 +216,23 @@ def _describe(quality: Quality, faults: dict[str, np.ndarray], store: Store) -> 
         if mask.any():
             ranges = store.timeline.format_frames(np.flatnonzero(mask).tolist())
             yield f"{name} frames: {_join(ranges.split(', '))}"
+    if len(breaks):
+        numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[breaks]])
+        yield f"tracks end before frames {numbers}, where optical flow fails"
     if cuts := store.meta("frames")["cuts"]:
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[cuts]])
         resume = " and resume when their shot returns" * (len(np.unique(store.shots)) <= len(cuts))
         yield f"tracks end at the cuts before frames {numbers}{resume}"
+
+
+def _find_breaks(run: Run) -> np.ndarray:
+    """Return the frames within a shot that no flow connects to the content before them."""
+    scene, shots = run.predictor.scene, run.store.shots
+    frames = np.flatnonzero(~scene.blank_frames)
+    components = scene.components[frames]
+    last = np.array([np.flatnonzero(components == c)[-1] for c in components], int)
+    ends = np.maximum.accumulate(last)[:-1] == np.arange(len(frames) - 1)
+    return frames[1:][ends & (np.diff(shots[frames]) == 0)]
 
 
 def _join(items: list[str]) -> str:
@@ -239,7 +259,9 @@ def _judge_fit(fit: dict[str, Any], store: Store) -> tuple[bool | None, str]:
     )
 
 
-def _suggest(run: Run, quality: Quality, converged: bool | None, diverged: bool) -> str | None:
+def _suggest(
+    run: Run, quality: Quality, has_breaks: bool, converged: bool | None, diverged: bool
+) -> str | None:
     """Return the remedy for the most likely cause of a poor result, or None if it is good."""
     store, config = run.store, run.config
     if diverged:
@@ -250,7 +272,7 @@ def _suggest(run: Run, quality: Quality, converged: bool | None, diverged: bool)
     blank = run.predictor.scene.blank_frames
     if blank.all():
         return "the video shows nothing: check the file, and data.colorspace if it has over 8 bits"
-    if not quality.lost_objects:
+    if not quality.lost_objects and not has_breaks:
         if blank.any():
             return "nothing is tracked in the blank frames: leave them out with --frames"
         steps = 4 * config.optim.steps

@@ -58,6 +58,12 @@ class CorrectedPredictor:
         self._dense, self._solver = dense, partial(track_through_pins, sparse)
         self._reopen = reopen
 
+    def __copy__(self) -> "CorrectedPredictor":
+        """Share what is loaded. `__reduce__` would return the same object for every copy."""
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Describe how to make this predictor again."""
         if self._reopen is None:

@@ -144,6 +144,11 @@ def test_tracks_that_were_seen_elsewhere_with_a_point_are_other_points(relink, f
     assert ((confidence[:, -1] > 0.5) == found).all()
 
 
+def test_a_point_does_not_jump_between_look_alikes(relink):
+    _, confidence = relink(Square((16, 48), range(21, 24)), AFTER)
+    assert ((confidence > 0.5) == np.isin(FRAMES, AFTER.frames)).all()
+
+
 def test_nothing_is_redetected_within_sixteen_frames_of_a_sighting(relink):
     _, confidence = relink(Square((56, 48), range(6, 31)), probes=FRAMES)
     assert ((confidence > 0.5) == (FRAMES > 3 + 16)).all()
@@ -167,14 +172,21 @@ QUERIES = np.float32([(0, 2 * y, 2 * x) for x, y in FIRST.locate(OFFSETS[QUERY_R
 
 
 @pytest.fixture(scope="module")
-def run(write_store, tmp_path_factory):
-    """A run in the windows 0-7 and 4-11, whose square is hidden in the frames 3-8."""
+def fitted(write_store, tmp_path_factory):
+    """A run in the windows 0-7 and 5-11, whose square is hidden in the frames 3-8."""
     store = write_scene(write_store, tmp_path_factory.mktemp("run"), [FIRST, LAST], 12)
     settings = "threads=1 model.window=8 optim.steps=2 optim.warm_start_steps=0"
     settings += " sampling.num_tracks=600 sampling.tracker=chains"
     run = fit_run(store, load_config("default", settings.split()))
-    assert run.field.list_volumes() == [3.5, 7.5]
+    assert run.field.list_volumes() == [3.5, 8.0]
     return run
+
+
+@pytest.fixture
+def run(fitted, monkeypatch):
+    """That run, in which six frames count as a long occlusion."""
+    monkeypatch.setattr("omni.tracking.linking.MIN_OCCLUSION_FRAMES", 5)
+    return fitted
 
 
 def measure_final_error(tracks):

@@ -47,6 +47,11 @@ def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog, tmp_p
     assert json.loads((tmp_path / "report.json").read_text())["stages"]["quality"] == record
 
 
+def test_a_frame_at_which_all_tracks_end_is_named(assess, caplog):
+    log_quality(assess(broken=(5,)))
+    assert "tracks end before frames 1006" in caplog.text
+
+
 def test_an_object_whose_confident_points_stay_behind_is_lost(assess, caplog):
     labels = np.zeros((12, 48, 64), np.uint8)
     labels[:, 30:40, 40:50] = 5
@@ -63,10 +68,10 @@ def test_an_object_is_judged_from_its_first_appearance_to_its_last(assess):
     assert assess(labels=labels)["objects"]["3"] == 1
 
 
-@pytest.mark.parametrize("broken", [(), range(12)])
-def test_an_object_with_one_mask_is_judged_in_the_other_frames(assess, broken):
+@pytest.mark.parametrize("broken, t", [((), 0), (range(12), 0), (range(4), 11)])
+def test_an_object_with_one_mask_is_judged_in_the_other_frames(assess, broken, t):
     labels = np.full((12, 48, 64), 255, np.uint8)
-    labels[0], labels[0, 10:16, 10:16] = 0, 3
+    labels[t], labels[t, 10:16, 10:16] = 0, 3
     assert assess(broken, labels=labels)["objects"]["3"] == (not broken)
 
 
