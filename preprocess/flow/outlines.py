@@ -96,7 +96,7 @@ class OutlineMotion:
     ) -> np.ndarray:
         """Return a copy of `flow` in which flat regions move with their outlines.
 
-        A region keeps its flow if that agrees with the outline, or the outline is not found again.
+        A region keeps its flow if that agrees with the outline, or the outline is not matched.
 
         Args:
             source: Index of the source frame.
