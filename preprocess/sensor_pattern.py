@@ -69,6 +69,10 @@ MAX_LOCAL_CORRELATION = 0.95
 LOCAL_FRACTION = 0.25
 """Moving fraction below which `MAX_LOCAL_CORRELATION` applies."""
 
+MIN_PRESENCE = 0.85
+"""Fraction of an estimate that the frames must contain. Wrong flow on a repeated texture gives an
+estimate that they do not, and subtracting it would add a pattern."""
+
 NUM_ROUNDS, NUM_ITERATIONS = 2, 4
 """Rounds of flow estimation, and updates of the pattern in each."""
 
@@ -94,10 +98,13 @@ def remove_sensor_pattern(video: VideoSource) -> VideoSource:
     images, pairs = _read_samples(video)
     if not _has_pattern([_to_gray(_shrink(i, DETECTION_SIDE_PX)) for i in images], pairs):
         return video
+    estimate = _estimate_pattern(images, pairs)
+    if _measure_presence(estimate, images) < MIN_PRESENCE:
+        return video
     logger.info("%s has a pattern that is fixed to the sensor: removing it", video.path.name)
     region, pattern = video.region(0), np.zeros((*video.size, 3), np.float32)
     region.crop(pattern)[:] = cv2.resize(
-        _estimate_pattern(images, pairs), region.extent[::-1], interpolation=cv2.INTER_AREA
+        estimate, region.extent[::-1], interpolation=cv2.INTER_AREA
     )
 
     def subtract(frames: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
@@ -165,6 +172,13 @@ def _estimate_pattern(images: Sequence[np.ndarray], pairs: Sequence[tuple[int, i
                 pattern[..., channel] += 0.7 * _keep_detail(_median_residual(planes, motions))
         grays = [_to_gray(image - pattern) for image in images]
     return pattern
+
+
+def _measure_presence(pattern: np.ndarray, images: Sequence[np.ndarray]) -> float:
+    """Regress the detail of the mean image on that of a pattern, giving 1 for a true pattern."""
+    grays = _to_gray(pattern), np.mean(list(map(_to_gray, images)), axis=0)
+    detail, shown = (gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays)
+    return float((detail * shown).sum() / (np.square(detail).sum() + 1e-6))
 
 
 def _median_residual(planes: Sequence[np.ndarray], motions: Sequence[_Motion]) -> np.ndarray:
