@@ -18,13 +18,10 @@ import numpy as np
 from record import format_markdown, write_record
 
 import omni
-from omni.evaluation.metrics import evaluate, sample_queries
+from omni.evaluation.metrics import THRESHOLDS_PX, evaluate, sample_queries
 from omni.evaluation.truth import Truth, load_truth
 from omni.pipeline.run import Run
 from omni.storage.layout import RunPaths
-
-THRESHOLDS_PX = np.array([1, 2, 4, 8, 16])
-"""TAP-Vid's thresholds, in frames of 256 x 256 pixels."""
 
 
 def track_ends(run: Run, truth: Truth, visible_count: np.ndarray) -> np.ndarray:
@@ -45,7 +42,7 @@ def track_ends(run: Run, truth: Truth, visible_count: np.ndarray) -> np.ndarray:
 def score_ends(ends: np.ndarray) -> dict[str, float]:
     """Compute TAP-Vid's metrics, in percent, from a result of `track_ends`."""
     error, visible, reported, miscount = ends[0], ends[1] > 0, ends[2] > 0, ends[3]
-    near = visible & (error < THRESHOLDS_PX[:, None])
+    near = visible & (error < np.array(THRESHOLDS_PX)[:, None])
     union = visible.sum() + (reported & ~near).sum(1)
     return {
         "visible ends": int(visible.sum()),

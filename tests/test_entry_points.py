@@ -216,7 +216,7 @@ def unusual_state():
 
 
 def read_state():
-    """Read the global state. OpenCV's generator shows only in its numbers, so it starts anew."""
+    """Read the global state. OpenCV's generator shows only in its numbers, so it is reseeded."""
     drawn = cv2.randu(np.zeros(2), 0, 1).tolist()
     cv2.setRNGSeed(123)
     return {

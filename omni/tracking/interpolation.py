@@ -27,7 +27,7 @@ from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 
-__all__ = ["Interpolation", "Anchors", "TrackInterpolator"]
+__all__ = ["Interpolation", "Anchors", "TrackInterpolator", "find_nearest", "look_up_labels"]
 
 NUM_CANDIDATES = 24
 """Number of long tracks whose proposals are compared with the query's patch."""
@@ -172,7 +172,7 @@ class TrackInterpolator:
         self._sigma, self._source = tracks.sigma.to(device), tracks.source.to(device)
         starts = tracks.starts.to(device)
         origins = xy[torch.arange(len(xy), device=device), starts]
-        self._track_labels = self._look_up_labels(origins, starts)
+        self._track_labels = look_up_labels(self._labels, starts, origins)
         depth = _match_depth(reader, xy, self._confidence, origins, starts)
         self._xy = xy.permute(2, 0, 1).contiguous()
         self._jacobian = _differentiate(reader, Seeds(origins, starts, depth))
@@ -262,7 +262,10 @@ class TrackInterpolator:
 
     def _find_candidates(self, frame: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
         """Return the penalized distances and the rows (N, candidates) of the nearest tracks."""
-        count, labels = min(NUM_CANDIDATES, len(self._sigma)), self._look_up_labels(xy, frame)
+        count, labels = (
+            min(NUM_CANDIDATES, len(self._sigma)),
+            look_up_labels(self._labels, frame, xy),
+        )
         distance = xy.new_empty(len(xy), count)
         index = frame.new_empty(len(xy), count)
         groups = 256 * frame + labels
@@ -340,14 +343,9 @@ class TrackInterpolator:
             confidence, cells = self._confidence[:, t], self._cells.flatten(0, 1)
             count = min(NUM_WITNESSES, len(confidence))
             seen = confidence.topk(max(count, int((confidence > MIN_WITNESS_CONFIDENCE).sum())))
-            nearest = _find_nearest(self._xy[:, seen.indices, t].T, cells, count)
+            nearest = find_nearest(self._xy[:, seen.indices, t].T, cells, count)
             self._witnesses[t] = seen.indices[nearest]
         return self._witnesses[t]
-
-    def _look_up_labels(self, xy: Tensor, frames: Tensor) -> Tensor:
-        if self._labels is None:
-            return torch.zeros_like(frames)
-        return self._labels[frames, *locate_pixels(xy, self._size)].long()
 
 
 def _match_depth(
@@ -426,10 +424,17 @@ def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> Tensor:
     return paths[:, 0] + (weight * (1 - p * u - q * v) * (paths - paths[:, :1])).sum(1)
 
 
-def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
-    """Return the rows (N, count) of the points (L, 2) that are nearest to queries (N, 2)."""
+def find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
+    """Return the rows (N, count) of the points (L, 2) nearest to queries (N, 2), in order."""
     if points.device.type == "cpu":
         return torch.from_numpy(cKDTree(points.numpy()).query(queries, range(1, count + 1))[1])
     parts = queries.split(MAX_DISTANCES // len(points) + 1)
     distances = ((part[:, None] - points).square().sum(-1) for part in parts)
     return torch.cat([distance.topk(count, largest=False).indices for distance in distances])
+
+
+def look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:
+    """Return the labels (N,) of a video (T, h, w) at positions (N, 2), or 0 without labels."""
+    if labels is None:
+        return xy.new_zeros(len(xy), dtype=torch.uint8)
+    return labels[frames, *locate_pixels(xy, (labels.shape[1], labels.shape[2]))]

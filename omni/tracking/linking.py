@@ -29,10 +29,11 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.correspondences.long_tracks import LongTracks
-from omni.geometry.coords import locate_pixels, tolerance_scale
+from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.interpolation import find_nearest, look_up_labels
 
 __all__ = [
     "Appearance",
@@ -105,7 +106,7 @@ class DescriptorBasis(NamedTuple):
 
 @dataclass
 class Appearance(ArrayRecord):
-    """What queries are recognized by in any window.
+    """The descriptors and labels of queries, which are valid in every window.
 
     Attributes:
         descriptor: (N, C) unit vectors in half precision.
@@ -181,7 +182,7 @@ class TrackLinker:
         probes: np.ndarray,
         device: torch.device,
     ):
-        self._size, self._scale = store.size, tolerance_scale(store.size)
+        self._scale = tolerance_scale(store.size)
         self._xy, self._confidence = tracks.xy.to(device), tracks.confidence.to(device)
         self._labels = None if store.labels is None else torch.from_numpy(store.labels).to(device)
         self._descriptors = _describe_tracks(tracks, store, basis).to(device)
@@ -193,7 +194,7 @@ class TrackLinker:
         """Describe queries (N, 2) in frames (N,) by the weighted long tracks (N, K) around them."""
         descriptor = F.normalize((weight[..., None] * self._descriptors[index]).sum(1), dim=1)
         threshold = (weight * self._rivals[index]).sum(1).clamp(min=MIN_SIMILARITY)
-        return Appearance(descriptor.half(), threshold, self._look_up_labels(frame, xy))
+        return Appearance(descriptor.half(), threshold, look_up_labels(self._labels, frame, xy))
 
     def link(self, queries: Appearance, sightings: Sightings) -> Links:
         """Re-detect queries in the probe frames that are far from all their sightings."""
@@ -214,14 +215,12 @@ class TrackLinker:
                     continue
                 similarity, voters = similarity[promising].topk(NUM_VOTERS)
                 xy, similarity = self._vote(positions[voters], similarity, path[rows, column])
-                (x, y), (track_x, track_y) = xy.T[..., None], positions.T
-                squared = (x - track_x).square_().add_((y - track_y).square_())
-                witnesses = tracks[squared.topk(NUM_WITNESSES, largest=False).indices]
+                witnesses = tracks[find_nearest(positions, xy, NUM_WITNESSES)]
                 conflict = self._measure_conflict(witnesses, t, xy, sightings.subset(rows))
                 confirmed = (xy - path[rows, column]).norm(dim=-1) < SAME_POINT_PX * self._scale
                 links.found[rows, column] = (
                     (similarity > queries.threshold[rows])
-                    & _is_same_object(queries.label[rows], self._look_up_labels(t, xy))
+                    & _is_same_object(queries.label[rows], look_up_labels(self._labels, t, xy))
                     & (conflict < torch.where(confirmed, MAX_CONFIRMED_CONFLICT, MAX_CONFLICT))
                 )
                 links.xy[rows, column] = xy
@@ -303,11 +302,6 @@ class TrackLinker:
             similarity = self._descriptors[rows] @ self._descriptors[others].T
             rivals[rows] = (similarity * (distance > RIVAL_DISTANCE_PX)).amax(1)
         return rivals
-
-    def _look_up_labels(self, frames: Tensor | int, xy: Tensor) -> Tensor:
-        if self._labels is None:
-            return xy.new_zeros(len(xy), dtype=torch.uint8)
-        return self._labels[frames, *locate_pixels(xy, self._size)]
 
 
 def _is_same_object(label: Tensor, found: Tensor) -> Tensor:

@@ -70,7 +70,7 @@ class SceneAnalysis:
     def is_flat(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the positions (N, 2) in `frames` (N,) that are in flat regions."""
         flat = np.zeros(len(xy), bool)
-        columns, rows = xy.astype(int).clip(0, np.subtract(self.store.size[::-1], 1)).T
+        rows, columns = self.flow_graph.locate_pixels(xy)
         for t in np.unique(frames):
             mask = np.zeros(self.store.size, bool)
             for region in find_flat_regions(self.store.frames[t]):

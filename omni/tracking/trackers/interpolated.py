@@ -104,7 +104,7 @@ class _State(ArrayRecord):
         seam: (N, 2) positions in the outermost frame of the previous window.
         last_seen: (N,) time at which they were last seen in the previous windows, or else `time`.
         alignment: (N,) extent to which their patches are aligned along their tracks.
-        appearance: What they are re-detected by, if the video has features.
+        appearance: Their descriptors and labels, if the video has features.
         links: Where they are re-detected in this window.
     """
 
@@ -149,7 +149,7 @@ class _Frames(NamedTuple):
 
 
 class _Window(NamedTuple):
-    """What is loaded of a window.
+    """The interpolator, the linker and the probe frames of a window.
 
     Attributes:
         interpolator: Follows its long tracks.

@@ -87,7 +87,7 @@ def test_tracks_follow_both_surfaces_at_any_time(request, name, time):
     times = np.arange(0, run.store.num_frames - 1, 0.75)
     tracks, (truth, visible) = run.tracks(queries, times), compute_truth(queries, times)
     error, square = length(tracks.tracks / 2 - truth), is_on_square(queries[:, :0:-1] / 2, time)
-    # A point that has been occluded at the end of a window need not be found again.
+    # A point that has been occluded at the end of a window need not be re-detected.
     scored = visible if name == "run" else visible & visible.all(1, keepdims=True)
     for surface in (square[:, None], ~square[:, None]):
         assert np.median(error[scored & surface]) < 0.2
