@@ -34,9 +34,8 @@ from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.reader import FieldReader, Seeds
-from omni.field.training.optimizer import make_optimizer
+from omni.field.training.objective import make_update, term_weights
 from omni.field.training.sampling import Batch, count_rays
-from omni.field.training.update import Update, term_weights
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -188,7 +187,7 @@ def measure_fit(config: Config, num_frames: int, size: Size) -> int:
     with count_bytes() as meter:
         field = make_field(config, num_frames, size)
         field_bytes, batch = meter.live, make_batch(config, num_frames, size)
-        update = Update(field, make_optimizer(field, config.optim))
+        update = make_update(field, config.optim)
         update.compute_gradients(batch, term_weights(config.loss, 1.0))
     # The field has two Adam moments. All three are copied for rollbacks, and again for saving.
     return meter.peak + (3 * 3 - 1) * field_bytes

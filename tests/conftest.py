@@ -255,7 +255,7 @@ def fitted(small_store, small_config, tmp_path_factory):
     trainer = make_trainer(small_store, small_config, path, device)
     trainer.on_scalars = lambda step, values: scalars.append((step, values))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.trainer.LOG_INTERVAL_STEPS", 10)
+        patch.setattr("omni.field.training.loop.LOG_INTERVAL_STEPS", 10)
         trainer.run()
     return Fitted(trainer, scalars)
 

@@ -32,6 +32,7 @@ __all__ = [
     "read_fit_progress",
     "read_window",
     "read_windows",
+    "warm_start_path",
     "window_path",
 ]
 
@@ -68,6 +69,11 @@ def has_same_frames(state: dict[str, Any], store: Store) -> bool:
 def window_path(checkpoint: Path, index: int) -> Path:
     """Return the file of a window."""
     return RunPaths(checkpoint.parent).windows / f"{index:04d}.pt" if index else checkpoint
+
+
+def warm_start_path(path: Path) -> Path:
+    """Return the file that holds the warm start of a window until its own file `path` exists."""
+    return path.with_suffix(".warm.pt")
 
 
 def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:

@@ -18,6 +18,7 @@ class RunPaths:
         chains: Tracks from optical flow alone.
         long_tracks: Folder of the long tracks that supervise the fit, with one file per window.
         checkpoint: State of the fit's first window.
+        warm_start: State of that window's warm start, until the checkpoint exists.
         windows: Folder of the states of the other windows.
         refit: Folder of a second fit, which is also supervised by manual pins.
         tracks: Tracks exported after the fit.
@@ -49,6 +50,7 @@ class RunPaths:
         self.chains = folder / "chains.npz"
         self.long_tracks = folder / "long_tracks"
         self.checkpoint = folder / "checkpoint.pt"
+        self.warm_start = folder / "checkpoint.warm.pt"
         self.windows = folder / "windows"
         self.refit = folder / "refit"
         self.tracks = folder / "tracks.npz"

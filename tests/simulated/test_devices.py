@@ -32,6 +32,7 @@ from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_field
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid_encoding
+from omni.field.training.loop import TrainingLoop
 from omni.field.training.update import CapturedUpdate
 from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.pipeline.state.settings import resolve_settings
@@ -73,7 +74,7 @@ def reduce_preset(preset, **optim):
 @pytest.fixture(scope="module", autouse=True)
 def devices():
     with simulated(), pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.initialization.initial_field.TRANSFER_STEPS", 2)
+        patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 2)
         yield
 
 
@@ -230,15 +231,26 @@ def test_the_initialization_does_not_synchronize_per_step(
     small_store, preset, tmp_path, monkeypatch
 ):
     counts = []
-    for steps in (1, 1, 4):  # the first fills the caches
-        monkeypatch.setattr(
-            "omni.field.training.initialization.initial_field.TRANSFER_STEPS", steps
-        )
+    for index, steps in enumerate((1, 1, 4)):  # the first fills the caches
+        monkeypatch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", steps)
         WAITS.clear()
         config = reduce_preset(preset, warm_start_steps=steps)
-        make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cuda:1"))
+        make_trainer(small_store, config, tmp_path / f"{index}.pt", torch.device("cuda:1"))
         counts.append(WAITS.copy())
     assert counts[1] == counts[2] and counts[1]
+
+
+@every_model
+def test_the_initialization_is_captured(small_store, preset, tmp_path, monkeypatch):
+    captured, run = {}, TrainingLoop.run
+
+    def record(loop):
+        run(loop)
+        captured[loop.title] = loop.update._graph is not None
+
+    monkeypatch.setattr(TrainingLoop, "run", record)
+    make_trainer(small_store, reduce_preset(preset), tmp_path / "c.pt", torch.device("cuda:1"))
+    assert captured == {"warm start": True} | ({} if preset == "default" else {"hash grid": True})
 
 
 def test_the_simulation_rejects_double_precision():

@@ -27,10 +27,10 @@ from omni.evaluation.example import render_example
 from omni.field.checkpoint import load_field
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding
 from omni.field.motion import MotionField
-from omni.field.training.optimizer import make_optimizer
+from omni.field.training.objective import make_update, term_weights
 from omni.field.training.sampling import Batch
 from omni.field.training.trainer import Trainer
-from omni.field.training.update import CapturedUpdate, Update, term_weights
+from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
@@ -184,11 +184,11 @@ class _Comparison:
         for device in (self.device, _CPU):
             field = load_field(trainer.path, store.num_frames, store.size, device)[0]
             tracks.append(MotionField.single(store, field).track(self.queries).xy)
-            optimizer = make_optimizer(field.requires_grad_(), config.optim)
+            update = make_update(field.requires_grad_(), config.optim)
             moved = Batch(*(value.to(device) for value in vars(batch).values()))
             weights = term_weights(config.loss, 1.0)
-            losses.append(Update(field, optimizer).compute_gradients(moved, weights)[0]["total"])
-            groups = (group["params"] for group in optimizer.param_groups)
+            losses.append(update.compute_gradients(moved, weights)[0]["total"])
+            groups = (group["params"] for group in update.optimizer.param_groups)
             gradients.append([_join_gradients(parameters) for parameters in groups])
         yield _compare_tensors("losses of one batch", losses[:1], losses[1:], MAX_VALUE_ERROR)
         yield _compare_tensors("gradients", gradients[0], gradients[1], MAX_GRADIENT_ERROR)

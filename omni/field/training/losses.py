@@ -20,7 +20,7 @@ COLOR_NOISE = 0.01
 """Errors below which the penalties are quadratic: about the noise of a clean video."""
 
 
-def flow(residual: Tensor, scale: float = OUTLIER_SCALE_PX) -> Tensor:
+def flow(residual: Tensor, scale: float | Tensor = OUTLIER_SCALE_PX) -> Tensor:
     """Compute the robust length `s log(1 + |residual| / s)` (...) of position errors (..., D).
 
     Up to the scale s, it is close to the L1 loss of OmniMotion, eq. 6. Its gradient vanishes for

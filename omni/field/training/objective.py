@@ -6,23 +6,51 @@ and is logged to TensorBoard as `loss/NAME`.
 Shapes: T frames, N correspondences and P pixels per frame, S samples per ray.
 """
 
+from collections.abc import Mapping
+from functools import partial
+
 import torch
 from torch import Tensor
 
+from omni.config import LossConfig, OptimConfig, Term
 from omni.field.model import rendering
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import MIN_TRAINED_WEIGHT, Field
 from omni.field.training import losses
+from omni.field.training.optimizer import make_optimizer
 from omni.field.training.sampling import Batch, Residuals
+from omni.field.training.schedules import ramp
+from omni.field.training.update import Update
 from omni.geometry.coords import tolerance_scale
 
-__all__ = ["compute_losses", "measure_acceleration"]
+__all__ = ["compute_losses", "make_update", "measure_acceleration", "term_weights"]
 
 ACCELERATION_STRIDE = 4
 """The acceleration loss is evaluated on every fourth ray, as in the code of OmniMotion."""
 
 PX_PER_KNOT = 8.0
 """Length of one knot of depth in the acceleration loss, at a 256 px short side."""
+
+
+def make_update(field: Field, optim: OptimConfig) -> Update:
+    """Create the optimization step of a field on its device, which takes `term_weights`."""
+    optimizer = make_optimizer(field, optim)
+    return Update(partial(_sum_losses, field), optimizer, field.bijection.project)
+
+
+def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
+    """Return the weight of each loss term at the given fraction of the fit."""
+    terms = {name: term for name, term in vars(config).items() if isinstance(term, Term)}
+    return {name: ramp(term, fraction) for name, term in terms.items()}
+
+
+def _sum_losses(
+    field: Field, batch: Batch, weights: Mapping[str, float | Tensor]
+) -> tuple[Tensor, dict[str, Tensor], Residuals]:
+    terms, residuals = compute_losses(field, batch)
+    total = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
+    # Summing over frames makes the gradient of each frame independent of their number.
+    return field.num_frames * total, terms | {"total": total}, residuals
 
 
 def compute_losses(field: Field, batch: Batch) -> tuple[dict[str, Tensor], Residuals]:

@@ -10,9 +10,10 @@ frame t. Positions are in processing pixels.
 import logging
 import math
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -26,7 +27,15 @@ from omni.runtime.device import free_device_memory
 from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = ["Batch", "Correspondences", "RaySampler", "Residuals", "TrackSampler", "count_rays"]
+__all__ = [
+    "Batch",
+    "Correspondences",
+    "RaySampler",
+    "Residuals",
+    "Sampler",
+    "TrackSampler",
+    "count_rays",
+]
 
 log = logging.getLogger(__name__)
 
@@ -163,31 +172,100 @@ class TrackSampler:
         return Correspondences(track, xy.view(shape), target, target_xy.view(shape), weight)
 
 
-class RaySampler:
-    """Sampler of training batches.
+class Sampler(ABC):
+    """The source of the batches of a `TrainingLoop`, whose state can be saved.
+
+    Args:
+        counts: Number of rays per frame of each kind in a full batch.
+        seed: Seed of the random generator.
+        device: Device of the batches.
+
+    Attributes:
+        halvings: Number of times that the batch was halved after running out of memory.
+        miners: Hard mining statistics by name.
+    """
+
+    def __init__(self, counts: Sequence[int], seed: int, device: torch.device):
+        self._counts, self._seed, self.halvings = counts, seed, 0
+        self.generator = torch.Generator(device).manual_seed(seed)
+        self.miners: dict[str, HardMiner] = {}
+
+    @property
+    def counts(self) -> list[int]:
+        """Current number of rays per frame of each kind."""
+        return [max(1, count >> self.halvings) for count in self._counts]
+
+    @abstractmethod
+    def draw(self, fraction: float = 1.0) -> Any:
+        """Draw a batch, which is a dataclass of tensors, at a fraction of the training steps."""
+
+    @abstractmethod
+    def record_residuals(self, batch: Any, residuals: Any) -> None:
+        """Update the hard mining statistics with the errors of a batch."""
+
+    def reseed(self, attempt: int) -> None:
+        """Continue with the random sequence of a later attempt."""
+        self.generator.manual_seed(self._seed + 1000003 * attempt)
+
+    def state_dict(self) -> dict[str, Tensor]:
+        """Return the hard mining statistics and the state of the random generator."""
+        errors = {name: miner.error for name, miner in self.miners.items()}
+        return errors | {"generator": self.generator.get_state()}
+
+    def load_state_dict(self, state: dict[str, Tensor]) -> None:
+        """Restore the output of `state_dict`.
+
+        A generator state from another type of device is only used as a seed, so later batches
+        differ from those of an uninterrupted fit.
+
+        Raises:
+            ValueError: The state is invalid or belongs to another video.
+            RuntimeError: PyTorch rejects the generator state.
+        """
+        for name, miner in self.miners.items():
+            miner.restore(state[name])
+        generator = state["generator"]
+        if generator.shape != self.generator.get_state().shape:
+            if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_STATE_BYTES:
+                raise ValueError("invalid random generator state")
+            self.generator.manual_seed(zlib.crc32(bytes(generator.tolist())))
+        else:
+            self.generator.set_state(generator)
+
+    def _draw_uniform(self, *shape: int) -> Tensor:
+        return torch.rand(shape, generator=self.generator, device=self.generator.device)
+
+
+class RaySampler(Sampler):
+    """Sampler of rays on tracks, on flow and on pixels, for rendering.
 
     Args:
         store: Preprocessed video.
         config: Settings of the run.
         tracks: Training tracks.
-        generator: Random generator, on the device of the batches.
-
-    Attributes:
-        depth_maps: (T, h, w) uint8 pseudo-depth of the pixels, to be set after the initialization.
-        halvings: Number of times that the batch was halved after running out of memory.
+        device: Device of the batches.
+        depth_maps: (T, h, w) uint8 pseudo-depth of the pixels on that device, or None if a saved
+            state will provide it.
     """
 
     def __init__(
-        self, store: Store, config: Config, tracks: LongTracks, generator: torch.Generator
+        self,
+        store: Store,
+        config: Config,
+        tracks: LongTracks,
+        device: torch.device,
+        depth_maps: Tensor | None = None,
     ):
-        self.config, self.generator, self.halvings = config, generator, 0
-        self._size, device, mining = store.size, generator.device, config.sampling.mining
-        self._tracks = TrackSampler(tracks, store.size, mining, generator)
-        self.depth_maps = torch.zeros(store.frames.shape[:3], dtype=torch.uint8, device=device)
-        self._miners = {"tracks": self._tracks.miner}
+        super().__init__(count_rays(config.sampling, store.size), config.seed, device)
+        self.config, self._size, mining = config, store.size, config.sampling.mining
+        self._tracks = TrackSampler(tracks, store.size, mining, self.generator)
+        if depth_maps is None:
+            depth_maps = torch.zeros(store.frames.shape[:3], dtype=torch.uint8, device=device)
+        self.depth_maps = depth_maps
+        self.miners["tracks"] = self._tracks.miner
         for name, tile in (("flow", FLOW_TILE_PX), ("color", COLOR_TILE_PX)):
             tiles = np.prod([-(-side // tile) for side in store.size])
-            self._miners[name] = HardMiner(
+            self.miners[name] = HardMiner(
                 torch.ones(store.num_frames, int(tiles), device=device), mining
             )
         # Frames have priority on the GPU, because they are read the most.
@@ -204,14 +282,8 @@ class RaySampler:
         gaps = (self._pairs[:, 1] - self._pairs[:, 0]).abs()
         self._pair_weights = ((self._pairs[:, 0] == self._source) / gaps.sqrt()).cumsum(1)
 
-    @property
-    def counts(self) -> list[int]:
-        """Rays per frame on tracks, on flow and on pixels."""
-        counts = count_rays(self.config.sampling, self._size)
-        return [max(1, count >> self.halvings) for count in counts]
-
-    def draw(self) -> Batch:
-        """Draw a training batch."""
+    def draw(self, fraction: float = 1.0) -> Batch:
+        """Draw a training batch, in the same way throughout the fit."""
         num_tracks, num_flows, num_pixels = self.counts
         parts = zip(self._tracks.draw(num_tracks), self._draw_flow(num_flows), strict=True)
         matches = Correspondences(*(torch.cat(pair, 1) for pair in parts))
@@ -235,43 +307,24 @@ class RaySampler:
         errors = [residuals.position / HARDEST_ERROR_PX, residuals.color / HARDEST_COLOR_ERROR]
         valid = torch.cat([batch.weight, torch.ones_like(residuals.color)], 1) > 0
         parts = (v.split(self.counts, 1) for v in (batch.index, torch.cat(errors, 1), valid))
-        for miner, *arguments in zip(self._miners.values(), *parts, strict=True):
+        for miner, *arguments in zip(self.miners.values(), *parts, strict=True):
             miner.record(*arguments)
 
     def state_dict(self) -> dict[str, Tensor]:
-        """Return the hard mining statistics, the pseudo-depths and the random generator state."""
-        errors = {name: miner.error for name, miner in self._miners.items()}
-        return errors | {"depth_maps": self.depth_maps, "generator": self.generator.get_state()}
+        """Return the state of the `Sampler`, and the pseudo-depths."""
+        return super().state_dict() | {"depth_maps": self.depth_maps}
 
     def load_state_dict(self, state: dict[str, Tensor]) -> None:
-        """Restore the output of `state_dict`.
-
-        A generator state from another type of device is only used as a seed, so later batches
-        differ from those of an uninterrupted fit.
-
-        Raises:
-            ValueError: The state is invalid or belongs to another video.
-            RuntimeError: PyTorch rejects the generator state.
-        """
-        for name, miner in self._miners.items():
-            miner.restore(state[name])
-        depth, generator = state["depth_maps"], state["generator"]
+        """Restore the output of `state_dict`; see `Sampler.load_state_dict`."""
+        super().load_state_dict(state)
+        depth = state["depth_maps"]
         if depth.shape != self.depth_maps.shape or depth.dtype != torch.uint8:
             raise ValueError("the pseudo-depths do not match the frames")
         self.depth_maps.copy_(depth)
-        if generator.shape != self.generator.get_state().shape:
-            if generator.dtype != torch.uint8 or generator.numel() not in GENERATOR_STATE_BYTES:
-                raise ValueError("invalid random generator state")
-            self.generator.manual_seed(zlib.crc32(bytes(generator.tolist())))
-        else:
-            self.generator.set_state(generator)
-
-    def _draw_uniform(self, *shape: int) -> Tensor:
-        return torch.rand(shape, generator=self.generator, device=self._source.device)
 
     def _draw_pixels(self, miner: str, tile_px: int, count: int) -> tuple[Tensor, Tensor, Tensor]:
         """Draw tiles (T, count), and return them with the column and the row of a pixel in each."""
-        tile, (height, width) = self._miners[miner].draw(count, self.generator), self._size
+        tile, (height, width) = self.miners[miner].draw(count, self.generator), self._size
         columns, (dx, dy) = -(-width // tile_px), self._draw_uniform(2, *tile.shape)
         x = ((tile % columns + dx) * tile_px).long().clamp(max=width - 1)
         y = ((tile // columns + dy) * tile_px).long().clamp(max=height - 1)

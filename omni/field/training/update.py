@@ -5,19 +5,16 @@ Capturing them in a CUDA graph removes that overhead.
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
 
 import torch
 from torch import Tensor
 
-from omni.config import LossConfig, Term
-from omni.field.model.field import Field
-from omni.field.training.objective import compute_losses
-from omni.field.training.sampling import Batch, Residuals
-from omni.field.training.schedules import ramp
 from omni.runtime.memory import is_out_of_memory
 
-__all__ = ["CapturedUpdate", "Update", "term_weights"]
+__all__ = ["CapturedUpdate", "Loss", "Update"]
 
 log = logging.getLogger(__name__)
 
@@ -37,49 +34,54 @@ Snapshot = dict[Tensor, tuple[Tensor, dict[str, Tensor]]]
 """Maps each parameter to copies of its value and its optimizer state."""
 
 
+Loss = Callable[[Any, Mapping[str, Any]], tuple[Tensor, dict[str, Tensor], Any]]
+"""Function of a batch and of scheduled scalars, which are floats or tensors. It returns the loss to
+minimize, the terms to log, and the residuals for hard mining. A batch is a dataclass of tensors."""
+
+Results = tuple[dict[str, Tensor], Any, Tensor]
+"""The loss terms, the residuals, and a boolean tensor that is true if the update was applied."""
+
+
 class Update:
     """An optimization step in eager mode.
 
     Args:
-        field: Field to train.
-        optimizer: Fused Adam optimizer of the field.
+        loss: Loss of a batch.
+        optimizer: Fused Adam optimizer; see `make_adam`.
+        project: Function that returns the parameters to their valid range after each step.
     """
 
-    def __init__(self, field: Field, optimizer: torch.optim.Optimizer):
-        self.field, self.optimizer = field, optimizer
+    def __init__(
+        self,
+        loss: Loss,
+        optimizer: torch.optim.Optimizer,
+        project: Callable[[], None] | None = None,
+    ):
+        self.loss, self.optimizer, self.project = loss, optimizer, project
+        self.parameters = [p for group in optimizer.param_groups for p in group["params"]]
 
-    def __call__(
-        self, batch: Batch, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
         """Update the parameters, unless the loss or a gradient is not finite.
 
         Args:
             batch: Rays of every frame.
-            weights: Weight of each loss term.
+            scalars: Scheduled inputs of the loss, such as the weights of its terms.
             rate: Learning rate multiplier.
-
-        Returns:
-            The loss terms and their total, the residuals for hard mining, and a
-                boolean tensor that is true if the parameters were updated.
         """
-        terms, residual, finite = self.compute_gradients(batch, weights)
+        terms, residuals, finite = self.compute_gradients(batch, scalars)
         self.set_rate(rate)
         self.apply(finite)
-        return terms, residual, finite
+        return terms, residuals, finite
 
-    def compute_gradients(
-        self, batch: Batch, weights: Mapping[str, float | Tensor]
-    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+    @torch.enable_grad()
+    def compute_gradients(self, batch: Any, scalars: Mapping[str, float | Tensor]) -> Results:
         """Run the forward and backward pass, and return the same values as `__call__`."""
         self.optimizer.zero_grad(set_to_none=True)
-        terms, residual = compute_losses(self.field, batch)
-        loss = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
-        # Summing over frames makes the gradient of each frame independent of their number.
-        (self.field.num_frames * loss).backward()
-        sums = [p.grad.sum() for p in self.field.parameters() if p.grad is not None]
+        loss, terms, residuals = self.loss(batch, scalars)
+        loss.backward()
+        sums = [p.grad.sum() for p in self.parameters if p.grad is not None]
         finite = torch.stack([loss.detach(), *sums]).isfinite().all()
-        values = {name: value.detach() for name, value in terms.items()}
-        return values | {"total": loss.detach()}, residual, finite
+        return {name: value.detach() for name, value in terms.items()}, residuals, finite
 
     def set_rate(self, rate: float) -> None:
         """Set each learning rate to `rate` times its base value, in place if it is a tensor."""
@@ -94,7 +96,8 @@ class Update:
         # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
         vars(self.optimizer)["found_inf"] = (~finite).float()
         self.optimizer.step()
-        self.field.bijection.project()
+        if self.project:
+            self.project()
 
 
 class CapturedUpdate:
@@ -108,45 +111,41 @@ class CapturedUpdate:
     """
 
     def __init__(self, update: Update):
-        self.update = update
+        self.update, self._device = update, update.parameters[0].device
         self._graph: torch.cuda.CUDAGraph | None = None
         self.capture_failed = False
 
-    def __call__(
-        self, batch: Batch, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
         """Update the parameters like `Update`. The next call overwrites the returned tensors."""
-        arguments = batch, weights, rate
-        with torch.cuda.device(batch.xy.device):  # streams and graphs use the current device
+        arguments = batch, scalars, rate
+        with torch.cuda.device(self._device):  # streams and graphs use the current device
             if self.capture_failed:
                 return self.update(*arguments)
-            if self._graph is None or self._batch.xy.shape != batch.xy.shape:
+            if self._graph is None or _list_shapes(self._batch) != _list_shapes(batch):
                 self._graph = None  # free its memory before capturing again
-                if not self._capture_and_verify(batch, weights):
+                if not self._capture_and_verify(batch, scalars):
                     self._graph, self.capture_failed = None, True
                     return self.update(*arguments)
             return self._replay(*arguments)
 
-    def _replay(
-        self, batch: Batch, weights: Mapping[str, float], rate: float
-    ) -> tuple[dict[str, Tensor], Residuals, Tensor]:
+    def _replay(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
         """Copy the inputs into the graph's static tensors and replay it."""
         assert self._graph is not None
         for name, value in vars(batch).items():
             getattr(self._batch, name).copy_(value)
-        for name, weight in weights.items():
-            self._weights[name].fill_(weight)
+        for name, scalar in scalars.items():
+            self._scalars[name].fill_(scalar)
         self.update.set_rate(rate)
         self._graph.replay()
         return self._results
 
-    def _capture_and_verify(self, batch: Batch, weights: Mapping[str, float]) -> bool:
+    def _capture_and_verify(self, batch: Any, scalars: Mapping[str, float]) -> bool:
         """Capture the graph, and return whether two replays match two eager updates.
 
-        The field and optimizer are restored afterward. The check uses the full learning rate,
-        because steps during the warm-up are too small to reveal a broken graph.
+        The parameters and the optimizer are restored afterward. The check uses the full learning
+        rate, because steps during the warm-up are too small to reveal a broken graph.
         """
-        arguments, before = (batch, weights, 1.0), self._take_snapshot()
+        arguments, before = (batch, scalars, 1.0), self._take_snapshot()
         try:
             losses, deltas = [], []
             for update in (self.update, self._replay):
@@ -159,7 +158,7 @@ class CapturedUpdate:
                 deltas.append(self._compute_deltas(before))
         except RuntimeError as error:  # some operation does not support capture
             torch.cuda.synchronize()
-            if is_out_of_memory(error):  # the trainer retries with a smaller batch
+            if is_out_of_memory(error):  # the loop retries with a smaller batch
                 raise
             log.info("CUDA graph capture failed (%s); using eager mode", error)
             return False
@@ -175,14 +174,14 @@ class CapturedUpdate:
         log.warning(message, *losses, verdict)
         return False
 
-    def _capture(self, batch: Batch, weights: Mapping[str, float], rate: float) -> None:
+    def _capture(self, batch: Any, scalars: Mapping[str, float], rate: float) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
-        optimizer, device = self.update.optimizer, batch.xy.device
-        self._batch = Batch(*(value.clone() for value in vars(batch).values()))
-        self._weights = {name: torch.tensor(float(w), device=device) for name, w in weights.items()}
+        optimizer, device = self.update.optimizer, self._device
+        self._batch = replace(batch, **{name: value.clone() for name, value in vars(batch).items()})
+        self._scalars = {name: torch.tensor(float(v), device=device) for name, v in scalars.items()}
         for group in optimizer.param_groups:
             group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
-        inputs = self._batch, self._weights
+        inputs = self._batch, self._scalars
         stream = torch.cuda.Stream()
         stream.wait_stream(torch.cuda.current_stream())
         with torch.cuda.stream(stream):
@@ -202,7 +201,7 @@ class CapturedUpdate:
         # `state[p]` would create entries for parameters without gradients.
         return {
             p: (p.detach().clone(), {n: v.clone() for n, v in state.get(p, {}).items()})
-            for p in self.update.field.parameters()
+            for p in self.update.parameters
         }
 
     @torch.no_grad()
@@ -221,7 +220,5 @@ class CapturedUpdate:
                 moment.copy_(moments[name]) if name in moments else moment.zero_()
 
 
-def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
-    """Return the weight of each loss term at the given fraction of the fit."""
-    terms = {name: term for name, term in vars(config).items() if isinstance(term, Term)}
-    return {name: ramp(term, fraction) for name, term in terms.items()}
+def _list_shapes(batch: Any) -> list[torch.Size]:
+    return [value.shape for value in vars(batch).values()]

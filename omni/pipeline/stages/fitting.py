@@ -12,9 +12,16 @@ import torch
 from omni.config import Config
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError, reject_options
-from omni.field.progress import fit_key, read_fit_progress, read_window, window_path
+from omni.field.progress import (
+    fit_key,
+    read_fit_progress,
+    read_window,
+    warm_start_path,
+    window_path,
+)
 from omni.field.training.held_out import read_held_out_errors
-from omni.field.training.trainer import MAX_ROLLBACKS, Trainer
+from omni.field.training.loop import MAX_ROLLBACKS
+from omni.field.training.trainer import Trainer
 from omni.io.tracks.api import Tracks
 from omni.pipeline.inputs.checks import keep_preprocessing_settings
 from omni.pipeline.loading import FIXED_SETTINGS_REASON, open_preprocessed
@@ -219,7 +226,8 @@ class Fit:
     def _remove_other_windows(self) -> None:
         """Delete the files that an earlier fit with more windows has left."""
         paths, indices = RunPaths(self.checkpoint.parent), range(len(self.windows))
-        remove_others(paths.windows, "*.pt", (window_path(self.checkpoint, k) for k in indices))
+        files = [window_path(self.checkpoint, index) for index in indices]
+        remove_others(paths.windows, "*.pt", [*files, *map(warm_start_path, files)])
         remove_others(paths.tensorboard, "window-*", map(self._get_log_folder, indices))
 
     def _summarize(self, key: str) -> dict[str, Any]:

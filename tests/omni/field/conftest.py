@@ -14,7 +14,7 @@ def seeded():
 def trainer_constants():
     """Report scalars after every step."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.trainer.LOG_INTERVAL_STEPS", 1)
+        patch.setattr("omni.field.training.loop.LOG_INTERVAL_STEPS", 1)
         yield
 
 
@@ -22,7 +22,7 @@ def trainer_constants():
 def short_transfer():
     """Shorten the initialization of a hash grid, which takes longer than most fits here."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.initialization.initial_field.TRANSFER_STEPS", 3)
+        patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 3)
         yield
 
 

@@ -11,18 +11,16 @@ from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
-from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_map
 from omni.field.training.initialization.fusion import find_occupied_knots, fuse_depth_maps
 from omni.field.training.initialization.homography import project, to_matrices
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.field.training.initialization.transfer import transfer_volume
 from omni.field.training.initialization.warm_start import warm_start
-from omni.field.training.optimizer import make_adam
-from omni.field.training.sampling import count_rays
-from omni.field.training.schedules import learning_rate
+from omni.field.training.loop import CheckpointFile
 from omni.geometry.coords import tolerance_scale
 from omni.runtime.progress import progress_bar, with_progress
-from omni.runtime.threads import map_in_order, raise_if_canceled
+from omni.runtime.threads import map_in_order
 
 __all__ = ["initialize_field"]
 
@@ -45,17 +43,6 @@ STIFFNESS_RANGE = (1.0, 100.0)
 PLANAR_STIFFNESS = 5.0
 """Further factor on the stiffness of a band with a single knot."""
 
-TRANSFER_STEPS = 200
-TRANSFER_RATE = 0.02
-"""Steps and learning rate with which a hash grid learns the fused voxels."""
-
-TRANSFER_PIXELS_PER_RAY = 256
-"""Area of a frame per ray of those steps."""
-
-MAX_TRANSFER_RAYS_FACTOR = 4
-"""Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
-so they then need less memory than a training step."""
-
 
 def initialize_field(
     frames: np.ndarray,
@@ -63,6 +50,7 @@ def initialize_field(
     tracks: LongTracks,
     config: Config,
     device: torch.device,
+    checkpoint: CheckpointFile | None = None,
 ) -> tuple[Field, Tensor]:
     """Estimate a pseudo-depth, fit the motion to the tracks, and fuse the frames into a volume.
 
@@ -72,6 +60,7 @@ def initialize_field(
         tracks: At least one track through these frames.
         config: Settings of the run.
         device: Device to train on.
+        checkpoint: File of the warm start.
 
     Returns:
         The field and the uint8 pseudo-depth (T, h, w) of every pixel, on that device.
@@ -81,7 +70,7 @@ def initialize_field(
     pseudo_depth = estimate_pseudo_depth(tracks, frames, objects, config)
     bijection = _make_bijection(pseudo_depth, size, config).to(device)
     depth = torch.from_numpy(pseudo_depth.depth).to(device)
-    depth = warm_start(bijection, tracks, depth, size, config)
+    depth = warm_start(bijection, tracks, depth, size, config, checkpoint)
     located = DepthTracks(
         tracks.xy.numpy().swapaxes(0, 1), pseudo_depth.weight, depth.cpu().numpy()
     )
@@ -97,7 +86,7 @@ def initialize_field(
         )
     field.to(device)
     if config.model.volume == "hash":
-        field.volume = _transfer_volume(field, voxels, config)
+        field.volume = transfer_volume(field, config)
     return field, torch.from_numpy(depth_maps).to(device)
 
 
@@ -124,26 +113,3 @@ def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Co
         stiffness = (RIGID_RESIDUAL_PX / (group.residual + 1e-3)) ** 2
         bands.stiffness[knots,] = float(np.clip(stiffness, *STIFFNESS_RANGE)) * factor
     return bijection
-
-
-@torch.enable_grad()
-def _transfer_volume(field: Field, voxels: VoxelGrid, config: Config) -> HashVolume:
-    """Train a hash grid to reproduce the voxels along random rays of the field."""
-    device, (height, width) = field.gain.device, field.size
-    volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
-    optimizer = make_adam({"volume": (volume.parameters(), TRANSFER_RATE)})
-    frames = torch.arange(field.num_frames, device=device)[:, None]
-    generator = torch.Generator(device).manual_seed(config.seed)
-    max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
-    shape = field.num_frames, min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
-    for step in range(TRANSFER_STEPS):
-        raise_if_canceled()
-        x, y, jitter = torch.rand(3, *shape, generator=generator, device=device)
-        with torch.no_grad():
-            points = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
-            target = voxels(points.canonical)
-        optimizer.zero_grad()
-        (volume(points.canonical) - target).abs().sum().backward()
-        optimizer.param_groups[0]["lr"] = TRANSFER_RATE * learning_rate(step, TRANSFER_STEPS)
-        optimizer.step()
-    return volume

@@ -3,8 +3,11 @@
 Each track is one point at its pseudo-depth, which is refined within its band. A step therefore
 costs a fraction of a rendering step, and an empty volume cannot mislead the motion.
 
-Shapes: T frames, M tracks.
+Shapes: T frames, M tracks, N correspondences per frame.
 """
+
+from collections.abc import Mapping
+from dataclasses import dataclass
 
 import torch
 from torch import Tensor, nn
@@ -13,13 +16,12 @@ from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.field.model.bijection import Bijection
 from omni.field.training import losses
+from omni.field.training.loop import CheckpointFile, TrainingLoop
 from omni.field.training.objective import measure_acceleration
 from omni.field.training.optimizer import group_couplings, make_adam
-from omni.field.training.sampling import HARDEST_ERROR_PX, TrackSampler, count_rays
-from omni.field.training.schedules import learning_rate
+from omni.field.training.sampling import HARDEST_ERROR_PX, Sampler, TrackSampler, count_rays
+from omni.field.training.update import Update
 from omni.geometry.coords import tolerance_scale
-from omni.runtime.progress import progress_bar
-from omni.runtime.threads import raise_if_canceled
 
 __all__ = ["warm_start"]
 
@@ -39,9 +41,48 @@ CURRICULUM_FRACTION = 0.4
 """Fraction of the steps over which the longest frame gap grows to the length of the window."""
 
 
-@torch.enable_grad()
+@dataclass
+class _Batch:
+    """`Correspondences`, with the `jitter` and the `probe` (T, N) of a rendered `Batch`."""
+
+    track: Tensor
+    xy: Tensor
+    target: Tensor
+    target_xy: Tensor
+    weight: Tensor
+    jitter: Tensor
+    probe: Tensor
+
+
+class _CurriculumSampler(Sampler):
+    """Sampler of correspondences over frame gaps that grow during the training."""
+
+    def __init__(
+        self, tracks: LongTracks, size: tuple[int, int], config: Config, device: torch.device
+    ):
+        super().__init__([RAYS_FACTOR * count_rays(config.sampling, size)[0]], config.seed, device)
+        self._tracks = TrackSampler(tracks, size, config.sampling.mining, self.generator)
+        self._num_frames = tracks.xy.shape[1]
+        self.miners["tracks"] = self._tracks.miner
+
+    def draw(self, fraction: float = 1.0) -> _Batch:
+        max_gap = 1 + int(self._num_frames * (fraction / CURRICULUM_FRACTION) ** 2)
+        matches = self._tracks.draw(self.counts[0], max_gap)
+        depth, time = self._draw_uniform(2, *matches.example.shape)
+        jitter = DEPTH_JITTER_KNOTS * (2 * depth - 1)
+        return _Batch(*matches, jitter, (time * self._num_frames).long())
+
+    def record_residuals(self, batch: _Batch, residuals: Tensor) -> None:
+        self._tracks.miner.record(batch.track, residuals / HARDEST_ERROR_PX, batch.weight > 0)
+
+
 def warm_start(
-    bijection: Bijection, tracks: LongTracks, depth: Tensor, size: tuple[int, int], config: Config
+    bijection: Bijection,
+    tracks: LongTracks,
+    depth: Tensor,
+    size: tuple[int, int],
+    config: Config,
+    checkpoint: CheckpointFile | None = None,
 ) -> Tensor:
     """Train a bijection in place, and return the refined pseudo-depths (M,).
 
@@ -51,49 +92,41 @@ def warm_start(
         depth: (M,) pseudo-depth of the tracks, on the device of the bijection.
         size: Processing size (h, w).
         config: Settings of the run.
+        checkpoint: File to resume from and save to; see `TrainingLoop.run` for the errors.
     """
-    generator = torch.Generator(depth.device).manual_seed(config.seed)
-    sampler = TrackSampler(tracks, size, config.sampling.mining, generator)
     near, far = bijection.bands.find_limits(depth)
-    depth, steps = nn.Parameter(depth.clone()), config.optim.warm_start_steps
-    optimizer = make_adam(
-        {
-            **group_couplings(bijection, config.optim.lr_warm_start),
-            "depth": ([depth], DEPTH_RATE_KNOTS),
-        }
-    )
+    depth, optim = nn.Parameter(depth.clone()), config.optim
     num_frames, scale, weights = tracks.xy.shape[1], tolerance_scale(size), config.loss
     frames = torch.arange(num_frames, device=depth.device)[:, None]
-    count = RAYS_FACTOR * count_rays(config.sampling, size)[0]
-    with progress_bar("warm start", steps, unit="steps") as bar:
-        for step in range(steps):
-            raise_if_canceled()
-            progress = step / steps
-            max_gap = 1 + int(num_frames * (progress / CURRICULUM_FRACTION) ** 2)
-            batch = sampler.draw(count, max_gap)
-            noise = torch.rand(2, *batch.example.shape, generator=generator, device=depth.device)
-            z = bijection.bands.shift(
-                depth.take(batch.example), DEPTH_JITTER_KNOTS * (2 * noise[0] - 1)
-            )
-            canonical = bijection(torch.cat([batch.xy, z[..., None]], -1), frames)
-            residual = bijection.inverse(canonical, batch.target)[..., :2] - batch.target_xy
-            outlier_scale = losses.OUTLIER_SCALE_PX + INITIAL_SCALE_PX * max(1 - 2 * progress, 0)
-            error = losses.flow(residual / scale, outlier_scale)
-            probe = (noise[1] * num_frames).long()
-            loss = (
-                weights.flow.weight * (batch.weight * error).mean()
-                + weights.acceleration.weight
-                * measure_acceleration(bijection, canonical, probe, scale)
-                + weights.smoothness.weight * bijection.measure_roughness()
-            )
-            optimizer.zero_grad()
-            (num_frames * loss).backward()
-            for group in optimizer.param_groups:
-                group["lr"] = group["base"] * learning_rate(step, steps)
-            optimizer.step()
-            bijection.project()
-            depth.detach().clamp_(near, far)
-            sampler.miner.record(batch.example, error.detach() / HARDEST_ERROR_PX, batch.weight > 0)
-            bar.update()
+
+    def compute_loss(
+        batch: _Batch, scalars: Mapping[str, float | Tensor]
+    ) -> tuple[Tensor, dict[str, Tensor], Tensor]:
+        z = bijection.bands.shift(depth.take(batch.track), batch.jitter)
+        canonical = bijection(torch.cat([batch.xy, z[..., None]], -1), frames)
+        residual = bijection.inverse(canonical, batch.target)[..., :2] - batch.target_xy
+        error = losses.flow(residual / scale, scalars["outlier_scale"])
+        total = (
+            weights.flow.weight * (batch.weight * error).mean()
+            + weights.acceleration.weight
+            * measure_acceleration(bijection, canonical, batch.probe, scale)
+            + weights.smoothness.weight * bijection.measure_roughness()
+        )
+        return num_frames * total, {"total": total}, error.detach()
+
+    def project() -> None:
+        bijection.project()
+        depth.detach().clamp_(near, far)
+
+    groups = group_couplings(bijection, optim.lr_warm_start)
+    optimizer = make_adam(groups | {"depth": ([depth], DEPTH_RATE_KNOTS)})
+    update = Update(compute_loss, optimizer, project)
+    sampler = _CurriculumSampler(tracks, size, config, depth.device)
+    model, steps = nn.ParameterList(update.parameters), optim.warm_start_steps
+    TrainingLoop("warm start", steps, model, sampler, update, _schedule, optim, checkpoint).run()
     optimizer.zero_grad()
     return depth.detach()
+
+
+def _schedule(fraction: float) -> dict[str, float]:
+    return {"outlier_scale": losses.OUTLIER_SCALE_PX + INITIAL_SCALE_PX * max(1 - 2 * fraction, 0)}

@@ -6,9 +6,8 @@ import torch
 from omni.config import LossConfig, ModelConfig, Term
 from omni.field.model.bijection import Bijection
 from omni.field.training import losses
-from omni.field.training.objective import measure_acceleration
+from omni.field.training.objective import measure_acceleration, term_weights
 from omni.field.training.schedules import learning_rate
-from omni.field.training.update import term_weights
 
 
 def test_the_flow_loss_is_smooth_at_zero_isotropic_and_robust():

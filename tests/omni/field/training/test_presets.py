@@ -23,9 +23,8 @@ from omni.correspondences.long_tracks import Supervision
 from omni.field.model.volume import HashVolume
 from omni.field.motion import MotionField
 from omni.field.progress import fit_key
-from omni.field.training.objective import compute_losses
+from omni.field.training.objective import compute_losses, term_weights
 from omni.field.training.trainer import Trainer
-from omni.field.training.update import term_weights
 from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.run import Run
 from omni.tracking.edits.explanation import explain_track
@@ -69,7 +68,7 @@ def fit(store, tmp_path_factory):
         if (key := fit_key(store, config)) not in trainers:
             path = tmp_path_factory.mktemp("fit") / "checkpoint.pt"
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("omni.field.training.initialization.initial_field.TRANSFER_STEPS", 80)
+                patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 80)
                 trainers[key] = Trainer(store, config, path, CPU, supervision)
             trainers[key].run()
         return trainers[key]

@@ -23,7 +23,7 @@ def store(write_store, tmp_path_factory):
 
 def make_sampler(store, seed=0, mining=0.5):
     sampling = SamplingConfig(track_rays=800, flow_rays=1200, color_rays=1600, mining=mining)
-    return RaySampler(store, Config(sampling=sampling), TRACKS, torch.Generator().manual_seed(seed))
+    return RaySampler(store, Config(seed=seed, sampling=sampling), TRACKS, torch.device("cpu"))
 
 
 def split_rays(sampler, values):

@@ -13,7 +13,7 @@ from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 from omni.config import Term
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import read_fit_progress
-from omni.field.training.trainer import MAX_ROLLBACKS
+from omni.field.training.loop import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
@@ -65,7 +65,7 @@ def test_a_signal_during_a_save_stops_after_it(
             signal.raise_signal(signal.SIGTERM)
         save_checkpoint(path, state)
 
-    monkeypatch.setattr("omni.field.training.trainer.save_checkpoint", interrupted_save)
+    monkeypatch.setattr("omni.field.training.loop.save_checkpoint", interrupted_save)
     with pytest.raises(Interrupted):
         trainer.run()
     state = load_checkpoint(path)
@@ -78,7 +78,7 @@ def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, 
     counts = trainer.sampler.counts
     alive, draw, halve, live_locals = [], trainer.sampler.draw, trainer._halve_batch, []
 
-    def spy_draw():
+    def spy_draw(fraction):
         batch = draw()
         alive.append(weakref.ref(batch.xy))
         return batch

@@ -7,7 +7,8 @@ from simulated.devices import Graph, simulated
 from torch.profiler import ProfilerActivity, profile
 from training_helpers import CPU, both_models, diff_states, make_cpu_trainer
 
-from omni.field.training.update import CapturedUpdate, term_weights
+from omni.field.training.objective import term_weights
+from omni.field.training.update import CapturedUpdate
 
 pytestmark = pytest.mark.usefixtures("short_transfer")
 

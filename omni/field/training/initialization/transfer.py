@@ -1,0 +1,79 @@
+"""Initialize a hash grid by training it to reproduce the fused voxels.
+
+Shapes: T frames, N rays per frame, S samples per ray.
+"""
+
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+
+from omni.config import Config
+from omni.field.model.field import Field
+from omni.field.model.volume import HashVolume
+from omni.field.training.loop import TrainingLoop
+from omni.field.training.optimizer import make_adam
+from omni.field.training.sampling import Sampler, count_rays
+from omni.field.training.update import Update
+
+__all__ = ["transfer_volume"]
+
+TRANSFER_STEPS = 200
+TRANSFER_RATE = 0.02
+"""Steps and learning rate with which a hash grid learns the fused voxels."""
+
+TRANSFER_PIXELS_PER_RAY = 256
+"""Area of a frame per ray of those steps."""
+
+MAX_TRANSFER_RAYS_FACTOR = 4
+"""Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
+so they then need less memory than a training step."""
+
+
+@dataclass
+class _Batch:
+    """Canonical points (S, T, N, 3), and the values (S, T, N, 4) of the voxels there."""
+
+    canonical: Tensor
+    target: Tensor
+
+
+class _VolumeSampler(Sampler):
+    """Sampler of the volume of a field along random rays."""
+
+    def __init__(self, field: Field, config: Config):
+        self._field, (height, width) = field, field.size
+        max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
+        count = min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
+        super().__init__([count], config.seed, field.gain.device)
+
+    @torch.no_grad()
+    def draw(self, fraction: float = 1.0) -> _Batch:
+        field, (height, width) = self._field, self._field.size
+        x, y, jitter = self._draw_uniform(3, field.num_frames, *self.counts)
+        frames = torch.arange(field.num_frames, device=x.device)[:, None]
+        rays = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
+        return _Batch(rays.canonical, field.volume(rays.canonical))
+
+    def record_residuals(self, batch: _Batch, residuals: None) -> None:
+        """Do nothing, because all rays are drawn uniformly."""
+
+
+def transfer_volume(field: Field, config: Config) -> HashVolume:
+    """Return a hash grid that resembles the volume of a field.
+
+    This takes too few steps to need a checkpoint.
+    """
+    device = field.gain.device
+    volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
+
+    def compute_loss(batch: _Batch, scalars: object) -> tuple[Tensor, dict[str, Tensor], None]:
+        total = (volume(batch.canonical) - batch.target).abs().sum()
+        return total, {"total": total}, None
+
+    update = Update(compute_loss, make_adam({"volume": (volume.parameters(), TRANSFER_RATE)}))
+    sampler = _VolumeSampler(field, config)
+    TrainingLoop(
+        "hash grid", TRANSFER_STEPS, volume, sampler, update, lambda _: {}, config.optim
+    ).run()
+    return volume
