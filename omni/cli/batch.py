@@ -34,7 +34,8 @@ def batch(
             queries and frames.
         out: Parent folder of the run folders (default: runs).
         command: Command to run on each video (default: optimize).
-        jobs: Number of videos processed at once (default: half the number of CPU cores).
+        jobs: Number of videos processed at once (default: one per GPU of this machine; on the
+            CPU or a cluster, half the number of CPU cores).
         keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
             (default: all).
         retries: Number of times to retry a video that fails (default: 1).

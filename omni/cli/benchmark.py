@@ -61,7 +61,8 @@ def benchmark(
             affected stage, preprocess keeps the optical flow and features, and fit also keeps the
             fitted motion field.
         keep: Files to keep. With tracks, the flow and checkpoint of finished clips are deleted.
-        jobs: Number of clips processed at once (default: half the number of CPU cores).
+        jobs: Number of clips processed at once (default: one per GPU of this machine; on the
+            CPU or a cluster, half the number of CPU cores).
         json: Print JSON instead of tables.
 
     Examples:

@@ -11,7 +11,13 @@ from omni.errors import OmniError
 if TYPE_CHECKING:
     import torch
 
-__all__ = ["choose_device", "free_device_memory", "has_unusable_gpu", "release_device_memory"]
+__all__ = [
+    "assign_gpus",
+    "choose_device",
+    "free_device_memory",
+    "has_unusable_gpu",
+    "release_device_memory",
+]
 
 log = logging.getLogger(__name__)
 
@@ -59,6 +65,36 @@ def _warn_about_mps() -> None:
         "device mps is untested: check it with `omni doctor --gpu --device mps`. If an operation "
         "is not implemented, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
     )
+
+
+def assign_gpus(
+    device: str, jobs: int, cpu_jobs: int, gpu_count: int, visible: str | None
+) -> list[str | None]:
+    """Decide how many jobs run on this machine, and which GPU each of them sees.
+
+    A job is confined to its GPU by `CUDA_VISIBLE_DEVICES`. Unlike the setting `device`, that is not
+    saved with the run, and unlike torch's current device, it holds in all threads and subprocesses.
+
+    Args:
+        device: The setting `device`; see `choose_device`.
+        jobs: Number of jobs; 0 means one per GPU that `device` allows, or `cpu_jobs` without one.
+        cpu_jobs: Default number of jobs on the CPU.
+        gpu_count: Number of CUDA devices that this process can use.
+        visible: This process's `CUDA_VISIBLE_DEVICES`, or None if it is not set.
+
+    Returns:
+        For each job, its `CUDA_VISIBLE_DEVICES`, or None to inherit it. The GPUs take turns, so
+        the first jobs of the list are also spread evenly.
+
+    >>> assign_gpus("auto", jobs=3, cpu_jobs=16, gpu_count=2, visible="4,6")
+    ['4', '6', '4']
+    """
+    if device not in ("auto", "cuda"):
+        return [None] * (jobs or (cpu_jobs if device.startswith("cpu") else 1))
+    if not gpu_count:
+        return [None] * (jobs or cpu_jobs)
+    names = visible.split(",") if visible else [str(index) for index in range(gpu_count)]
+    return [names[job % gpu_count].strip() for job in range(jobs or gpu_count)]
 
 
 def free_device_memory(device: "torch.device") -> int:

@@ -5,9 +5,10 @@ Every engine runs `omni.pipeline.batch.jobs.run_worker`, which claims its own cl
 
 import logging
 import multiprocessing
+import os
 import time
-from collections.abc import Callable
-from contextlib import chdir
+from collections.abc import Callable, Iterator
+from contextlib import chdir, contextmanager
 from multiprocessing.context import SpawnProcess
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ from omni.pipeline.batch.schedulers import (
 )
 from omni.pipeline.state.settings import resolve_settings
 from omni.runtime.cores import count_usable_cores
+from omni.runtime.device import assign_gpus
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import interruptible
 from omni.storage.layout import RunPaths
@@ -43,6 +45,8 @@ log = logging.getLogger(__name__)
 
 _PROGRESS_INTERVAL_SECONDS = 1.0
 """Interval between updates of the progress bar."""
+
+_VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
 
 
 def run_batch(
@@ -56,7 +60,8 @@ def run_batch(
 
     Args:
         runs: Folder of the batch, written by `omni.pipeline.batch.jobs.plan_batch`.
-        jobs: Number of clips processed at once; 0 means half the number of cores.
+        jobs: Number of clips processed at once, which the local engine spreads evenly over the
+            GPUs. 0 means one per GPU there, and otherwise half the number of cores.
         engine: Local processes, tasks on an existing Ray cluster, or a Slurm job array.
         address: Address of the Ray cluster; None detects it.
         resources: Resources of each job. By default, a cluster job requests one GPU if the device
@@ -70,11 +75,16 @@ def run_batch(
     check_engine(jobs, engine, address, resources)
     batch, cores = read_batch(runs), count_usable_cores()
     local_cpus = resources.cpus if engine == "local" else None
-    jobs = min(jobs or max(1, cores // (local_cpus or 2)), len(batch.clips))
+    cpu_jobs = max(1, cores // (local_cpus or 2))
     _prefetch_weights(batch)
     if engine == "local":
-        _run_locally(runs, jobs, local_cpus or max(1, cores // jobs))
-    elif engine == "ray":
+        count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+        gpus = assign_gpus(_read_device(runs), jobs, cpu_jobs, count, os.getenv(_VISIBLE_GPUS))
+        gpus = gpus[: len(batch.clips)]
+        _run_locally(runs, gpus, local_cpus or max(1, cores // len(gpus)))
+        return
+    jobs = min(jobs or cpu_jobs, len(batch.clips))
+    if engine == "ray":
         _run_on_ray(runs, jobs, address, resources)
     else:
         _run_on_slurm(runs, jobs, resources)
@@ -114,20 +124,21 @@ def _prefetch_weights(batch: Batch) -> None:
         optional_weights(f"raft-{config.flow.raft}")
 
 
-def _run_locally(runs: Path, jobs: int, threads: int) -> None:
-    """Run workers as local processes, and restart any that crash."""
+def _run_locally(runs: Path, gpus: list[str | None], threads: int) -> None:
+    """Run a local worker process for each entry of `gpus`, and restart any that crash."""
     # Torch's thread pools are not fork-safe.
     context = multiprocessing.get_context("spawn")
 
-    def start() -> SpawnProcess:
+    def start(gpu: str | None) -> SpawnProcess:
         process = context.Process(target=_run_local_worker, args=(runs, threads))
-        process.start()
+        with _expose_gpu(gpu):
+            process.start()
         return process
 
-    workers = [start() for _ in range(jobs)]
+    workers = [start(gpu) for gpu in gpus]
     # Each crash uses up a try of a video, unless workers fail before they take one.
     batch = read_batch(runs)
-    restarts = iter(range(jobs + len(batch.clips) * (batch.retries + 1)))
+    restarts = iter(range(len(gpus) + len(batch.clips) * (batch.retries + 1)))
 
     def restart_crashed_workers() -> bool:
         for index, worker in enumerate(workers):
@@ -137,7 +148,7 @@ def _run_locally(runs: Path, jobs: int, threads: int) -> None:
                         f"the workers keep failing (exit code {worker.exitcode}): see the errors "
                         'above. A script must start a batch under `if __name__ == "__main__":`'
                     )
-                workers[index] = start()
+                workers[index] = start(gpus[index])
         return any(worker.is_alive() for worker in workers)
 
     try:
@@ -147,6 +158,24 @@ def _run_locally(runs: Path, jobs: int, threads: int) -> None:
             worker.terminate()  # Its clip can be resumed later.
         for worker in workers:
             worker.join()
+
+
+@contextmanager
+def _expose_gpu(gpu: str | None) -> Iterator[None]:
+    """Let the processes that start in this context see only `gpu`; None changes nothing.
+
+    In the worker it would be too late: it first imports the user's script, which may start CUDA.
+    """
+    before = os.getenv(_VISIBLE_GPUS)
+    if gpu is not None:
+        os.environ[_VISIBLE_GPUS] = gpu
+    try:
+        yield
+    finally:
+        if before is None:
+            os.environ.pop(_VISIBLE_GPUS, None)
+        else:
+            os.environ[_VISIBLE_GPUS] = before
 
 
 def _run_local_worker(runs: Path, threads: int) -> None:

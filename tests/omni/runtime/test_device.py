@@ -4,7 +4,29 @@ import sys
 import pytest
 import torch
 
-from omni.runtime.device import has_unusable_gpu
+from omni.runtime.device import assign_gpus, has_unusable_gpu
+
+
+@pytest.mark.parametrize(
+    ("device", "jobs", "gpu_count", "visible", "expected"),
+    [
+        ("auto", 0, 1, None, ["0"]),
+        ("cuda", 0, 3, None, ["0", "1", "2"]),
+        ("auto", 5, 2, None, ["0", "1", "0", "1", "0"]),
+        ("auto", 1, 2, None, ["0"]),
+        ("auto", 0, 2, "3, 1", ["3", "1"]),
+        ("cuda", 0, 2, "GPU-8932f937,MIG-5c89852c", ["GPU-8932f937", "MIG-5c89852c"]),
+        ("auto", 2, 1, "2,-1,0", ["2", "2"]),  # CUDA ignores the entries from an invalid one on
+        ("auto", 0, 0, "", [None] * 16),
+        ("auto", 3, 0, None, [None] * 3),
+        ("cpu", 0, 2, None, [None] * 16),
+        ("cuda:1", 0, 2, "4,6", [None]),
+        ("cuda:1", 2, 2, None, [None] * 2),
+        ("mps", 0, 0, None, [None]),
+    ],
+)
+def test_jobs_are_spread_over_the_visible_gpus(device, jobs, gpu_count, visible, expected):
+    assert assign_gpus(device, jobs, 16, gpu_count, visible) == expected
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="this torch uses the GPU")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from commands import FAST_OPTIONS, write_clip
 
 from omni.cli.main import main
@@ -192,3 +193,21 @@ def test_workers_that_cannot_start_are_not_restarted_forever(runs, monkeypatch):
     monkeypatch.setattr(engines, "_run_local_worker", divmod)  # raises TypeError in the worker
     with pytest.raises(OmniError, match="exit code 1"):
         run_batch(runs, jobs=1)
+
+
+def record_gpu_and_crash_once(runs, threads):
+    with open(runs / f"gpu-{os.environ['CUDA_VISIBLE_DEVICES']}", "a") as file:
+        is_first = file.tell() == 0
+        file.write("x")
+    sys.exit(int(is_first))
+
+
+@pytest.mark.slow
+def test_each_gpu_gets_one_worker_that_keeps_it_after_a_crash(runs, monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,6")
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
+    monkeypatch.setattr(engines, "_run_local_worker", record_gpu_and_crash_once)
+    run_batch(runs, jobs=0)
+    starts = {path.name: len(path.read_text()) for path in runs.glob("gpu-*")}
+    assert starts == {"gpu-4": 2, "gpu-6": 2} and os.environ["CUDA_VISIBLE_DEVICES"] == "4,6"
