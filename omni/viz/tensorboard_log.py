@@ -3,16 +3,17 @@
 Only built-in dashboards are used (Scalars, Images, Text, Mesh), so any TensorBoard can show them.
 """
 
+import sys
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import imageio.v3 as iio
 import numpy as np
 import torch
 from tensorboard.compat.proto.summary_pb2 import Summary
-from torch.utils.tensorboard import SummaryWriter
 
 from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
@@ -23,6 +24,12 @@ __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files"]
 
 _MAX_POINTS = 20_000
 _JPEG_QUALITY = 90
+
+# TensorBoard imports TensorFlow where it is installed, as in hosted notebooks, unless it finds this
+# marker module. The process can then abort when torch loads Triton, whose copy of LLVM clashes with
+# TensorFlow's. A program that has imported TensorFlow itself needs it in TensorBoard too.
+if "tensorflow" not in sys.modules:
+    sys.modules.setdefault("tensorboard.compat.notf", ModuleType("notf"))
 
 
 class TensorBoardWriter:
@@ -38,6 +45,8 @@ class TensorBoardWriter:
     """
 
     def __init__(self, folder: Path | str, purge_step: int | None = None):
+        from torch.utils.tensorboard import SummaryWriter  # only after the marker above
+
         try:
             Path(folder).mkdir(parents=True, exist_ok=True)
             if purge_step is None and not has_event_files(Path(folder)):

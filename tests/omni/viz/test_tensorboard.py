@@ -247,3 +247,13 @@ def test_folder_that_cannot_be_written_is_an_error(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(OmniError, match="cannot write"):
         TensorBoardWriter(tmp_path / "file" / "tensorboard")
+
+
+@pytest.mark.slow
+def test_writing_does_not_import_an_installed_tensorflow(tmp_path):
+    (tmp_path / "tensorflow.py").write_text("raise SystemExit('TensorFlow was imported')")
+    script = (
+        "from omni.viz.tensorboard_log import TensorBoardWriter; TensorBoardWriter('logs').close()"
+    )
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True)
+    assert list((tmp_path / "logs").glob("events.*"))

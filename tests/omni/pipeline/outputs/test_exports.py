@@ -1,5 +1,10 @@
 """Exported tracks, maps and previews, checked the way that their target programs use them."""
 
+import base64
+import io
+import re
+
+import av
 import cv2
 import numpy as np
 import OpenImageIO as oiio
@@ -192,6 +197,12 @@ def test_quickstart_notebook_runs(tmp_path):
     outputs = [output for cell in notebook.cells for output in cell.get("outputs", [])]
     kinds = [data for output in outputs for data in output.get("data", {})]
     assert kinds.count("text/html") >= 3  # the run, its tracks and the table
+    pages = "".join(output.get("data", {}).get("text/html", "") for output in outputs)
+    assert "tensorboard-frame" in pages  # shown only once the server has started
+    embedded = base64.b64decode(re.search('data:video/mp4;base64,([^"]+)', pages)[1])
+    with av.open(io.BytesIO(embedded)) as movie:
+        stream = movie.streams.video[0]
+        assert (stream.codec_context.name, stream.pix_fmt, stream.frames) == ("h264", "yuv420p", 12)
     assert "fit" in "".join(output.get("text", "") for output in outputs)  # progress bars
     assert (
         max(len(output["data"].get("text/plain", "")) for output in outputs if "data" in output)
