@@ -28,22 +28,33 @@ def weights(
         omni weights
         omni weights get dinov2 sam2
     """
-    from omni.preprocess.pretrained.weights import PUBLISHED, cached_weights, find_weights
+    from omni.preprocess.pretrained.weights import (
+        PUBLISHED,
+        cached_weights,
+        find_code,
+        find_weights,
+    )
 
     if action == "get":
         if not networks:
             raise OmniError(f"name one or more networks to download: {', '.join(PUBLISHED)}")
         for name in networks:
             print(find_weights(name).path)
+            if code := find_code(name):
+                print(code)
         return
     if unknown := [name for name in networks if name not in PUBLISHED]:
         raise OmniError(f"unknown network {unknown[0]!r}: choose from {', '.join(PUBLISHED)}")
     for name in networks or PUBLISHED:
         published = PUBLISHED[name]
-        cached, source = cached_weights(name), published.source
+        cached = cached_weights(name)
+        files = [(published.source, cached.path if cached else None)]
+        if published.code:
+            files.append((published.code, published.code.find()))
         print(f"{name:<13}{published.purpose}; {published.size_mb} MB; {published.license}")
-        print(f"{'':<13}{source.url} (SHA-256 {source.digest}...)")
-        print(f"{'':<13}{cached.path if cached else 'not cached: downloaded on first use'}")
+        for source, path in files:
+            print(f"{'':<13}{source.url} (SHA-256 {source.digest:.8}...)")
+            print(f"{'':<13}{path or 'not cached: downloaded on first use'}")
 
 
 def config(

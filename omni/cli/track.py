@@ -34,9 +34,9 @@ class SupervisionOptions:
     """Another tracker's tracks to fit. The fields are arguments of `omni.optimize`.
 
     Attributes:
-        tracker: Supervise the fit with another point tracker, such as TAPIR or CoTracker: a Python
-            function of video and queries, or an entry point of omni.trackers. omni chooses the
-            queries, and the run keeps the result.
+        tracker: Supervise the fit with a trained point tracker: bootstapir (recommended), tapir or
+            cotracker3 (non-commercial), which are downloaded on first use; a Python function of
+            video and queries; or an entry point of omni.trackers. The run keeps the result.
         matches: Supervise the fit with a file (.npz) of another tracker's tracks (default: the
             imported tracks that the run already has). `none` drops them.
         matches_size: Size of the frames that the positions of --matches refer to, or 1 1 if they

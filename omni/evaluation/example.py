@@ -3,7 +3,10 @@
 import cv2
 import numpy as np
 
-__all__ = ["render_example"]
+from omni.evaluation.truth import Truth
+from omni.geometry.coords import inside, length
+
+__all__ = ["render_example", "track_example"]
 
 PAN_PX = (1.5, 0.4)
 """Motion (x, y) of the camera per frame."""
@@ -34,18 +37,45 @@ def render_example(frames: int = 12, size: tuple[int, int] = (96, 128)) -> np.nd
         _make_texture(rng, size, (90, 130, 170)),
         _make_texture(rng, size, (200, 130, 70)),
     )
-    center = np.array([0.3 * width, 0.5 * height])
+    center, radius = _place_disk(size)
     distance = np.linalg.norm(np.indices(size)[::-1] - center[:, None, None], axis=0)
-    disk = np.dstack([disk, np.clip(min(size) / 5 - distance, 0, 1)])
+    disk = np.dstack([disk, np.clip(radius + 0.5 - distance, 0, 1)])
     video = np.empty((frames, height, width, 3), np.uint8)
-    for t in range(frames):
-        pan = np.column_stack([np.eye(2), -t * np.array(PAN_PX)])
+    for t, (pan, roll) in enumerate(zip(*_move_layers(frames, size)[:, :, :2], strict=True)):
         behind = cv2.warpAffine(background, pan, (width, height), borderMode=cv2.BORDER_REFLECT)
-        roll = cv2.getRotationMatrix2D(center.tolist(), -t * ROTATION_DEGREES, 1.0)
-        roll[0, 2] += 0.4 * width * t / frames
         color, alpha = np.dsplit(cv2.warpAffine(disk, roll, (width, height)), [3])
         video[t] = (alpha * color + (1 - alpha) * behind).clip(0, 255).round()
     return video
+
+
+def track_example(queries: np.ndarray, frames: int, size: tuple[int, int]) -> Truth:
+    """Return the true tracks of queries (N, 3) as (t, y, x) in `render_example(frames, size)`."""
+    pans, rolls = _move_layers(frames, size)
+    center, radius = _place_disk(size)
+    centers = (rolls @ [*center, 1])[:, :2] + 0.5
+    start, xy = queries[:, 0].astype(int), queries[:, :0:-1]
+    on_disk = length(xy - centers[start]) < radius
+    motion = np.where(on_disk[:, None, None, None], rolls, pans)
+    points = np.column_stack([xy - 0.5, np.ones(len(xy))])[..., None]
+    origins = np.linalg.solve(motion[np.arange(len(xy)), start], points)
+    tracks = (motion @ origins[:, None])[..., :2, 0] + 0.5
+    visible = inside(tracks, size) & (on_disk[:, None] | (length(tracks - centers) >= radius))
+    return Truth(tracks.astype(np.float32), visible, np.ones_like(visible), queries, size)
+
+
+def _place_disk(size: tuple[int, int]) -> tuple[np.ndarray, float]:
+    """Return the disk's first center (x, y), with pixel centers at integers, and its radius."""
+    return np.array([0.3 * size[1], 0.5 * size[0]]), min(size) / 5 - 0.5
+
+
+def _move_layers(frames: int, size: tuple[int, int]) -> np.ndarray:
+    """Return the affine maps (2, T, 3, 3) of the background and the disk from the first frame."""
+    maps, center = np.tile(np.eye(3), (2, frames, 1, 1)), _place_disk(size)[0].tolist()
+    for t in range(frames):
+        maps[0, t, :2, 2] = -t * np.array(PAN_PX)
+        maps[1, t, :2] = cv2.getRotationMatrix2D(center, -t * ROTATION_DEGREES, 1.0)
+        maps[1, t, 0, 2] += 0.4 * size[1] * t / frames
+    return maps
 
 
 def _make_texture(

@@ -99,8 +99,9 @@ def optimize(
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
-        tracker: Function `tracker(video, queries) -> (tracks, visible)` to call for such tracks, on
-            queries that omni chooses; or `module:function`, or an entry point of `omni.trackers`.
+        tracker: Tracker to call for such tracks, on queries that omni chooses: "bootstapir"
+            (recommended), "tapir", "cotracker3" (non-commercial), an entry point of
+            `omni.trackers`, `module:function`, or `tracker(video, queries) -> (tracks, visible)`.
             It receives (T, H, W, 3) uint8 RGB frames and (N, 3) queries (t, y, x) in their pixels,
             and returns positions (N, T, 2) as (x, y) and their visibility (N, T). The run keeps
             the result. It is called again unless it has an unchanged attribute `cache_key`.

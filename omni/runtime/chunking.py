@@ -15,7 +15,7 @@ __all__ = ["AdaptiveChunker"]
 log = logging.getLogger(__name__)
 
 MIN_CHUNK_POINTS = 16
-"""Chunk size at or below which an out-of-memory error is raised instead of retried."""
+"""Default of `AdaptiveChunker.min_size`."""
 
 _Result = TypeVar("_Result")
 
@@ -27,10 +27,12 @@ class AdaptiveChunker:
     Attributes:
         size: Current number of points per chunk.
         device: Device on which the work runs.
+        min_size: Size at or below which an out-of-memory error is raised instead of retried.
     """
 
     size: int
     device: torch.device
+    min_size: int = MIN_CHUNK_POINTS
 
     def map(self, process: Callable[[slice], _Result], total: int) -> list[_Result]:
         """Apply `process` to consecutive slices of `range(total)`; it must be safe to retry."""
@@ -42,7 +44,7 @@ class AdaptiveChunker:
                 start = stop
                 continue
             except Exception as error:
-                if not is_out_of_memory(error) or self.size <= MIN_CHUNK_POINTS:
+                if not is_out_of_memory(error) or self.size <= self.min_size:
                     raise
             # Outside the handler, the traceback no longer keeps the failed chunk's arrays alive.
             self.size //= 2

@@ -1,20 +1,24 @@
-"""Download sources for pretrained weights, and their caches.
+"""Download sources for pretrained weights and their authors' code, and their caches.
 
 Files are stored where transformers and torchvision store them, so a machine needs only one copy.
 """
 
 import hashlib
+import importlib.util
 import json
 import logging
 import os
+import sys
 import threading
 import zipfile
+import zipimport
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import ModuleType
 from typing import ClassVar
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
@@ -24,7 +28,7 @@ from filelock import FileLock, Timeout
 from omni.runtime.files import remove, replace
 from omni.runtime.progress import progress_bar
 
-__all__ = ["HubSource", "UrlSource", "download_once", "hash_file"]
+__all__ = ["CodeSource", "HubSource", "UrlSource", "download_once", "hash_file"]
 
 logger = logging.getLogger(__name__)
 
@@ -131,16 +135,13 @@ class UrlSource:
     """A checkpoint at a plain URL, stored in the torch.hub cache.
 
     Attributes:
-        url: Ends in `-DIGEST.pth`, following the torch.hub convention.
+        url: Address of the file, whose name it keeps.
+        digest: First eight hex digits of the SHA-256 of the checkpoint.
     """
 
     url: str
+    digest: str
     cache_variable: ClassVar[str] = "TORCH_HOME"
-
-    @property
-    def digest(self) -> str:
-        """First eight hex digits of the SHA-256 of the checkpoint."""
-        return self.url.removesuffix(".pth").rpartition("-")[2]
 
     @property
     def lock_path(self) -> Path:
@@ -159,7 +160,7 @@ class UrlSource:
         As in torchvision, an intact checkpoint that the user put in its place is accepted.
         """
         path = self._path
-        if path.is_file() and (hash_file(path) == self.digest or _is_intact_archive(path)):
+        if path.is_file() and (self._has_digest(path) or _is_intact_archive(path)):
             return path
         return None
 
@@ -186,10 +187,73 @@ class UrlSource:
                     bar.update()
                 file.flush()
                 os.fsync(file.fileno())  # a network drive reports a full disk only now
-            if hash_file(temporary) != self.digest:
+            if not self._has_digest(temporary):
                 raise OSError(_CHECKSUM_ERROR)
             replace(temporary, path)
         return path
+
+    def _has_digest(self, path: Path) -> bool:
+        return hash_file(path) == self.digest
+
+
+@dataclass(frozen=True)
+class CodeSource(UrlSource):
+    """A Python package in the zip archive of a commit, stored in the torch.hub cache.
+
+    Attributes:
+        url: Address of the archive, which holds one folder with the repository's files.
+        digest: SHA-256 of the names and contents of the package's modules. That of the archive
+            would not do, because GitHub may compress it differently at any time.
+        package: Name of the package, which is at the top of the repository.
+    """
+
+    package: str
+
+    @property
+    def _path(self) -> Path:
+        path = super()._path
+        return path.with_name(f"{self.package}-{path.name}")
+
+    def find(self) -> Path | None:
+        """Return the cached archive, or None if it is missing or holds other code."""
+        return self._path if self._has_digest(self._path) else None
+
+    def import_module(self, name: str) -> ModuleType:
+        """Import a module of the package from the cached archive, which `find` has verified.
+
+        An installed version of the package is neither used nor replaced.
+        """
+        with zipfile.ZipFile(self._path) as archive:
+            importer = zipimport.zipimporter(str(self._path / _get_root(archive)))
+        spec = importer.find_spec(self.package)
+        assert spec is not None and spec.loader is not None
+        installed = self._unload()
+        try:
+            sys.modules[self.package] = importlib.util.module_from_spec(spec)
+            spec.loader.exec_module(sys.modules[self.package])
+            return importlib.import_module(f"{self.package}.{name}")
+        finally:
+            self._unload()
+            sys.modules.update(installed)
+
+    def _unload(self) -> dict[str, ModuleType]:
+        names = [name for name in list(sys.modules) if name.partition(".")[0] == self.package]
+        return {name: sys.modules.pop(name) for name in names}
+
+    def _has_digest(self, path: Path) -> bool:
+        checksum = hashlib.sha256()
+        with suppress(Exception), zipfile.ZipFile(path) as archive:  # missing, or corrupt anywhere
+            prefix = f"{_get_root(archive)}/{self.package}"
+            for name in sorted(archive.namelist()):
+                if name.startswith(prefix) and name.endswith((".py", ".pyc")):
+                    content = hashlib.sha256(archive.read(name)).hexdigest()
+                    checksum.update(f"{content}  {name.partition('/')[2]}\n".encode())
+            return checksum.hexdigest() == self.digest
+        return False
+
+
+def _get_root(archive: zipfile.ZipFile) -> str:
+    return archive.namelist()[0].partition("/")[0]
 
 
 def hash_file(path: Path) -> str:
@@ -199,10 +263,10 @@ def hash_file(path: Path) -> str:
 
 
 def download_once(source: HubSource | UrlSource, title: str) -> Path:
-    """Download weights into the cache; concurrent processes share one download.
+    """Download a file into the cache; concurrent processes share one download.
 
     Args:
-        source: Weights to download.
+        source: Weights or code to download.
         title: Description for log messages.
 
     Raises:

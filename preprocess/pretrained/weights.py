@@ -2,6 +2,7 @@
 
 import errno
 import logging
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -10,7 +11,13 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from omni.errors import OmniError, short_reason
-from omni.preprocess.pretrained.sources import HubSource, UrlSource, download_once, hash_file
+from omni.preprocess.pretrained.sources import (
+    CodeSource,
+    HubSource,
+    UrlSource,
+    download_once,
+    hash_file,
+)
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor
@@ -21,6 +28,7 @@ __all__ = [
     "Weights",
     "cached_weights",
     "wrap_load_errors",
+    "find_code",
     "find_weights",
     "optional_weights",
     "published_name",
@@ -70,16 +78,18 @@ class Published:
         license: License of the weights.
         size_mb: Download size in megabytes.
         source: Download location and checksum.
-        fallback: Effect of running without the weights, for the warning.
+        fallback: Effect of running without the weights, for the warning of `optional_weights`.
         setting: Setting that accepts a local file instead, if any.
+        code: The authors' code of the network, if no library that omni depends on has it.
     """
 
     purpose: str
     license: str
     size_mb: int
     source: HubSource | UrlSource
-    fallback: str
+    fallback: str = ""
     setting: str = ""
+    code: CodeSource | None = None
 
 
 def weights_digest(path: str) -> str:
@@ -148,7 +158,19 @@ def find_weights(network: str, path: str = "") -> Weights:
         return Weights(_require_file(path), network, "given")
     if network not in PUBLISHED:
         raise OmniError(f"unknown network {network!r}: choose one of {', '.join(PUBLISHED)}")
-    return cached_weights(network) or _download_weights(network)
+    source = PUBLISHED[network].source
+    return cached_weights(network) or Weights(_download(network, source), network, "cache")
+
+
+def find_code(network: str) -> Path | None:
+    """Return the archive of `Published.code`, if there is one, downloading it if necessary.
+
+    Raises:
+        OmniError: The download failed.
+    """
+    if (code := PUBLISHED[network].code) is None:
+        return None
+    return code.find() or _download(network, code)
 
 
 def optional_weights(network: str) -> Weights | None:
@@ -187,12 +209,12 @@ def published_name(network: str) -> str:
     return f"{network}-{PUBLISHED[network].source.digest}"
 
 
-def _download_weights(network: str) -> Weights:
-    """Download weights, and convert any failure into an `OmniError` with a remedy."""
+def _download(network: str, source: HubSource | UrlSource) -> Path:
+    """Download a part of a network, and convert any failure into an `OmniError` with a remedy."""
     published = PUBLISHED[network]
-    source = published.source
+    part, size = ("code", "") if source is published.code else ("weights", published.size_mb)
     try:
-        path = download_once(source, f"{network} weights ({published.size_mb} MB)")
+        return download_once(source, f"{network} {part}" + f" ({size} MB)" * bool(size))
     except Exception as error:  # the Hub client's exception types depend on its HTTP backend
         reason = short_reason(error)
         if isinstance(error, OSError) and error.errno in _CACHE_ERRNOS:
@@ -202,8 +224,7 @@ def _download_weights(network: str) -> Weights:
             remedy = f"run `omni weights get {network}` with access to {host}"
         if published.setting:
             remedy += f", or set {published.setting} to a local file"
-        raise OmniError(f"{network} weights could not be downloaded ({reason}): {remedy}") from None
-    return Weights(path, network, "cache")
+        raise OmniError(f"{network} {part} could not be downloaded ({reason}): {remedy}") from None
 
 
 def _define_dinov2(size_mb: int, source: HubSource) -> Published:
@@ -213,7 +234,19 @@ def _define_dinov2(size_mb: int, source: HubSource) -> Published:
 
 def _define_raft(size_mb: int, url: str) -> Published:
     purpose, fallback = "optical flow", "optical flow will be computed by DIS alone"
-    return Published(purpose, "BSD-3-Clause", size_mb, UrlSource(url), fallback, "flow.weights")
+    source = UrlSource(url, digest=url.removesuffix(".pth").rpartition("-")[2])
+    return Published(purpose, "BSD-3-Clause", size_mb, source, fallback, "flow.weights")
+
+
+def _define_tapir(size_mb: int, name: str, digest: str) -> Published:
+    source = UrlSource(f"https://storage.googleapis.com/dm-tapnet/{name}", digest)
+    code = CodeSource(
+        "https://github.com/google-deepmind/tapnet/archive/"
+        "c2cbab81cc06092b5f05bfe2da7bfec54e2079c9.zip",
+        "12e5517e73eb4b1843dd5bc1ca96f19fbd69c912d58d0de706fa445655e88648",
+        "tapnet",
+    )
+    return Published("point tracking", "Apache-2.0", size_mb, source, code=code)
 
 
 PUBLISHED: dict[str, Published] = {
@@ -239,5 +272,24 @@ PUBLISHED: dict[str, Published] = {
             "facebook/sam2.1-hiera-tiny", "de431c4043854a71d8101e17995dfe596bf101a5", "48c14467"
         ),
         "moving objects will not be found, and masks will be propagated by optical flow",
+    ),
+    "bootstapir": _define_tapir(219, "bootstap/bootstapir_checkpoint_v2.pt", "8493c7a6"),
+    "tapir": _define_tapir(124, "tapir_checkpoint_panning.pt", "628611c6"),
+    "cotracker3": Published(
+        "point tracking",
+        "CC-BY-NC-4.0",
+        102,
+        UrlSource(  # not a `HubSource`, to share the file with the authors' torch.hub entry
+            os.environ.get("HF_ENDPOINT", "https://huggingface.co").rstrip("/")
+            + "/facebook/cotracker3/resolve/bf55ea50d4390e1820a267f131cd6587240fb2c5"
+            + "/scaled_offline.pth",
+            "2670d456",
+        ),
+        code=CodeSource(
+            "https://github.com/facebookresearch/co-tracker/archive/"
+            "82e02e8029753ad4ef13cf06be7f4fc5facdda4d.zip",
+            "a38c012b29746c7338d4916a6eeede44221ee2c7f4349c51813d8636cb8fae7a",
+            "cotracker",
+        ),
     ),
 }

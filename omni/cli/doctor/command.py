@@ -20,10 +20,11 @@ def doctor(
     run: Annotated[Path | None, arg(metavar="[RUN]")] = None,
     /,
     gpu: bool = False,
+    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
     device: Device = None,
     overrides: Overrides = (),
 ) -> None:
-    """Check the installation, a run folder or a GPU, and suggest fixes.
+    """Check the installation, a run folder, a GPU or a trained tracker, and suggest fixes.
 
     The exit code is 1 if there is a problem.
 
@@ -31,18 +32,24 @@ def doctor(
         run: Run folder to check in addition to the installation.
         gpu: Also run short fits and RAFT on the GPU and on the CPU, and report their agreement,
             speed and memory.
-        device: Device that --gpu checks: cuda, cuda:N, mps or cpu (default: cuda).
+        tracker: Also score a tracker, such as bootstapir, on a generated clip with ground truth.
+            This downloads it if necessary.
+        device: Device of --gpu and --tracker: cuda, cuda:N, mps or cpu (default: cuda, or for
+            --tracker alone the CPU if there is no GPU).
         overrides: Override one flow setting of --gpu, such as flow.weights=raft.pth.
 
     Examples:
         omni doctor
         omni doctor runs/clip
         omni doctor --gpu
+        omni doctor --tracker bootstapir
     """
-    if not gpu and (device or overrides):
-        raise OmniError("--device and --set only apply to the GPU check: add --gpu")
+    if overrides and not gpu:
+        raise OmniError("--set only applies to the GPU check: add --gpu")
+    if device and not gpu and tracker is None:
+        raise OmniError("--device only applies to two checks: add --gpu or --tracker")
     problems = 0
-    for finding in _run_checks(run, (device or "cuda") if gpu else None, overrides):
+    for finding in _run_checks(run, gpu, tracker, device or ("cuda" if gpu else "auto"), overrides):
         print(finding, flush=True)  # a driver can abort the process
         problems += finding.status == "problem"
     if problems:
@@ -50,15 +57,19 @@ def doctor(
 
 
 def _run_checks(
-    run: Path | None, device: str | None, overrides: Sequence[str]
+    run: Path | None, gpu: bool, tracker: str | None, device: str, overrides: Sequence[str]
 ) -> Iterator[Finding]:
-    """Check the machine and, if the required libraries load, the pipeline, run and device."""
+    """Check the machine and, if the required libraries load, everything else that is asked for."""
     if (yield from examine_machine(Path.cwd() if run is None else run)):
         from omni.cli.doctor.pipeline import diagnose_pipeline
 
         yield from diagnose_pipeline(run)
-        if device is not None:
+        if gpu:
             chosen = choose_device(device, "--device cpu")
             from omni.cli.doctor.device import check_device
 
             yield from check_device(chosen, overrides)
+        if tracker is not None:
+            from omni.cli.doctor.tracker import check_tracker
+
+            yield from check_tracker(tracker, choose_device(device, "--device cpu"))

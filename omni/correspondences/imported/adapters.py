@@ -1,12 +1,14 @@
 """Adapters that turn a loaded TAPIR or CoTracker3 model into a tracker for `omni.optimize`.
 
 They follow the conventions in the authors' code, and are tested with stand-ins that assert those
-conventions. They have never been run with the published weights.
+conventions. They have run with that code, but never with the published weights.
 
 Shapes: N queries, T frames.
 """
 
 import hashlib
+import inspect
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -59,7 +61,7 @@ class TapirAdapter(_Adapter):
         size: (H, W) to which the frames are resized for the model.
 
     Raises:
-        OmniError: The sides of `size` are not positive multiples of 8.
+        OmniError: `size` is not a square whose side is a positive multiple of 8.
     """
 
     size: tuple[int, int] = (256, 256)
@@ -67,6 +69,11 @@ class TapirAdapter(_Adapter):
     def __post_init__(self) -> None:
         if any(side < 8 or side % 8 for side in self.size):
             raise OmniError(f"the sides of size must be multiples of 8, not {self.size}")
+        if self.size[0] != self.size[1]:
+            raise OmniError(
+                f"TAPIR's PyTorch model samples frames of size {self.size} at wrong positions: "
+                "give a square size, such as (256, 256) or (512, 512)"
+            )
 
     @torch.no_grad()
     def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -88,7 +95,19 @@ class CoTrackerAdapter(_Adapter):
 
     Args:
         model: The result of `torch.hub.load("facebookresearch/co-tracker", "cotracker3_offline")`.
+
+    Raises:
+        OmniError: The model is an online predictor.
     """
+
+    def __post_init__(self) -> None:
+        with suppress(TypeError, ValueError):  # it has no signature
+            parameters = inspect.signature(getattr(self.model, "forward", self.model)).parameters
+            if "is_first_step" in parameters:
+                raise OmniError(
+                    "CoTracker's online predictor cannot track backward in time: load "
+                    'cotracker3_offline instead, or pass tracker="cotracker3"'
+                )
 
     @torch.no_grad()
     def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

@@ -279,16 +279,19 @@ def _suggest(
         return f"fit longer with --set optim.steps={steps}" if converged is False else None
     # A longer fit cannot help from here on, because the field learns from these tracks.
     side, available = min(store.size), min(store.region.extent)
+    remedies = []
     if config.flow.provider == "search" and config.data.resolution < REFERENCE_SIDE_PX:
-        return "these settings favor speed: try --config cpu, or --config default with a GPU"
-    if available >= 1.5 * side and _has_small_object(store, quality.lost_objects):
-        return f"a lost object is small: try --set data.resolution={round(1.5 * side)}"
-    if not run.paths.matches.is_file():
-        return (
-            "optical flow fails here, as with fast motion, blur or occlusion: add a trained "
-            "tracker with --tracker (see `omni optimize --help`)"
+        remedies.append(
+            "these settings favor speed: try --config cpu, or --config default with a GPU"
         )
-    return "pin the tracks that matter in `omni view`"
+    elif available >= 1.5 * side and _has_small_object(store, quality.lost_objects):
+        remedies.append(f"a lost object is small: try --set data.resolution={round(1.5 * side)}")
+    if not run.paths.matches.is_file():
+        remedies.append(
+            "optical flow fails on fast motion, blur or occlusion: run `omni optimize` with "
+            "--tracker bootstapir"
+        )
+    return "; ".join(remedies) or "pin the tracks that matter in `omni view`"
 
 
 def _has_small_object(store: Store, labels: list[int]) -> bool:

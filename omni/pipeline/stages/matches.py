@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 import numpy as np
+import torch
 
 from omni.correspondences.imported.verification import (
     Verdict,
@@ -116,7 +117,7 @@ def check_matches(
         options = {f"matches_{name}": value for name, value in vars(layout).items()}
         reject_options("no tracks are given with --matches", **options)
     if tracker is not None:
-        resolve_tracker(tracker)
+        resolve_tracker(tracker, torch.device("cpu"))  # loads no model yet
 
 
 def import_matches(
@@ -151,7 +152,7 @@ def import_matches(
                 _require_agreement(verify_tracks(tracks, store), _describe(matches), advice)
             record_inputs(opened.folder, {"matches": matches})
         elif tracker is not None:
-            function = resolve_tracker(tracker)
+            function = resolve_tracker(tracker, opened.device)
             key = hash_tracker_inputs(function, store, opened.config)
             recorded = opened.report.get("stages", {}).get("matches", {}).get("tracker")
             if matches is None and recorded == digest(key, digest_files(path)):
@@ -175,7 +176,7 @@ def import_matches(
 
 
 def _run_checked_tracker(tracker: Tracker, run: Run, video: VideoSource | None) -> Tracks:
-    tracks = run_tracker(tracker, run.store, run.config, video)
+    tracks = run_tracker(tracker, run.store, run.config, run.device, video)
     try:
         advice = "check its coordinates, or leave out --tracker"
         _require_agreement(verify_tracks(tracks, run.store), describe_tracker(tracker), advice)

@@ -3,6 +3,7 @@
 Shapes: N queries, T frames.
 """
 
+import logging
 import pkgutil
 import sys
 import traceback
@@ -18,28 +19,34 @@ import numpy as np
 import torch
 
 from omni.config import Config
+from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
 from omni.correspondences.supervision import sample_queries
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import length, processing_size, resize_frame, tolerance_scale
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
+from omni.runtime.chunking import AdaptiveChunker
+from omni.runtime.device import release_device_memory
 from omni.runtime.files import remove
 from omni.runtime.hashing import digest
 from omni.runtime.isolation import as_caller
+from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.storage.window import select_window
 
 __all__ = [
     "Tracker",
+    "call_tracker",
     "describe_tracker",
     "discard_batches",
     "hash_tracker_inputs",
     "resolve_tracker",
     "run_tracker",
 ]
+
+log = logging.getLogger(__name__)
 
 Tracker = Callable[[np.ndarray, np.ndarray], Any]
 """A function `tracker(video, queries) -> (tracks, visible)`.
@@ -58,11 +65,17 @@ ENTRY_POINT_GROUP = "omni.trackers"
 MAX_SPAN_FRAMES = 100
 """Maximum number of frames of one call."""
 
-OVERLAP_FRAMES = 20
-"""Number of frames that consecutive spans share, in which points pass from one to the next."""
+MIN_SPAN_FRAMES = 10
+"""Length below which spans are not shortened when memory runs out."""
+
+OVERLAP_FRACTION = 0.2
+"""Share of a full span that the next one repeats, so that points pass from one to the next."""
 
 MAX_BATCH_QUERIES = 512
 """Maximum number of queries of one call."""
+
+MIN_BATCH_QUERIES = 128
+"""Number of queries below which spans are shortened instead, as each call encodes all frames."""
 
 MAX_SHORT_SIDE_PX = 512
 """Short side to which larger frames are reduced. Trained trackers work at no more than this."""
@@ -80,23 +93,22 @@ _CONTRACT = (
 )
 
 
-def resolve_tracker(tracker: Tracker | str) -> Tracker:
-    """Return a callable, an entry point of `omni.trackers`, or `module:function`.
+def resolve_tracker(tracker: Tracker | str, device: torch.device) -> Tracker:
+    """Return a callable, a named tracker, an entry point of `omni.trackers`, or `module:function`.
 
-    Modules are also searched in the working directory.
+    Modules are also searched in the working directory. Only a named tracker uses `device`.
 
     Raises:
-        OmniError: The name is unknown, its import fails, or the result is not callable.
+        OmniError: The name is unknown, its download or import fails, or the result is not callable.
     """
     found: Any = tracker
     if isinstance(tracker, str):
+        if tracker in NAMED_TRACKERS:
+            return NamedTracker(tracker, device)
         plugins = entry_points(group=ENTRY_POINT_GROUP)
         if ":" not in tracker and tracker not in plugins.names:
-            installed = ", ".join(sorted(plugins.names)) or "none is installed"
-            raise OmniError(
-                f"unknown --tracker {tracker!r}: give module:function, or an entry point of "
-                f"{ENTRY_POINT_GROUP} ({installed})"
-            )
+            names = ", ".join([*NAMED_TRACKERS, *sorted(plugins.names)])
+            raise OmniError(f"unknown --tracker {tracker!r}: give {names} or module:function")
         if str(Path.cwd()) not in sys.path:
             sys.path.append(str(Path.cwd()))
         try:
@@ -130,14 +142,22 @@ def hash_tracker_inputs(tracker: Tracker, store: Store, config: Config) -> str:
 
 
 def run_tracker(
-    tracker: Tracker, store: Store, config: Config, video: VideoSource | None = None
+    tracker: Tracker,
+    store: Store,
+    config: Config,
+    device: torch.device,
+    video: VideoSource | None = None,
 ) -> Tracks:
     """Track sampled queries in bounded batches, each of which is cached until `discard_batches`.
+
+    When memory runs out, the queries per call are halved first, because shorter spans lose the
+    points that are hidden for long. If that is not enough, it starts again with halved spans.
 
     Args:
         tracker: Function to call.
         store: Preprocessed video.
         config: Settings of the run, of which `sampling.num_tracks` limits the queries per span.
+        device: Device whose cached memory is released before a retry.
         video: Source video. Without it, the tracker receives the stored frames.
 
     Returns:
@@ -145,9 +165,40 @@ def run_tracker(
         outside the spans; see `omni.correspondences.imported.verification`.
 
     Raises:
-        OmniError: The tracker fails, or its result is malformed.
+        OmniError: The tracker fails, even the smallest call exhausts the memory, or the result is
+            malformed.
     """
-    spans, key = list(_plan_spans(store.shots)), hash_tracker_inputs(tracker, store, config)
+    limit = MAX_SPAN_FRAMES
+    while True:
+        spans = list(_plan_spans(store.shots, limit))
+        longest = max(map(len, spans), default=0)
+        limit, chunker = -(-longest // 2), AdaptiveChunker(MAX_BATCH_QUERIES, device)
+        if limit >= MIN_SPAN_FRAMES:
+            chunker.min_size = MIN_BATCH_QUERIES
+        try:
+            return _track_spans(tracker, store, config, video, spans, chunker)
+        except Exception as error:
+            if not is_out_of_memory(error):
+                raise
+            if limit < MIN_SPAN_FRAMES:
+                raise OmniError(
+                    f"{describe_tracker(tracker)} runs out of memory even with {chunker.size} "
+                    f"queries in {longest} frames: close other programs that use the memory, or "
+                    "choose another device with --set device=NAME"
+                ) from None
+        release_device_memory(device)  # here, the traceback no longer holds the call's tensors
+        log.warning("out of memory: starting again with up to %d frames per call", limit)
+
+
+def _track_spans(
+    tracker: Tracker,
+    store: Store,
+    config: Config,
+    video: VideoSource | None,
+    spans: list[range],
+    chunker: AdaptiveChunker,
+) -> Tracks:
+    key = hash_tracker_inputs(tracker, store, config)
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
     samples = [sample_queries(select_window(store, span), config, True) for span in spans]
@@ -155,25 +206,31 @@ def run_tracker(
     shape = block * min(len(spans), 2), store.num_frames
     tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)
     visibility, sigma = np.zeros(shape, np.float32), np.full(shape, np.inf, np.float32)
+
+    def track_batch(
+        span: range, read: Callable[[], np.ndarray], points: np.ndarray, batch: slice
+    ) -> np.ndarray:
+        (packed,) = store.load_or_compute(
+            f"tracker-{span.start}-{span.stop}-{batch.start}",
+            (key, region.size, points[batch].tolist()),
+            {"tracks": (len(points[batch]), len(span), 3)},
+            lambda: [call_tracker(tracker, read(), points[batch].astype(np.float32))],
+        )
+        bar.update(len(packed))
+        return packed
+
     with progress_bar("tracker", sum(len(xy) for _, xy in samples), unit="tracks") as bar:
         for index, (span, (frames, xy)) in enumerate(zip(spans, samples, strict=True)):
             read = cache(partial(_read_frames, store, video, span, region))
             original = store.region.to_original(xy)
             points = np.column_stack([frames, region.to_processing(original)[:, ::-1]])
-            for batch in chunk_slices(len(points), MAX_BATCH_QUERIES):
-                rows = index % 2 * block + np.arange(len(points))[batch]
-                (packed,) = store.load_or_compute(
-                    f"tracker-{index}-{batch.start}",
-                    (key, region.size, points[batch].tolist()),
-                    {"tracks": (len(rows), len(span), 3)},
-                    partial(_call_tracker, tracker, read, points[batch].astype(np.float32)),
-                )
-                cells = rows, slice(span.start, span.stop)
-                located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
-                tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
-                sigma[cells] = np.nan
-                queries[rows] = np.column_stack([frames + span.start, original[:, ::-1]])[batch]
-                bar.update(len(rows))
+            packed = np.vstack(chunker.map(partial(track_batch, span, read, points), len(points)))
+            rows = index % 2 * block + np.arange(len(points))
+            cells = rows, slice(span.start, span.stop)
+            located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
+            tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
+            sigma[cells] = np.nan
+            queries[rows] = np.column_stack([frames + span.start, original[:, ::-1]])
     arrays = tracks, visibility > 0.5, visibility, visibility, sigma
     return Tracks(*arrays, queries, store.video_size, store.timeline)
 
@@ -184,13 +241,14 @@ def discard_batches(store: Store) -> None:
         remove(path)
 
 
-def _plan_spans(shots: np.ndarray) -> Iterator[range]:
-    """Split each shot of at least two frames into overlapping spans of similar length."""
+def _plan_spans(shots: np.ndarray, limit: int) -> Iterator[range]:
+    """Split each shot of at least two frames into similar, overlapping spans of up to `limit`."""
+    overlap = round(OVERLAP_FRACTION * limit)
     for frames in np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1):
         first, stop = int(frames[0]), int(frames[-1]) + 1
-        count = max(1, -(-(len(frames) - OVERLAP_FRAMES) // (MAX_SPAN_FRAMES - OVERLAP_FRAMES)))
-        starts = [first + k * (len(frames) - OVERLAP_FRAMES) // count for k in range(count)]
-        stops = [*(start + OVERLAP_FRAMES for start in starts[1:]), stop]
+        count = max(1, -(-(len(frames) - overlap) // (limit - overlap)))
+        starts = [first + k * (len(frames) - overlap) // count for k in range(count)]
+        stops = [*(start + overlap for start in starts[1:]), stop]
         if len(frames) > 1:
             yield from map(range, starts, stops)
 
@@ -204,15 +262,20 @@ def _read_frames(
     return np.stack([resize_frame(region.crop(frame), region.size) for frame in selected])
 
 
-def _call_tracker(
-    tracker: Tracker, read: Callable[[], np.ndarray], queries: np.ndarray
-) -> list[np.ndarray]:
-    """Call a tracker and check its result; return one array (N, T, 3) of x, y and visibility."""
-    name, video = describe_tracker(tracker), read()
+def call_tracker(tracker: Tracker, video: np.ndarray, queries: np.ndarray) -> np.ndarray:
+    """Call a tracker and check its result; return one array (N, T, 3) of x, y and visibility.
+
+    Raises:
+        OmniError: The tracker fails, or its result is malformed. Errors that report exhausted
+            memory pass unchanged.
+    """
+    name = describe_tracker(tracker)
     try:
         with as_caller():
             result = tracker(video, queries.copy())
     except Exception as error:  # the user's code can raise anything
+        if isinstance(error, OmniError) or is_out_of_memory(error):
+            raise
         raise OmniError(
             f"{name} failed on {len(queries)} queries in a video of shape {video.shape} "
             f"({_describe_error(error)}): repair it and run the command again to resume"
@@ -247,7 +310,7 @@ def _call_tracker(
             f"{name} reports most points as hidden at their own queries, so its visibility seems "
             "inverted: return `visible`, not `occluded`"
         )
-    return [np.dstack([tracks, visibility * located])]
+    return np.dstack([tracks, visibility * located])
 
 
 def _describe_error(error: Exception) -> str:

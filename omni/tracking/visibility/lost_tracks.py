@@ -39,7 +39,7 @@ def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> None:
     log.warning(
         "%d of %d tracks are lost or covered, and are marked as not visible (%s). Their "
         "appearance contradicts the query, or they vanish right after it: pin them in "
-        "`omni view`, or add --tracker",
+        "`omni view`, or run `omni optimize` with --tracker bootstapir",
         count,
         len(queries),
         "; ".join(examples + ["..."] * int(count > len(examples))),

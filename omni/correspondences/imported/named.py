@@ -1,0 +1,127 @@
+"""The trained trackers that `--tracker` knows by name.
+
+Their code and weights come from the authors, through the cache of `omni.preprocess.pretrained`.
+"""
+
+import importlib.util
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import cache, cached_property
+from types import ModuleType
+from typing import Any
+
+import numpy as np
+import torch
+
+from omni.correspondences.imported.adapters import CoTrackerAdapter, TapirAdapter
+from omni.errors import OmniError
+from omni.preprocess.pretrained.weights import (
+    PUBLISHED,
+    find_code,
+    find_weights,
+    read_weights,
+    wrap_load_errors,
+)
+from omni.runtime.isolation import isolate
+
+__all__ = ["NAMED_TRACKERS", "NamedTracker"]
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class _Recipe:
+    """How to build a model from its authors' package.
+
+    Attributes:
+        module: Module of the package that defines the model.
+        build: Returns the model, given that module.
+        adapter: Turns the model into a tracker.
+        submodule: Part of the model that the weights belong to; by default, all of it.
+        requirements: PyPI names of the further packages that the code imports, by module.
+    """
+
+    module: str
+    build: Callable[[ModuleType], Any]
+    adapter: type[TapirAdapter | CoTrackerAdapter]
+    submodule: str = ""
+    requirements: Mapping[str, str] = field(default_factory=dict)
+
+
+def _define_tapir(**options: object) -> _Recipe:
+    return _Recipe(
+        "torch.tapir_model",
+        lambda module: module.TAPIR(**options),
+        TapirAdapter,
+        requirements={"einshape": "einshape", "tree": "dm-tree"},
+    )
+
+
+NAMED_TRACKERS = {
+    "bootstapir": _define_tapir(pyramid_level=1),
+    "tapir": _define_tapir(pyramid_level=0, extra_convs=False),
+    "cotracker3": _Recipe(
+        "predictor",
+        lambda module: module.CoTrackerPredictor(checkpoint=None, window_len=60),
+        CoTrackerAdapter,
+        submodule="model",
+    ),
+}
+"""The recipe of each tracker. The names are also keys of `PUBLISHED`."""
+
+
+class NamedTracker:
+    """A published tracker. Its files are fetched at once, and its model is built at the first call.
+
+    Args:
+        name: A key of `NAMED_TRACKERS`.
+        device: Device on which the model runs.
+
+    Attributes:
+        cache_key: Identifies the code and the weights.
+
+    Raises:
+        OmniError: A package is missing, or a download fails.
+    """
+
+    def __init__(self, name: str, device: torch.device) -> None:
+        self.__name__, self._device, self._recipe = name, device, NAMED_TRACKERS[name]
+        required = self._recipe.requirements
+        if missing := [required[key] for key in required if importlib.util.find_spec(key) is None]:
+            raise OmniError(
+                f"--tracker {name} needs {' and '.join(missing)}: "
+                f"run `pip install {' '.join(missing)}`"
+            )
+        _warn_about_license(name)
+        find_code(name)
+        code, self._weights = PUBLISHED[name].code, find_weights(name)
+        assert code is not None
+        self._module = code.import_module(self._recipe.module)
+        self.cache_key = f"{self._weights.name}-{code.digest}"
+
+    @isolate  # unlike a user's function, it must not depend on the caller's modes of torch
+    def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Track queries (N, 3) in a video (T, H, W, 3); return positions and visibility.
+
+        Raises:
+            OmniError: The cached weights belong to another network.
+        """
+        return self._adapter(video, queries)
+
+    @cached_property
+    def _adapter(self) -> TapirAdapter | CoTrackerAdapter:
+        name, path, model = self.__name__, self._weights.path, self._recipe.build(self._module)
+        with wrap_load_errors(path, name, f"delete the file and run `omni weights get {name}`"):
+            model.get_submodule(self._recipe.submodule).load_state_dict(read_weights(path))
+        return self._recipe.adapter(model.to(self._device).eval())
+
+
+@cache
+def _warn_about_license(name: str) -> None:
+    if "-NC-" in (terms := PUBLISHED[name].license):
+        log.warning(
+            "%s is licensed under %s, for non-commercial use only: otherwise, use "
+            "--tracker bootstapir (Apache-2.0)",
+            *(name, terms),
+        )
