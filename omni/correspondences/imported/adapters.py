@@ -8,7 +8,6 @@ Shapes: N queries, T frames.
 
 import hashlib
 import inspect
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -49,7 +48,8 @@ class _Adapter:
 
     def _to_batch(self, values: np.ndarray) -> torch.Tensor:
         device = next((parameter.device for parameter in self._parameters), "cpu")
-        return torch.tensor(values, device=device)[None].float()
+        dtype = torch.uint8 if values.dtype == np.uint8 else torch.float32  # MPS has no float64
+        return torch.tensor(values, dtype=dtype).to(device)[None].float()
 
 
 @dataclass(frozen=True)
@@ -101,13 +101,15 @@ class CoTrackerAdapter(_Adapter):
     """
 
     def __post_init__(self) -> None:
-        with suppress(TypeError, ValueError):  # it has no signature
+        try:
             parameters = inspect.signature(getattr(self.model, "forward", self.model)).parameters
-            if "is_first_step" in parameters:
-                raise OmniError(
-                    "CoTracker's online predictor cannot track backward in time: load "
-                    'cotracker3_offline instead, or pass tracker="cotracker3"'
-                )
+        except (TypeError, ValueError):  # a compiled model may have no signature
+            return
+        if "is_first_step" in parameters:
+            raise OmniError(
+                "CoTracker's online predictor cannot track backward in time: load "
+                'cotracker3_offline instead, or pass tracker="cotracker3"'
+            )
 
     @torch.no_grad()
     def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

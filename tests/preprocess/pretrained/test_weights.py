@@ -71,7 +71,7 @@ def publish(tmp_path, monkeypatch):
         monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
         for name, source in (
             ("dinov2", sources.HubSource("test/model", REVISION, DIGEST)),
-            ("raft-small", sources.UrlSource(f"{url}/raft-{DIGEST}.pth")),
+            ("raft-small", sources.UrlSource(f"{url}/raft-{DIGEST}.pth", DIGEST)),
         ):
             monkeypatch.setitem(PUBLISHED, name, replace(PUBLISHED[name], source=source))
 

@@ -5,6 +5,7 @@ import pytest
 import torch
 
 from omni import CoTrackerAdapter, TapirAdapter
+from omni.errors import OmniError
 
 CENTERS = np.array([[20.0, 12.0], [28.0, 16.0], [36.0, 20.0]])
 VIDEO = np.zeros((3, 32, 64, 3), np.uint8)
@@ -43,6 +44,16 @@ def test_adapters_convert_both_ways(tracker):
     tracks, visible = tracker(VIDEO, QUERIES)
     np.testing.assert_allclose(tracks, [CENTERS, CENTERS], atol=0.01)
     assert visible.tolist() == 2 * [[True, True, False]]
+
+
+def test_models_that_would_give_wrong_tracks_are_refused():
+    class Online(torch.nn.Module):
+        def forward(self, video_chunk, is_first_step=False, queries=None): ...
+
+    with pytest.raises(OmniError, match="cotracker3_offline"):
+        CoTrackerAdapter(Online())
+    with pytest.raises(OmniError, match="square"):
+        TapirAdapter(tapir, (256, 512))
 
 
 def test_other_weights_have_another_cache_key():

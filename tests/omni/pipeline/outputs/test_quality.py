@@ -42,7 +42,7 @@ def test_good_result_gives_no_warning(assess, caplog):
 
 def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog, tmp_path):
     log_quality(record := assess(broken=range(5, 12)))
-    assert record["lost_objects"] == [0] and "--tracker" in caplog.text
+    assert record["lost_objects"] == [0] and "--tracker bootstapir" in caplog.text
     assert record["frames"]["1004"] == 1 and record["frames"]["1012"] == 0
     assert json.loads((tmp_path / "report.json").read_text())["stages"]["quality"] == record
 

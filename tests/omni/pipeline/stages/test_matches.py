@@ -4,9 +4,11 @@ import re
 import shutil
 import sys
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
+import torch
 from footage import SIZE, pan
 from PIL import Image
 
@@ -209,11 +211,11 @@ def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypa
         calls.append(len(queries))
         assert video.shape == (NUM_FRAMES, *SIZE, 3) and video.dtype == np.uint8
         if len(calls) == 2:
-            raise RuntimeError("out of memory")
+            raise RuntimeError("device lost")
         return true_tracks(queries)
 
     tracker.cache_key = "first"
-    with pytest.raises(OmniError, match="RuntimeError: out of memory"):
+    with pytest.raises(OmniError, match="RuntimeError: device lost"):
         import_matches(run, tracker=tracker)
     for _ in range(2):
         import_matches(run, tracker=tracker)
@@ -242,7 +244,7 @@ def test_the_tracks_of_another_model_are_never_reused(run):
 
 def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
     monkeypatch.setattr(trackers, "MAX_SPAN_FRAMES", 5)
-    monkeypatch.setattr(trackers, "OVERLAP_FRAMES", 2)
+    monkeypatch.setattr(trackers, "OVERLAP_FRACTION", 0.4)
     frames, spans = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -253,6 +255,42 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
     import_matches(run, tracker=tracker)
     assert spans == [(0, 4), (2, 7), (5, 10)] and len(run.state.load_matches().tracks) == 2 * 240
     assert ball_error(run).max() < 2
+
+
+@pytest.mark.parametrize(
+    ("fits", "expected"),
+    [
+        (lambda frames, queries: queries <= 128, [(10, 128), (10, 112)]),
+        (lambda frames, queries: frames <= 5, [(4, 240), (4, 240), (4, 240)]),
+        (lambda frames, queries: frames * queries <= 4 * 64, 3 * [*3 * [(4, 64)], (4, 48)]),
+    ],
+)
+def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expected):
+    monkeypatch.setattr(trackers, "MIN_SPAN_FRAMES", 5)
+    frames, calls = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
+
+    def tracker(video, queries):
+        if not fits(len(video), len(queries)):
+            raise torch.OutOfMemoryError("CUDA out of memory")
+        first = (frames == video[0]).all((1, 2, 3)).argmax()
+        calls.append((len(video), len(queries)))
+        return [
+            part[:, first : first + len(video)] for part in true_tracks(queries + [first, 0, 0])
+        ]
+
+    import_matches(run, tracker=tracker)
+    assert calls == expected
+    tracks = run.state.load_matches()
+    last = slice(240)  # the rows of the last span
+    true, visible = true_tracks(tracks.query_points[last])
+    np.testing.assert_allclose(tracks.tracks[last, -4:], true[:, -4:], atol=1e-3)
+    assert np.array_equal(tracks.visible[last, -4:], visible[:, -4:])
+    assert np.isfinite(tracks.tracks).any((0, 2)).all(), "every frame is covered"
+
+
+def test_a_tracker_that_never_fits_in_memory_is_explained(run):
+    with pytest.raises(OmniError, match="out of memory even with 16 queries in 10 frames"):
+        import_matches(run, tracker=lambda video, queries: np.empty(1 << 60, np.uint8))
 
 
 @pytest.mark.parametrize(
@@ -278,7 +316,10 @@ def test_trackers_are_found_by_module_or_entry_point(tmp_path, monkeypatch):
     (info := tmp_path / "mine-1.dist-info").mkdir()
     (info / "METADATA").write_text("Name: mine\nVersion: 1\n")
     (info / "entry_points.txt").write_text("[omni.trackers]\nmine = my_tracker:track\n")
-    assert trackers.resolve_tracker("my_tracker:track") is trackers.resolve_tracker("mine")
-    for name in ("tapir", "my_tracker:missing", "missing:track", "my_tracker:__name__"):
+    resolve = partial(trackers.resolve_tracker, device=torch.device("cpu"))
+    assert resolve("my_tracker:track") is resolve("mine")
+    with pytest.raises(OmniError, match="give bootstapir, tapir, cotracker3, mine or module"):
+        resolve("cotracker3_online")
+    for name in ("other", "my_tracker:missing", "missing:track", "my_tracker:__name__"):
         with pytest.raises(OmniError, match=name):
-            trackers.resolve_tracker(name)
+            resolve(name)
