@@ -11,19 +11,21 @@ from pathlib import Path
 import numpy as np
 from gpu_memory import DEVICE, count_bytes
 from record import format_markdown, write_record
+from torch.fx.experimental import _config
 
 from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
 
 FRAME_SIZE = (480, 854)
 
-CALLS = ((100, 512), (100, 128), (50, 512), (25, 512))
+CALLS = ((100, 512), (100, 128), (50, 128))
 """Numbers of frames and queries."""
 
 
 def measure_call(name: str, num_frames: int, num_queries: int) -> int:
     """Return the peak bytes of a tracker, with its weights."""
     video = np.zeros((num_frames, *FRAME_SIZE, 3), np.uint8)
-    with count_bytes() as meter:
+    # Boolean masks have no values either, so they count as selecting everything.
+    with _config.patch(meta_nonzero_assume_all_nonzero=True), count_bytes() as meter:
         NamedTracker(name, DEVICE)(video, np.ones((num_queries, 3), np.float32))
     return meter.peak
 
