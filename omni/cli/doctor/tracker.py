@@ -83,6 +83,8 @@ def _compare(tracks: Tracks, truth: Truth) -> Iterator[Finding]:
         close = (length(error[truth.visible & frames]) < MAX_ERROR_PX).mean()
         message = f"{close:.0%} of the positions {side} the query are within {MAX_ERROR_PX:g} px"
         yield _judge(close >= MIN_CORRECT_FRACTION, message, cause)
+        if close < MIN_CORRECT_FRACTION:
+            return  # the later checks would fail too, and name wrong causes
     x, y = np.median(error[truth.visible & (gap != 0)], axis=0)
     message = f"the median offset is {x:+.2f} px in x and {y:+.2f} px in y"
     cause = "the center of the top-left pixel must be (0.5, 0.5)"

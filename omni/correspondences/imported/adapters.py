@@ -48,8 +48,9 @@ class _Adapter:
 
     def _to_batch(self, values: np.ndarray) -> torch.Tensor:
         device = next((parameter.device for parameter in self._parameters), "cpu")
-        dtype = torch.uint8 if values.dtype == np.uint8 else torch.float32  # MPS has no float64
-        return torch.tensor(values, dtype=dtype).to(device)[None].float()
+        if values.dtype == np.float64:  # which an Apple GPU does not have
+            values = values.astype(np.float32)
+        return torch.tensor(values, device=device)[None].float()
 
 
 @dataclass(frozen=True)

@@ -41,4 +41,4 @@ def test_the_true_tracks_get_a_full_score(diagnose):
 )
 def test_a_wrong_convention_is_named(diagnose, change, cause):
     code, output = diagnose(change)
-    assert code == 1 and cause in output
+    assert code == 1 and cause in "".join(output.splitlines()[-2:])
