@@ -18,6 +18,7 @@ def batch(
     *,
     out: Annotated[OptionalOutput, arg(metavar="RUNS")] = None,
     command: Literal["track", "optimize"] | None = None,
+    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
     cluster: ClusterOptions,
     keep: Literal["tracks", "all"] | None = None,
     retries: int | None = None,
@@ -34,6 +35,8 @@ def batch(
             queries and frames.
         out: Parent folder of the run folders (default: runs).
         command: Command to run on each video (default: optimize).
+        tracker: Supervise each fit with a trained point tracker, such as bootstapir; see
+            `omni optimize --help`.
         jobs: Number of videos processed at once (default: one per GPU of this machine; on the
             CPU or a cluster, half the number of CPU cores).
         keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
@@ -62,6 +65,7 @@ def batch(
             "omni batch status only reports progress",
             out=out,
             command=command,
+            tracker=tracker,
             **vars(cluster),
             keep=keep,
             retries=retries,
@@ -79,6 +83,7 @@ def batch(
         command=command or "optimize",
         config=config,
         overrides=list(overrides),
+        tracker=tracker,
         keep=keep or "all",
         retries=1 if retries is None else retries,
     )

@@ -32,6 +32,9 @@ __all__ = ["CodeSource", "HubSource", "UrlSource", "download_once", "hash_file"]
 
 logger = logging.getLogger(__name__)
 
+_reported: set[Path] = set()
+"""Damaged files that this process has warned about."""
+
 CONNECT_TIMEOUT_S = 5.0
 """A host that does not respond within this time is considered unreachable."""
 
@@ -162,6 +165,7 @@ class UrlSource:
         path = self._path
         if path.is_file() and (self._has_digest(path) or _is_intact_archive(path)):
             return path
+        _warn_if_present(path)
         return None
 
     def check_connection(self) -> None:
@@ -216,7 +220,10 @@ class CodeSource(UrlSource):
 
     def find(self) -> Path | None:
         """Return the cached archive, or None if it is missing or holds other code."""
-        return self._path if self._has_digest(self._path) else None
+        if self._has_digest(self._path):
+            return self._path
+        _warn_if_present(self._path)
+        return None
 
     def import_module(self, name: str) -> ModuleType:
         """Import a module of the package from the cached archive, which `find` has verified.
@@ -250,6 +257,12 @@ class CodeSource(UrlSource):
                     checksum.update(f"{content}  {name.partition('/')[2]}\n".encode())
             return checksum.hexdigest() == self.digest
         return False
+
+
+def _warn_if_present(path: Path) -> None:
+    if path.is_file() and path not in _reported:
+        _reported.add(path)
+        logger.warning("%s is damaged or incomplete, and is not used", path)
 
 
 def _get_root(archive: zipfile.ZipFile) -> str:

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from omni.cli.doctor.findings import Finding
+from omni.correspondences.imported.named import NAMED_TRACKERS
 from omni.errors import OmniError
 from omni.evaluation.example import render_example, track_example
 from omni.evaluation.metrics import evaluate
@@ -37,8 +38,6 @@ MAX_OFFSET_PX = 0.35
 MIN_HIDDEN_FRACTION = 0.3
 """Share of the hidden positions that should be flagged as hidden."""
 
-ADVICE = "for a tracker that omni knows by name, paste this output into a bug report"
-
 
 def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
     """Call a tracker as a run does, and compare its result with the ground truth.
@@ -53,11 +52,12 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
     tracker, video = resolve_tracker(name, device), render_example(CLIP_FRAMES, CLIP_SIZE)
     xy = pixel_centers(CLIP_SIZE, QUERY_SPACING_PX).reshape(-1, 2)
     queries = np.column_stack([np.arange(len(xy)) % CLIP_FRAMES, xy[:, ::-1]]).astype(np.float32)
+    advice = "paste this output into a bug report" if name in NAMED_TRACKERS else "repair it"
     start = time.perf_counter()
     try:
         result = call_tracker(tracker, video, queries)
     except OmniError as error:
-        yield Finding("problem", str(error), ADVICE)
+        yield Finding("problem", str(error), advice)
         return
     seconds, truth = time.perf_counter() - start, track_example(queries, CLIP_FRAMES, CLIP_SIZE)
     visibility, timeline = result[..., 2], Timeline.uniform(CLIP_FRAMES)
@@ -68,7 +68,7 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
         all(finding.status != "problem" for finding in findings),
         f"{describe_tracker(tracker)} scores {100 * evaluate(tracks, truth, 'given')['AJ']:.1f} AJ "
         f"on {len(queries)} queries in {CLIP_FRAMES} generated frames ({seconds:.1f} s)",
-        ADVICE,
+        advice,
     )
     yield from findings
 

@@ -82,7 +82,8 @@ class Verdict:
         total: Number of tracks that are visible in any of these frames.
         compared: Number of tracks that confident flow confirms or contradicts.
         agreeing: Number of those that it confirms.
-        used: Number of tracks that are visible in the processed region and not contradicted.
+        used: Number of tracks that are visible in two frames of the processed region, and are not
+            contradicted.
         noise: Estimated sigma in original pixels; None if there is too little confident flow.
     """
 
@@ -176,7 +177,7 @@ def verify_tracks(tracks: Tracks, store: Store) -> Verdict:
         total=len(np.unique(point[tracks.visible])),
         compared=int(compared),
         agreeing=int(agreeing),
-        used=len(np.unique(point[visible & store.region.contains(tracks.tracks)])),
+        used=int((np.bincount(point[visible & store.region.contains(tracks.tracks)]) > 1).sum()),
         noise=round(float(noise * unit), 2) if noise else None,
     )
 

@@ -19,19 +19,21 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+import torch
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from omni.config import load_config
-from omni.errors import BusyError, OmniError
+from omni.errors import BusyError, OmniError, reject_options
 from omni.pipeline.batch.predictions import Experiment, predict_clip
 from omni.pipeline.inputs.clicks import Click
 from omni.pipeline.inputs.video import default_folder
 from omni.pipeline.optimize import optimize, track
 from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.stages.trackers import resolve_tracker
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.memory import available_memory
@@ -99,6 +101,7 @@ class Batch:
         command: Command to run. For `benchmark`, each clip's `queries` is its ground truth.
         config: Preset name or YAML file. None selects a preset for the device.
         overrides: Settings of the form `section.key=value`.
+        tracker: Value of `--tracker` for `optimize`, or None.
         keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
         retries: Number of times that a failed clip is retried.
         token: Identifier of this invocation. Failures of earlier invocations are retried.
@@ -109,6 +112,7 @@ class Batch:
     command: Command = "optimize"
     config: str | None = None
     overrides: list[str] = field(default_factory=list)
+    tracker: str | None = None
     keep: Literal["tracks", "all"] = "all"
     retries: int = 1
     token: str = field(default_factory=lambda: secrets.token_hex(8))
@@ -117,6 +121,8 @@ class Batch:
     def __post_init__(self) -> None:
         if self.command not in get_args(Command):
             raise OmniError(f"invalid --command {self.command}: use track or optimize")
+        if self.command != "optimize":
+            reject_options("only --command optimize uses a trained tracker", tracker=self.tracker)
         if self.keep not in ("tracks", "all"):
             raise OmniError(f"invalid --keep {self.keep}: use tracks or all")
         if not isinstance(self.retries, int) or self.retries < 0:
@@ -128,7 +134,7 @@ class Batch:
             return self.token  # A benchmark has its own cache and lists only missing clips.
         threads = ("threads=", "flow.workers=")
         settings = [text for text in self.overrides if not text.startswith(threads)]
-        return digest(self.command, asdict(clip), self._config_text, settings)
+        return digest(self.command, asdict(clip), self._config_text, settings, self.tracker)
 
     @cached_property
     def _config_text(self) -> str | None:
@@ -234,6 +240,8 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
             )
     batch = Batch(clips, **settings)
     load_config(batch.config or "", batch.overrides)  # fail here, not in every queued job
+    if batch.tracker:
+        resolve_tracker(batch.tracker, torch.device("cpu"))  # downloads it, and loads no model
     paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
     config_file = batch.config if Path(batch.config or "").is_file() else None
     protected = ProtectedInputs(*videos, *paths, config_file)
@@ -378,7 +386,9 @@ def _run_command(batch: Batch, clip: Task, threads: int) -> str:
                 experiment = Experiment(**batch.experiment)
                 predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
             else:
-                command = track if batch.command == "track" else optimize
+                command = (
+                    track if batch.command == "track" else partial(optimize, tracker=batch.tracker)
+                )
                 command(*inputs, queries=clip.queries or None, objects=clip.objects.split())
     except OmniError as error:
         return str(error)
@@ -437,10 +447,13 @@ def _redirect_log(path: Path) -> Iterator[None]:
     """Redirect all log records of this process to a file."""
     root, handler = logging.getLogger(), logging.FileHandler(path, encoding="utf-8")
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
-    previous_handlers = root.handlers[:]
+    package = logging.getLogger("omni")
+    previous_handlers, level = root.handlers[:], package.level
     root.handlers[:] = [handler]
+    package.setLevel(logging.INFO)  # a worker's logging is not configured
     try:
         yield
     finally:
         root.handlers[:] = previous_handlers
+        package.setLevel(level)
         handler.close()

@@ -427,4 +427,6 @@ def _require_agreement(verdict: Verdict, name: str, advice: str) -> None:
             f"confident optical flow{noise}: {advice}"
         )
     if not verdict.used:
-        raise OmniError(f"no track of {name} is visible in the processed region: {advice}")
+        raise OmniError(
+            f"no track of {name} is visible in two frames of the processed region: {advice}"
+        )

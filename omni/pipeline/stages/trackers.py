@@ -270,6 +270,12 @@ def call_tracker(tracker: Tracker, video: np.ndarray, queries: np.ndarray) -> np
             memory pass unchanged.
     """
     name = describe_tracker(tracker)
+    contract, flags = _CONTRACT, "return `visible`, not `occluded`"
+    if isinstance(tracker, NamedTracker):  # its user has no code to repair
+        contract = flags = (
+            f"check that `omni weights list {tracker.__name__}` shows the published file, and "
+            f"report the output of `omni doctor --tracker {tracker.__name__}`"
+        )
     try:
         with as_caller():
             result = tracker(video, queries.copy())
@@ -300,15 +306,17 @@ def call_tracker(tracker: Tracker, video: np.ndarray, queries: np.ndarray) -> np
     tracks = np.where(located[..., None], tracks, np.float32(_NO_POSITION))
     at_query = tracks[np.arange(len(queries)), queries[:, 0].astype(int)]
     distance = np.median(length(at_query - queries[:, :0:-1]))
+    if distance >= _NO_POSITION / 2:
+        raise OmniError(f"{name} returned NaN or infinity at most of its own queries: {contract}")
     if distance > MAX_QUERY_ERROR_PX * tolerance_scale(video.shape[1:3]):
         raise OmniError(
             f"the tracks of {name} miss their own queries (t, y, x) by {distance:.0f} px: "
-            f"{_CONTRACT}"
+            f"{contract}"
         )
     if np.median(visibility[np.arange(len(queries)), queries[:, 0].astype(int)]) < 0.5:
         raise OmniError(
             f"{name} reports most points as hidden at their own queries, so its visibility seems "
-            "inverted: return `visible`, not `occluded`"
+            f"inverted: {flags}"
         )
     return np.dstack([tracks, visibility * located])
 

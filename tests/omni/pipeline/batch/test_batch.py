@@ -12,7 +12,7 @@ from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
 
 from omni.errors import OmniError
 from omni.pipeline.batch.engines import run_batch
-from omni.pipeline.batch.jobs import plan_batch, read_batch, read_outcomes
+from omni.pipeline.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
 from omni.storage.lock import lock_run
 
 CORRUPT_CLIPS = (3, 7)
@@ -254,3 +254,17 @@ def test_slurm_engine_runs_locally_without_slurm(videos, tmp_path):
     process = start_batch(videos[:4], tmp_path / "runs", "--engine", "slurm")
     printed, errors = process.communicate(timeout=300)
     assert printed.startswith("4 videos: 3 done, 1 failed"), printed + errors
+
+
+def test_a_batch_calls_its_tracker_and_logs_each_video(videos, tmp_path, monkeypatch):
+    (tmp_path / "broken.py").write_text("def track(video, queries): raise KeyError('was called')")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    settings = dict(config="draft", overrides=["data.resolution=32"], retries=0)
+    with pytest.raises(OmniError, match="unknown --tracker"):
+        plan_batch(videos[:1], tmp_path / "runs", tracker="unheard", **settings)
+    batch = plan_batch(videos[:1], tmp_path / "runs", tracker="broken:track", **settings)
+    run_worker(tmp_path / "runs", 1)
+    (outcome,) = read_outcomes(batch)
+    assert "was called" in outcome.message
+    assert "estimate for 6 frames" in Path(outcome.clip.run, "log.txt").read_text()

@@ -173,6 +173,11 @@ def test_noise_is_not_taken_for_a_scale(run, save, seed):
     assert run.state.load_matches() is not None
 
 
+def test_tracks_that_are_visible_in_one_frame_only_are_refused(run, save):
+    with pytest.raises(OmniError, match="no track .* is visible in two frames"):
+        import_matches(run, save(TRACKS, VISIBLE & (VISIBLE.cumsum(1) == 1)))
+
+
 def test_inverted_flags_are_named(run, save):
     with pytest.raises(OmniError, match="inverted"):
         import_matches(run, save(TRACKS, ~VISIBLE))
