@@ -1,4 +1,4 @@
-"""Score single flows from DIS, from RAFT and from their mixture at the annotated points.
+"""Score single flows from DIS and from RAFT at the annotated points.
 
     python benchmarks/flow_pairs.py --data DATASET --weights raft-large.pth -o flow_pairs.json
 
@@ -59,7 +59,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--data", type=Path, nargs="+", required=True, help="clips")
     parser.add_argument("--weights", type=Path, required=True, help="RAFT checkpoint")
-    parser.add_argument("--providers", nargs="+", default=["dis", "raft", "mixed"])
+    parser.add_argument("--providers", nargs="+", default=["dis", "raft"])
     parser.add_argument("--runs", type=Path, default=Path("runs/quality"), help="cache folder")
     parser.add_argument("--config", default="cpu", help="preset or YAML file")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")

@@ -2,21 +2,16 @@
 
     python benchmarks/gpu_default.py --data DATASET --weights raft-large.pth -o gpu_default.json
 
-No GPU is needed, but RAFT-large then takes about 15 minutes per clip of 16 frames. `RAFT share` is
-the fraction of all flow vectors, including those of cutouts, that come from RAFT. Scores are cached
-in `--runs` by their settings, so the same command resumes.
+No GPU is needed, but RAFT-large then takes about 15 minutes per clip of 16 frames.
+Scores are cached in `--runs` by their settings, so the same command resumes.
 """
 
 import argparse
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
-from unittest.mock import patch
 
-import numpy as np
 from raft_cache import cache_predictions
 from runner import Row, fit_clip, load_or_score, run_benchmark
 
@@ -26,10 +21,9 @@ from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import Truth
 from omni.pipeline.batch.predictions import predict_queries, predict_tracks
-from omni.preprocess.flow import mixed
 from omni.runtime.hashing import digest
 
-VARIANTS = ("cpu", "default without RAFT", "default")
+VARIANTS = ("cpu", "default", "default with RAFT")
 METRICS = ("AJ", "delta_avg", "OA")
 
 
@@ -42,14 +36,7 @@ def shorten(truth: Truth, frames: int) -> Truth:
 
 def score_variant(clip: Clip, config: Config, options: argparse.Namespace) -> Row:
     """Optimize a clip, and score its strided queries with and without the fit."""
-    pixels, prefer_raft = Counter[str](), mixed.prefer_raft
-
-    def count_pixels(*arguments: Any) -> np.ndarray:
-        mask = prefer_raft(*arguments)
-        pixels.update(raft=int(mask.sum()), all=mask.size)
-        return mask
-
-    with cache_predictions(options.runs / "raft"), patch.object(mixed, "prefer_raft", count_pixels):
+    with cache_predictions(options.runs / "raft"):
         run = fit_clip(clip, options.runs, config)
     truth = shorten(clip.truth, options.frames)
 
@@ -57,16 +44,15 @@ def score_variant(clip: Clip, config: Config, options: argparse.Namespace) -> Ro
         tracks = predict_queries(partial(predict_tracks, run, method), run.store, truth, "strided")
         return evaluate(tracks, truth, "strided")
 
-    scores, share = score("optimize"), pixels["raft"] / pixels["all"] if pixels else None
-    row = {name: scores[name] for name in METRICS}
-    return row | {"AJ without fit": score("track")["AJ"], "RAFT share": share}
+    scores = score("optimize")
+    return {name: scores[name] for name in METRICS} | {"AJ without fit": score("track")["AJ"]}
 
 
 def score_clip(clip: Clip, _: Config, options: argparse.Namespace) -> Iterator[Row]:
     """Yield one row per variant, from the cache if possible."""
     for variant in options.variants:
-        flow = f"flow.weights={options.weights}" if variant == "default" else "flow.provider=dis"
-        settings = [*options.set, flow, f"data.stop={options.frames}"]
+        flow = [f"flow.weights={options.weights}"] if "RAFT" in variant else []
+        settings = [*options.set, *flow, f"data.stop={options.frames}"]
         config = load_config(variant.split()[0], settings)
         path = options.runs / "gpu_default" / f"{clip.name}-{digest(to_dict(config))}.json"
         row = load_or_score(path, partial(score_variant, clip, config, options))
@@ -81,5 +67,5 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 if __name__ == "__main__":
-    columns = (*METRICS, "AJ without fit", "RAFT share")
+    columns = (*METRICS, "AJ without fit")
     run_benchmark(__doc__, score_clip, ("method",), columns, add_options=add_options)

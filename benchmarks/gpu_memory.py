@@ -39,6 +39,7 @@ from omni.field.training.sampling import Batch, count_rays
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference, choose_input_size
 from omni.preprocess.objects.windows import MAX_WINDOW_FRAMES
 from omni.preprocess.pretrained.sam2 import Sam2
@@ -118,8 +119,9 @@ def measure_raft(variant: str, resolution: int, video_size: Size) -> tuple[int, 
         torch.save(getattr(optical_flow, f"raft_{variant}")(weights=None).state_dict(), path)
         with count_bytes() as meter:
             network, live = RaftInference(Weights(path, name, "given"), str(DEVICE), config), []
+            provider = RaftFlow(network)
             for source in (first, second):
-                network.predict([(source, target, None)] * network.batch)
+                provider.estimate_batch([(source, target, None)] * provider.batch)
                 live.append(meter.live)
     frame_bytes = live[1] - live[0]
     return meter.peak - 2 * frame_bytes, frame_bytes
@@ -216,7 +218,7 @@ def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[st
     size = processing_size(video_size, config.data.resolution)
     window = min(num_frames, config.model.window), size
     flow, raft_bytes = config.flow, 0
-    if flow.provider in ("auto", "raft", "mixed"):
+    if flow.provider == "raft" or flow.weights:
         batch_bytes, frame_bytes = measure_raft(flow.raft, flow.raft_resolution, video_size)
         raft_bytes = batch_bytes + min(num_frames, MAX_CACHED_FRAMES) * frame_bytes
     networks = {

@@ -24,10 +24,13 @@ from unittest.mock import patch
 
 from record import format_markdown, write_record
 
+from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline import optimize
+from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.preprocess import stages
 from omni.runtime.threads import torch_threads
+from omni.storage.store import Store
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
 import devices
@@ -35,6 +38,8 @@ import devices
 STAGES = {
     "descriptors": (stages, "write_descriptors"),
     "flow": (stages, "write_flow"),
+    "consistency": (stages, "write_consistency"),
+    "chaining": (stages, "write_chained"),
     "segmentation": (stages, "write_objects"),
     "long tracks": (optimize, "compute_long_tracks"),
     "fit": (optimize, "fit_field"),
@@ -42,7 +47,10 @@ STAGES = {
     "previews": (optimize, "write_previews"),
     "whole run": (optimize, "run_stages"),
 }
-"""The function that performs each stage. Descriptors and flow include those of the cutouts."""
+"""The function that performs each stage. Flow and consistency include those of the cutouts."""
+
+PAIR_STAGES = ("flow", "consistency", "chaining")
+"""Stages whose work is proportional to the number of frame pairs."""
 
 
 class WorkMeter:
@@ -102,6 +110,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("video", type=Path, help="a short clip")
     parser.add_argument("--config", default="cpu", help="preset or YAML file")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("--preprocess", action="store_true", help="stop before the fit")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options, meter = parser.parse_args(arguments), WorkMeter()
     importlib.import_module("transformers.modeling_utils")
@@ -112,8 +121,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
                 patch.object(owner, name, meter.measure(stage)(getattr(owner, name)))
             )
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
-        run = optimize.optimize(options.video, folder / "run", options.config, settings)
-        provider = run.store.meta("flow")["provider"]
+        folder /= "run"
+        if options.preprocess:
+            preprocess_video(options.video, folder, load_config(options.config, settings))
+        else:
+            optimize.optimize(options.video, folder, options.config, settings)
+        store = Store.open(folder)
+        provider, pairs = store.meta("flow")["provider"], len(store.pairs)
     rows = [
         {
             "stage": stage,
@@ -124,8 +138,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for stage, work in meter.stages.items()
     ]
     print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
+    per_pair = round(sum(meter.stages[stage]["host"] for stage in PAIR_STAGES) / pairs, 3)
+    print(f"\n{pairs} frame pairs, {per_pair} host seconds each")
     if options.out:
-        write_record(options.out, flow=provider, results=rows)
+        write_record(
+            options.out, flow=provider, pairs=pairs, host_seconds_per_pair=per_pair, results=rows
+        )
 
 
 if __name__ == "__main__":

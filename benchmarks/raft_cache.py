@@ -8,8 +8,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 import numpy as np
+import torch
+from torch import Tensor
 
-from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.raft_inference import RaftInference
 from omni.runtime.files import make_folder, write_atomic
 
@@ -21,18 +22,18 @@ def cache_predictions(folder: Path) -> Iterator[None]:
     """Within the block, reuse any prediction in `folder` of the same network for the same input."""
     predict = RaftInference.predict
 
-    def load_or_predict(network: RaftInference, pair: ImagePair) -> np.ndarray:
+    def predict_cached(
+        network: RaftInference, sources: Tensor, targets: Tensor, flow_init: Tensor, keys: Sequence
+    ) -> Tensor:
         key = hashlib.sha256(network.name.encode())
-        for array in pair:
-            key.update(b"" if array is None else array.tobytes())
+        for batch in (sources, targets, flow_init):
+            key.update(batch.cpu().numpy().tobytes())
         path = folder / f"{key.hexdigest()[:24]}.npy"
         if not path.is_file():
-            np.save(file := io.BytesIO(), predict(network, [pair])[0])
+            flow = predict(network, sources, targets, flow_init, keys)
+            np.save(file := io.BytesIO(), flow.cpu().numpy())
             write_atomic(path, file.getvalue())
-        return np.load(path)
-
-    def predict_cached(network: RaftInference, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        return [load_or_predict(network, pair) for pair in pairs]
+        return torch.from_numpy(np.load(path)).to(network.device)
 
     make_folder(folder)
     with patch.object(RaftInference, "predict", predict_cached):

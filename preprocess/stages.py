@@ -5,16 +5,18 @@ the store, the stage of the consistency maps is named `evidence`.
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import islice
 from tempfile import TemporaryFile
 
 import numpy as np
+import torch
 from tqdm import tqdm
 
-from omni.geometry.coords import pixel_centers, resize_frame
+from omni.geometry.coords import resize_frame
 from omni.geometry.labels import resize_nearest
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
 from omni.preprocess.consistency.chaining import FlowChainer
@@ -23,21 +25,17 @@ from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
 from omni.preprocess.flow.outlines import OutlineMotion
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
+from omni.preprocess.flow.tensors import centers_like, upload
 from omni.preprocess.job import Job
 from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
 from omni.runtime.files import is_intact
-from omni.runtime.threads import count_threads, map_in_order, run_tasks
-from omni.storage.codec import (
-    PairMaps,
-    decode_flow,
-    encode_descriptors,
-    pack_consistency,
-    upsample_map,
-)
+from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_tasks, torch_threads
+from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.manifest import serialize_timeline
 from omni.storage.stage import Stage
 from omni.storage.store import UNKNOWN_LABEL
@@ -54,6 +52,9 @@ __all__ = [
 ]
 
 logger = logging.getLogger(__name__)
+
+_GPU_BATCH_PIXELS = 1 << 22
+"""Total area of the frame pairs that a GPU checks at once, with about 100 bytes per pixel."""
 
 
 def write_frames(job: Job) -> None:
@@ -152,12 +153,15 @@ def write_flow(job: Job) -> None:
 
     def fill(stage: Stage, bar: tqdm) -> None:
         assert job.provider is not None  # None only if the flow is already finished
-        background = StaticBackground(job.store.frames, shots)
+        background = outlines = None
+        if not isinstance(job.provider, RaftFlow):  # a GPU would wait for these host corrections
+            background = StaticBackground(job.store.frames, shots)
+            outlines = OutlineMotion(job.store.frames)
         with ExitStack() as stack:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
             )
-            priors = background, OutlineMotion(job.store.frames), shots, _load_draft_flows(job)
+            priors = background, outlines, shots, _load_draft_flows(job)
             remote = None
             if job.cluster:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
@@ -220,21 +224,32 @@ def write_consistency(job: Job) -> None:
     def fill(stage: Stage, bar: tqdm) -> None:
         consistency = PairMaps(stage.arrays["evidence"], pairs, size)
 
-        def work(group: Sequence[int]) -> None:
-            for k in group:
-                i, j = map(int, pairs[k])
-                decoded = (decode_flow(flow[pair]) for pair in (k, index[j, i]))
-                forward, backward = (upsample_map(values, size) for values in decoded)
-                labels = None if masks is None else (masks[i], masks[j])
-                checks = check_consistency(forward, backward, threshold, labels)
-                if job.config.flow.appearance_threshold and abs(i - j) >= MIN_FILTERED_GAP:
-                    spacing = flow.spacing[k]
-                    checks.valid[::spacing, ::spacing] &= _match_appearance(job, k, i, j)
-                consistency[k] = pack_consistency(checks)
-            job.store.release()
+        def check(batch: Sequence[int]) -> None:
+            device, spacing = torch.device(job.device), int(flow.spacing[batch[0]])
+            sources, targets = pairs[list(batch)].T
+            reverse = [index[j, i] for i, j in zip(sources, targets, strict=True)]
+            forward, backward = (
+                upload([flow[k] for k in ks], device) / FLOW_SCALE for ks in (batch, reverse)
+            )
+            labels = None
+            if masks is not None:
+                labels = (
+                    upload(masks[sources, ..., None], device),
+                    upload(masks[targets, ..., None], device),
+                )
+            checks = check_consistency(forward, backward, size, threshold, labels, spacing)
+            min_similarity, features = job.config.flow.appearance_threshold, job.store.descriptors
+            if min_similarity and abs(sources[0] - targets[0]) >= MIN_FILTERED_GAP:
+                assert features is not None  # the settings require them
+                start = ((centers_like(forward) - 0.5) * spacing + 0.5).expand_as(forward)
+                similarity = feature_similarity(
+                    features[sources], features[targets], start, start + forward, size
+                )
+                checks.valid.logical_and_(similarity > min_similarity)
+            for k, code in zip(batch, pack_consistency(checks), strict=True):
+                consistency[k][:] = code
 
-        workers = worker_count(job.config.flow.workers)
-        run_items(stage, [range(len(pairs))], work, workers, bar, batch=16)
+        _run_pair_batches(job, stage, bar, check)
         sigma = estimate_sigma_coefficients(job.store, consistency, threshold)
         stage.meta.update(
             threshold=threshold,
@@ -245,14 +260,21 @@ def write_consistency(job: Job) -> None:
     job.run_stage("evidence", flow.starts, fill)
 
 
-def _match_appearance(job: Job, k: int, source: int, target: int) -> np.ndarray:
-    """Return a mask of the stored pixels of flow `k` that pass the appearance filter."""
-    flow, features = job.store.flow, job.store.descriptors
-    assert features is not None  # the settings require them
-    start = pixel_centers(job.size)[:: flow.spacing[k], :: flow.spacing[k]]
-    end = start + decode_flow(flow[k])
-    similarity = feature_similarity(features[source], features[target], start, end, job.size)
-    return similarity > job.config.flow.appearance_threshold
+def _run_pair_batches(
+    job: Job, stage: Stage, bar: tqdm, work: Callable[[Sequence[int]], None]
+) -> None:
+    """Call `work` on batches of pairs of one gap that suit the job's device, by increasing gap."""
+    on_cpu = job.device == "cpu"
+    count = 1 if on_cpu else max(1, _GPU_BATCH_PIXELS // math.prod(job.size))
+
+    def run(group: Sequence[int]) -> None:
+        with torch_threads(1):  # each worker has one core
+            for part in chunk_slices(len(group), count):
+                work(group[part])
+        job.store.release()
+
+    workers = worker_count(job.config.flow.workers) if on_cpu else 1
+    run_items(stage, levels_by_gap(job.store.pairs), run, workers, bar, batch=16)
 
 
 def write_chained(job: Job) -> None:
@@ -263,15 +285,8 @@ def write_chained(job: Job) -> None:
 
     def fill(stage: Stage, bar: tqdm) -> None:
         output = PairMaps(stage.arrays["chained"], pairs, job.size)
-        chainer = FlowChainer(job.store, job.config.flow, output)
-
-        def work(group: Sequence[int]) -> None:
-            for k in group:
-                chainer.write(k)
-            job.store.release()
-
-        workers = worker_count(job.config.flow.workers)
-        run_items(stage, levels_by_gap(pairs), work, workers, bar, batch=16)
+        chainer = FlowChainer(job.store, job.config.flow, output, torch.device(job.device))
+        _run_pair_batches(job, stage, bar, chainer.write)
 
     job.run_stage("chained", job.store.flow.starts, fill)
 

@@ -7,6 +7,7 @@ fractions of occluded and of random targets that it rejects.
 """
 
 import numpy as np
+import torch
 
 from omni.geometry.coords import inside
 from omni.preprocess.consistency.appearance import feature_similarity
@@ -18,6 +19,14 @@ from scripts.synthetic.clip import make_clip
 SCENES = "outdoors", "walk", "mixed", "blocks", "cloth", "tripod"
 SIZE = 256, 256
 TARGET_FRAMES = 3, 7, 15
+
+
+def compare(
+    source: np.ndarray, target: np.ndarray, start: np.ndarray, end: np.ndarray
+) -> np.ndarray:
+    """Return the similarity (N,) of two frames' descriptors at positions (N, 2)."""
+    first, second = (torch.tensor(xy.T[None], dtype=torch.float32) for xy in (start, end))
+    return feature_similarity(source[None], target[None], first, second, SIZE)[0].numpy()
 
 
 def main() -> None:
@@ -32,10 +41,10 @@ def main() -> None:
         for t in TARGET_FRAMES:
             target = encode_descriptors(extractor.extract(clip.video[t]))
             end = np.nan_to_num(tracks[:, t], nan=-1)
-            similarity = feature_similarity(source, target, start, end, SIZE)
+            similarity = compare(source, target, start, end)
             correct.extend(similarity[visible[:, t]])
             occluded.extend(similarity[~visible[:, t] & inside(end, SIZE)])
-            random.extend(feature_similarity(source, target, start, rng.permutation(start), SIZE))
+            random.extend(compare(source, target, start, rng.permutation(start)))
     print("threshold  correct kept  occluded rejected  random rejected")
     for threshold in np.arange(0.4, 0.91, 0.05):
         lost, *rejected = (

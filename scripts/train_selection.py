@@ -7,8 +7,8 @@ the error model (`train_uncertainty.py`) and writes
 `omni/correspondences/selection/network.safetensors`. No evaluation clip is used. After an
 interruption, the same command resumes.
 
-`--start` fine-tunes existing weights on a quarter of the DIS clips. About a third of the training
-clips then have `mixed` flow, and a fifth have `raft`.
+`--start` fine-tunes existing weights on a quarter of the DIS clips. About two fifths of the
+training clips then have RAFT flow.
 
 Shapes: N points, T frames, K candidates, F features.
 """

@@ -152,18 +152,15 @@ _SHORT_CLIPS = [
     ),
     *_make_alternating("walk patterns cloth outdoors tripod mixed", 150, frames=24, stride=2),
 ]
-RAFT_CLIPS = [
-    *(replace(recipe, flow="mixed") for recipe in _SHORT_CLIPS),
-    *(replace(recipe, flow="raft") for recipe in _SHORT_CLIPS[:9]),
-]
+RAFT_CLIPS = [replace(recipe, flow="raft") for recipe in _SHORT_CLIPS]
 """Training clips with RAFT flow. They are short because a CPU needs seconds per frame pair."""
 
 HELD_OUT_CLIPS = [
     *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
     Recipe("wheels", 900),
     Recipe("rests", 900, frames=PAUSING_FRAMES),
-    *(Recipe("outdoors", 901, 24, flow=flow) for flow in ("mixed", "raft")),
-    *(Recipe("mixed", 902, 24, degraded=False, flow=flow) for flow in ("mixed", "raft")),
+    Recipe("outdoors", 901, 24, flow="raft"),
+    Recipe("mixed", 902, 24, degraded=False, flow="raft"),
 ]
 """Validation clips, used only to decide which weights to ship."""
 

@@ -18,6 +18,7 @@ from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.tensors import upload
 from omni.preprocess.pretrained import weights as published
 from omni.preprocess.pretrained.weights import cached_weights, read_weights
 from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_consistency
@@ -174,8 +175,10 @@ def write_store(run, frames, pairs, flows, evidence=None):
         codes = PairMaps(stage.arrays["evidence"], *layout)
         for k, (i, j) in enumerate(pairs):
             if evidence is None:
-                there, back = (decode_flow(encode_flow(flows[p])) for p in ((i, j), (j, i)))
-                codes[k] = pack_consistency(check_consistency(there, back, THRESHOLD))
+                both = (decode_flow(encode_flow(flows[p])) for p in ((i, j), (j, i)))
+                there, back = (upload([flow], "cpu") for flow in both)
+                checks = check_consistency(there, back, (height, width), THRESHOLD)
+                codes[k] = pack_consistency(checks)[0]
             else:
                 codes[k] = pack_consistency(evidence[i, j])
         gaps = gap_statistics(codes, np.asarray(pairs), THRESHOLD)

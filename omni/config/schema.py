@@ -76,9 +76,8 @@ class FlowConfig:
     """Optical flow between frame pairs, and its consistency checks."""
 
     provider: str = "auto"
-    """Optical flow method: dis, raft, mixed (the better of the two at each pixel), search (a fast,
-    coarse DIS), or a plugin name. auto selects mixed on a GPU or if `weights` is set, otherwise
-    dis."""
+    """Optical flow method: dis, raft, search (a fast, coarse DIS), or a plugin name. auto selects
+    raft if `weights` is set, otherwise dis."""
     weights: str = ""
     """Path of a RAFT checkpoint from its authors or from torchvision, .pth or .safetensors. The
     size is detected from the file. Empty downloads torchvision's weights."""

@@ -134,7 +134,7 @@ def track_samples(
 
         def track(queries: FrameQueries) -> LongTracks:
             if config.sampling.tracker == "chains":
-                return _track_chains(store, queries, config, imported, bar.update)
+                return _track_chains(store, queries, config, imported, bar.update, device)
             return track_fully(tracker, queries, config.output.chunk, bar.update)
 
         tracks = track(FrameQueries(starts, points))
@@ -182,10 +182,13 @@ def _track_chains(
     config: Config,
     imported: ImportedStep | None,
     progress: Progress,
+    device: torch.device,
 ) -> LongTracks:
     """Track queries by chaining flow alone, and weigh the imported tracks against that."""
     similarity = config.flow.appearance_threshold
-    xy, sigma, confidence = track_chains(store, queries.frames, queries.xy, similarity, progress)
+    xy, sigma, confidence = track_chains(
+        store, queries.frames, queries.xy, similarity, progress, device
+    )
     chains = Selection(xy, confidence, confidence.copy(), sigma, np.zeros(xy.shape, np.uint8))
     if imported is not None:
         imported.refine(queries, chains)

@@ -228,6 +228,8 @@ def _estimate_flow(
     per_pair = SECONDS["search" if work.provider == "search" else "dis"] * host
     per_pair *= math.prod(work.flow_size) / 1e6
     if "raft" in work.provider:
+        if work.device != "cpu":  # the refinement runs there too
+            per_pair *= device / host
         side = min(config.flow.raft_resolution, 2 * min(work.video_size))
         megapixels = side**2 * max(work.size) / min(work.size) / 1e6
         updates = config.flow.updates / (3 if "small" in work.provider else 1)

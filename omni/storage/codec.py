@@ -6,6 +6,8 @@ from typing import Generic
 
 import cv2
 import numpy as np
+import torch
+from torch import Tensor
 
 from omni.geometry.coords import Array
 
@@ -40,9 +42,10 @@ _OCCLUDED_BIT = 0x40
 _VALID_BIT = 0x80
 
 
-def encode_flow(flow: np.ndarray) -> np.ndarray:
+def encode_flow(flow: Array) -> Array:
     """Quantize flow in pixels to int16 fixed point, saturating just below 1024 pixels."""
-    return np.clip(np.rint(flow * FLOW_SCALE), -32767, 32767).astype(np.int16)
+    code = (flow * FLOW_SCALE).round().clip(-32767, 32767)
+    return code.short() if isinstance(code, Tensor) else code.astype(np.int16)
 
 
 def decode_flow(code: np.ndarray) -> np.ndarray:
@@ -164,18 +167,18 @@ class Consistency(Generic[Array]):
     valid: Array
 
 
-def pack_consistency(consistency: Consistency[np.ndarray]) -> np.ndarray:
+def pack_consistency(consistency: Consistency[Array]) -> np.ndarray:
     """Pack each pixel into one byte: 6 bits of error, an occluded bit and a valid bit.
 
     The error code is `round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
+    Tensors are packed on their device, so that only the bytes are copied to the host.
     """
-    code = np.rint(_ERROR_CODES_PER_OCTAVE * np.log2(1 + 4 * np.maximum(consistency.error, 0)))
-    code = np.minimum(np.nan_to_num(code, nan=_ERROR_BITS), _ERROR_BITS).astype(np.uint8)
-    return (
-        code
-        | (consistency.occluded * np.uint8(_OCCLUDED_BIT))
-        | (consistency.valid * np.uint8(_VALID_BIT))
+    error, occluded, valid = map(
+        torch.as_tensor, (consistency.error, consistency.occluded, consistency.valid)
     )
+    code = (_ERROR_CODES_PER_OCTAVE * (1 + 4 * error.clamp(min=0)).log2()).round()
+    code = code.nan_to_num(_ERROR_BITS).clamp(max=_ERROR_BITS).byte()
+    return (code | occluded.byte() * _OCCLUDED_BIT | valid.byte() * _VALID_BIT).cpu().numpy()
 
 
 def unpack_consistency(code: Array) -> Consistency[Array]:

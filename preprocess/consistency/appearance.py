@@ -7,61 +7,71 @@ Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, sect
 """
 
 import numpy as np
-
-from omni.storage.codec import decode_descriptors
+import torch
+import torch.nn.functional as F
+from torch import Tensor
 
 __all__ = ["MIN_FILTERED_GAP", "feature_similarity"]
 
 MIN_FILTERED_GAP = 3
 """Smallest frame gap at which direct flow is filtered by appearance, as in the paper."""
 
-_Stencil = tuple[np.ndarray, np.ndarray]
-"""Flat patch indices and bilinear weights, each (4, ...)."""
+_Stencil = tuple[Tensor, Tensor]
+"""Flat patch indices and bilinear weights, each (B, 4, N)."""
 
 
 def feature_similarity(
     source: np.ndarray,
     target: np.ndarray,
-    source_xy: np.ndarray,
-    target_xy: np.ndarray,
+    source_xy: Tensor,
+    target_xy: Tensor,
     size: tuple[int, int],
-) -> np.ndarray:
+) -> Tensor:
     """Compute the cosine similarity of bilinearly interpolated patch features.
 
     Args:
-        source: (C, r, c) int8 descriptors of the source frame, as stored.
-        target: (C, r, c) int8 descriptors of the target frame.
-        source_xy: (..., 2) positions in the source frame, in pixels.
-        target_xy: (..., 2) positions in the target frame, in pixels.
+        source: (B, C, r, c) int8 descriptors of the source frames, as stored.
+        target: (B, C, r, c) int8 descriptors of the target frames.
+        source_xy: (B, 2, ...) float32 positions in the source frames, in pixels.
+        target_xy: (B, 2, ...) positions in the target frames, on the same device.
         size: Frame size (h, w) that the positions refer to.
 
     Returns:
-        (...) similarities in [-1, 1].
+        (B, ...) similarities in [-1, 1], on the device of the positions.
     """
-    first, second = (decode_descriptors(code).reshape(len(code), -1) for code in (source, target))
-    start, end = (_bilinear_stencil(xy, size, source.shape[1:]) for xy in (source_xy, target_xy))
+    first, second = (
+        F.normalize(torch.tensor(code, device=source_xy.device).flatten(2).float())
+        for code in (source, target)
+    )
+    start, end = (
+        _bilinear_stencil(xy.flatten(2), size, source.shape[2:]) for xy in (source_xy, target_xy)
+    )
     # Inner products are bilinear, so interpolating Gram matrices avoids C values per point.
-    product = _interpolate_gram(first.T @ second, start, end)
-    source_norm = _interpolate_gram(first.T @ first, start, start)
-    target_norm = _interpolate_gram(second.T @ second, end, end)
-    return product / np.sqrt(np.maximum(source_norm * target_norm, 1e-12))
+    product = _interpolate_gram(first.mT @ second, start, end)
+    source_norm = _interpolate_gram(first.mT @ first, start, start)
+    target_norm = _interpolate_gram(second.mT @ second, end, end)
+    return (product * (source_norm * target_norm).clamp(min=1e-12).rsqrt()).view_as(source_xy[:, 0])
 
 
-def _bilinear_stencil(xy: np.ndarray, size: tuple[int, int], grid: tuple[int, ...]) -> _Stencil:
-    """Find the four surrounding patches of each pixel position, and their bilinear weights."""
+def _bilinear_stencil(xy: Tensor, size: tuple[int, int], grid: tuple[int, ...]) -> _Stencil:
+    """Find the four surrounding patches of positions (B, 2, N), and their bilinear weights."""
     rows, columns = grid
-    x = np.clip(xy[..., 0] * (columns / size[1]) - 0.5, 0, columns - 1)
-    y = np.clip(xy[..., 1] * (rows / size[0]) - 0.5, 0, rows - 1)
-    left, top = x.astype(np.intp), y.astype(np.intp)
-    right, bottom = np.minimum(left + 1, columns - 1), np.minimum(top + 1, rows - 1)
-    dx, dy = x - np.floor(x), y - np.floor(y)
-    index = [row * columns + column for row in (top, bottom) for column in (left, right)]
-    return np.stack(index), np.stack([wy * wx for wy in (1 - dy, dy) for wx in (1 - dx, dx)])
+    x = (xy[:, 0] * (columns / size[1]) - 0.5).clamp(0, columns - 1)
+    y = (xy[:, 1] * (rows / size[0]) - 0.5).clamp(0, rows - 1)
+    left, top, dx, dy = x.long(), y.long(), x.frac(), y.frac()
+    right, bottom = (left + 1).clamp(max=columns - 1), (top + 1).clamp(max=rows - 1)
+    index = [row + column for row in (top * columns, bottom * columns) for column in (left, right)]
+    weights = [wy * wx for wy in (1 - dy, dy) for wx in (1 - dx, dx)]
+    return torch.stack(index, 1), torch.stack(weights, 1)
 
 
-def _interpolate_gram(gram: np.ndarray, first: _Stencil, second: _Stencil) -> np.ndarray:
-    """Compute inner products of interpolated features from the patches' inner products `gram`."""
-    total = np.zeros_like(first[1][0])
-    for index, weight in zip(*first, strict=True):
-        total += weight * (gram.take(index * len(gram) + second[0]) * second[1]).sum(0)
-    return total
+def _interpolate_gram(gram: Tensor, first: _Stencil, second: _Stencil) -> Tensor:
+    """Compute inner products (B, N) of interpolated features from those of patches (B, P, P)."""
+    total = torch.zeros_like(second[1])
+    for row, weight in zip(
+        (first[0] * gram.shape[1]).split(1, 1), first[1].split(1, 1), strict=True
+    ):
+        total.addcmul_(
+            gram.flatten(1).gather(1, (row + second[0]).flatten(1)).view_as(total), weight
+        )
+    return (total * second[1]).sum(1)

@@ -6,18 +6,24 @@ supervision. Their correspondences are extended frame by frame with adjacent flo
 Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
 """
 
+from collections.abc import Sequence
+
 import numpy as np
+import torch
+from torch import Tensor
 
 from omni.config import FlowConfig
-from omni.geometry.coords import pixel_centers, remap_image
 from omni.preprocess.consistency.appearance import feature_similarity
-from omni.storage.codec import CONSISTENCY_BY_CODE, NO_FLOW, PairMaps, decode_flow, encode_flow
+from omni.preprocess.flow.tensors import centers_like, download, sample, upload
+from omni.storage.codec import FLOW_SCALE, NO_FLOW, PairMaps, encode_flow, unpack_consistency
 from omni.storage.store import Store
 
 __all__ = ["FlowChainer"]
 
 MAX_COLOR_DISTANCE = 0.3 * 255
 """Largest RGB distance between the end points of a chain, in 8-bit levels, as in the paper."""
+
+_NEGLIGIBLE_WEIGHT = 5e-4  # bilinear weight that is due to the rounding of positions
 
 
 class FlowChainer:
@@ -27,43 +33,58 @@ class FlowChainer:
         store: Store with finished exhaustive flow and consistency maps.
         config: Thresholds of the cycle test and of the appearance filter.
         output: Maps laid out like `store.flow`. Pixels without a correspondence get NO_FLOW.
+        device: Device that does the work.
     """
 
-    def __init__(self, store: Store, config: FlowConfig, output: PairMaps):
-        self._store, self._config, self._output = store, config, output
+    def __init__(self, store: Store, config: FlowConfig, output: PairMaps, device: torch.device):
+        self._store, self._config, self._output, self._device = store, config, output, device
         self._pairs = store.pairs.tolist()
         self._index = {tuple(pair): k for k, pair in enumerate(self._pairs)}
-        self._reliable = CONSISTENCY_BY_CODE.valid & (
-            CONSISTENCY_BY_CODE.error <= config.cycle_threshold
-        )
 
-    def write(self, k: int) -> None:
-        """Write the map of pair `k`. All pairs with a smaller gap must have been written."""
-        store, output = self._store, self._output
+    def write(self, batch: Sequence[int]) -> None:
+        """Write the maps of pairs of one gap. All pairs with a smaller gap must be written."""
+        direct = upload([self._store.flow[k] for k in batch], self._device).short()
+        reliable = self._find_reliable(batch)
+        codes = torch.where(reliable, direct, NO_FLOW)
+        # There is no chain between adjacent frames, or across a cut.
+        if rows := [row for row, k in enumerate(batch) if self._split(k)[0] in self._index]:
+            chained = self._extend_chains([batch[row] for row in rows])
+            codes[rows] = torch.where(reliable[rows], direct[rows], chained)
+        for k, code in zip(batch, download(codes), strict=True):
+            self._output[k][:] = code
+
+    def _split(self, k: int) -> tuple[tuple[int, int], tuple[int, int]]:
+        """Split pair `k` into its head and its last link, which connects adjacent frames."""
         source, target = self._pairs[k]
-        direct = self._reliable[store.consistency[k]]
-        output[k][:] = np.where(direct[..., None], store.flow[k], NO_FLOW)
         previous = target - 1 if target > source else target + 1
-        if (source, previous) not in self._index:  # adjacent frames, or a cut
-            return
-        head, link = self._index[source, previous], self._index[previous, target]
-        spacing = output.spacing[k]
-        stride = spacing // output.spacing[head]
-        head_flow = output[head][::stride, ::stride]
-        start = pixel_centers(store.size)[::spacing, ::spacing]
-        middle = start + decode_flow(head_flow)
-        end = middle + remap_image(decode_flow(store.flow[link]), middle)
+        return (source, previous), (previous, target)
 
-        chained = ~direct & (head_flow[..., 0] != NO_FLOW)
-        # Every pixel that the interpolation reads must be reliable.
-        chained &= (
-            remap_image((~self._reliable[store.consistency[link]]).astype(np.float32), middle) == 0
-        )
-        color = store.frames[source, ::spacing, ::spacing].astype(np.float32)
-        color_change = np.linalg.norm(remap_image(store.frames[target], end) - color, axis=-1)
-        chained &= color_change < MAX_COLOR_DISTANCE
+    def _find_reliable(self, batch: Sequence[int]) -> Tensor:
+        """Return the `(B, 1, r, c)` mask of the direct flow that passed its checks."""
+        codes = np.stack([self._store.consistency[k][None] for k in batch])
+        checks = unpack_consistency(torch.from_numpy(codes).to(self._device))
+        return checks.valid & (checks.error <= self._config.cycle_threshold)
+
+    def _extend_chains(self, batch: Sequence[int]) -> Tensor:
+        """Return the `(B, 2, r, c)` encoded flow of each head plus its link, or NO_FLOW."""
+        store, output, device = self._store, self._output, self._device
+        heads, links = ([self._index[self._split(k)[part]] for k in batch] for part in (0, 1))
+        sources, targets = store.pairs[list(batch)].T
+        spacing = int(output.spacing[batch[0]])
+        stride = spacing // int(output.spacing[heads[0]])
+        head = upload([output[k] for k in heads], device)[..., ::stride, ::stride]
+        start = ((centers_like(head) - 0.5) * spacing + 0.5).expand_as(head)
+        middle = start + head / FLOW_SCALE
+        end = middle + sample(upload([store.flow[k] for k in links], device), middle) / FLOW_SCALE
+
+        chained = head[:, 0] != NO_FLOW
+        unreliable = sample((~self._find_reliable(links)).float(), middle)[:, 0]
+        chained &= unreliable < _NEGLIGIBLE_WEIGHT  # of every pixel that the interpolation reads
+        first, second = (upload([store.frames[t] for t in ts], device) for ts in (sources, targets))
+        color_change = sample(second, end) - first[..., ::spacing, ::spacing]
+        chained &= color_change.square().sum(1) < MAX_COLOR_DISTANCE**2
         if self._config.appearance_threshold and store.descriptors is not None:
-            features = store.descriptors[source], store.descriptors[target]
-            similarity = feature_similarity(*features, start[chained], end[chained], store.size)
-            chained[np.nonzero(chained)] = similarity > self._config.appearance_threshold
-        output[k][chained] = encode_flow((end - start)[chained])
+            features = store.descriptors[sources], store.descriptors[targets]
+            similarity = feature_similarity(*features, start, end, store.size)
+            chained &= similarity > self._config.appearance_threshold
+        return torch.where(chained[:, None], encode_flow(end - start), NO_FLOW)

@@ -1,78 +1,66 @@
 """Forward-backward (cycle) consistency checks for optical flow.
 
-Flows are `(h, w, 2)` float32, in pixels. `forward` maps frame i to j, and `backward` maps j to i.
+The checks run on batches of B frame pairs on any torch device; see `omni.preprocess.flow.tensors`.
 """
 
-import cv2
 import numpy as np
+from torch import Tensor
 
-from omni.geometry.coords import inside, length, pixel_centers
-from omni.preprocess.flow.warp import compose, sample
+from omni.geometry.coords import inside
+from omni.preprocess.flow.tensors import centers_like, length, sample
 from omni.storage.codec import CONSISTENCY_BY_CODE, Consistency, PairMaps
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = [
-    "check_consistency",
-    "cycle_errors",
-    "gap_statistics",
-    "labels_agree",
-]
+__all__ = ["check_consistency", "gap_statistics"]
 
 _MIN_OCCLUSION_ERROR_RATIO = 1.5
 """Minimum cycle error of an occluded pixel, as a multiple of the reliability threshold."""
 
 
 def check_consistency(
-    forward: np.ndarray,
-    backward: np.ndarray,
+    forward: Tensor,
+    backward: Tensor,
+    size: tuple[int, int],
     threshold: float,
-    labels: tuple[np.ndarray, np.ndarray] | None = None,
-) -> Consistency[np.ndarray]:
-    """Run the cycle and double-cycle tests on each pixel of a flow.
-
-    Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
-
-    Args:
-        forward: `(h, w, 2)` flow from frame i to j.
-        backward: `(h, w, 2)` flow from frame j to i.
-        threshold: Maximum cycle error of a reliable correspondence, in pixels.
-        labels: Optional `(h, w)` uint8 object labels of frames i and j.
-
-    Returns:
-        `(h, w)` maps of the cycle error, occlusion and validity. A pixel is valid if its flow ends
-        inside the frame and on the same object.
-    """
-    error, double_cycle_error = cycle_errors(forward, backward)
-    valid = inside(pixel_centers(forward.shape[:2]) + forward, forward.shape[:2])
-    occluded = (
-        (error > _MIN_OCCLUSION_ERROR_RATIO * threshold) & (double_cycle_error < threshold) & valid
-    )
-    if labels is not None:
-        valid = valid & labels_agree(forward, *labels)
-    return Consistency(error, occluded, valid)
-
-
-def cycle_errors(forward: np.ndarray, backward: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Compute the cycle and double-cycle errors, each `(h, w)` in pixels.
+    labels: tuple[Tensor, Tensor] | None = None,
+    spacing: int = 1,
+) -> Consistency[Tensor]:
+    """Run the cycle and double-cycle tests on each vector of a batch of flows.
 
     The cycle error is a point's displacement after i -> j -> i. The double-cycle error is the
     distance between the end points of i -> j and i -> j -> i -> j. It stays small for a point that
     is occluded in j, because the occluder's own flow is consistent.
-    """
-    round_trip = compose(forward, backward)
-    return length(round_trip), length(compose(round_trip, forward) - forward)
 
-
-def labels_agree(flow: np.ndarray, source: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """Return an `(h, w)` mask of pixels whose flow connects equal labels or an unknown label.
+    Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
 
     Args:
-        flow: `(h, w, 2)` flow from the source to the target frame, in pixels.
-        source: `(h, w)` uint8 labels of the source frame.
-        target: `(h, w)` uint8 labels of the target frame.
+        forward: `(B, 2, r, c)` flow from frames i to j, in pixels.
+        backward: `(B, 2, r, c)` flow from frames j to i.
+        size: Frame size (h, w).
+        threshold: Maximum cycle error of a reliable correspondence, in pixels.
+        labels: Optional `(B, 1, h, w)` float32 object labels of frames i and j.
+        spacing: Pixels between the vectors, of which the first is that of the top-left pixel.
+
+    Returns:
+        `(B, r, c)` maps of the cycle error, occlusion and validity. A vector is valid if it ends
+        inside the frame, and connects equal labels or an unknown label.
     """
-    target_labels = sample(target, flow, cv2.INTER_NEAREST)
-    return (target_labels == source) | (target_labels == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
+    nodes = centers_like(forward)
+    round_trip = forward + sample(backward, nodes + forward / spacing)
+    second_trip = round_trip + sample(forward, nodes + round_trip / spacing)
+    error, double_cycle_error = length(round_trip)[:, 0], length(second_trip - forward)[:, 0]
+    end = (nodes - 0.5) * spacing + 0.5 + forward
+    valid = inside(end.movedim(1, -1), size)
+    occluded = (
+        (error > _MIN_OCCLUSION_ERROR_RATIO * threshold) & (double_cycle_error < threshold) & valid
+    )
+    if labels is not None:
+        source, target = (
+            labels[0][:, 0, ::spacing, ::spacing],
+            sample(labels[1], end, "nearest")[:, 0],
+        )
+        valid &= (target == source) | (target == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
+    return Consistency(error, occluded, valid)
 
 
 def gap_statistics(consistency: PairMaps, pairs: np.ndarray, threshold: float) -> list[dict]:

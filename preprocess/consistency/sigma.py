@@ -17,7 +17,6 @@ The result is saved in the store, and applied by `omni.correspondences.flow.grap
 """
 
 import json
-import re
 from collections.abc import Iterator
 from functools import cache, partial
 from itertools import pairwise
@@ -29,7 +28,7 @@ import numpy as np
 from omni.geometry.coords import length
 from omni.preprocess.flow.pairs import composition_path
 from omni.runtime.threads import map_in_order
-from omni.storage.codec import Consistency, PairMaps, decode_flow, unpack_consistency, upsample_map
+from omni.storage.codec import Consistency, PairMaps, decode_flow, unpack_consistency
 from omni.storage.store import Store
 
 __all__ = [
@@ -47,8 +46,7 @@ SENSOR_NOISE_PX = 0.15
 """Added to every floor, because the calibration clips have no sensor noise."""
 
 FALLBACK_PROVIDER = "dis-wide"
-"""Provider whose coefficients are used for uncalibrated providers. They include `mixed`, most of
-whose reliable flow is that of DIS."""
+"""Provider whose coefficients are used for uncalibrated providers."""
 
 _SAMPLE_STRIDE_PX = 6  # spacing of the points at which residuals are measured
 _CYCLES_PER_GAP = 12  # enough for a stable median
@@ -58,11 +56,10 @@ _CALIBRATION_PATH = Path(__file__).with_name("sigma.json")
 def calibration_key(provider: str) -> str:
     """Map a provider's name to its entry in `sigma.json`, which all weights of a network share.
 
-    >>> calibration_key("mixed-raft-large-ff5fadd5-12updates-480px")
-    'mixed-raft'
+    >>> calibration_key("raft-large-ff5fadd5-12updates-480px")
+    'raft'
     """
-    network = re.match(r"(mixed-)?raft(?=-)", provider)
-    return network[0] if network else provider
+    return "raft" if provider.startswith("raft-") else provider
 
 
 def load_calibration(provider: str, gaps: list[int]) -> dict[int, list[float]]:
@@ -143,10 +140,10 @@ def cycle_residuals(
 
 def _advect_points(store: Store, k: int, position: np.ndarray) -> np.ndarray:
     """Move `(r, c, 2)` float32 positions, given as (column, row) indices, along flow `k`."""
-    flow = upsample_map(decode_flow(store.flow[k]), store.size)
+    flow, nodes = decode_flow(store.flow[k]), position / int(store.flow.spacing[k])
     # OpenCV accepts None, although its type stubs do not.
     return position + cv2.remap(  # type: ignore[call-overload]
-        flow, position, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
+        flow, nodes, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
     )
 
 

@@ -29,13 +29,13 @@ Frames = tuple[Frame, Frame]
 
 # Image scales, relative to the input frames.
 _INITIAL_SCALES = (0.35, 0.5)
-_SMOOTHING_SCALES = (0.5, 0.6)  # coarser scales would discard details of the initial flow
-_REFINEMENT_SCALE = 0.7
+SMOOTHING_SCALES = (0.5, 0.6)  # coarser scales would discard details of the initial flow
+REFINEMENT_SCALE = 0.7
 
 _MIN_SIDE_PX = 32  # DIS needs about 12 pixels, and the coarsest scale is about 1/3
 
 # (fixed-point iterations, SOR iterations, smoothness weight) for `_smooth_flow`.
-_STRONG_SMOOTHING = (5, 15, 3.0)
+STRONG_SMOOTHING = (5, 15, 3.0)
 _LIGHT_SMOOTHING = (3, 5, 3.0)
 _DRAFT_SMOOTHING = (2, 3, 1.5)
 
@@ -46,7 +46,7 @@ _QUICK_SEARCH = (6, 12)
 # Photometric cost, in gray levels, by which a candidate must beat the current flow.
 _BLOCK_MATCH_PENALTY = 0.5
 _SMOOTHED_FLOW_PENALTY = -0.3  # negative, because smoothed flow is more cycle-consistent
-_NARROW_WINDOW_PENALTY = 1.0
+NARROW_WINDOW_PENALTY = 1.0
 
 
 class DisFlow:
@@ -139,27 +139,33 @@ class SearchFlow:
         return [self.estimate(*pair) for pair in pairs]
 
 
-def sharpen_flow(image1: np.ndarray, image2: np.ndarray, flow: np.ndarray) -> np.ndarray:
+def sharpen_flow(
+    image1: np.ndarray, image2: np.ndarray, flow: np.ndarray, flow_init: np.ndarray | None = None
+) -> np.ndarray:
     """Apply the post-processing of `DisFlow` to the flow of another method.
 
     Args:
         image1: `(h, w, 3)` uint8 RGB source frame.
         image2: Target frame, with matched exposure.
         flow: `(h, w, 2)` float32 flow in pixels, accurate to a few pixels.
+        flow_init: For distant frames, a flow that each pixel takes instead if it matches better.
 
     Returns:
         Refined flow of the same shape, with motion boundaries aligned to image edges.
     """
     height, width = image1.shape[:2]
     frames, pad = _pad_frames(image1, image2)
-    flow = _sharpen(frames, PhotoConsistency(*frames), _pad(flow, pad))
+    consistency, flow = PhotoConsistency(*frames), _pad(flow, pad)
+    if flow_init is not None:
+        flow = consistency.choose([flow, _pad(flow_init, pad)], [0, 0])
+    flow = _sharpen(frames, consistency, flow)
     return np.ascontiguousarray(flow[:height, :width])
 
 
 def _sharpen(frames: Frames, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
     """Refine from coarse to fine, propagate flow up to motion boundaries, and refine again."""
     flow = consistency.propagate(_refine_coarse_to_fine(frames, flow))
-    flow = consistency.with_radius(1).propagate(flow, _NARROW_WINDOW_PENALTY)
+    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refine_flow(*frames, median_filter_flow(flow, 3))
 
 
@@ -198,7 +204,7 @@ def _run_dis(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: i
 def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     """Refine `(h, w, 2)` flow on downscaled images, to correct errors of several pixels."""
     flow = _rescale_flow(
-        frames[0], _smooth_multiscale(frames, flow, _SMOOTHING_SCALES), _REFINEMENT_SCALE
+        frames[0], _smooth_multiscale(frames, flow, SMOOTHING_SCALES), REFINEMENT_SCALE
     )
     return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
 
@@ -207,7 +213,7 @@ def _smooth_multiscale(frames: Frames, flow: np.ndarray, scales: Sequence[float]
     """Smooth the flow at each scale in turn, and return it at the last scale."""
     for scale in scales:
         flow = median_filter_flow(
-            _smooth_flow(frames, _rescale_flow(frames[0], flow, scale), *_STRONG_SMOOTHING), 3
+            _smooth_flow(frames, _rescale_flow(frames[0], flow, scale), *STRONG_SMOOTHING), 3
         )
     return flow
 

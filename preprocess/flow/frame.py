@@ -9,10 +9,10 @@ __all__ = ["Frame", "matching_features"]
 
 Size = tuple[int, int]
 
-_BLUR_SIGMA_PX = 0.6  # presmoothing for variational refinement
+BLUR_SIGMA_PX = 0.6  # presmoothing for variational refinement
 _NORMAL_CONTRAST_GRAY_LEVELS = 20.0  # RMS contrast that counts as full contrast
 _MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3  # lower noise estimates may be due to fine texture
-_RGB_TO_OPPONENT = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
+RGB_TO_OPPONENT = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
 
 
 class Frame:
@@ -62,7 +62,7 @@ class Frame:
         """Return the blurred float32 grayscale image in [0, 1], resized to `size` (w, h)."""
         if self.size not in self._smoothed_by_size:
             self._smoothed_by_size[self.size] = cv2.GaussianBlur(
-                self._guide / 255, (0, 0), _BLUR_SIGMA_PX
+                self._guide / 255, (0, 0), BLUR_SIGMA_PX
             )
         if size not in self._smoothed_by_size:
             level = cv2.resize(
@@ -79,8 +79,8 @@ class Frame:
 
     @cached_property
     def _opponents(self) -> list[np.ndarray]:
-        channels = cv2.split(cv2.transform(self.image.astype(np.float32), _RGB_TO_OPPONENT))
-        return [cv2.GaussianBlur(channel, (0, 0), _BLUR_SIGMA_PX) for channel in channels]
+        channels = cv2.split(cv2.transform(self.image.astype(np.float32), RGB_TO_OPPONENT))
+        return [cv2.GaussianBlur(channel, (0, 0), BLUR_SIGMA_PX) for channel in channels]
 
 
 def matching_features(image: np.ndarray) -> np.ndarray:

@@ -10,7 +10,7 @@ from omni.runtime.kernels import kernel
 
 __all__ = ["GuidedFilter"]
 
-_EPSILON = 25.0  # squared gray levels; weaker edges are smoothed over
+GUIDE_EPSILON = 25.0  # squared gray levels; weaker edges are smoothed over
 
 
 class GuidedFilter:
@@ -25,7 +25,7 @@ class GuidedFilter:
         box = 2 * radius + 1, 2 * radius + 1
         self._guide = guide.astype(np.float32, order="C")
         self._mean = cv2.blur(self._guide, box)
-        self._variance = cv2.blur(self._guide**2, box) - self._mean**2 + _EPSILON
+        self._variance = cv2.blur(self._guide**2, box) - self._mean**2 + GUIDE_EPSILON
         rows, columns = (
             np.pad(np.arange(n, dtype=np.uint32), radius, "reflect") for n in guide.shape
         )

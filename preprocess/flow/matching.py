@@ -10,8 +10,8 @@ from omni.runtime.kernels import as_input, kernel
 __all__ = ["compute_warped_cost", "find_best_displacements"]
 
 # Costs are truncated, because larger differences come from occlusions or highlights.
-_MAX_COLOR_COST_GRAY_LEVELS = 24
-_MAX_GRADIENT_COST_GRAY_LEVELS = 8
+MAX_COLOR_COST_GRAY_LEVELS = 24
+MAX_GRADIENT_COST_GRAY_LEVELS = 8
 
 _COST_UNIT_GRAY_LEVELS = np.float32(0.25)  # of `_combine_differences`
 _BLOCK_SIDE_PX = 7
@@ -79,8 +79,8 @@ def _combine_differences(gray: np.uint8, chroma: np.uint8, dx: np.uint8, dy: np.
 
     Color has half the weight of the gradient because it varies with illumination.
     """
-    color = _add_truncated(gray, chroma, np.uint8(2 * _MAX_COLOR_COST_GRAY_LEVELS))
-    gradient = _add_truncated(dx, dy, np.uint8(2 * _MAX_GRADIENT_COST_GRAY_LEVELS))
+    color = _add_truncated(gray, chroma, np.uint8(2 * MAX_COLOR_COST_GRAY_LEVELS))
+    gradient = _add_truncated(dx, dy, np.uint8(2 * MAX_GRADIENT_COST_GRAY_LEVELS))
     return np.uint8(color + gradient + gradient)
 
 

@@ -19,9 +19,9 @@ from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["PhotoConsistency"]
 
-_FILTER_RADIUS_PX = 3  # box radius of the guided filter
-_PROPAGATION_STEPS_PX = (12, 6, 3)  # distance to the neighbors in successive passes
-_GRADIENT_CELL_PX = 2  # flow is averaged over cells of this size before differentiation
+FILTER_RADIUS_PX = 3  # box radius of the guided filter
+PROPAGATION_STEPS_PX = (12, 6, 3)  # distance to the neighbors in successive passes
+GRADIENT_CELL_PX = 2  # flow is averaged over cells of this size before differentiation
 
 
 class PhotoConsistency:
@@ -42,7 +42,7 @@ class PhotoConsistency:
             matching_features(source.image),
             matching_features(target.image),
         )
-        self._filter = GuidedFilter(source.gray, _FILTER_RADIUS_PX)
+        self._filter = GuidedFilter(source.gray, FILTER_RADIUS_PX)
 
     def with_radius(self, radius: int) -> "PhotoConsistency":
         """Return a copy that aggregates the cost over windows of `radius` pixels.
@@ -88,7 +88,7 @@ class PhotoConsistency:
         """
         flow = flow.copy()
         min_cost = self.cost(flow) - margin
-        for distance in _PROPAGATION_STEPS_PX:
+        for distance in PROPAGATION_STEPS_PX:
             for candidate in _extrapolate_neighbors(flow, distance):
                 _keep_lower_cost(flow, min_cost, as_input(candidate), self.cost(candidate))
         return flow
@@ -113,12 +113,12 @@ def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarr
     or scaling surface.
     """
     height, width = flow.shape[:2]
-    size = -(-width // _GRADIENT_CELL_PX), -(-height // _GRADIENT_CELL_PX)
+    size = -(-width // GRADIENT_CELL_PX), -(-height // GRADIENT_CELL_PX)
     flow, cells = flow.copy(), cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
     for dx, dy in ((1, 0), (0, 1)):
         # A motion boundary affects at most two of five differences, so the median rejects it.
         forward_difference = (
-            np.array([0, -1, 1], np.float32).reshape(1 + 2 * dy, -1) / _GRADIENT_CELL_PX
+            np.array([0, -1, 1], np.float32).reshape(1 + 2 * dy, -1) / GRADIENT_CELL_PX
         )
         gradient = cv2.filter2D(cells, -1, forward_difference, borderType=cv2.BORDER_REPLICATE)
         gradient = cv2.resize(median_filter_flow(gradient, 5), (width, height))

@@ -1,7 +1,7 @@
 """The interface of every flow method.
 
-The methods themselves are `omni.preprocess.flow.dis`, `omni.preprocess.flow.raft` and
-`omni.preprocess.flow.mixed`; other packages may offer more (see `omni.preprocess.flow.registry`).
+The methods themselves are `omni.preprocess.flow.dis` and `omni.preprocess.flow.raft`; other
+packages may offer more (see `omni.preprocess.flow.registry`).
 """
 
 from collections.abc import Sequence

@@ -7,24 +7,43 @@
 3. RAFT predicts flow at 1/8 resolution. Propagation and variational refinement restore motion
    boundaries and subpixel accuracy.
 
+A GPU runs all three steps in batches. On a CPU, steps 2 and 3 use the compiled loops of DIS.
+
 Source: Teed and Deng, RAFT: Recurrent All-Pairs Field Transforms for Optical Flow, ECCV 2020.
 """
 
+import hashlib
+import logging
 from collections.abc import Sequence
+from dataclasses import dataclass
+from threading import Lock
 from typing import Protocol
 
-import cv2
 import numpy as np
+import torch
+from torch import Tensor
 
 from omni.geometry.coords import length
-from omni.preprocess.flow.dis import sharpen_flow
+from omni.preprocess.flow.dis import (
+    NARROW_WINDOW_PENALTY,
+    REFINEMENT_SCALE,
+    SMOOTHING_SCALES,
+    STRONG_SMOOTHING,
+    sharpen_flow,
+)
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.frame import Frame
-from omni.preprocess.flow.photoconsistency import PhotoConsistency
+from omni.preprocess.flow.photoconsistency import FILTER_RADIUS_PX
 from omni.preprocess.flow.provider import ImagePair
-from omni.preprocess.flow.warp import compose, resize_flow, sample
+from omni.preprocess.flow.tensor_propagation import TensorPhotoConsistency
+from omni.preprocess.flow.tensor_variational import TensorRefinement
+from omni.preprocess.flow.tensors import download, median_filter, resize_flow, upload, warp
+from omni.runtime.device import release_device_memory
+from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["Network", "RaftFlow"]
+
+logger = logging.getLogger(__name__)
 
 DISTANT_MOTION_FRACTION = 3 / 8
 """Initial flow, relative to the short side, above which a pair is pre-warped. Closer pairs are not,
@@ -33,40 +52,86 @@ because RAFT hardly departs from the flow of a warp, and so cannot correct its g
 DISTANT_QUANTILE = 0.99
 """Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
 
+GPU_BATCH_PAIRS = 4
+"""Initial batch size on a GPU, which is halved whenever memory runs out."""
+
 
 class Network(Protocol):
-    """A flow network that any thread may call.
+    """A flow network, which one thread at a time may call.
 
     Attributes:
         name: Identifier of the network, its weights and its settings.
-        batch: Number of pairs that it processes at once.
+        device: Device of its inputs and outputs.
         resolution: Short side of its input in pixels.
     """
 
     name: str
-    batch: int
+    device: torch.device
     resolution: int
 
-    def predict(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Predict the finite `(h, w, 2)` float32 flow of equally sized pairs, in their pixels."""
+    def predict(
+        self,
+        sources: Tensor,
+        targets: Tensor,
+        flow_init: Tensor,
+        keys: Sequence[tuple[bytes, bytes]],
+    ) -> Tensor:
+        """Predict the finite `(B, 2, h, w)` flow between images, in their pixels.
+
+        Args:
+            sources: `(B, 3, h, w)` RGB images in gray levels.
+            targets: Images of the same shape.
+            flow_init: `(B, 2, h, w)` initial flow.
+            keys: Identifiers of each source and target, under which their features are cached.
+                That of a target is empty if it does not recur.
+        """
         ...
+
+    def clear_cache(self) -> int:
+        """Drop the cached features, and return the number of their images."""
+        ...
+
+
+@dataclass(frozen=True)
+class _Pair:
+    """A frame pair with what the host contributes to its flow.
+
+    Attributes:
+        source: Source frame at the resolution of the result.
+        target: Target image of that size, with matched exposure.
+        flow_init: `(h, w, 2)` initial flow, or None for adjacent frames.
+        originals: Both unchanged images, for the network.
+        keys: Their identifiers; see `Network.predict`.
+        prewarp: Whether the network gets the target warped by the initial flow.
+    """
+
+    source: Frame
+    target: np.ndarray
+    flow_init: np.ndarray | None
+    originals: tuple[np.ndarray, np.ndarray]
+    keys: tuple[bytes, bytes]
+    prewarp: bool
 
 
 class RaftFlow:
     """Flow provider that refines the predictions of RAFT.
 
-    While one worker's batch is in the network, the others refine theirs on the host.
+    The workers take turns on the device, and prepare or store their batches in between.
 
     Args:
         network: RAFT on its device.
         workers: Maximum number of concurrent calls.
+
+    Attributes:
+        refines_on_host: Whether the compiled loops refine the flow, which is faster on a CPU.
     """
 
     handles_exposure = True  # RAFT is trained with color jitter, and unchanged frames hit its cache
 
     def __init__(self, network: Network, workers: int = 1):
-        self.network, self.workers = network, workers
-        self.name, self.batch = network.name, network.batch
+        self.network, self.workers, self.name = network, workers, network.name
+        self.refines_on_host, self._lock = network.device.type == "cpu", Lock()
+        self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
 
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
@@ -85,31 +150,90 @@ class RaftFlow:
             pairs: Images at the resolution of the refinement and of the result.
             originals: The `(2, H, W, 3)` images of each pair at the resolution of the network.
         """
-        images = originals or [np.stack(pair[:2]) for pair in pairs]
-        warps = [init if _is_distant(init) else None for _, _, init in pairs]
-        inputs = [
-            _prepare_input(first, second, pair[2], prewarp=warp is not None)
-            for (first, second), pair, warp in zip(images, pairs, warps, strict=True)
+        images = originals or [pair[:2] for pair in pairs]
+        prepared = [_prepare(pair, *both) for pair, both in zip(pairs, images, strict=True)]
+        flows: list[np.ndarray] = []
+        with self._lock:
+            while len(flows) < len(pairs):
+                flows += self._try_batch(prepared[len(flows) :][: self.batch])
+        if not self.refines_on_host:
+            return flows
+        return [
+            sharpen_flow(pair.source.image, pair.target, flow, pair.flow_init)
+            for pair, flow in zip(prepared, flows, strict=True)
         ]
-        flows = []
-        for pair, warp, predicted in zip(pairs, warps, self.network.predict(inputs), strict=True):
-            flow = resize_flow(predicted, pair[0].shape[:2])
-            flows.append(self.refine(*pair, flow if warp is None else compose(flow, warp)))
-        return flows
 
-    def refine(
-        self,
-        image1: np.ndarray,
-        image2: np.ndarray,
-        flow_init: np.ndarray | None,
-        predicted: np.ndarray,
-    ) -> np.ndarray:
-        """Turn the network's `(h, w, 2)` prediction for a pair into the final flow."""
-        image2 = match_exposure(image1, image2, predicted)
-        if flow_init is not None:
-            consistency = PhotoConsistency(Frame(image1), Frame(image2))
-            predicted = consistency.choose([predicted, flow_init], [0, 0])
-        return sharpen_flow(image1, image2, predicted)
+    def _try_batch(self, pairs: Sequence[_Pair]) -> list[np.ndarray]:
+        """Return the flows of a batch, or none if memory ran out and the caller should retry.
+
+        The feature cache is then cleared and the batch size halved. The error propagates when
+        nothing is left to free.
+        """
+        try:
+            return list(download(self._run(pairs)))
+        except (RuntimeError, MemoryError) as error:
+            if not is_out_of_memory(error) or max(self.network.clear_cache(), len(pairs)) <= 1:
+                raise
+        # Free memory outside the handler, where the traceback no longer references the tensors.
+        release_device_memory(self.network.device)
+        if len(pairs) > 1:
+            self.batch = len(pairs) // 2
+            logger.warning("out of memory: continuing with RAFT batches of %d pairs", self.batch)
+        return []
+
+    @torch.inference_mode()
+    def _run(self, pairs: Sequence[_Pair]) -> Tensor:
+        """Predict the `(B, 2, h, w)` flow of a batch, and refine it unless the host will."""
+        device, (height, width) = self.network.device, pairs[0].target.shape[:2]
+        sources, targets = (upload([p.originals[side] for p in pairs], device) for side in (0, 1))
+        initial = sources.new_zeros(len(pairs), 2, height, width)
+        for row, pair in enumerate(pairs):
+            if pair.flow_init is not None:
+                initial[row] = upload([pair.flow_init], device)[0]
+        start = resize_flow(initial, (sources.shape[-2], sources.shape[-1])).clone()
+        distant = [slice(row, row + 1) for row, pair in enumerate(pairs) if pair.prewarp]
+        for rows in distant:
+            targets[rows] = warp(targets[rows], start[rows], "bicubic").clamp(0, 255)
+            start[rows] = 0
+        predicted = self.network.predict(sources, targets, start, [pair.keys for pair in pairs])
+        flow = resize_flow(predicted, (height, width))
+        for rows in distant:
+            flow[rows] += warp(initial[rows], flow[rows])
+        return flow if self.refines_on_host else _sharpen_batch(pairs, flow, initial)
+
+
+def _prepare(pair: ImagePair, first: np.ndarray, second: np.ndarray) -> _Pair:
+    """Do the host's work for a pair, whose images the network sees as `first` and `second`."""
+    source, target, flow_init = pair
+    prewarp = _is_distant(flow_init)
+    keys = _hash_image(first), b"" if prewarp else _hash_image(second)
+    target = match_exposure(source, target, flow_init)
+    return _Pair(Frame(source), target, flow_init, (first, second), keys, prewarp)
+
+
+def _sharpen_batch(pairs: Sequence[_Pair], flow: Tensor, initial: Tensor) -> Tensor:
+    """Apply the steps of `sharpen_flow` to `(B, 2, h, w)` flows on their device."""
+    frames, (height, width) = [pair.source for pair in pairs], flow.shape[-2:]
+    sources = upload([frame.image for frame in frames], flow.device)
+    targets = upload([pair.target for pair in pairs], flow.device)
+    wide = TensorPhotoConsistency(sources, targets, FILTER_RADIUS_PX)
+    for row, pair in enumerate(pairs):
+        if pair.flow_init is None:
+            initial[row] = flow[row]
+    flow = wide.choose(flow, initial)
+    refinement = TensorRefinement(sources, targets, frames)
+
+    def rescale(flow: Tensor, scale: float) -> Tensor:
+        return resize_flow(flow, (max(2, round(scale * height)), max(2, round(scale * width))))
+
+    iterations, _, smoothness = STRONG_SMOOTHING
+    for scale in SMOOTHING_SCALES:
+        flow = median_filter(refinement.smooth(rescale(flow, scale), iterations, smoothness), 3)
+    flow = rescale(flow, REFINEMENT_SCALE)
+    flow = resize_flow(median_filter(refinement.refine(flow), 5), (height, width))
+    flow = wide.propagate(flow)
+    flow = TensorPhotoConsistency(sources, targets, 1).propagate(flow, NARROW_WINDOW_PENALTY)
+    return refinement.refine(median_filter(flow, 3))
 
 
 def _is_distant(flow_init: np.ndarray | None) -> bool:
@@ -120,13 +244,5 @@ def _is_distant(flow_init: np.ndarray | None) -> bool:
     return bool(motion > DISTANT_MOTION_FRACTION * min(flow_init.shape[:2]))
 
 
-def _prepare_input(
-    first: np.ndarray, second: np.ndarray, flow_init: np.ndarray | None, prewarp: bool
-) -> ImagePair:
-    """Scale the initial flow to the images, and either pass it on or warp the target by it."""
-    if flow_init is None:
-        return first, second, None
-    flow_init = resize_flow(flow_init, first.shape[:2])
-    if prewarp:
-        return first, sample(second, flow_init, cv2.INTER_CUBIC), None
-    return first, second, flow_init
+def _hash_image(image: np.ndarray) -> bytes:
+    return hashlib.sha256(np.ascontiguousarray(image).data).digest()

@@ -1,27 +1,20 @@
-"""Run the RAFT network on image pairs: at its own resolution, in batches that fit in memory."""
+"""Run the RAFT network on batches of image pairs, at its own resolution."""
 
-import hashlib
 import logging
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
-from threading import Lock
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.checkpoints import convert_raft_names
-from omni.preprocess.flow.provider import ImagePair
-from omni.preprocess.flow.warp import resize_flow
+from omni.preprocess.flow.tensors import resize, resize_flow
 from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
-from omni.runtime.device import release_device_memory
-from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["RaftInference", "choose_input_size"]
 
@@ -33,9 +26,6 @@ too coarse for the objects in a small image."""
 
 MAX_ASPECT_RATIO = 2.5
 """Aspect ratio above which images get fewer rows, as memory grows with the square of the area."""
-
-GPU_BATCH_PAIRS = 4
-"""Initial batch size on a GPU, which is halved whenever memory runs out."""
 
 MAX_CACHED_FRAMES = 64
 """Number of frames whose features are kept for later pairs: 0.8 GB for RAFT-large at 480 x 854."""
@@ -53,12 +43,11 @@ def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]
 
 
 class RaftInference:
-    """RAFT on a device, shared by any number of threads. Implements `raft.Network`.
+    """RAFT on a device. Implements `raft.Network`.
 
     Args:
         weights: Checkpoint from torchvision or from RAFT's authors.
-        device: Torch device. GPUs process pairs in batches, and CUDA uses half precision until
-            it overflows.
+        device: Torch device. CUDA uses half precision until it overflows.
         config: Provides `updates` and `raft_resolution`.
 
     Raises:
@@ -71,86 +60,64 @@ class RaftInference:
         variant, remedy = weights.network.removeprefix("raft-"), "set flow.weights to another file"
         with wrap_load_errors(weights.path, f"RAFT-{variant}", remedy):
             network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
-        self._network, self._device = network.to(device).eval(), torch.device(device)
-        self._updates, self._lock, self._path = config.updates, Lock(), weights.path
-        self._half_precision = self._device.type == "cuda"
+        self._network, self.device = network.to(device).eval(), torch.device(device)
+        self._updates, self._path = config.updates, weights.path
+        self._half_precision = self.device.type == "cuda"
         self._cache: OrderedDict[bytes, tuple[Tensor, Tensor]] = OrderedDict()
-        self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_PAIRS
 
-    def predict(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Predict the `(h, w, 2)` float32 flow of equally sized pairs, in pixels of their images.
-
-        Only the network runs under the lock, so other threads can work on the host meanwhile.
+    @torch.inference_mode()
+    def predict(
+        self,
+        sources: Tensor,
+        targets: Tensor,
+        flow_init: Tensor,
+        keys: Sequence[tuple[bytes, bytes]],
+    ) -> Tensor:
+        """Predict `(B, 2, h, w)` flow in pixels of the images; see `raft.Network.predict`.
 
         Raises:
             OmniError: The flow is not finite even in single precision.
         """
-        size = pairs[0][0].shape[:2]
-        inner = choose_input_size(size, self.resolution)
-        inputs = [
-            (
-                resize_frame(first, inner),
-                resize_frame(second, inner),
-                np.zeros((*inner, 2), np.float32) if init is None else resize_flow(init, inner),
-            )
-            for first, second, init in pairs
-        ]
-        flows: list[np.ndarray] = []
-        with self._lock:
-            while len(flows) < len(inputs):
-                batch = self._try_batch(inputs[len(flows) :][: self.batch])
-                if np.isfinite(batch).all():
-                    flows += batch
-                else:
-                    self._use_single_precision()
-        return [resize_flow(flow, size) for flow in flows]
+        size = sources.shape[-2], sources.shape[-1]
+        height, width = inner = choose_input_size(size, self.resolution)
+        start = F.avg_pool2d(_pad(resize_flow(flow_init, inner)), 8) / 8
+        while True:
+            with torch.autocast("cuda", torch.float16, self._half_precision):
+                encoded = [
+                    (
+                        *self._encode_source(source, source_key),
+                        self._encode_target(target, target_key),
+                    )
+                    for source, target, (source_key, target_key) in zip(
+                        sources, targets, keys, strict=True
+                    )
+                ]
+                features, context, target_features = map(torch.cat, zip(*encoded, strict=True))
+                flow = self._network(features, target_features, context, start, self._updates)
+            flow = flow[..., :height, :width].float().contiguous()
+            if flow.isfinite().all():
+                return resize_flow(flow, size)
+            self._use_single_precision()
+
+    def clear_cache(self) -> int:
+        """Drop the cached features, and return the number of their images."""
+        count = len(self._cache)
+        self._cache.clear()
+        return count
 
     def _use_single_precision(self) -> None:
         """Recover from an overflow, or raise `OmniError` if half precision did not cause it."""
         if not self._half_precision:
             raise OmniError(
-                f"RAFT gives flow that is not finite with {self._path} on {self._device}: set "
+                f"RAFT gives flow that is not finite with {self._path} on {self.device}: set "
                 "flow.weights to another file, or use flow.provider=dis"
             )
         logger.warning("RAFT overflowed in half precision: continuing in single precision")
         self._half_precision = False
         self._cache.clear()
 
-    def _try_batch(self, inputs: Sequence[tuple[np.ndarray, ...]]) -> list[np.ndarray]:
-        """Return the flows of a batch, or none if memory ran out and the caller should retry.
-
-        The feature cache is then cleared and the batch size halved. The error propagates when
-        nothing is left to free.
-        """
-        try:
-            return self._run(inputs)
-        except (RuntimeError, MemoryError) as error:
-            if not is_out_of_memory(error) or (len(inputs) == 1 and len(self._cache) <= 1):
-                raise
-        # Free memory outside the handler, where the traceback no longer references the tensors.
-        self._cache.clear()
-        release_device_memory(self._device)
-        if len(inputs) > 1:
-            self.batch = len(inputs) // 2
-            logger.warning("out of memory: continuing with RAFT batches of %d pairs", self.batch)
-        return []
-
-    @torch.inference_mode()
-    def _run(self, inputs: Sequence[tuple[np.ndarray, ...]]) -> list[np.ndarray]:
-        """Run the network on (source, target, initial flow) triples of its input size."""
-        sources, targets, initial = zip(*inputs, strict=True)
-        height, width = sources[0].shape[:2]
-        with torch.autocast("cuda", torch.float16, self._half_precision):
-            features, context = map(torch.cat, zip(*map(self._encode_source, sources), strict=True))
-            target_features = torch.cat([self._encode_target(image) for image in targets])
-            flow_init = F.avg_pool2d(self._upload(np.stack(initial)), 8) / 8
-            flow = self._network(features, target_features, context, flow_init, self._updates)
-        flow = flow[..., :height, :width].movedim(1, -1).float()
-        return list(np.ascontiguousarray(flow.cpu().numpy()))
-
-    def _encode_source(self, image: np.ndarray) -> tuple[Tensor, Tensor]:
+    def _encode_source(self, image: Tensor, key: bytes) -> tuple[Tensor, Tensor]:
         """Encode one frame, with caching. Batching would make rounding depend on other frames."""
-        key = _hash_image(image)
         if key not in self._cache:
             batch = self._normalize(image)
             self._cache[key] = self._network.encode(batch), self._network.encode_context(batch)
@@ -159,22 +126,20 @@ class RaftInference:
             self._cache.popitem(last=False)
         return self._cache[key]
 
-    def _encode_target(self, image: np.ndarray) -> Tensor:
+    def _encode_target(self, image: Tensor, key: bytes) -> Tensor:
         """Return the matching features. They are not cached, as a warped target is used once."""
-        if cached := self._cache.get(_hash_image(image)):
+        if cached := self._cache.get(key):
             return cached[0]
         return self._network.encode(self._normalize(image))
 
-    def _normalize(self, image: np.ndarray) -> Tensor:
-        """Convert an (h, w, 3) uint8 image to the encoders' (1, 3, H, W) input in [-1, 1]."""
-        return self._upload(image[None]) / 127.5 - 1
-
-    def _upload(self, arrays: np.ndarray) -> Tensor:
-        """Convert (B, h, w, C) arrays to float (B, C, H, W), padded to a size that RAFT accepts."""
-        bottom, right = (max(MIN_SIDE_PX, -(-side // 8) * 8) - side for side in arrays.shape[1:3])
-        batch = torch.from_numpy(arrays).to(self._device).movedim(-1, 1).float()
-        return F.pad(batch, (0, right, 0, bottom), mode="replicate")
+    def _normalize(self, image: Tensor) -> Tensor:
+        """Convert a (3, h, w) 8-bit image to the encoders' (1, 3, H, W) input in [-1, 1]."""
+        size = choose_input_size((image.shape[-2], image.shape[-1]), self.resolution)
+        batch = _pad(resize(image[None], size, "bicubic").clamp(0, 255)) / 127.5 - 1
+        return batch.contiguous(memory_format=torch.channels_last)
 
 
-def _hash_image(image: np.ndarray) -> bytes:
-    return hashlib.blake2b(image.tobytes(), digest_size=16).digest()
+def _pad(batch: Tensor) -> Tensor:
+    """Pad a (B, C, h, w) batch at the bottom and right to a size that RAFT accepts."""
+    bottom, right = (max(MIN_SIDE_PX, -(-side // 8) * 8) - side for side in batch.shape[-2:])
+    return F.pad(batch, (0, right, 0, bottom), mode="replicate")

@@ -9,16 +9,10 @@ from omni.config import FlowConfig
 from omni.errors import OmniError
 from omni.preprocess.flow.checkpoints import detect_network
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
-from omni.preprocess.flow.mixed import MixedFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.parallel import worker_count
-from omni.preprocess.pretrained.weights import (
-    Weights,
-    find_weights,
-    optional_weights,
-    weights_digest,
-)
+from omni.preprocess.pretrained.weights import Weights, find_weights, weights_digest
 
 __all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
 
@@ -34,10 +28,10 @@ optionally followed by a hyphen and an identifier of its settings and weights.
 
 _CLASSICAL: dict[str, type[DisFlow | SearchFlow]] = {"dis": DisFlow, "search": SearchFlow}
 
-_WITH_RAFT = {"auto": MixedFlow, "mixed": MixedFlow, "raft": RaftFlow}
+_WITH_RAFT = ("auto", "raft")
 
 _RAFT_NAME = re.compile(
-    r"(?P<mixed>mixed-)?raft-(?P<size>large|small)-(?P<digest>[0-9a-f]+)"
+    r"raft-(?P<size>large|small)-(?P<digest>[0-9a-f]+)"
     r"-(?P<updates>\d+)updates-(?P<resolution>\d+)px"
 )
 
@@ -45,8 +39,7 @@ _RAFT_NAME = re.compile(
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     """Create the provider that `config.provider` names, with its network on torch device `device`.
 
-    `auto` is `mixed` if `config.weights` is set, or on a GPU if RAFT's weights can be obtained.
-    Otherwise it is DIS: on a CPU the network takes several times as long as everything else.
+    `auto` is RAFT if `config.weights` is set, and otherwise DIS on any device.
 
     Raises:
         OmniError: The provider is unknown, or its weights are unavailable, invalid or unused.
@@ -54,14 +47,14 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
-    weights = _select_weights(config, device)
+    weights = _select_weights(config)
     if weights is None:
         _reject_unused_weights(config)
         tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
-        if config.provider == "auto" and device == "cpu" and tunes_raft:
+        if config.provider == "auto" and tunes_raft:
             raise OmniError(
-                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
-                "a CPU: set flow.provider=mixed to use RAFT"
+                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS: "
+                "set flow.provider=raft to use RAFT"
             )
         logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
@@ -69,11 +62,8 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
 
     label = weights.network.replace("raft", "RAFT")
     network = RaftInference(weights, device, config)
-    mixing = "" if config.provider == "raft" else ", mixed with DIS"
-    logger.info(
-        "flow: %s, %s weights (%s) on %s%s", label, weights.origin, weights.path, device, mixing
-    )
-    return _WITH_RAFT[config.provider](network, workers)
+    logger.info("flow: %s, %s weights (%s) on %s", label, weights.origin, weights.path, device)
+    return RaftFlow(network, workers)
 
 
 def can_reuse_flow(config: FlowConfig, name: str) -> bool:
@@ -91,8 +81,6 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     stored = _RAFT_NAME.match(name)
     if stored is None:
         return auto and name == DisFlow.name and not config.weights
-    if not auto and bool(stored["mixed"]) != (config.provider == "mixed"):
-        return False
     if stored.group("updates", "resolution") != (f"{config.updates}", f"{config.raft_resolution}"):
         return False
     if not config.weights:
@@ -108,20 +96,18 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
 def _reject_unused_weights(config: FlowConfig) -> None:
     if config.weights:
         raise OmniError(
-            f"flow.provider={config.provider} does not use flow.weights: set flow.provider=mixed "
+            f"flow.provider={config.provider} does not use flow.weights: set flow.provider=raft "
             f"to use {config.weights}, or clear it with --set flow.weights="
         )
 
 
-def _select_weights(config: FlowConfig, device: str) -> Weights | None:
+def _select_weights(config: FlowConfig) -> Weights | None:
     """Find the weights for a built-in provider; return None if it runs without a network."""
     if config.provider in _CLASSICAL:
         return None
     if config.weights:
         return find_weights(detect_network(Path(config.weights)), config.weights)
-    if config.provider == "auto":
-        return None if device == "cpu" else optional_weights(f"raft-{config.raft}")
-    return find_weights(f"raft-{config.raft}")
+    return None if config.provider == "auto" else find_weights(f"raft-{config.raft}")
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:

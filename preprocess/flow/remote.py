@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
@@ -51,10 +50,7 @@ class RemoteFlow:
     ):
         self._executor = executor
         self._gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
-        flow = config.flow
-        if flow.provider == "auto":  # it would depend on each worker's device
-            flow = replace(flow, provider="mixed")
-        self._provider = (provider.name, flow, config.device) if self._gpu else provider
+        self._provider = (provider.name, config.flow, config.device) if self._gpu else provider
         pixels = QUEUED_TASK_PIXELS if executor.queued else TASK_PIXELS
         self.batch = provider.batch * math.ceil(pixels / math.prod(size) / provider.batch)
         task_bytes = BYTES_PER_PIXEL * self.batch * math.prod(size)

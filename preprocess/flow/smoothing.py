@@ -17,11 +17,11 @@ from omni.runtime.kernels import kernel
 
 __all__ = ["smooth_flow"]
 
-_BRIGHTNESS_WEIGHT = np.float32(0.25)
-_GRADIENT_WEIGHT = np.float32(2.5)
+BRIGHTNESS_WEIGHT = np.float32(0.25)
+GRADIENT_WEIGHT = np.float32(2.5)
 _RELAXATION = np.float32(1.6)
-_DAMPING = np.float32(0.01)  # also the squared gradient below which constraints are not normalized
-_EPSILON_SQUARED = np.float32(1e-6)  # of the Charbonnier penalties
+DAMPING = np.float32(0.01)  # also the squared gradient below which constraints are not normalized
+EPSILON_SQUARED = np.float32(1e-6)  # of the Charbonnier penalties
 
 
 def smooth_flow(
@@ -109,7 +109,7 @@ def _weigh_edges(
     own, other, exists, result = flow[color], flow[1 - color], edges[color], weights[color]
     for k in range(flow.shape[2] - 2 * reach + 1):
         i, _, right, _, down = _locate(k, color, reach)
-        energy = _EPSILON_SQUARED
+        energy = EPSILON_SQUARED
         for axis in range(2):
             dx, dy = other[axis, right] - own[axis, i], other[axis, down] - own[axis, i]
             energy += exists[0, i] * dx * dx + exists[1, i] * dy * dy
@@ -125,14 +125,14 @@ def _fill_data_term(derivatives: np.ndarray, update: np.ndarray, system: np.ndar
         x, y, t, u, v = d[0, i], d[1, i], d[2, i], update[0, i], update[1, i]
         xx, xy, yy, xt, yt = d[3, i], d[4, i], d[5, i], d[6, i], d[7, i]
         # Residual and weight of the constancy of brightness, x gradient and y gradient.
-        r, w = t + x * u + y * v, one / (x * x + y * y + _DAMPING)
-        rx, wx = xt + xx * u + xy * v, one / (xx * xx + xy * xy + _DAMPING)
-        ry, wy = yt + xy * u + yy * v, one / (xy * xy + yy * yy + _DAMPING)
-        w *= _BRIGHTNESS_WEIGHT / np.sqrt(w * r * r + _EPSILON_SQUARED)
-        robust = _GRADIENT_WEIGHT / np.sqrt(wx * rx * rx + wy * ry * ry + _EPSILON_SQUARED)
+        r, w = t + x * u + y * v, one / (x * x + y * y + DAMPING)
+        rx, wx = xt + xx * u + xy * v, one / (xx * xx + xy * xy + DAMPING)
+        ry, wy = yt + xy * u + yy * v, one / (xy * xy + yy * yy + DAMPING)
+        w *= BRIGHTNESS_WEIGHT / np.sqrt(w * r * r + EPSILON_SQUARED)
+        robust = GRADIENT_WEIGHT / np.sqrt(wx * rx * rx + wy * ry * ry + EPSILON_SQUARED)
         wx, wy = robust * wx, robust * wy
-        system[0, i] = w * x * x + wx * xx * xx + wy * xy * xy + _DAMPING
-        system[1, i] = w * y * y + wx * xy * xy + wy * yy * yy + _DAMPING
+        system[0, i] = w * x * x + wx * xx * xx + wy * xy * xy + DAMPING
+        system[1, i] = w * y * y + wx * xy * xy + wy * yy * yy + DAMPING
         system[2, i] = -(w * x * t + wx * xx * xt + wy * xy * yt)
         system[3, i] = -(w * y * t + wx * xy * xt + wy * yy * yt)
         system[4, i] = w * x * y + wx * xx * xy + wy * xy * yy

@@ -18,7 +18,7 @@ from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.solver import NormalEquations
 from omni.preprocess.flow.warp import pixel_grid, sample
 
-__all__ = ["refine_flow"]
+__all__ = ["compute_noise_factor", "fit_affine_motion", "refine_flow", "select_affine_samples"]
 
 NUM_WARPS = 2
 """Number of times that the data term is linearized."""
@@ -68,7 +68,9 @@ Fine texture is unreliable in noisy images, and absent in soft objects such as c
 DAMPING_WEIGHT = 0.01
 """Penalty on the update, which keeps the flow unchanged where the images do not constrain it."""
 
-_DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
+DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
+"""Taps of the image derivatives."""
+
 _AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
 
 
@@ -86,16 +88,15 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     height, width = flow.shape[:2]
     first, second = (frame.opponent_channels((width, height)) for frame in (source, target))
     colors = cv2.merge(second)  # warping all channels at once is faster
-    noise_factor = min(max(source.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
+    noise_factor = compute_noise_factor(source)
     textures, edges = (
         [_extract_texture(channel, noise_factor) for channel in first],
         _compute_edge_strength(first),
     )
     # Penalize only non-affine motion, so that camera zoom and roll extend into textureless areas.
-    affine_flow, weight = (
-        _fit_affine_flow(flow),
-        SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0],
-    )
+    matrix = fit_affine_motion(flow[select_affine_samples((height, width))], (height, width))
+    affine_flow = cv2.transform(pixel_grid((height, width)), matrix) - pixel_grid((height, width))
+    weight = SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0]
     for _ in range(NUM_WARPS):
         tensor = _compute_motion_tensor(textures, colors, flow, noise_factor)
         local_flow = np.stack(cv2.split(flow - affine_flow)).reshape(2, -1)
@@ -110,6 +111,29 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
         update = system.solve(-system.add_laplacian(local_flow, tensor[3:5]), CG_ITERATIONS)
         flow = flow + cv2.merge(list(update.reshape(2, height, width)))
     return flow
+
+
+def compute_noise_factor(frame: Frame) -> float:
+    """Return the scale of the noise-dependent parameters, which is 1 for a clean image."""
+    return min(max(frame.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
+
+
+def select_affine_samples(size: tuple[int, int]) -> tuple[slice, slice]:
+    """Return the rows and columns of a flow of `size` (h, w) that `fit_affine_motion` needs."""
+    stride = max(1, min(size) // _AFFINE_SAMPLES_PER_SIDE)
+    return slice(stride // 2, None, stride), slice(stride // 2, None, stride)
+
+
+def fit_affine_motion(samples: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Fit an affine motion to `(r, c, 2)` samples of a flow of `size`, by least median of squares.
+
+    Returns:
+        The `(2, 3)` matrix that maps (column, row, 1) to the target; the identity if none fits.
+    """
+    start, matrix = pixel_grid(size)[select_affine_samples(size)].reshape(-1, 2), None
+    if len(start) >= 3:
+        matrix, _ = cv2.estimateAffine2D(start, start + samples.reshape(-1, 2), method=cv2.LMEDS)
+    return np.eye(2, 3) if matrix is None else matrix
 
 
 def _extract_texture(channel: np.ndarray, noise_factor: float) -> np.ndarray:
@@ -144,20 +168,6 @@ def _compute_diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.nd
     return 1 / (difference * (1 + difference * edge / MOTION_BOUNDARY_PX))
 
 
-def _fit_affine_flow(flow: np.ndarray) -> np.ndarray:
-    """Fit an affine motion by least median of squares, and return it as `(h, w, 2)` flow."""
-    pixels, stride = (
-        pixel_grid(flow.shape[:2]),
-        max(1, min(flow.shape[:2]) // _AFFINE_SAMPLES_PER_SIDE),
-    )
-    grid = (slice(stride // 2, None, stride),) * 2
-    start, motion = pixels[grid].reshape(-1, 2), flow[grid].reshape(-1, 2)
-    if len(start) < 3:
-        return np.zeros_like(flow)
-    matrix, _ = cv2.estimateAffine2D(start, start + motion, method=cv2.LMEDS)
-    return np.zeros_like(flow) if matrix is None else cv2.transform(pixels, matrix) - pixels
-
-
 def _compute_motion_tensor(
     textures: list[np.ndarray], colors: np.ndarray, flow: np.ndarray, noise_factor: float
 ) -> np.ndarray:
@@ -182,7 +192,7 @@ def _compute_motion_tensor(
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
         x, y = (
             cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
-            for kernel in (_DERIVATIVE, _DERIVATIVE.T)
+            for kernel in (DERIVATIVE, DERIVATIVE.T)
         )
         for total, first, second in zip(
             tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True

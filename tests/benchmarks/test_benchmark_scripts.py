@@ -95,17 +95,17 @@ def raft_weights(folder):
     torch.save(raft_small().state_dict(), folder / "raft.pth")
 
 
-def test_gpu_default_reports_the_share_of_raft(run_script, raft_weights):
+def test_gpu_default_scores_each_variant(run_script, raft_weights):
     rows = run_script("gpu_default.py --data tiny.npz --weights raft.pth --frames 3")
-    assert [row["RAFT share"] is None for row in rows] == [True, True, False]
-    assert all(row["AJ"] > 0.5 for row in rows) and rows[2]["RAFT share"] < 0.5
+    assert [row["method"] for row in rows] == ["cpu", "default", "default with RAFT"]
+    assert all(row["AJ"] > 0.5 for row in rows[:2]) and rows[2]["AJ"] > 0
 
 
 def test_flow_pairs_scores_both_gaps(run_script, raft_weights):
     make_clip("demo", 25, (48, 64)).save_clip(Path("longer.npz"), points=48)
     Path("native.yaml").write_text("{data: {resolution: 0}, flow: {updates: 1}}")
     command = "flow_pairs.py --data longer.npz --weights raft.pth --config native.yaml"
-    rows = run_script(command, ["--providers", "dis", "mixed"])
+    rows = run_script(command, ["--providers", "dis", "raft"])
     assert [row["gap"] for row in rows] == [4, 16] * 2 and rows[0]["delta_avg"] > 50
 
 

@@ -357,7 +357,7 @@ def test_flow_stays_on_the_host_if_device_memory_is_short(
     assert trainer.train_step() and not trainer.update.capture_failed
 
 
-def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tmp_path, caplog):
+def test_auto_uses_raft_only_with_weights_and_reuses_it_on_the_cpu(weights, clip, tmp_path):
     def provider(run, *settings):
         config = load_config(
             "cpu",
@@ -366,31 +366,28 @@ def test_auto_uses_mixed_flow_on_cuda_and_reuses_it_on_the_cpu(weights, clip, tm
         preprocess_video(clip, tmp_path / run, config)
         return Store.open(tmp_path / run).meta("flow")["provider"]
 
-    caplog.set_level("INFO", "omni.preprocess")
     assert provider("plain", "device=cuda") == "dis-wide"
-    assert "Continuing without" in caplog.text and "raft-large" in caplog.text
-    mixed = provider("run", "device=cuda:1", f"flow.weights={weights['raft-small'].path}")
-    assert mixed.startswith("mixed-raft-small-") and provider("run", "device=cpu") == mixed
+    raft = provider("run", "device=cuda:1", f"flow.weights={weights['raft-small'].path}")
+    assert raft.startswith("raft-small-") and provider("run", "device=cpu") == raft
 
 
-def test_auto_on_cuda_mixes_dis_with_raft_large(clip, tmp_path, monkeypatch):
+def test_raft_large_is_refined_on_cuda_like_on_the_cpu(clip, tmp_path, monkeypatch):
     torch.manual_seed(0)
     path = tmp_path / "random.pth"
     torch.save(raft_large(weights=None).state_dict(), path)
     published = {"raft-large": Weights(path, "raft-large", "cache")}
     monkeypatch.setattr("omni.preprocess.pretrained.weights.cached_weights", published.get)
-    assert resolve_provider(FlowConfig(), "cpu").name == "dis-wide"
     frames = [cv2.imread(str(clip / f"{t}.png")) for t in (0, 1)]
-    mixed = resolve_provider(FlowConfig(updates=2), "cuda:1")
-    assert mixed.name.startswith("mixed-raft-large-")
-    assert np.isfinite(mixed.estimate(*frames)).all()
     pairs = [(*frames, None), (*frames[::-1], np.ones((48, 64, 2), np.float32))]
-    flows, expected = (
-        resolve_provider(FlowConfig("raft", updates=2), device).network.predict(pairs)
-        for device in ("cuda:1", "cpu")
+    cuda, cpu = (
+        resolve_provider(FlowConfig("raft", updates=2), name) for name in ("cuda:1", "cpu")
     )
-    np.testing.assert_allclose(flows, expected, atol=TOLERANCE_PX)
-    assert count_waits(lambda: mixed.estimate_batch(pairs))["to host"] == 1
+    assert cuda.name.startswith("raft-large-")
+    expected = np.array(cpu.estimate_batch(pairs))
+    monkeypatch.delattr("omni.preprocess.flow.raft.sharpen_flow")
+    assert np.median(np.abs(cuda.estimate_batch(pairs) - expected)) < 0.05
+    # The result, and the samples of two affine fits
+    assert count_waits(lambda: cuda.estimate_batch(pairs))["to host"] == 3
 
 
 @pytest.mark.parametrize("preset", ["omnimotion", "omnimotion-cpu"])

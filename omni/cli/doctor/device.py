@@ -195,7 +195,7 @@ class _Comparison:
         yield _compare_tracks("tracks of one checkpoint", tracks[0], tracks[1])
 
     def check_flow(self, config: FlowConfig) -> Iterator[Finding]:
-        """Compare RAFT's prediction for a batch of two pairs, one of them with an initial flow."""
+        """Compare RAFT's refined flow for a batch of two pairs, one with an initial flow."""
         if not config.weights:
             try:
                 find_weights(f"raft-{config.raft}")
@@ -210,11 +210,11 @@ class _Comparison:
         for device in (self.device, _CPU):
             provider = resolve_provider(config, str(device))
             assert isinstance(provider, RaftFlow)
-            network = provider.network  # refinement runs on the host, and would hide its errors
+            provider.refines_on_host = False  # so that both devices run the same code
             if device != _CPU:
-                network.predict(pairs)  # the first call loads the kernels
+                provider.estimate_batch(pairs)  # the first call loads the kernels
             start = time.perf_counter()
-            flows.append(np.stack(network.predict(pairs)))
+            flows.append(np.stack(provider.estimate_batch(pairs)))
             seconds.append(time.perf_counter() - start)
         distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
         limit = fraction * length(flows[1]).mean() + margin

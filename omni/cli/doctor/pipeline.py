@@ -3,8 +3,6 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-import torch
-
 from omni.cli.doctor.findings import Finding, run_check
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint
@@ -23,8 +21,7 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     """
     repair = "pip install --force-reinstall av, and check the free disk space"
     yield run_check("H.264 encoding and decoding", check_codecs, repair)
-    flow = ["raft-large"] if torch.cuda.is_available() else []
-    yield from map(_check_weights, ["dinov2", "sam2", *flow])  # used by the `auto` settings
+    yield from map(_check_weights, ["dinov2", "sam2"])  # used by the `auto` settings
     if run is None:
         return
     complete = "is complete, every checksum matches"

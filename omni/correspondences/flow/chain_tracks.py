@@ -6,6 +6,7 @@ Shapes: N points, T frames. Positions are in processing pixels.
 """
 
 import numpy as np
+import torch
 
 from omni.correspondences.flow.chaining import LOST, chain_flows
 from omni.correspondences.flow.graph import FlowGraph
@@ -33,6 +34,7 @@ def track_chains(
     xy: np.ndarray,
     min_similarity: float = 0.0,
     progress: Progress = no_progress,
+    device: torch.device | str = "cpu",
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Track points by chaining all stored flows; see `chain_flows`.
 
@@ -43,6 +45,7 @@ def track_chains(
         min_similarity: Cosine similarity to the query's DINOv2 features below which a position has
             no confidence. This appearance filter is skipped at 0, or without descriptors.
         progress: Called with the number of newly finished points, possibly from several threads.
+        device: Device of the appearance filter.
 
     Returns:
         Positions (N, T, 2), their standard deviations (N, T) in pixels, and the confidence (N, T)
@@ -63,21 +66,25 @@ def track_chains(
     )
     positions, sigma, confidence = packed[..., :2], packed[..., 2], packed[..., 3]
     if min_similarity and store.descriptors is not None:
-        confidence *= _compare_appearance(store, frames, positions) > min_similarity
+        confidence *= _compare_appearance(store, frames, positions, device) > min_similarity
     return positions, sigma, confidence
 
 
-def _compare_appearance(store: Store, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
+def _compare_appearance(
+    store: Store, frames: np.ndarray, xy: np.ndarray, device: torch.device | str
+) -> np.ndarray:
     """Return the similarity (N, T) of positions (N, T, 2) to their queries; 1 in nearby frames."""
     features, similarity = store.descriptors, np.ones(xy.shape[:2], np.float32)
     assert features is not None
     for source in np.unique(frames).tolist():
         rows = np.flatnonzero(frames == source)
+        points = torch.tensor(xy[rows], dtype=torch.float32, device=device).permute(1, 2, 0)
         for target in range(store.num_frames):
             if abs(target - source) >= MIN_FILTERED_GAP:
-                ends = xy[rows, source], xy[rows, target]
-                similarity[rows, target] = feature_similarity(
-                    features[source], features[target], *ends, store.size
+                codes = features[source, None], features[target, None]
+                ends = points[source, None], points[target, None]
+                similarity[rows, target] = (
+                    feature_similarity(*codes, *ends, store.size)[0].cpu().numpy()
                 )
         store.release()
     return similarity

@@ -13,8 +13,6 @@ from multiprocessing.context import SpawnProcess
 from pathlib import Path
 from typing import Any
 
-import torch
-
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline.batch.jobs import Batch, read_batch, read_outcomes, run_worker
@@ -105,7 +103,6 @@ def _prefetch_weights(batch: Batch) -> None:
     """
     from omni.preprocess.descriptors import descriptor_weights
     from omni.preprocess.objects.stage import segmentation_weights
-    from omni.preprocess.pretrained.weights import optional_weights
 
     waiting = (
         Path(outcome.clip.run) for outcome in read_outcomes(batch) if outcome.state == "waiting"
@@ -119,9 +116,6 @@ def _prefetch_weights(batch: Batch) -> None:
         return
     descriptor_weights(config.descriptors)
     segmentation_weights(config.objects)
-    uses_cuda = config.device != "cpu" and torch.cuda.is_available()
-    if uses_cuda and config.flow.provider == "auto" and not config.flow.weights:
-        optional_weights(f"raft-{config.flow.raft}")
 
 
 def _run_locally(runs: Path, gpus: list[str | None], threads: int) -> None:

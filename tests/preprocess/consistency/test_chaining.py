@@ -10,6 +10,7 @@ from torch.nn.functional import cosine_similarity, grid_sample, normalize
 from omni.config import FlowConfig
 from omni.preprocess.consistency.appearance import feature_similarity
 from omni.preprocess.consistency.chaining import FlowChainer
+from omni.preprocess.flow.compute import levels_by_gap
 from omni.storage.codec import NO_FLOW, PairMaps, decode_flow
 
 
@@ -20,7 +21,8 @@ def test_feature_similarity_matches_interpolated_features():
     features, grid = normalize(torch.tensor(codes).double()), torch.tensor(xy / (25, 15) - 1)
     sampled = grid_sample(features, grid, padding_mode="border", align_corners=False)
     expected = cosine_similarity(*sampled, dim=0)
-    np.testing.assert_allclose(feature_similarity(*codes, *xy, (30, 50)), expected, atol=1e-5)
+    actual = feature_similarity(*codes[:, None], *torch.tensor(xy).float().mT, (30, 50))
+    np.testing.assert_allclose(actual, expected, atol=1e-5)
 
 
 @pytest.mark.parametrize("obstacle", [None, "color", "features", "cycle"])
@@ -44,9 +46,9 @@ def test_chains_replace_failed_direct_flow_until_a_test_fails(
     store = write_store(tmp_path, frames, pairs, flows)
     monkeypatch.setattr(type(store), "descriptors", features)
     output = PairMaps(np.zeros_like(store.flow.values), store.pairs, store.size)
-    chainer = FlowChainer(store, FlowConfig(appearance_threshold=0.5), output)
-    for k in range(len(pairs)):
-        chainer.write(k)
+    chainer = FlowChainer(store, FlowConfig(appearance_threshold=0.5), output, torch.device("cpu"))
+    for batch in levels_by_gap(store.pairs):
+        chainer.write(batch)
     chained = output[pairs.index((0, 3))]
     if obstacle:
         assert (chained == NO_FLOW).all()

@@ -46,11 +46,10 @@ def test_uncalibrated_provider_uses_the_fallback():
     assert load_calibration("plugin-12345678", GAPS) == load_calibration("dis-wide", GAPS)
 
 
-def test_all_raft_weights_share_a_calibration_and_the_mixture_uses_that_of_dis():
+def test_all_raft_weights_share_a_calibration():
     small, large = "raft-small-c7d41b9c-6updates-256px", "raft-large-ff5fadd5-20updates-480px"
     dis = load_calibration("dis-wide", GAPS)
     assert load_calibration(small, GAPS) == load_calibration(large, GAPS) != dis
-    assert load_calibration(f"mixed-{large}", GAPS) == dis
 
 
 def test_sigma_increases_with_flow_noise(noisy_store):

@@ -2,6 +2,9 @@
 
 import cv2
 import numpy as np
+import torch
+
+from omni.preprocess.flow.tensors import download, upload
 
 
 def make_texture(size, seed=0):
@@ -48,11 +51,15 @@ def compute_reference_cost(source: np.ndarray, target: np.ndarray) -> np.ndarray
 class FixedNetwork:
     """Stand-in for RAFT that predicts a fixed flow and records its inputs."""
 
-    name, batch, resolution = "raft-fixed", 1, 480
+    name, resolution = "raft-fixed", 480
 
-    def __init__(self, *flow):
-        self.flow, self.inputs = np.float32(flow), []
+    def __init__(self, *flow, device="cpu"):
+        self.flow, self.inputs, self.device = np.float32(flow), [], torch.device(device)
 
-    def predict(self, pairs):
+    def predict(self, sources, targets, flow_init, keys):
+        pairs = list(zip(*map(download, (sources, targets, flow_init)), strict=True))
         self.inputs += pairs
-        return [np.broadcast_to(self.flow, (*pair[0].shape[:2], 2)).copy() for pair in pairs]
+        return upload([self.search(*pair) for pair in pairs], self.device)
+
+    def search(self, first, second, flow_init):
+        return np.broadcast_to(self.flow, flow_init.shape)

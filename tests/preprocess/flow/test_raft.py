@@ -1,7 +1,5 @@
 """The RAFT provider, with stand-ins for the network that need no pretrained weights."""
 
-import threading
-
 import cv2
 import numpy as np
 import pytest
@@ -9,7 +7,6 @@ from flow_images import FixedNetwork, make_texture, translate
 
 from omni.config import load_config
 from omni.preprocess import pipeline
-from omni.preprocess.flow import raft
 from omni.preprocess.flow.raft import RaftFlow
 from omni.storage.codec import decode_flow
 
@@ -17,15 +14,10 @@ from omni.storage.codec import decode_flow
 class PyramidNetwork(FixedNetwork):
     """Coarse-to-fine flow. Like RAFT, it loses a small object that moves unlike the rest."""
 
-    def predict(self, pairs):
-        self.inputs += pairs
-        return [self._search(*pair) for pair in pairs]
-
-    def _search(self, first, second, flow_init):
+    def search(self, first, second, flow_init):
         grays = [cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second)]
-        start = np.zeros((*first.shape[:2], 2), np.float32) if flow_init is None else flow_init
         flags = cv2.OPTFLOW_USE_INITIAL_FLOW
-        return cv2.calcOpticalFlowFarneback(*grays, start.copy(), 0.5, 2, 15, 5, 5, 1.1, flags)
+        return cv2.calcOpticalFlowFarneback(*grays, flow_init.copy(), 0.5, 2, 15, 5, 5, 1.1, flags)
 
 
 OBJECT = np.s_[44:84, 180:220]
@@ -43,9 +35,21 @@ def make_pan(distance):
     return *frames, flow_init
 
 
-def test_a_small_object_under_a_fast_pan_is_tracked():
+@pytest.fixture(params=["compiled loops", "tensors"])
+def make_provider(request):
+    """Return a factory of providers that refine as on a CPU, or as on a GPU."""
+
+    def make(network):
+        provider = RaftFlow(network)
+        provider.refines_on_host = request.param == "compiled loops"
+        return provider
+
+    return make
+
+
+def test_a_small_object_under_a_fast_pan_is_tracked(make_provider):
     """Without pre-warping, neither the network nor the refinement removes the drift."""
-    flow = RaftFlow(PyramidNetwork()).estimate(*make_pan(120))
+    flow = make_provider(PyramidNetwork()).estimate(*make_pan(120))
     assert np.median(np.linalg.norm(flow[INTERIOR], axis=-1)) < 0.2
     assert np.median(np.linalg.norm(flow[:30, 140:] - (-120, 0), axis=-1)) < 0.2
 
@@ -56,17 +60,17 @@ def test_nearby_frames_reach_the_network_unwarped_with_their_initial_flow():
     np.testing.assert_equal(network.inputs, [pair])
 
 
-def test_the_initial_flow_is_kept_where_the_network_loses_an_object():
+def test_the_initial_flow_is_kept_where_the_network_loses_an_object(make_provider):
     first, second, flow_init = make_pan(40)
     flow_init[OBJECT] = 0
-    flow = RaftFlow(FixedNetwork(-40, 0)).estimate(first, second, flow_init)
+    flow = make_provider(FixedNetwork(-40, 0)).estimate(first, second, flow_init)
     assert np.abs(flow[INTERIOR]).max() < 0.2
 
 
-def test_predictions_are_refined_to_subpixel_accuracy_despite_a_change_of_exposure():
+def test_predictions_are_refined_to_subpixel_accuracy_despite_a_change_of_exposure(make_provider):
     image, network = make_texture((96, 128)), FixedNetwork(3, 1)
     darker = cv2.convertScaleAbs(translate(image, 4.25, 0), alpha=0.5)
-    flow = RaftFlow(network).estimate(image, darker)
+    flow = make_provider(network).estimate(image, darker)
     assert np.abs(flow[20:-20, 20:-20] - (4.25, 0)).mean() < 0.05
     np.testing.assert_array_equal(network.inputs[0][1], darker)
 
@@ -91,21 +95,31 @@ def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch
     )
 
 
-def test_the_network_runs_on_a_batch_while_the_host_refines_another(tmp_path, monkeypatch):
-    network, second_batch, sharpen = FixedNetwork(0, 0), threading.Event(), raft.sharpen_flow
-    network.batch, predict, sizes = 4, network.predict, []
+def test_a_blurred_motion_boundary_is_restored(make_provider):
+    first, second, truth = make_pan(6)
+    truth[OBJECT] = 0
+    blurred = cv2.GaussianBlur(truth, (0, 0), 6)
+    flow = make_provider(FixedNetwork(*blurred)).estimate(first, second)
+    before, after = (np.linalg.norm(f - truth, axis=-1)[OBJECT] > 1 for f in (blurred, flow))
+    assert before.mean() > 0.4 and after.mean() < 0.05
 
-    def record_batch(pairs):
-        sizes.append(len(pairs))
-        if sizes.count(4) == 2:
-            second_batch.set()
-        return predict(pairs)
 
-    def sharpen_after_second_batch(*arguments):
-        assert 4 not in sizes or second_batch.wait(10)
-        return sharpen(*arguments)
+def test_pairs_of_a_batch_do_not_affect_each_other(make_provider):
+    clean = make_texture((48, 64))
+    noisy = np.uint8(np.clip(clean + np.random.default_rng(0).normal(0, 25, clean.shape), 0, 255))
+    pairs = [
+        (clean, translate(clean, 2, 0), None),
+        (noisy, translate(clean, 3, 0), np.full((48, 64, 2), (3, 0), np.float32)),
+        (clean, translate(clean, 22, 0), np.full((48, 64, 2), (21, 0), np.float32)),
+    ]
+    provider = make_provider(FixedNetwork(1, 0))
+    provider.batch = 3
+    for flow, pair in zip(provider.estimate_batch(pairs), pairs, strict=True):
+        assert np.abs(flow - provider.estimate(*pair)).mean() < 0.01
 
-    network.predict = record_batch
-    monkeypatch.setattr(raft, "sharpen_flow", sharpen_after_second_batch)
-    preprocess_pan(RaftFlow(network, workers=2), tmp_path, monkeypatch)
-    assert sizes[-3:] == [4, 4, 2]
+
+@pytest.mark.parametrize("size", [(2, 2), (1, 40), (9, 5), (40, 40)])
+def test_tiny_and_blank_frames_give_finite_flow(make_provider, size):
+    blank = np.zeros((*size, 3), np.uint8)
+    flow = make_provider(FixedNetwork(0, 0)).estimate(blank, blank)
+    np.testing.assert_allclose(flow, np.zeros((*size, 2)), atol=1e-3)

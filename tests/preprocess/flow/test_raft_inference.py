@@ -11,8 +11,10 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_inference import choose_input_size
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.flow.tensors import download, upload
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +36,14 @@ def load_small_raft(weights, resolution=128):
 
 
 def predict(network, first, second, flow_init=None):
-    return network.predict([(first, second, flow_init)])[0]
+    return predict_batch(network, [(first, second, flow_init)])[0]
+
+
+def predict_batch(network, pairs):
+    zero = np.zeros((*pairs[0][0].shape[:2], 2), np.float32)
+    columns = zip(*((a, b, zero if init is None else init) for a, b, init in pairs), strict=True)
+    keys = [(a.tobytes(), b.tobytes()) for a, b, _ in pairs]
+    return download(network.predict(*(upload(arrays, network.device) for arrays in columns), keys))
 
 
 def make_images(size):
@@ -154,24 +163,22 @@ def test_batched_flow_matches_individual_pairs(weights):
     flow_init = rng.normal(size=(50, 67, 2)).astype(np.float32)
     pairs = [(frames[0], frames[1], flow_init), (frames[1], frames[2], None)]
     raft = load_small_raft(weights)
-    raft.batch = 2
-    batched = raft.predict(pairs)
+    batched = predict_batch(raft, pairs)
     for flow, pair in zip(batched, pairs, strict=True):
-        (alone,) = raft.predict([pair])
+        alone = predict(raft, *pair)
         assert flow.shape == (50, 67, 2)
         np.testing.assert_allclose(flow, alone, atol=2e-3)
     np.testing.assert_array_equal(alone, predict(raft, *pairs[1]))
 
 
-@pytest.mark.parametrize("provider", ["auto", "mixed"])
-def test_given_weights_are_mixed_with_dis(weights, provider):
+@pytest.mark.parametrize("provider", ["auto", "raft"])
+def test_given_weights_select_raft(weights, provider):
     config = FlowConfig(provider, weights=str(weights))
     name = resolve_provider(config, "cpu").name
-    assert name.startswith("mixed-raft-small-") and can_reuse_flow(config, name)
+    assert name.startswith("raft-small-") and can_reuse_flow(config, name)
     assert not can_reuse_flow(config, "dis-wide")
     assert not can_reuse_flow(FlowConfig(provider, weights=str(weights), updates=20), name)
     assert not can_reuse_flow(replace(config, raft_resolution=256), name)
-    assert not can_reuse_flow(FlowConfig("raft", weights=str(weights)), name)
 
 
 @pytest.mark.parametrize("provider", ["dis", "search"])
@@ -181,7 +188,7 @@ def test_unused_weights_are_rejected(weights, provider):
 
 
 def test_raft_settings_are_rejected_where_auto_selects_dis():
-    with pytest.raises(OmniError, match="DIS.* CPU"):
+    with pytest.raises(OmniError, match="DIS: set flow.provider=raft"):
         resolve_provider(FlowConfig(raft="small"), "cpu")
 
 
@@ -210,7 +217,9 @@ def test_out_of_memory_halves_the_batch_size_permanently(weights, monkeypatch, c
     frames = np.random.default_rng(3).integers(0, 256, (6, 64, 64, 3), dtype=np.uint8)
     pairs = [(frames[t], frames[t + 1], None) for t in range(5)]
     raft = load_small_raft(weights)
-    expected, raft.batch = raft.predict(pairs), 5
+    provider = RaftFlow(raft)
+    expected, provider.batch = predict_batch(raft, pairs), 5
+    monkeypatch.setattr("omni.preprocess.flow.raft.sharpen_flow", lambda a, b, flow, init: flow)
     forward, counts = raft._network.forward, []
 
     def limited_forward(features, *rest):
@@ -221,7 +230,7 @@ def test_out_of_memory_halves_the_batch_size_permanently(weights, monkeypatch, c
 
     monkeypatch.setattr(raft._network, "forward", limited_forward)
     for _ in range(2):
-        for flow, reference in zip(raft.predict(pairs), expected, strict=True):
+        for flow, reference in zip(provider.estimate_batch(pairs), expected, strict=True):
             np.testing.assert_allclose(flow, reference, atol=2e-3)
     assert counts == [5, 2, 2, 1, 2, 2, 1]
     assert caplog.text.count("out of memory: continuing with RAFT batches of 2 pairs") == 1
@@ -238,7 +247,7 @@ def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(we
 
     monkeypatch.setattr(raft._network, "forward", failing_forward)
     with pytest.raises(torch.OutOfMemoryError):
-        predict(raft, *frames[2:])
+        RaftFlow(raft).estimate(*frames[2:])
     assert cache_sizes == [2, 1]
 
 
@@ -270,6 +279,6 @@ def test_half_precision_on_a_gpu_is_close_to_the_cpu(weights):
         for device in ("cpu", "cuda")
     )
     expected = predict(exact, first, second)
-    actual = half.predict([(first, second, None)] * 3)
+    actual = predict_batch(half, [(first, second, None)] * 3)
     error = np.linalg.norm(np.array(actual) - expected, axis=-1).mean()
     assert error < 0.05 * np.linalg.norm(expected, axis=-1).mean()

@@ -56,7 +56,7 @@ def test_plugin_provides_flow(plugin, tmp_path, monkeypatch, capsys, caplog):
 
     preprocess("still")
     assert "flow: still-1 (stillflow:make)" in caplog.text
-    known = "auto, dis, mixed, raft, search, broken, still"
+    known = "auto, dis, raft, search, broken, still"
     for provider, message in (
         ("broken", "ValueError: no license"),
         ("other", known),

@@ -1,0 +1,95 @@
+"""`PhotoConsistency` for batches on a torch device, with the same cost and constants.
+
+A CPU runs the compiled loops of `omni.preprocess.flow.photoconsistency` several times as fast.
+"""
+
+import torch
+from torch import Tensor
+
+from omni.preprocess.flow.frame import RGB_TO_OPPONENT
+from omni.preprocess.flow.guided_filter import GUIDE_EPSILON
+from omni.preprocess.flow.matching import MAX_COLOR_COST_GRAY_LEVELS, MAX_GRADIENT_COST_GRAY_LEVELS
+from omni.preprocess.flow.photoconsistency import GRADIENT_CELL_PX, PROPAGATION_STEPS_PX
+from omni.preprocess.flow.tensors import (
+    box_mean,
+    filter_axis,
+    median_filter,
+    mix_channels,
+    resize,
+    shift,
+    warp,
+)
+
+__all__ = ["TensorPhotoConsistency"]
+
+
+class TensorPhotoConsistency:
+    """Evaluates the photometric cost of candidate flows between B pairs of frames.
+
+    Args:
+        source: `(B, 3, h, w)` RGB source frames in gray levels.
+        target: Target frames of the same shape.
+        radius: Radius of the window over which the cost is aggregated, in pixels.
+    """
+
+    def __init__(self, source: Tensor, target: Tensor, radius: int):
+        self._source, self._target = _compute_features(source), _compute_features(target)
+        self._guide, self._radius = self._source[:, :1], radius
+        self._mean = box_mean(self._guide, radius)
+        self._variance = box_mean(self._guide**2, radius) - self._mean**2 + GUIDE_EPSILON
+
+    def choose(self, flow: Tensor, alternative: Tensor) -> Tensor:
+        """Return the `(B, 2, h, w)` flow, with the alternative wherever that costs less."""
+        cost, other = self._compute_costs([flow, alternative]).split(1, 1)
+        return torch.where(other < cost, alternative, flow)
+
+    def propagate(self, flow: Tensor, margin: float = 0.5) -> Tensor:
+        """Let each pixel adopt the flow of a neighbor that costs `margin` gray levels less."""
+        min_cost = self._compute_costs([flow]) - margin
+        for distance in PROPAGATION_STEPS_PX:
+            candidates = _extrapolate_neighbors(flow, distance)
+            costs = self._compute_costs(candidates).split(1, 1)
+            for candidate, cost in zip(candidates, costs, strict=True):
+                flow, min_cost = (
+                    torch.where(cost < min_cost, candidate, flow),
+                    min_cost.minimum(cost),
+                )
+        return flow
+
+    def _compute_costs(self, flows: list[Tensor]) -> Tensor:
+        """Return the `(B, K, h, w)` costs of K flows in gray levels, after the guided filter."""
+        costs = []
+        for flow in flows:
+            difference = warp(self._target, flow).sub_(self._source).abs_()
+            color, gradient = (difference[:, ::2] + difference[:, 1::2]).unbind(1)
+            costs.append(
+                color.clamp(max=2 * MAX_COLOR_COST_GRAY_LEVELS) / 4
+                + gradient.clamp(max=2 * MAX_GRADIENT_COST_GRAY_LEVELS) / 2
+            )
+        cost, guide, radius = torch.stack(costs, 1), self._guide, self._radius
+        mean = box_mean(cost, radius)
+        slope = (box_mean(cost * guide, radius) - self._mean * mean) / self._variance
+        return box_mean(slope, radius) * guide + box_mean(mean - slope * self._mean, radius)
+
+
+def _compute_features(images: Tensor) -> Tensor:
+    """Compute `matching_features` as `(B, 4, h, w)`, without their offset and rounding."""
+    colors = mix_channels(images, [RGB_TO_OPPONENT[0].tolist(), [0.5, 0, -0.5]])
+    gradients = [
+        filter_axis(filter_axis(colors[:, :1], (-1, 0, 1), along), (0.25, 0.5, 0.25), across)
+        for along, across in ((-1, -2), (-2, -1))
+    ]
+    return torch.cat([colors, *gradients], 1)
+
+
+def _extrapolate_neighbors(flow: Tensor, distance: int) -> list[Tensor]:
+    """Extrapolate the flow of the four neighbors `distance` pixels away along its gradient."""
+    height, width = flow.shape[-2:]
+    cells = resize(flow, (-(-height // GRADIENT_CELL_PX), -(-width // GRADIENT_CELL_PX)))
+    candidates = []
+    for axis in (-1, -2):
+        gradient = (shift(cells, 1, axis) - cells) / GRADIENT_CELL_PX
+        gradient = resize(median_filter(gradient, 5), (height, width))
+        for step in (-distance, distance):
+            candidates.append(shift(flow.add(gradient, alpha=-step), step, axis))
+    return candidates

@@ -1,0 +1,214 @@
+"""`smooth_flow` and `refine_flow` for batches on a torch device, with the same energies.
+
+A CPU runs the compiled loops of `omni.preprocess.flow.smoothing` and
+`omni.preprocess.flow.variational` several times as fast.
+"""
+
+from collections.abc import Sequence
+from functools import lru_cache
+
+import cv2
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from omni.geometry.coords import inside
+from omni.preprocess.flow import smoothing, variational
+from omni.preprocess.flow.frame import BLUR_SIGMA_PX, RGB_TO_OPPONENT, Frame
+from omni.preprocess.flow.solver import PRECONDITIONER_LEVELS
+from omni.preprocess.flow.tensors import (
+    box_mean,
+    centers_like,
+    download,
+    filter_axis,
+    gaussian_blur,
+    length,
+    mix_channels,
+    resize,
+    shift,
+    warp,
+)
+
+__all__ = ["TensorRefinement"]
+
+_AXES = (-1, -2)
+_SMOOTHING_CG_ITERATIONS = 5  # replace the many small steps of over-relaxation
+
+
+class TensorRefinement:
+    """Minimizes variational energies of the flows between B pairs of frames.
+
+    Args:
+        source: `(B, 3, h, w)` RGB source frames in gray levels.
+        target: Target frames of the same shape.
+        frames: The source frames on the host, which provide their contrast and noise.
+    """
+
+    def __init__(self, source: Tensor, target: Tensor, frames: Sequence[Frame]):
+        self._colors = [
+            gaussian_blur(mix_channels(images, RGB_TO_OPPONENT.tolist()), [BLUR_SIGMA_PX])
+            for images in (source, target)
+        ]
+        noise = list(map(variational.compute_noise_factor, frames))
+        self._sigmas = [variational.ILLUMINATION_SIGMA_PX * factor for factor in noise]
+        statistics = source.new_tensor([noise, [frame.contrast for frame in frames]])
+        self._noise, self._contrast = statistics[..., None, None, None]
+
+    def smooth(self, flow: Tensor, iterations: int, smoothness: float) -> Tensor:
+        """Smooth `(B, 2, r, c)` flow with a convex energy, at any resolution.
+
+        Args:
+            flow: Flow around which the data term is linearized.
+            iterations: Number of times that the robust weights are computed.
+            smoothness: Weight of the total variation of the flow, at full contrast.
+        """
+        size = flow.shape[-2], flow.shape[-1]
+        first, second = (resize(colors[:, :1], size) / 255 for colors in self._colors)
+        warped = warp(second, flow)
+        mean, change = (first + warped) / 2, warped - first
+        # Channels: the constancy of the brightness, and of its x and y derivatives.
+        x, y = _differentiate(torch.cat([mean, *_differentiate(mean)], 1))
+        t = torch.cat([change, *_differentiate(change)], 1)
+        normalization = 1 / (x * x + y * y + float(smoothing.DAMPING))
+        epsilon, update = float(smoothing.EPSILON_SQUARED), torch.zeros_like(flow)
+        for _ in range(iterations):
+            residual = t + x * update[:, :1] + y * update[:, 1:]
+            error, current = normalization * residual**2, flow + update
+            brightness = float(smoothing.BRIGHTNESS_WEIGHT) * (error[:, :1] + epsilon).rsqrt()
+            edges = (
+                float(smoothing.GRADIENT_WEIGHT) * (error[:, 1:2] + error[:, 2:] + epsilon).rsqrt()
+            )
+            weight = normalization * torch.cat([brightness, edges, edges], 1)
+            diagonal, coupling, gradient = _sum_products(weight * x, weight * y, x, y, residual)
+            variation = torch.cat([shift(current, 1, axis) - current for axis in _AXES], 1)
+            diffusivity = (
+                smoothness / 2 * self._contrast * (length(variation) ** 2 + epsilon).rsqrt()
+            )
+            weights = diffusivity[..., :-1], diffusivity[..., :-1, :]
+            rhs = -_add_laplacian(gradient + float(smoothing.DAMPING) * update, current, weights)
+            diagonal = diagonal + float(smoothing.DAMPING)
+            update = update + _solve(diagonal, coupling, weights, rhs, _SMOOTHING_CG_ITERATIONS)
+        return flow + update
+
+    def refine(self, flow: Tensor) -> Tensor:
+        """Refine `(B, 2, r, c)` flow that is accurate to one or two pixels, at any resolution."""
+        size = flow.shape[-2], flow.shape[-1]
+        first, second = (resize(colors, size) for colors in self._colors)
+        texture, affine_flow = self._extract_texture(first), _fit_affine_flow(flow)
+        colors = torch.cat([first[:, :1], 2 * first[:, 1:]], 1)
+        edges = [
+            length(colors.diff(dim=axis)) / variational.EDGE_GRAY_LEVELS + 0.1 for axis in _AXES
+        ]
+        scale = size[1] / self._colors[0].shape[-1]
+        smoothness = variational.SMOOTHNESS_WEIGHT * scale * self._contrast
+        for _ in range(variational.NUM_WARPS):
+            diagonal, coupling, gradient = self._linearize(texture, second, flow)
+            local_flow = flow - affine_flow
+            weights = [
+                smoothness * _compute_diffusivity(local_flow.diff(dim=axis), edge.clamp(max=1))
+                for axis, edge in zip(_AXES, edges, strict=True)
+            ]
+            rhs = -_add_laplacian(gradient, local_flow, weights)
+            diagonal = diagonal + variational.DAMPING_WEIGHT
+            flow = flow + _solve(diagonal, coupling, weights, rhs, variational.CG_ITERATIONS)
+        return flow
+
+    def _extract_texture(self, colors: Tensor) -> Tensor:
+        return colors - variational.ILLUMINATION_FRACTION * gaussian_blur(colors, self._sigmas)
+
+    def _linearize(self, texture: Tensor, colors: Tensor, flow: Tensor) -> list[Tensor]:
+        """Return the robustly weighted derivative products (xx, yy), (xy) and (xt, yt)."""
+        warped = self._extract_texture(warp(colors, flow, "bicubic"))
+        mean, t = (warped + texture) / 2, warped - texture
+        t = t - box_mean(t, variational.EXPOSURE_WINDOW_PX // 2)
+        x, y = (filter_axis(mean, variational.DERIVATIVE[0].tolist(), axis) for axis in _AXES)
+        diagonal, coupling, gradient = _sum_products(x, y, x, y, t)
+        strength = box_mean(diagonal.sum(1, keepdim=True), 1)
+        weight = 1 / (1 + strength / variational.GRADIENT_SATURATION**2)
+        residual = box_mean(t.square().sum(1, keepdim=True) * weight, 2)
+        weight /= (residual + variational.DATA_EPSILON_GRAY_LEVELS**2).sqrt()
+        weight /= 1 + residual / (variational.OUTLIER_GRAY_LEVELS * self._noise) ** 2
+        indices = (flow + centers_like(flow) - 0.5).movedim(1, -1)
+        weight *= inside(indices, (flow.shape[-2] - 1, flow.shape[-1] - 1))[:, None]
+        return [diagonal * weight, coupling * weight, gradient * weight]
+
+
+def _differentiate(images: Tensor) -> list[Tensor]:
+    """Return the differences of opposite neighbors along x and y."""
+    return [filter_axis(images, (-1, 0, 1), axis) for axis in _AXES]
+
+
+def _sum_products(wx: Tensor, wy: Tensor, x: Tensor, y: Tensor, t: Tensor) -> tuple[Tensor, ...]:
+    """Sum (xx, yy), (xy) and (xt, yt) over the channels, given x and y times their weights."""
+    factors = zip((wx, wy, wx, wx, wy), (x, y, y, t, t), strict=True)
+    return tuple(torch.stack([(a * b).sum(1) for a, b in factors], 1).split([2, 1, 2], 1))
+
+
+def _fit_affine_flow(flow: Tensor) -> Tensor:
+    """Return each flow's dominant affine motion, which the host fits to a few hundred vectors."""
+    size = flow.shape[-2], flow.shape[-1]
+    samples = download(flow[:, :, *variational.select_affine_samples(size)])
+    matrices = [variational.fit_affine_motion(motion, size) - np.eye(2, 3) for motion in samples]
+    along_x, along_y, offset = torch.tensor(np.array(matrices, np.float32), device=flow.device)[
+        ..., None, None
+    ].unbind(2)
+    x, y = (centers_like(flow) - 0.5).split(1, 1)
+    return along_x * x + along_y * y + offset
+
+
+def _compute_diffusivity(differences: Tensor, edge: Tensor) -> Tensor:
+    """Compute the robust smoothness weights from the flow differences of neighbors."""
+    distance = (length(differences) ** 2 + variational.SMOOTHNESS_EPSILON_PX**2).sqrt()
+    return 1 / (distance * (1 + distance * edge / variational.MOTION_BOUNDARY_PX))
+
+
+def _add_laplacian(total: Tensor, values: Tensor, weights: Sequence[Tensor]) -> Tensor:
+    """Add the weighted Laplacian of `values` to `total` in place, and return that."""
+    for axis, weight in zip(_AXES, weights, strict=True):
+        flux = values.diff(dim=axis).mul_(weight)
+        total.narrow(axis, 0, flux.shape[axis]).sub_(flux)
+        total.narrow(axis, 1, flux.shape[axis]).add_(flux)
+    return total
+
+
+def _solve(
+    diagonal: Tensor, coupling: Tensor, weights: Sequence[Tensor], rhs: Tensor, iterations: int
+) -> Tensor:
+    """Solve each pair's `NormalEquations` by preconditioned conjugate gradients."""
+    across, down = F.pad(weights[0], (1, 1)), F.pad(weights[1], (0, 0, 1, 1))
+    degree = across[..., 1:] + across[..., :-1] + down[..., 1:, :] + down[..., :-1, :]
+    fine, levels = 1 / (diagonal + degree), []
+    for level in PRECONDITIONER_LEVELS[1:]:
+        rows, columns = (_make_reduction(side, level, rhs.device) for side in rhs.shape[-2:])
+        inverse = 4**level / (rows @ (diagonal + degree / 4**level) @ columns.T)
+        levels.append((rows, columns, inverse))
+
+    solution, direction, residual = torch.zeros_like(rhs), torch.zeros_like(rhs), rhs
+    previous_energy = torch.ones_like(rhs[:, :1, :1, :1])
+    for _ in range(iterations):
+        descent = residual * fine
+        for rows, columns, inverse in levels:
+            descent += rows.T @ ((rows @ residual @ columns.T * inverse) @ columns)
+        energy = _dot(residual, descent)
+        direction = descent.addcmul_(direction, energy / previous_energy)
+        product = (diagonal * direction).addcmul_(coupling, direction.flip(1))
+        product = _add_laplacian(product, direction, weights)
+        step_size = energy / _dot(direction, product)
+        solution.addcmul_(direction, step_size)
+        residual, previous_energy = residual.addcmul(product, -step_size), energy
+    return solution
+
+
+def _dot(first: Tensor, second: Tensor) -> Tensor:
+    """Return each pair's inner product, kept positive so that a solved system stays finite."""
+    return (first * second).sum((1, 2, 3), keepdim=True).clamp(min=1e-9)
+
+
+@lru_cache(16)
+def _make_reduction(side: int, level: int, device: torch.device) -> Tensor:
+    """Return the matrix that reduces an axis of `side` pixels to a level of a Gaussian pyramid."""
+    matrix, taps = np.eye(side, dtype=np.float32), np.array([[1], [4], [6], [4], [1]]) / 16
+    for _ in range(level):
+        matrix = cv2.filter2D(matrix, -1, taps, borderType=cv2.BORDER_REFLECT)[::2]
+    return torch.tensor(matrix, device=device)

@@ -1,0 +1,145 @@
+"""Warp, resize and filter batches of images and flows on a torch device.
+
+Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first. The
+filters add shifted images, because a GPU rounds the inputs of convolutions to 10 bits.
+"""
+
+import math
+from collections.abc import Sequence
+from functools import lru_cache
+
+import cv2
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from omni.geometry.coords import normalize, pixel_centers
+
+__all__ = [
+    "box_mean",
+    "centers_like",
+    "download",
+    "filter_axis",
+    "gaussian_blur",
+    "length",
+    "median_filter",
+    "mix_channels",
+    "resize",
+    "resize_flow",
+    "sample",
+    "shift",
+    "upload",
+    "warp",
+]
+
+
+def upload(arrays: Sequence[np.ndarray] | np.ndarray, device: torch.device) -> Tensor:
+    """Copy B arrays `(h, w, C)` to a device in their own dtype, and make them a float32 batch."""
+    batch = torch.from_numpy(np.array(arrays, order="C")).to(device)
+    return batch.movedim(-1, 1).contiguous().float()
+
+
+def download(batch: Tensor) -> np.ndarray:
+    """Copy a batch to the host as a contiguous `(B, h, w, C)` array."""
+    return batch.movedim(1, -1).contiguous().cpu().numpy()
+
+
+def centers_like(batch: Tensor) -> Tensor:
+    """Return the `(1, 2, h, w)` pixel centers of a batch, which must not be modified."""
+    return _upload_centers(*batch.shape[-2:], batch.device)
+
+
+@lru_cache(8)
+def _upload_centers(height: int, width: int, device: torch.device) -> Tensor:
+    with torch.inference_mode(False):  # shared by callers in either mode
+        return upload([pixel_centers((height, width))], device)
+
+
+def length(vectors: Tensor) -> Tensor:
+    """Return the norms `(B, 1, h, w)` of `(B, C, h, w)` vectors."""
+    return vectors.square().sum(1, keepdim=True).sqrt()
+
+
+def sample(images: Tensor, xy: Tensor, mode: str = "bilinear") -> Tensor:
+    """Sample images at positions `(B, 2, r, c)`, replicating the border; gives `(B, C, r, c)`."""
+    grid = normalize(xy.movedim(1, -1), (images.shape[-2], images.shape[-1]))
+    return F.grid_sample(images, grid, mode, "border", align_corners=False)
+
+
+def warp(images: Tensor, flow: Tensor, mode: str = "bilinear") -> Tensor:
+    """Backward-warp images by flow of the same size."""
+    return sample(images, flow + centers_like(flow), mode)
+
+
+def resize(images: Tensor, size: tuple[int, int], mode: str = "bilinear") -> Tensor:
+    """Resize images to `size` (h, w). `mode` is used to enlarge them; shrinking averages."""
+    if images.shape[-2:] == size:
+        return images
+    shrinks = size[1] < images.shape[-1]
+    return F.interpolate(images, size, mode="bilinear" if shrinks else mode, antialias=shrinks)
+
+
+def resize_flow(flow: Tensor, size: tuple[int, int]) -> Tensor:
+    """Resize flow to `size` (h, w), and scale its vectors accordingly."""
+    if flow.shape[-2:] == size:
+        return flow
+    x, y = resize(flow, size).unbind(1)
+    return torch.stack([x * (size[1] / flow.shape[-1]), y * (size[0] / flow.shape[-2])], 1)
+
+
+def shift(images: Tensor, step: int, axis: int) -> Tensor:
+    """Read images `step` pixels further along `axis` (-1 or -2), replicating the border."""
+    return _pad(images, abs(step), axis).narrow(axis, abs(step) + step, images.shape[axis])
+
+
+def filter_axis(images: Tensor, taps: Sequence[float], axis: int) -> Tensor:
+    """Correlate images with an odd number of `taps` along `axis` (-1 or -2)."""
+    first, *others = _list_shifts(images, len(taps) // 2, axis)
+    total = first * taps[0]
+    for shifted, tap in zip(others, taps[1:], strict=True):
+        total.add_(shifted, alpha=tap)
+    return total
+
+
+def box_mean(images: Tensor, radius: int) -> Tensor:
+    """Average images over square windows."""
+    taps = [1 / (2 * radius + 1)] * (2 * radius + 1)
+    return filter_axis(filter_axis(images, taps, -1), taps, -2)
+
+
+def gaussian_blur(images: Tensor, sigmas: Sequence[float]) -> Tensor:
+    """Blur images by one standard deviation in pixels, or by one for each image."""
+    if len(set(sigmas)) > 1:
+        parts = zip(images.split(1), sigmas, strict=True)
+        return torch.cat([gaussian_blur(image, [sigma]) for image, sigma in parts])
+    taps = cv2.getGaussianKernel(2 * math.ceil(3 * sigmas[0]) + 1, sigmas[0]).ravel().tolist()
+    return filter_axis(filter_axis(images, taps, -1), taps, -2)
+
+
+def median_filter(images: Tensor, window: int) -> Tensor:
+    """Take the median of 3 or 5 pixels along the rows, and then along the columns."""
+    for axis in (-1, -2):
+        a, b, c, *others = _list_shifts(images, window // 2, axis)
+        if others:  # neither the least nor the greatest of four values is the median of five
+            d, e = others
+            a, b = a.minimum(b).maximum(d.minimum(e)), a.maximum(b).minimum(d.maximum(e))
+        images = c.clamp(a.minimum(b), a.maximum(b))
+    return images
+
+
+def mix_channels(images: Tensor, matrix: Sequence[Sequence[float]]) -> Tensor:
+    """Multiply the colors of RGB images by a `(C, 3)` matrix."""
+    red, green, blue = images.unbind(1)
+    return torch.stack([r * red + g * green + b * blue for r, g, b in matrix], 1)
+
+
+def _list_shifts(images: Tensor, radius: int, axis: int) -> list[Tensor]:
+    """Return `shift` for all steps from `-radius` to `radius`, as views."""
+    padded = _pad(images, radius, axis)
+    return [padded.narrow(axis, start, images.shape[axis]) for start in range(2 * radius + 1)]
+
+
+def _pad(images: Tensor, count: int, axis: int) -> Tensor:
+    padding = (count, count, 0, 0) if axis == -1 else (0, 0, count, count)
+    return F.pad(images, padding, mode="replicate")
