@@ -4,7 +4,7 @@ data: {resolution: 256}
 flow:
   provider: raft
   raft: small
-  updates: 6
+  updates: 3
   raft_resolution: 256
   pairs: exhaustive
   cycle_threshold: 3.0

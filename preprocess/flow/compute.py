@@ -1,10 +1,10 @@
 """Compute the flow of all scheduled frame pairs, in order of increasing gap."""
 
 from collections.abc import Mapping, Sequence
-from functools import reduce
 from itertools import chain, pairwise
 
 import numpy as np
+import torch
 from tqdm import tqdm
 
 from omni.preprocess.flow.dis import DisFlow
@@ -15,10 +15,11 @@ from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
-from omni.preprocess.flow.warp import compose, resize_flow
+from omni.preprocess.flow.tensors import centers_like, download, sample, upload
+from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
-from omni.runtime.threads import chunk_slices
-from omni.storage.codec import PairMaps, decode_flow, encode_flow, upsample_map
+from omni.runtime.threads import chunk_slices, torch_threads
+from omni.storage.codec import FLOW_SCALE, PairMaps, decode_flow, encode_flow
 from omni.storage.stage import Stage
 
 __all__ = ["compute_flows", "levels_by_gap"]
@@ -66,13 +67,18 @@ def compute_flows(
     """
     flow = PairMaps(stage.arrays["flow"], pairs, size)
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
+    device = provider.network.device if isinstance(provider, RaftFlow) else torch.device("cpu")
 
     def compose_shorter_flows(source: int, target: int) -> np.ndarray | None:
         steps = list(pairwise(composition_path(source, target, index, shots)))
         if len(steps) == 1:
             return None
-        step_flows = (decode_flow(flow[index[step]]) for step in steps)
-        return reduce(compose, (upsample_map(step_flow, size) for step_flow in step_flows))
+        with torch_threads(1):  # each worker has one core
+            total = torch.zeros(1, 2, *size, device=device)
+            for k in map(index.__getitem__, steps):
+                nodes = (centers_like(total) - 0.5 + total) / int(flow.spacing[k]) + 0.5
+                total += sample(upload([flow[k]], device) / FLOW_SCALE, nodes)
+            return download(total)[0]
 
     def prepare_pair(k: int) -> ImagePair:
         source, target = map(int, pairs[k])
@@ -109,7 +115,7 @@ def compute_flows(
                 composed = compose_shorter_flows(source, target)
                 guess = stored if composed is None else composed
                 stored = outlines.fill_flat_regions(source, target, stored, guess)
-            flow[k] = encode_flow(stored)
+            flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
 
     source = remote or provider
     run_items(stage, levels_by_gap(pairs), compute_group, source.workers, bar, source.batch)

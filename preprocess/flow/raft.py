@@ -38,6 +38,7 @@ from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.tensor_propagation import TensorPhotoConsistency
 from omni.preprocess.flow.tensor_variational import TensorRefinement
 from omni.preprocess.flow.tensors import download, median_filter, resize_flow, upload, warp
+from omni.preprocess.flow.variational import compute_noise_factor
 from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 
@@ -52,7 +53,7 @@ because RAFT hardly departs from the flow of a warp, and so cannot correct its g
 DISTANT_QUANTILE = 0.99
 """Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
 
-GPU_BATCH_PAIRS = 4
+GPU_BATCH_PAIRS = 8
 """Initial batch size on a GPU, which is halved whenever memory runs out."""
 
 
@@ -97,7 +98,7 @@ class _Pair:
     """A frame pair with what the host contributes to its flow.
 
     Attributes:
-        source: Source frame at the resolution of the result.
+        source: Source image at the resolution of the result.
         target: Target image of that size, with matched exposure.
         flow_init: `(h, w, 2)` initial flow, or None for adjacent frames.
         originals: Both unchanged images, for the network.
@@ -105,7 +106,7 @@ class _Pair:
         prewarp: Whether the network gets the target warped by the initial flow.
     """
 
-    source: Frame
+    source: np.ndarray
     target: np.ndarray
     flow_init: np.ndarray | None
     originals: tuple[np.ndarray, np.ndarray]
@@ -132,6 +133,7 @@ class RaftFlow:
         self.network, self.workers, self.name = network, workers, network.name
         self.refines_on_host, self._lock = network.device.type == "cpu", Lock()
         self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
+        self._statistics: dict[tuple[bytes, int], tuple[float, float]] = {}
 
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
@@ -159,7 +161,7 @@ class RaftFlow:
         if not self.refines_on_host:
             return flows
         return [
-            sharpen_flow(pair.source.image, pair.target, flow, pair.flow_init)
+            sharpen_flow(pair.source, pair.target, flow, pair.flow_init)
             for pair, flow in zip(prepared, flows, strict=True)
         ]
 
@@ -199,7 +201,17 @@ class RaftFlow:
         flow = resize_flow(predicted, (height, width))
         for rows in distant:
             flow[rows] += warp(initial[rows], flow[rows])
-        return flow if self.refines_on_host else _sharpen_batch(pairs, flow, initial)
+        if self.refines_on_host:
+            return flow
+        with torch.backends.cudnn.flags(enabled=False):  # it may round the inputs of filters
+            return _sharpen_batch(pairs, flow, initial, list(map(self._measure_source, pairs)))
+
+    def _measure_source(self, pair: _Pair) -> tuple[float, float]:
+        """Return the noise factor and the contrast of a source, which recurs in many pairs."""
+        if (key := (pair.keys[0], pair.source.size)) not in self._statistics:
+            frame = Frame(pair.source)
+            self._statistics[key] = compute_noise_factor(frame), frame.contrast
+        return self._statistics[key]
 
 
 def _prepare(pair: ImagePair, first: np.ndarray, second: np.ndarray) -> _Pair:
@@ -208,20 +220,22 @@ def _prepare(pair: ImagePair, first: np.ndarray, second: np.ndarray) -> _Pair:
     prewarp = _is_distant(flow_init)
     keys = _hash_image(first), b"" if prewarp else _hash_image(second)
     target = match_exposure(source, target, flow_init)
-    return _Pair(Frame(source), target, flow_init, (first, second), keys, prewarp)
+    return _Pair(source, target, flow_init, (first, second), keys, prewarp)
 
 
-def _sharpen_batch(pairs: Sequence[_Pair], flow: Tensor, initial: Tensor) -> Tensor:
+def _sharpen_batch(
+    pairs: Sequence[_Pair], flow: Tensor, initial: Tensor, statistics: Sequence[tuple[float, float]]
+) -> Tensor:
     """Apply the steps of `sharpen_flow` to `(B, 2, h, w)` flows on their device."""
-    frames, (height, width) = [pair.source for pair in pairs], flow.shape[-2:]
-    sources = upload([frame.image for frame in frames], flow.device)
+    height, width = flow.shape[-2:]
+    sources = upload([pair.source for pair in pairs], flow.device)
     targets = upload([pair.target for pair in pairs], flow.device)
     wide = TensorPhotoConsistency(sources, targets, FILTER_RADIUS_PX)
     for row, pair in enumerate(pairs):
         if pair.flow_init is None:
             initial[row] = flow[row]
     flow = wide.choose(flow, initial)
-    refinement = TensorRefinement(sources, targets, frames)
+    refinement = TensorRefinement(sources, targets, statistics)
 
     def rescale(flow: Tensor, scale: float) -> Tensor:
         return resize_flow(flow, (max(2, round(scale * height)), max(2, round(scale * width))))

@@ -4,7 +4,7 @@ A CPU runs the compiled loops of `omni.preprocess.flow.smoothing` and
 `omni.preprocess.flow.variational` several times as fast.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 import cv2
@@ -15,7 +15,7 @@ from torch import Tensor
 
 from omni.geometry.coords import inside
 from omni.preprocess.flow import smoothing, variational
-from omni.preprocess.flow.frame import BLUR_SIGMA_PX, RGB_TO_OPPONENT, Frame
+from omni.preprocess.flow.frame import BLUR_SIGMA_PX, RGB_TO_OPPONENT
 from omni.preprocess.flow.solver import PRECONDITIONER_LEVELS
 from omni.preprocess.flow.tensors import (
     box_mean,
@@ -33,7 +33,7 @@ from omni.preprocess.flow.tensors import (
 __all__ = ["TensorRefinement"]
 
 _AXES = (-1, -2)
-_SMOOTHING_CG_ITERATIONS = 5  # replace the many small steps of over-relaxation
+_SMOOTHING_CG_ITERATIONS = 3  # replace the many small steps of over-relaxation
 
 
 class TensorRefinement:
@@ -42,18 +42,16 @@ class TensorRefinement:
     Args:
         source: `(B, 3, h, w)` RGB source frames in gray levels.
         target: Target frames of the same shape.
-        frames: The source frames on the host, which provide their contrast and noise.
+        statistics: `compute_noise_factor` and `Frame.contrast` of each source frame.
     """
 
-    def __init__(self, source: Tensor, target: Tensor, frames: Sequence[Frame]):
+    def __init__(self, source: Tensor, target: Tensor, statistics: Sequence[tuple[float, float]]):
         self._colors = [
             gaussian_blur(mix_channels(images, RGB_TO_OPPONENT.tolist()), [BLUR_SIGMA_PX])
             for images in (source, target)
         ]
-        noise = list(map(variational.compute_noise_factor, frames))
-        self._sigmas = [variational.ILLUMINATION_SIGMA_PX * factor for factor in noise]
-        statistics = source.new_tensor([noise, [frame.contrast for frame in frames]])
-        self._noise, self._contrast = statistics[..., None, None, None]
+        self._sigmas = [variational.ILLUMINATION_SIGMA_PX * noise for noise, _ in statistics]
+        self._noise, self._contrast = source.new_tensor(statistics).T[..., None, None, None]
 
     def smooth(self, flow: Tensor, iterations: int, smoothness: float) -> Tensor:
         """Smooth `(B, 2, r, c)` flow with a convex energy, at any resolution.
@@ -177,32 +175,52 @@ def _solve(
 ) -> Tensor:
     """Solve each pair's `NormalEquations` by preconditioned conjugate gradients."""
     across, down = F.pad(weights[0], (1, 1)), F.pad(weights[1], (0, 0, 1, 1))
-    degree = across[..., 1:] + across[..., :-1] + down[..., 1:, :] + down[..., :-1, :]
-    fine, levels = 1 / (diagonal + degree), []
-    for level in PRECONDITIONER_LEVELS[1:]:
-        rows, columns = (_make_reduction(side, level, rhs.device) for side in rhs.shape[-2:])
-        inverse = 4**level / (rows @ (diagonal + degree / 4**level) @ columns.T)
-        levels.append((rows, columns, inverse))
-
-    solution, direction, residual = torch.zeros_like(rhs), torch.zeros_like(rhs), rhs
-    previous_energy = torch.ones_like(rhs[:, :1, :1, :1])
+    couplings = across[..., :-1], across[..., 1:], down[..., :-1, :], down[..., 1:, :]
+    degree = couplings[0] + couplings[1] + couplings[2] + couplings[3]
+    precondition, diagonal = _make_preconditioner(diagonal, degree), diagonal + degree
+    # Views and updates in place keep the number of operations low, each of which costs host time.
+    padded = F.pad(torch.zeros_like(rhs), (1, 1, 1, 1))
+    rows, columns = padded[..., 1:-1, :], padded[..., 1:-1]
+    neighbors = rows[..., :-2], rows[..., 2:], columns[..., :-2, :], columns[..., 2:, :]
+    solution, direction, residual = torch.zeros_like(rhs), rows[..., 1:-1], rhs.contiguous()
+    previous_energy = rhs.new_ones(())
     for _ in range(iterations):
-        descent = residual * fine
-        for rows, columns, inverse in levels:
-            descent += rows.T @ ((rows @ residual @ columns.T * inverse) @ columns)
+        descent = precondition(residual)
         energy = _dot(residual, descent)
-        direction = descent.addcmul_(direction, energy / previous_energy)
+        direction.mul_(energy / previous_energy).add_(descent)
         product = (diagonal * direction).addcmul_(coupling, direction.flip(1))
-        product = _add_laplacian(product, direction, weights)
-        step_size = energy / _dot(direction, product)
+        for weight, neighbor in zip(couplings, neighbors, strict=True):
+            product.addcmul_(weight, neighbor, value=-1)
+        step_size, previous_energy = energy / _dot(direction, product), energy
         solution.addcmul_(direction, step_size)
-        residual, previous_energy = residual.addcmul(product, -step_size), energy
+        residual.addcmul_(product, step_size, value=-1)
     return solution
+
+
+def _make_preconditioner(diagonal: Tensor, degree: Tensor) -> Callable[[Tensor], Tensor]:
+    """Return the function that sums the Jacobi steps of a residual over several pyramid levels."""
+    fine, levels = (1 / (diagonal + degree)).flatten(0, 1), []
+    for level in PRECONDITIONER_LEVELS[1:]:
+        rows, columns = (
+            _make_reduction(side, level, fine.device).expand(len(fine), -1, -1)
+            for side in fine.shape[1:]
+        )
+        coarse = rows.bmm((diagonal + degree / 4**level).flatten(0, 1)).bmm(columns.mT)
+        levels.append((rows, columns.mT, 4**level / coarse, columns, rows.mT))
+
+    def precondition(residual: Tensor) -> Tensor:
+        planes = residual.flatten(0, 1)
+        descent = planes * fine
+        for shorten, narrow, inverse, widen, heighten in levels:
+            descent.baddbmm_(heighten, shorten.bmm(planes).bmm(narrow).mul_(inverse).bmm(widen))
+        return descent.view_as(residual)
+
+    return precondition
 
 
 def _dot(first: Tensor, second: Tensor) -> Tensor:
     """Return each pair's inner product, kept positive so that a solved system stays finite."""
-    return (first * second).sum((1, 2, 3), keepdim=True).clamp(min=1e-9)
+    return (first * second).sum((1, 2, 3), keepdim=True).clamp_(min=1e-9)
 
 
 @lru_cache(16)

@@ -1,7 +1,7 @@
 """Warp, resize and filter batches of images and flows on a torch device.
 
-Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first. The
-filters add shifted images, because a GPU rounds the inputs of convolutions to 10 bits.
+Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first. Disable
+cuDNN around the filters, because it may round their inputs to 10 bits.
 """
 
 import math
@@ -95,11 +95,14 @@ def shift(images: Tensor, step: int, axis: int) -> Tensor:
 
 def filter_axis(images: Tensor, taps: Sequence[float], axis: int) -> Tensor:
     """Correlate images with an odd number of `taps` along `axis` (-1 or -2)."""
-    first, *others = _list_shifts(images, len(taps) // 2, axis)
-    total = first * taps[0]
-    for shifted, tap in zip(others, taps[1:], strict=True):
-        total.add_(shifted, alpha=tap)
-    return total
+    kernel = _upload_taps(tuple(taps), images.shape[1], axis, images.device)
+    return F.conv2d(_pad(images, len(taps) // 2, axis), kernel, groups=len(kernel))
+
+
+@lru_cache(64)
+def _upload_taps(taps: tuple[float, ...], channels: int, axis: int, device: torch.device) -> Tensor:
+    kernel = torch.tensor([taps] * channels, dtype=torch.float32, device=device)
+    return kernel[:, None, None] if axis == -1 else kernel[:, None, :, None]
 
 
 def box_mean(images: Tensor, radius: int) -> Tensor:
@@ -120,7 +123,7 @@ def gaussian_blur(images: Tensor, sigmas: Sequence[float]) -> Tensor:
 def median_filter(images: Tensor, window: int) -> Tensor:
     """Take the median of 3 or 5 pixels along the rows, and then along the columns."""
     for axis in (-1, -2):
-        a, b, c, *others = _list_shifts(images, window // 2, axis)
+        a, b, c, *others = _pad(images, window // 2, axis).unfold(axis, window, 1).unbind(-1)
         if others:  # neither the least nor the greatest of four values is the median of five
             d, e = others
             a, b = a.minimum(b).maximum(d.minimum(e)), a.maximum(b).minimum(d.maximum(e))
@@ -132,12 +135,6 @@ def mix_channels(images: Tensor, matrix: Sequence[Sequence[float]]) -> Tensor:
     """Multiply the colors of RGB images by a `(C, 3)` matrix."""
     red, green, blue = images.unbind(1)
     return torch.stack([r * red + g * green + b * blue for r, g, b in matrix], 1)
-
-
-def _list_shifts(images: Tensor, radius: int, axis: int) -> list[Tensor]:
-    """Return `shift` for all steps from `-radius` to `radius`, as views."""
-    padded = _pad(images, radius, axis)
-    return [padded.narrow(axis, start, images.shape[axis]) for start in range(2 * radius + 1)]
 
 
 def _pad(images: Tensor, count: int, axis: int) -> Tensor:

@@ -1,9 +1,9 @@
 import numpy as np
 import pytest
+from scipy.ndimage import map_coordinates
 
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.flow.tensors import upload
-from omni.preprocess.flow.warp import compose
 from omni.storage.codec import Consistency, pack_consistency, upsample_map
 from omni.storage.store import UNKNOWN_LABEL
 
@@ -20,6 +20,12 @@ def check(forward, backward, threshold=1.5, labels=None, spacing=1):
     labels = labels and [upload([image[..., None]], "cpu") for image in labels]
     checks = check_consistency(*flows, SIZE, threshold, labels, spacing)
     return Consistency(*(values[0].numpy() for values in vars(checks).values()))
+
+
+def compose(first, second):
+    ends = np.indices(SIZE) + first.transpose(2, 0, 1)[::-1]
+    axes = [map_coordinates(second[..., axis], ends, order=1, mode="nearest") for axis in (0, 1)]
+    return first + np.dstack(axes)
 
 
 def compute_second_error(forward, backward):
