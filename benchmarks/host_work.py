@@ -11,7 +11,9 @@ This is a share of work, not of time on a real GPU, which would finish its part 
 """
 
 import argparse
+import ctypes
 import importlib
+import platform
 import sys
 import tempfile
 import threading
@@ -104,6 +106,17 @@ class WorkMeter:
         return charge()
 
 
+def keep_freed_memory() -> None:
+    """Make glibc keep freed memory, as PyTorch does on a GPU.
+
+    Otherwise, unmapping the pages of each large simulated tensor would count as host work.
+    """
+    if platform.libc_ver()[0] == "glibc":
+        trim_threshold, mmap_max, arena_max = -1, -4, -8  # see mallopt(3)
+        for option, value in ((trim_threshold, -1), (mmap_max, 0), (arena_max, 1)):
+            ctypes.CDLL(None).mallopt(option, value)
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the pipeline on the simulated device, print the table and write the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
@@ -113,6 +126,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--preprocess", action="store_true", help="stop before the fit")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options, meter = parser.parse_args(arguments), WorkMeter()
+    keep_freed_memory()
     importlib.import_module("transformers.modeling_utils")
     settings = [*options.set, "device=cuda", "threads=1", "flow.workers=1"]
     with ExitStack() as stack, torch_threads(1), devices.simulated(), meter.attach():

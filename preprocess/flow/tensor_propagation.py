@@ -12,12 +12,13 @@ from omni.preprocess.flow.matching import MAX_COLOR_COST_GRAY_LEVELS, MAX_GRADIE
 from omni.preprocess.flow.photoconsistency import GRADIENT_CELL_PX, PROPAGATION_STEPS_PX
 from omni.preprocess.flow.tensors import (
     box_mean,
+    centers_like,
     filter_axis,
     median_filter,
     mix_channels,
     resize,
+    sample,
     shift,
-    warp,
 )
 
 __all__ = ["TensorPhotoConsistency"]
@@ -58,15 +59,13 @@ class TensorPhotoConsistency:
 
     def _compute_costs(self, flows: list[Tensor]) -> Tensor:
         """Return the `(B, K, h, w)` costs of K flows in gray levels, after the guided filter."""
-        costs = []
-        for flow in flows:
-            difference = warp(self._target, flow).sub_(self._source).abs_()
-            color, gradient = (difference[:, ::2] + difference[:, 1::2]).unbind(1)
-            costs.append(
-                color.clamp(max=2 * MAX_COLOR_COST_GRAY_LEVELS) / 4
-                + gradient.clamp(max=2 * MAX_GRADIENT_COST_GRAY_LEVELS) / 2
-            )
-        cost, guide, radius = torch.stack(costs, 1), self._guide, self._radius
+        height, guide, radius = self._guide.shape[-2], self._guide, self._radius
+        ends = torch.stack(flows, 2) + centers_like(guide)[:, :, None]
+        warped = sample(self._target, ends.flatten(2, 3)).unflatten(2, (len(flows), height))
+        difference = warped.sub_(self._source[:, :, None]).abs_()
+        color, gradient = (difference[:, ::2] + difference[:, 1::2]).unbind(1)
+        cost = color.clamp(max=2 * MAX_COLOR_COST_GRAY_LEVELS).div_(4)
+        cost.add_(gradient.clamp(max=2 * MAX_GRADIENT_COST_GRAY_LEVELS), alpha=0.5)
         mean = box_mean(cost, radius)
         slope = (box_mean(cost * guide, radius) - self._mean * mean) / self._variance
         return box_mean(slope, radius) * guide + box_mean(mean - slope * self._mean, radius)
@@ -86,10 +85,10 @@ def _extrapolate_neighbors(flow: Tensor, distance: int) -> list[Tensor]:
     """Extrapolate the flow of the four neighbors `distance` pixels away along its gradient."""
     height, width = flow.shape[-2:]
     cells = resize(flow, (-(-height // GRADIENT_CELL_PX), -(-width // GRADIENT_CELL_PX)))
-    candidates = []
-    for axis in (-1, -2):
-        gradient = (shift(cells, 1, axis) - cells) / GRADIENT_CELL_PX
-        gradient = resize(median_filter(gradient, 5), (height, width))
-        for step in (-distance, distance):
-            candidates.append(shift(flow.add(gradient, alpha=-step), step, axis))
-    return candidates
+    differences = torch.cat([shift(cells, 1, axis) - cells for axis in (-1, -2)], 1)
+    gradients = resize(median_filter(differences, 5), (height, width)).split(2, 1)
+    return [
+        shift(flow.add(gradient, alpha=-step / GRADIENT_CELL_PX), step, axis)
+        for axis, gradient in zip((-1, -2), gradients, strict=True)
+        for step in (-distance, distance)
+    ]

@@ -11,6 +11,7 @@ import cv2
 import numpy as np
 import torch
 import torch.nn.functional as F
+from scipy.linalg import block_diag
 from torch import Tensor
 
 from omni.geometry.coords import inside
@@ -33,7 +34,8 @@ from omni.preprocess.flow.tensors import (
 __all__ = ["TensorRefinement"]
 
 _AXES = (-1, -2)
-_SMOOTHING_CG_ITERATIONS = 3  # replace the many small steps of over-relaxation
+# Conjugate gradients need fewer of both than the over-relaxation of `smooth_flow`.
+_SMOOTHING_REWEIGHTINGS, _SMOOTHING_CG_ITERATIONS = 3, 4
 
 
 class TensorRefinement:
@@ -53,12 +55,11 @@ class TensorRefinement:
         self._sigmas = [variational.ILLUMINATION_SIGMA_PX * noise for noise, _ in statistics]
         self._noise, self._contrast = source.new_tensor(statistics).T[..., None, None, None]
 
-    def smooth(self, flow: Tensor, iterations: int, smoothness: float) -> Tensor:
+    def smooth(self, flow: Tensor, smoothness: float) -> Tensor:
         """Smooth `(B, 2, r, c)` flow with a convex energy, at any resolution.
 
         Args:
             flow: Flow around which the data term is linearized.
-            iterations: Number of times that the robust weights are computed.
             smoothness: Weight of the total variation of the flow, at full contrast.
         """
         size = flow.shape[-2], flow.shape[-1]
@@ -70,7 +71,7 @@ class TensorRefinement:
         t = torch.cat([change, *_differentiate(change)], 1)
         normalization = 1 / (x * x + y * y + float(smoothing.DAMPING))
         epsilon, update = float(smoothing.EPSILON_SQUARED), torch.zeros_like(flow)
-        for _ in range(iterations):
+        for _ in range(_SMOOTHING_REWEIGHTINGS):
             residual = t + x * update[:, :1] + y * update[:, 1:]
             error, current = normalization * residual**2, flow + update
             brightness = float(smoothing.BRIGHTNESS_WEIGHT) * (error[:, :1] + epsilon).rsqrt()
@@ -199,21 +200,20 @@ def _solve(
 
 def _make_preconditioner(diagonal: Tensor, degree: Tensor) -> Callable[[Tensor], Tensor]:
     """Return the function that sums the Jacobi steps of a residual over several pyramid levels."""
-    fine, levels = (1 / (diagonal + degree)).flatten(0, 1), []
-    for level in PRECONDITIONER_LEVELS[1:]:
-        rows, columns = (
-            _make_reduction(side, level, fine.device).expand(len(fine), -1, -1)
-            for side in fine.shape[1:]
-        )
-        coarse = rows.bmm((diagonal + degree / 4**level).flatten(0, 1)).bmm(columns.mT)
-        levels.append((rows, columns.mT, 4**level / coarse, columns, rows.mT))
+    rows, columns, areas = _stack_levels(*diagonal.shape[-2:], diagonal.device)
+    fine = (1 / (diagonal + degree)).flatten(0, 1)
+    shorten, widen = rows.expand(len(fine), -1, -1), columns.expand(len(fine), -1, -1)
+    heighten, narrow = shorten.mT, widen.mT
+    data, smoothness = (
+        shorten.bmm(values.expand_as(diagonal).flatten(0, 1)).bmm(narrow)
+        for values in (diagonal, degree)
+    )
+    inverse = areas / (data + smoothness / areas.clamp(min=1))
 
     def precondition(residual: Tensor) -> Tensor:
         planes = residual.flatten(0, 1)
-        descent = planes * fine
-        for shorten, narrow, inverse, widen, heighten in levels:
-            descent.baddbmm_(heighten, shorten.bmm(planes).bmm(narrow).mul_(inverse).bmm(widen))
-        return descent.view_as(residual)
+        coarse = shorten.bmm(planes).bmm(narrow).mul_(inverse)
+        return (planes * fine).baddbmm_(heighten, coarse.bmm(widen)).view_as(residual)
 
     return precondition
 
@@ -224,9 +224,22 @@ def _dot(first: Tensor, second: Tensor) -> Tensor:
 
 
 @lru_cache(16)
-def _make_reduction(side: int, level: int, device: torch.device) -> Tensor:
+def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor, ...]:
+    """Return matrices that reduce the rows and columns of an image to all coarse levels at once.
+
+    Each level is a block on the diagonal of their product with an image. The third result holds
+    the number of pixels that each entry of that product stands for, and zero in the other blocks.
+    """
+    levels = PRECONDITIONER_LEVELS[1:]
+    rows, columns = ([_make_reduction(side, n) for n in levels] for side in (height, width))
+    areas = [np.full((len(r), len(c)), 4**n) for r, c, n in zip(rows, columns, levels, strict=True)]
+    matrices = np.vstack(rows), np.vstack(columns), block_diag(*areas)
+    return tuple(torch.tensor(matrix, dtype=torch.float32, device=device) for matrix in matrices)
+
+
+def _make_reduction(side: int, level: int) -> np.ndarray:
     """Return the matrix that reduces an axis of `side` pixels to a level of a Gaussian pyramid."""
     matrix, taps = np.eye(side, dtype=np.float32), np.array([[1], [4], [6], [4], [1]]) / 16
     for _ in range(level):
         matrix = cv2.filter2D(matrix, -1, taps, borderType=cv2.BORDER_REFLECT)[::2]
-    return torch.tensor(matrix, device=device)
+    return matrix

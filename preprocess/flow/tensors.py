@@ -1,7 +1,7 @@
 """Warp, resize and filter batches of images and flows on a torch device.
 
-Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first. Disable
-cuDNN around the filters, because it may round their inputs to 10 bits.
+Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first.
+Disable cuDNN around the filters, because it may round their inputs to 10 bits.
 """
 
 import math
