@@ -242,4 +242,5 @@ def _make_reduction(side: int, level: int) -> np.ndarray:
     matrix, taps = np.eye(side, dtype=np.float32), np.array([[1], [4], [6], [4], [1]]) / 16
     for _ in range(level):
         matrix = cv2.filter2D(matrix, -1, taps, borderType=cv2.BORDER_REFLECT)[::2]
-    return matrix
+    # Its transpose must enlarge a constant to a constant, or the borders converge slowly.
+    return matrix / matrix.sum(0) / 2**level
