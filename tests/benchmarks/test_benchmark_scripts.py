@@ -11,7 +11,7 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.evaluation.datasets import load_clips
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.preprocess.flow.raft_inference import GPU_BATCH_PAIRS
+from omni.preprocess.flow.raft import GPU_BATCH_PAIRS
 from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow
@@ -141,7 +141,7 @@ def test_measurement_finds_no_strain_in_a_static_sheet(run_script):
 
 def test_gpu_memory_counts_the_correlation_pyramids(run_script):
     settings = ["--set=descriptors.provider=none", "--set=objects.provider=none"]
-    (row,) = run_script("gpu_memory.py --config default --frames 2 --size 480 640", settings)
+    (row,) = run_script("gpu_memory.py --set flow.provider=raft --config default --frames 2 --size 480 640", settings)
     pyramid_gb = 4 * (60 * 80) ** 2 * (1 + 1 / 4 + 1 / 16 + 1 / 64) / 1e9
     assert GPU_BATCH_PAIRS * pyramid_gb < row["RAFT"] < 4 * GPU_BATCH_PAIRS * pyramid_gb
     assert row["fit"] > 0 and row["SAM 2"] == 0
