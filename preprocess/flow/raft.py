@@ -152,8 +152,10 @@ class RaftFlow:
             pairs: Images at the resolution of the refinement and of the result.
             originals: The `(2, H, W, 3)` images of each pair at the resolution of the network.
         """
-        images = originals or [pair[:2] for pair in pairs]
-        prepared = [_prepare(pair, *both) for pair, both in zip(pairs, images, strict=True)]
+        prepared = [
+            _prepare(pair, *(originals[row] if originals else pair[:2]))
+            for row, pair in enumerate(pairs)
+        ]
         flows: list[np.ndarray] = []
         with self._lock:
             while len(flows) < len(pairs):

@@ -95,7 +95,7 @@ class RaftInference:
                 features, context, target_features = map(torch.cat, zip(*encoded, strict=True))
                 flow = self._network(features, target_features, context, start, self._updates)
             flow = flow[..., :height, :width].float().contiguous()
-            if flow.isfinite().all():
+            if not (~flow.isfinite()).any():
                 return resize_flow(flow, size)
             self._use_single_precision()
 

@@ -239,7 +239,8 @@ def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor
 
 def _make_reduction(side: int, level: int) -> np.ndarray:
     """Return the matrix that reduces an axis of `side` pixels to a level of a Gaussian pyramid."""
-    matrix, taps = np.eye(side, dtype=np.float32), np.array([[1], [4], [6], [4], [1]]) / 16
+    matrix: np.ndarray = np.eye(side, dtype=np.float32)
+    taps = np.array([[1], [4], [6], [4], [1]]) / 16
     for _ in range(level):
         matrix = cv2.filter2D(matrix, -1, taps, borderType=cv2.BORDER_REFLECT)[::2]
     # Its transpose must enlarge a constant to a constant, or the borders converge slowly.

@@ -141,7 +141,10 @@ def test_measurement_finds_no_strain_in_a_static_sheet(run_script):
 
 def test_gpu_memory_counts_the_correlation_pyramids(run_script):
     settings = ["--set=descriptors.provider=none", "--set=objects.provider=none"]
-    (row,) = run_script("gpu_memory.py --set flow.provider=raft --config default --frames 2 --size 480 640", settings)
+    (row,) = run_script(
+        "gpu_memory.py --set flow.provider=raft --config default --frames 2 --size 480 640",
+        settings,
+    )
     pyramid_gb = 4 * (60 * 80) ** 2 * (1 + 1 / 4 + 1 / 16 + 1 / 64) / 1e9
     assert GPU_BATCH_PAIRS * pyramid_gb < row["RAFT"] < 4 * GPU_BATCH_PAIRS * pyramid_gb
     assert row["fit"] > 0 and row["SAM 2"] == 0
