@@ -13,6 +13,8 @@ from multiprocessing.context import SpawnProcess
 from pathlib import Path
 from typing import Any
 
+import torch
+
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline.batch.jobs import Batch, read_batch, read_outcomes, run_worker
