@@ -26,6 +26,7 @@ import numpy as np
 import torch
 from runner import Row, load_or_score, preprocess_clip, run_benchmark
 
+from omni.batch.predictions import predict_queries
 from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import LongTracks
@@ -37,7 +38,6 @@ from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
-from omni.pipeline.batch.predictions import predict_queries
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.long_tracks import track_windows
 from omni.pipeline.state.long_tracks import LongTrackFiles

@@ -16,6 +16,7 @@ import numpy as np
 from ablation import METRICS, Ablation, compute_psnr
 from runner import Row, load_or_score, run_benchmark
 
+from omni.batch.predictions import predict_queries
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.flow.chain_tracks import track_chains
@@ -23,7 +24,6 @@ from omni.evaluation.baselines import make_tracks
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.io.tracks.api import Tracks
-from omni.pipeline.batch.predictions import predict_queries
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths

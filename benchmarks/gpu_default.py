@@ -15,12 +15,12 @@ from pathlib import Path
 from raft_cache import cache_predictions
 from runner import Row, fit_clip, load_or_score, run_benchmark
 
+from omni.batch.predictions import predict_queries, predict_tracks
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import Truth
-from omni.pipeline.batch.predictions import predict_queries, predict_tracks
 from omni.runtime.hashing import digest
 
 VARIANTS = ("cpu", "default", "default with RAFT")

@@ -17,13 +17,13 @@ import numpy as np
 from record import format_markdown, write_record
 from runner import fit_clip, preprocess_clip
 
+from omni.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.config import load_config
 from omni.config.merging import to_dict
 from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.metrics import sample_queries
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import grid_queries, length
-from omni.pipeline.batch.predictions import FITTED_METHODS, METHODS, predict_tracks
 from omni.pipeline.loading import open_preprocessed
 from omni.runtime.archives import read_arrays
 from omni.runtime.files import atomic_path, make_folder

@@ -17,10 +17,10 @@ import numpy as np
 from record import format_markdown, write_record
 from scipy.stats import spearmanr
 
+from omni.batch.predictions import predict_queries
 from omni.evaluation.datasets import load_clips
 from omni.evaluation.metrics import Mode, evaluate
 from omni.evaluation.truth import Truth
-from omni.pipeline.batch.predictions import predict_queries
 from omni.pipeline.loading import load
 from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.run import Run

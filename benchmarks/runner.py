@@ -19,6 +19,7 @@ from record import format_markdown, write_record
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
+from omni.correspondences.imported.calling import TrackerFunction, describe_tracker
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.pipeline.loading import load
@@ -26,7 +27,6 @@ from omni.pipeline.run import Run
 from omni.pipeline.stages.fitting import fit
 from omni.pipeline.stages.matches import import_matches
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.stages.trackers import Tracker, describe_tracker
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
@@ -158,7 +158,9 @@ def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
     return folder
 
 
-def fit_clip(clip: Clip, cache: Path, config: Config, tracker: Tracker | None = None) -> Run:
+def fit_clip(
+    clip: Clip, cache: Path, config: Config, tracker: TrackerFunction | None = None
+) -> Run:
     """Fit a clip unless it is cached, optionally under the supervision of another tracker."""
     base = preprocess_clip(clip, cache, config)
     key = digest(base.name, to_dict(config), *([describe_tracker(tracker)] if tracker else []))

@@ -13,10 +13,10 @@ import numpy as np
 from runner import GeneratedClip, Row, fit_clip, run_benchmark
 
 from omni.config import Config
+from omni.correspondences.imported.calling import TrackerFunction
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
-from omni.pipeline.stages.trackers import Tracker
 from scripts.synthetic.clip import SyntheticClip
 
 NOISE_PX = 1.0
@@ -25,7 +25,7 @@ RANDOM_STEP_PX = 5.0
 METRICS = "AJ", "delta_avg", "OA"
 
 
-def make_trackers(scene: SyntheticClip) -> dict[str, Tracker | None]:
+def make_trackers(scene: SyntheticClip) -> dict[str, TrackerFunction | None]:
     """Return the stand-ins for a scene by name."""
     rng = np.random.default_rng(0)
 

@@ -1,3 +1,4 @@
+from .batch.cluster import Cluster as Cluster
 from .config import Config as Config
 from .config import load_config as load_config
 from .correspondences.imported.adapters import CoTrackerAdapter as CoTrackerAdapter
@@ -7,7 +8,6 @@ from .field.motion import MotionField as MotionField
 from .io.flo import Flow as Flow
 from .io.tracks.api import TrackBatch as TrackBatch
 from .io.tracks.api import Tracks as Tracks
-from .pipeline.batch.cluster import Cluster as Cluster
 from .pipeline.loading import load as load
 from .pipeline.optimize import optimize as optimize
 from .pipeline.optimize import track as track

@@ -17,7 +17,7 @@ from omni.errors import OmniError, reject_options
 if TYPE_CHECKING:
     import numpy as np
 
-    from omni.pipeline.batch.cluster import Cluster
+    from omni.batch.cluster import Cluster
 
 PRESETS_HELP = (
     "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
@@ -184,7 +184,7 @@ class ClusterOptions:
         if self.engine in (None, "local"):
             reject_options("--engine is neither ray nor slurm", **vars(self) | {"engine": None})
             return None
-        from omni.pipeline.batch.cluster import Cluster
+        from omni.batch.cluster import Cluster
 
         return Cluster(**vars(self) | {"jobs": self.jobs or 0})
 
@@ -194,8 +194,8 @@ class ClusterOptions:
         Raises:
             OmniError: An option is invalid, or does not apply to the engine.
         """
-        from omni.pipeline.batch.resources import Resources
-        from omni.pipeline.batch.schedulers import check_engine
+        from omni.batch.resources import Resources
+        from omni.batch.schedulers import check_engine
 
         jobs, engine = self.jobs or 0, self.engine or "local"
         resources = Resources(

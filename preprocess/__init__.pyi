@@ -1,6 +1,8 @@
 from .descriptors import FeatureExtractor as FeatureExtractor
 from .descriptors import descriptor_weights as descriptor_weights
 from .descriptors import load_feature_extractor as load_feature_extractor
+from .objects.clicks import Objects as Objects
+from .objects.clicks import resolve_masks as resolve_masks
 from .objects.segmenter import Segmenter as Segmenter
 from .pretrained.sam2 import Sam2 as Sam2
 from .pretrained.weights import find_weights as find_weights

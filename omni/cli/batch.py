@@ -48,15 +48,15 @@ def batch(
         omni batch "videos/*.mp4" -o runs --jobs 4
         omni batch status runs
     """
-    from omni.io.video.media import expand_video_glob
-    from omni.pipeline.batch.engines import run_batch
-    from omni.pipeline.batch.jobs import (
+    from omni.batch.engines import run_batch
+    from omni.batch.jobs import (
         format_json,
         format_summary,
         plan_batch,
         read_batch,
         read_outcomes,
     )
+    from omni.io.video.media import expand_video_glob
 
     if videos and str(videos[0]) == "status":
         if len(videos) != 2:

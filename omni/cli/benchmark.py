@@ -68,8 +68,8 @@ def benchmark(
     Examples:
         omni benchmark tapvid_davis.pkl --resize 256 256 --methods optimize track
     """
+    from omni.batch.benchmark import run_benchmark
     from omni.evaluation.scores import format_results
-    from omni.pipeline.batch.benchmark import run_benchmark
 
     if out is None:
         parts = [dataset.resolve().stem for dataset in datasets[:3]]

@@ -34,8 +34,8 @@ def evaluate(
     from omni.evaluation.metrics import evaluate as score
     from omni.evaluation.metrics import format_scores
     from omni.evaluation.truth import load_truth
+    from omni.io.protection import ProtectedInputs
     from omni.io.tracks.api import Tracks
-    from omni.pipeline.protection import ProtectedInputs
     from omni.runtime.files import write_atomic
 
     if out is not None:

@@ -180,8 +180,8 @@ def edit(
         omni edit runs/clip --undo
     """
     from omni.pipeline.queries import parse_points
-    from omni.pipeline.state.edit_log import EditLog
     from omni.tracking.edits.corrections import Edit
+    from omni.tracking.edits.log import EditLog
 
     if undo or redo:
         reject_options(

@@ -5,7 +5,7 @@ Shapes: N points, T times. Positions are (x, y) in original pixels; queries are 
 
 import html
 import io
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal, Self
@@ -30,6 +30,7 @@ __all__ = [
     "QueryOrder",
     "TrackData",
     "cast_array",
+    "check_frames",
     "check_queries",
     "check_times",
     "convert_queries",
@@ -453,6 +454,14 @@ def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> 
             query = f"query {index} {points[index].tolist()} (t, y, x)"
             raise OmniError(f"{query} lies outside the {domain}: {bounds}")
     return points
+
+
+def check_frames(frames: Iterable[float], num_frames: int) -> None:
+    """Raise `OmniError` if a zero-based frame index is outside the video."""
+    last = num_frames - 1
+    for frame in frames:
+        if not 0 <= frame <= last:
+            raise OmniError(f"there is no frame {frame:g}: the video has frames 0 to {last}")
 
 
 def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:

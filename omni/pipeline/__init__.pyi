@@ -1,10 +1,3 @@
-from .inputs.checks import Masks as Masks
-from .inputs.checks import check_frames as check_frames
-from .inputs.checks import check_label as check_label
-from .inputs.checks import prepare_masks as prepare_masks
-from .inputs.clicks import Objects as Objects
-from .inputs.clicks import resolve_masks as resolve_masks
-from .inputs.grid import get_labels as get_labels
 from .loading import as_run as as_run
 from .loading import load as load
 from .loading import protect_inputs as protect_inputs
@@ -18,7 +11,4 @@ from .queries import parse_points as parse_points
 from .queries import require_label as require_label
 from .run import Run as Run
 from .stages.preprocessing import preprocess_video as preprocess_video
-from .state.edit_log import EditLog as EditLog
-from .state.settings import inference_device as inference_device
-from .state.settings import resolve_settings as resolve_settings
 from .state.status import RunStage as RunStage

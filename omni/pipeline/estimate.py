@@ -21,7 +21,6 @@ from omni.field.progress import read_fit_progress
 from omni.field.training.initialization.warm_start import RAYS_FACTOR
 from omni.field.training.sampling import count_rays
 from omni.field.windows import count_shared_frames
-from omni.pipeline.inputs.grid import choose_grid_stride
 from omni.pipeline.run import Run
 from omni.pipeline.state.status import hash_supervision
 from omni.preprocess.cost import Workload, format_bytes
@@ -29,6 +28,7 @@ from omni.runtime.memory import available_memory
 from omni.runtime.progress import Phase, format_duration
 from omni.runtime.threads import count_threads
 from omni.storage.store import Store
+from omni.tracking.grid import choose_grid_stride
 
 __all__ = ["Estimate", "Outputs", "estimate_run"]
 

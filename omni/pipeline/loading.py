@@ -11,16 +11,16 @@ from omni.config import Config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import load_windows
+from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs.video import check_output_frame, default_folder
-from omni.pipeline.protection import ProtectedInputs
+from omni.pipeline.inputs import check_output_frame, default_folder
 from omni.pipeline.run import Run
-from omni.pipeline.state.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
+from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.store import Store
 
 __all__ = [

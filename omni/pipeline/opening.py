@@ -7,9 +7,10 @@ from pathlib import Path
 
 from omni.config import DataConfig
 from omni.errors import OmniError
+from omni.io.protection import ProtectedInputs
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import VideoSource, open_configured_video
-from omni.pipeline.inputs.video import (
+from omni.pipeline.inputs import (
     Inputs,
     check_output_frame,
     default_folder,
@@ -17,16 +18,15 @@ from omni.pipeline.inputs.video import (
     open_source_video,
 )
 from omni.pipeline.loading import load
-from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.run import Run
 from omni.pipeline.stages.fitting import fit
 from omni.pipeline.stages.long_tracks import compute_long_tracks
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.pipeline.state.status import RunStage, Status
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
+from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 
 __all__ = ["locate_run", "is_preprocessed", "open_run", "unpack_run"]
 

@@ -5,20 +5,21 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from omni.config import Config
+from omni.correspondences.imported.calling import TrackerFunction
+from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
 from omni.geometry.tracks import QueryOrder
+from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries, apply_order
-from omni.pipeline.inputs.checks import MaskSource
-from omni.pipeline.inputs.clicks import Objects
 from omni.pipeline.outputs.quality import log_quality, record_quality
 from omni.pipeline.run import Run
 from omni.pipeline.stages.fitting import fit_field
 from omni.pipeline.stages.long_tracks import compute_long_tracks
-from omni.pipeline.stages.matches import Layout, Matches, MatchesOrder, import_matches
+from omni.pipeline.stages.matches import import_matches
 from omni.pipeline.stages.preprocessing import preprocess
 from omni.pipeline.stages.request import Request, Video, open_requested_video
-from omni.pipeline.stages.trackers import Tracker
 from omni.pipeline.stages.tracks import export_tracks, write_previews
 from omni.pipeline.stages.workers import share_workers
+from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.executor import Executor
 from omni.storage.lock import lock_run
@@ -68,7 +69,7 @@ def optimize(
     queries: Queries = None,
     refit: bool = False,
     objects: Objects = (),
-    tracker: Tracker | str | None = None,
+    tracker: TrackerFunction | str | None = None,
     matches_size: tuple[int, int] | None = None,
     matches_order: MatchesOrder | None = None,
     matches_frames: str = "",
@@ -99,7 +100,7 @@ def optimize(
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
-        tracker: Tracker to call for such tracks, on queries that omni chooses: "bootstapir"
+        tracker: TrackerFunction to call for such tracks, on queries that omni chooses: "bootstapir"
             (recommended), "tapir", "cotracker3" (non-commercial), an entry point of
             `omni.trackers`, `module:function`, or `tracker(video, queries) -> (tracks, visible)`.
             It receives (T, H, W, 3) uint8 RGB frames and (N, 3) queries (t, y, x) in their pixels,

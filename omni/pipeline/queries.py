@@ -8,10 +8,10 @@ from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
-from omni.pipeline.inputs.grid import get_labels
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
 from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.grid import get_labels
 
 __all__ = [
     "cover_video",

@@ -19,21 +19,14 @@ from omni.config import Config, TrackSource
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.motion import MotionField
-from omni.geometry.tracks import QueryOrder, check_times, convert_queries
+from omni.geometry.tracks import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
+from omni.io.mask_arrays import MaskSource
+from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs.checks import (
-    MaskSource,
-    check_frames,
-    check_stride,
-)
-from omni.pipeline.inputs.grid import Frames, make_default_queries, select_grid
-from omni.pipeline.inputs.video import open_source_video
-from omni.pipeline.pixel_flow import compute_flows
-from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.state.edit_log import EditLog, check_edits
+from omni.pipeline.inputs import open_source_video
 from omni.pipeline.state.status import LoadedFit, RunState
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
@@ -43,7 +36,10 @@ from omni.storage.report import read_report
 from omni.storage.store import Store
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.explanation import Explanation, explain_track
+from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
+from omni.tracking.pixel_flow import compute_flows
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
@@ -371,7 +367,7 @@ class Run:
             >>> flow, visible = run.flow(0, 20)  # doctest: +SKIP
             >>> run.flow(20, 0).save("backward.flo")  # doctest: +SKIP
         """
-        check_frames([source, target], self.store)
+        check_frames([source, target], self.store.num_frames)
         tracker = self.pixel_predictor(1, exact)
         (flow,) = compute_flows(tracker, self.store.region, source, [target])
         return flow

@@ -19,15 +19,15 @@ from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format
-from omni.pipeline.inputs.clicks import Click
 from omni.pipeline.loading import load
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
-from omni.pipeline.state.edit_log import parse_edit
+from omni.preprocess.objects.clicks import Click
 from omni.storage.layout import RunPaths
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.edits.corrections import compute_review_priority
+from omni.tracking.edits.log import parse_edit
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
 from omni.viewer.selection import ObjectSelector

@@ -3,8 +3,8 @@
 import numpy as np
 
 from omni.errors import OmniError
-from omni.pipeline.inputs.clicks import Click, load_segmenter
 from omni.pipeline.run import Run
+from omni.preprocess.objects.clicks import Click, load_segmenter
 from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.sam2_image import select_object, select_part
 from omni.viewer.frames import DisplayFrames

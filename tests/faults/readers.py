@@ -293,8 +293,8 @@ class ReportReader(Reader):
 
 class EditsReader(Reader):
     def make(self):
-        from omni.pipeline.state.edit_log import EditLog
         from omni.tracking.edits.corrections import Edit
+        from omni.tracking.edits.log import EditLog
 
         query = (0.0, 3.0, 4.0)
         EditLog(self.folder).overwrite([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
@@ -302,7 +302,7 @@ class EditsReader(Reader):
         return [self.path.read_bytes()]
 
     def read(self):
-        from omni.pipeline.state.edit_log import EditLog
+        from omni.tracking.edits.log import EditLog
 
         print(*EditLog(self.folder).history)
 

@@ -35,11 +35,11 @@ from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid
 from omni.field.training.loop import TrainingLoop
 from omni.field.training.update import CapturedUpdate
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.settings import resolve_settings
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pretrained.weights import Weights
 from omni.runtime.device import _warn_about_mps, choose_device
+from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
 from omni.viewer.app import Application
 

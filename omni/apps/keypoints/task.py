@@ -21,21 +21,21 @@ from omni.apps.keypoints.deeplabcut_labels import (
 from omni.apps.keypoints.transfer import KeypointSet
 from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.geometry.tracks import check_frames
 from omni.pipeline import (
     Run,
     as_run,
-    check_frames,
     is_preprocessed,
     load,
     locate_run,
     preprocess_video,
     protect_inputs,
     read_display_frames,
-    resolve_settings,
 )
 from omni.preprocess import find_weights
 from omni.runtime.arguments import validate_arguments
 from omni.storage.layout import RunPaths
+from omni.storage.settings import resolve_settings
 from omni.tracking import Edit
 
 __all__ = ["find_points", "label_frames", "save_points"]
@@ -87,7 +87,7 @@ def find_points(
     run, like = load(folder, video=source), Path(like)
     if frames is not None and not frames:
         raise OmniError("there are no frames to search: give at least one, or None for all")
-    check_frames(frames or (), run.store)
+    check_frames(frames or (), run.store.num_frames)
     extractor = None
     if like.suffix == ".json":
         points = KeypointSet.load(like)

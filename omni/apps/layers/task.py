@@ -33,7 +33,8 @@ from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
 from omni.io.video.source import VideoSource
-from omni.pipeline import Objects, Run, locate_run, protect_inputs, unpack_run
+from omni.pipeline import Run, locate_run, protect_inputs, unpack_run
+from omni.preprocess import Objects
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, make_write_error, report_read_errors, write_atomic
 from omni.runtime.progress import progress_bar, with_progress

@@ -11,23 +11,16 @@ from omni.apps.shared.masks.annotations import read_viewer_masks
 from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.io.images.writing import write_image
+from omni.io.mask_arrays import Masks, prepare_masks
 from omni.io.masks import list_mask_names, write_labels
-from omni.pipeline import (
-    Masks,
-    Objects,
-    Run,
-    check_label,
-    locate_run,
-    prepare_masks,
-    protect_inputs,
-    resolve_masks,
-    unpack_run,
-)
+from omni.pipeline import Run, locate_run, protect_inputs, unpack_run
+from omni.preprocess import Objects, resolve_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking import check_label
 
 __all__ = ["propagate", "propagate_masks"]
 

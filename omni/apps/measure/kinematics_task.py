@@ -20,15 +20,8 @@ from omni.io.images.numbering import format_frame_path
 from omni.io.tracks.queries import read_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
-from omni.pipeline import (
-    Run,
-    locate_run,
-    object_queries,
-    open_run,
-    protect_inputs,
-    resolve_masks,
-    unpack_run,
-)
+from omni.pipeline import Run, locate_run, object_queries, open_run, protect_inputs, unpack_run
+from omni.preprocess import resolve_masks
 from omni.runtime.arguments import validate_arguments
 
 __all__ = ["measure_points"]

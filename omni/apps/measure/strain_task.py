@@ -20,9 +20,10 @@ from omni.apps.measure.drawing import draw_heatmap
 from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
+from omni.geometry.tracks import check_frames
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
-from omni.pipeline import Run, check_frames, locate_run, open_run, protect_inputs, unpack_run
+from omni.pipeline import Run, locate_run, open_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import write_atomic
 from omni.runtime.progress import progress_bar, with_progress
@@ -81,7 +82,7 @@ def measure_strain(
     elif suffix not in (*TABLE_SUFFIXES, ".npz"):
         check_preview_path(out)
     _, source = locate_run(run, video)
-    check_frames([reference], source)
+    check_frames([reference], source.num_frames)
     points = _make_grid(region, source.size, step)
     if len(source) < 2:
         raise OmniError(f"{source.path} has one frame: measuring strain needs at least two")
@@ -157,7 +158,7 @@ def compute_strain_maps(
         OmniError: The points are not such a grid, the frame does not exist, or the video cannot be
             read.
     """
-    check_frames([reference], run.store)
+    check_frames([reference], run.store.num_frames)
     _check_grid(points, run.store.video_size)
     step, processed = float(points[0, 1, 0] - points[0, 0, 0]), run.store.region.contains(points)
     queries = np.insert(points[processed][:, ::-1], 0, reference, axis=1)

@@ -10,11 +10,11 @@ import numpy as np
 
 from omni.apps.paint.difference import extract_edit
 from omni.errors import OmniError
+from omni.geometry.tracks import check_frames
 from omni.io.images.levels import white_level
 from omni.io.images.profiles import SRGB, parse_cicp
 from omni.io.images.reading import read_layer, read_profile
 from omni.io.video.source import VideoSource, check_size
-from omni.pipeline import check_frames
 
 __all__ = ["PaintLayer", "extract_paint_layers", "read_key_frame"]
 
@@ -62,7 +62,7 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
         raise OmniError("no paint image was given: give one for at least one frame")
     numbers, layers = video.timeline.numbers, []
     for t, image in images.items():
-        check_frames([t], video)
+        check_frames([t], video.num_frames)
         _check_image(f"the image for frame {numbers[t]:g}", image, video.size)
     for t, background in enumerate(islice(video.native_frames(), max(images) + 1)):
         if t in images:

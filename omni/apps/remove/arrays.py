@@ -7,7 +7,9 @@ import numpy as np
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame
 from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.shadows import label_shadows
-from omni.pipeline import Masks, Run, check_frames, prepare_masks
+from omni.geometry.tracks import check_frames
+from omni.io.mask_arrays import Masks, prepare_masks
+from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 
 __all__ = ["InpaintedFrame", "add_shadows", "inpaint"]
@@ -42,7 +44,7 @@ def inpaint(
     holes = prepare_masks(masks, run.store, labels=False)
     kept = prepare_masks(others, run.store) if others else None
     indices = range(run.store.num_frames) if frames is None else list(frames)
-    check_frames(indices, run.store)
+    check_frames(indices, run.store.num_frames)
     return Removal(run, holes, kept).render(indices)
 
 

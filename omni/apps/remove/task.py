@@ -10,7 +10,8 @@ from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.annotations import select_objects
 from omni.apps.shared.masks.shadows import label_shadows
 from omni.apps.shared.output import EditOutput, check_output_format
-from omni.pipeline import Objects, Run, locate_run, protect_inputs, unpack_run
+from omni.pipeline import Run, locate_run, protect_inputs, unpack_run
+from omni.preprocess import Objects
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
 

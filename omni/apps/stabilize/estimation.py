@@ -9,8 +9,8 @@ from omni.apps.shared.camera.motion_models import MotionModel
 from omni.apps.shared.camera.shots import select_shot_tracks
 from omni.apps.stabilize.nonrigid import measure_displacements, select_anchors
 from omni.apps.stabilize.transforms import Transforms
-from omni.geometry.tracks import QueryOrder
-from omni.pipeline import Run, check_frames
+from omni.geometry.tracks import QueryOrder, check_frames
+from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 
 __all__ = ["estimate_transforms", "fit_transforms"]
@@ -43,7 +43,7 @@ def estimate_transforms(
     Examples:
         >>> stabilized = estimate_transforms(run).apply_to_tracks(tracks)  # doctest: +SKIP
     """
-    check_frames([frame], run.store)
+    check_frames([frame], run.store.num_frames)
     target = None if query_points is None else run.tracks(query_points, order=order)
     parts = {
         shot: fit_transforms(tracks, reference, model)

@@ -15,22 +15,21 @@ from omni.apps.stabilize.transforms import Transforms
 from omni.errors import OmniError, reject_options
 from omni.geometry.coords import transform_points
 from omni.geometry.timeline import Timeline
+from omni.geometry.tracks import check_frames
 from omni.io.tracks.cornerpin import format_corner_pin
 from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import (
-    Objects,
     Run,
     RunStage,
-    check_frames,
     locate_run,
     object_queries,
     open_run,
     protect_inputs,
     require_label,
-    resolve_masks,
     unpack_run,
 )
+from omni.preprocess import Objects, resolve_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
@@ -108,7 +107,7 @@ def stabilize_video(
     folder, source = locate_run(run, video)
     output = None if is_table else EditOutput(out, source, "warped", codec, crf)
     window = _parse_window(smooth, source.timeline)
-    check_frames([frame or 0], source)
+    check_frames([frame or 0], source.num_frames)
     label_maps = resolve_masks(masks, objects, source, folder, device)
     if label_maps is not None:
         require_label(label_maps.values(), label)

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from omni.cli.doctor.findings import Finding
+from omni.correspondences.imported.calling import call_tracker, describe_tracker, resolve_tracker
 from omni.correspondences.imported.named import NAMED_TRACKERS
 from omni.errors import OmniError
 from omni.evaluation.example import render_example, track_example
@@ -18,7 +19,6 @@ from omni.evaluation.truth import Truth
 from omni.geometry.coords import length, pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.pipeline.stages.trackers import call_tracker, describe_tracker, resolve_tracker
 
 __all__ = ["check_tracker"]
 

@@ -1,5 +1,7 @@
 """The tracks of another tracker, which `omni.correspondences.steps.imported` uses.
 
-`named` loads published models, `adapters` calls them, `verification` compares their tracks with
-optical flow, and `transfer` estimates the motion of a point between them.
+`calling` runs a tracker on omni's queries, `named` loads the published ones, and `adapters` gives
+them omni's conventions. `conversion` reads tracks from a file instead. `verification` compares the
+tracks with optical flow, and `transfer` estimates the motion of a point
+between them.
 """

@@ -25,7 +25,6 @@ from omni.errors import OmniError
 from omni.geometry.tracks import ARRAY_DTYPES, COMPACT_DTYPES, cast_array, check_times
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import check_replaceable, find_format
-from omni.pipeline.inputs.grid import Grid
 from omni.pipeline.run import Run
 from omni.preprocess.cost import format_bytes
 from omni.runtime.files import atomic_path, make_write_error, remove
@@ -37,6 +36,7 @@ from omni.runtime.threads import chunk_slices
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.stage import Stage
+from omni.tracking.grid import Grid
 from omni.tracking.predictor import Block, TrackPredictor
 
 __all__ = ["write_dense"]

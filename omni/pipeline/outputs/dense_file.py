@@ -6,12 +6,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from omni.io.video.source import open_configured_video
-from omni.pipeline.inputs.checks import check_label, check_stride
-from omni.pipeline.inputs.grid import check_every
-from omni.pipeline.inputs.video import default_folder
+from omni.pipeline.inputs import default_folder
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.run import Run
-from omni.pipeline.state.settings import resolve_settings
+from omni.storage.settings import resolve_settings
+from omni.tracking.grid import check_every, check_label, check_stride
 
 __all__ = ["DenseFile", "warn_if_outdated"]
 

@@ -10,25 +10,16 @@ import numpy as np
 
 from omni.config import TrackSource
 from omni.errors import OmniError, reject_options
-from omni.geometry.tracks import QueryOrder, check_times
+from omni.geometry.tracks import QueryOrder, check_frames, check_times
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
+from omni.io.mask_arrays import MaskSource
+from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
-from omni.pipeline.inputs.checks import MaskSource, check_frames, check_stride
-from omni.pipeline.inputs.grid import Frames, select_grid
 from omni.pipeline.loading import as_run, open_preprocessed, protect_inputs
 from omni.pipeline.outputs.dense import write_dense
-from omni.pipeline.outputs.motion_maps import (
-    MapKind,
-    compute_dense_maps,
-    compute_inverse_stmaps,
-    compute_motion_vectors,
-    compute_smart_vectors,
-)
-from omni.pipeline.pixel_flow import compute_flows
-from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
@@ -36,6 +27,15 @@ from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
+from omni.tracking.grid import Frames, check_stride, select_grid
+from omni.tracking.motion_maps import (
+    MapKind,
+    compute_dense_maps,
+    compute_inverse_stmaps,
+    compute_motion_vectors,
+    compute_smart_vectors,
+)
+from omni.tracking.pixel_flow import compute_flows
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = ["convert", "export", "export_flow", "export_maps"]
@@ -259,7 +259,7 @@ def export_maps(
     source: TrackSource | Literal["auto"] = "auto",
     device: str | None = None,
 ) -> list[Path]:
-    """Write one EXR map per frame for compositing; see `omni.pipeline.outputs.motion_maps`.
+    """Write one EXR map per frame for compositing; see `omni.tracking.motion_maps`.
 
     Args:
         run: Open run or run folder.
@@ -299,7 +299,7 @@ def export_maps(
         maps = compute_smart_vectors(opened.predictor, down)
     else:
         frame, region = reference or 0, opened.store.region
-        check_frames([frame], opened.store)
+        check_frames([frame], opened.store.num_frames)
         stride = grid or max(1, round(1 / region.scale))
         points = region.grid_queries(frame, stride)
         with progress_bar("tracking the grid", len(points), unit="tracks") as bar:
@@ -341,7 +341,7 @@ def export_flow(
     protect_inputs(pattern, run)
     opened, pattern = as_run(run), Path(pattern)
     store = opened.store
-    check_frames([reference], store)
+    check_frames([reference], store.num_frames)
     times = check_times(np.arange(store.num_frames) if times is None else times, store.num_frames)
     numbers = store.timeline.at(times).numbers
     paths = [format_frame_path(pattern, number) for number in numbers]

@@ -14,13 +14,13 @@ from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries
 from omni.pipeline.run import Run
-from omni.pipeline.state.settings import apply_thread_limit
 from omni.runtime.files import remove
 from omni.runtime.hashing import digest, digest_files
 from omni.runtime.progress import progress_bar
 from omni.runtime.provenance import code_revision
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
+from omni.storage.settings import apply_thread_limit
 from omni.storage.store import Store
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 

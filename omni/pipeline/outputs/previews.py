@@ -15,8 +15,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs.grid import choose_grid_stride
-from omni.pipeline.inputs.video import open_source_video
+from omni.pipeline.inputs import open_source_video
 from omni.pipeline.loading import as_run, protect_inputs
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.outputs.long_track_cover import cover_with_long_tracks
@@ -30,6 +29,7 @@ from omni.runtime.threads import count_threads, raise_if_canceled, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.tracking.edits.explanation import Explanation, explain_track
+from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
 from omni.viz.key_frames import draw_key_frames
 from omni.viz.summaries import Summaries

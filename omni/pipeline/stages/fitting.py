@@ -23,15 +23,12 @@ from omni.field.training.held_out import read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
 from omni.io.tracks.api import Tracks
-from omni.pipeline.inputs.checks import keep_preprocessing_settings
 from omni.pipeline.loading import FIXED_SETTINGS_REASON, open_preprocessed
 from omni.pipeline.run import Run
 from omni.pipeline.stages.long_tracks import compute_long_tracks
 from omni.pipeline.stages.preprocessing import finish_preprocessing
 from omni.pipeline.stages.workers import run_windows, share_workers
-from omni.pipeline.state.edit_log import EditLog
 from omni.pipeline.state.long_tracks import LongTrackFiles
-from omni.pipeline.state.settings import resolve_settings
 from omni.pipeline.state.status import hash_supervision
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.executor import Executor
@@ -39,9 +36,11 @@ from omni.runtime.files import make_folder, remove, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
+from omni.storage.settings import keep_preprocessing_settings, resolve_settings
 from omni.storage.store import Store
 from omni.storage.window import select_window
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.log import EditLog
 from omni.viz.summaries import Summaries
 
 __all__ = ["Fit", "fit", "fit_field"]

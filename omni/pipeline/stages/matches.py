@@ -4,115 +4,58 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 """
 
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Literal
 
 import numpy as np
 import torch
 
-from omni.correspondences.imported.verification import (
-    Verdict,
-    align_frames,
-    count_contradictions,
-    estimate_scale,
-    verify_tracks,
-)
-from omni.errors import OmniError, reject_options
-from omni.geometry.coords import inside, length
-from omni.geometry.subsampling import evenly_spaced_indices
-from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import ARRAY_DTYPES
-from omni.io.tracks.api import Tracks
-from omni.io.tracks.reading import first_visible_queries, read_track_arrays
-from omni.io.video.selection import parse_frame_range
-from omni.io.video.source import VideoSource
-from omni.pipeline.loading import open_locked, open_preprocessed
-from omni.pipeline.protection import ProtectedInputs, record_inputs
-from omni.pipeline.run import Run
-from omni.pipeline.stages.trackers import (
-    Tracker,
+from omni.correspondences.imported.calling import (
+    TrackerFunction,
     describe_tracker,
     discard_batches,
     hash_tracker_inputs,
     resolve_tracker,
     run_tracker,
 )
-from omni.runtime.archives import require_arrays
+from omni.correspondences.imported.conversion import (
+    Layout,
+    Matches,
+    check_against_flow,
+    is_given,
+    read_matches,
+    require_agreement,
+)
+from omni.correspondences.imported.verification import (
+    verify_tracks,
+)
+from omni.errors import OmniError, reject_options
+from omni.io.protection import ProtectedInputs, record_inputs
+from omni.io.tracks.api import Tracks
+from omni.io.video.source import VideoSource
+from omni.pipeline.loading import open_locked, open_preprocessed
+from omni.pipeline.run import Run
 from omni.runtime.files import remove
 from omni.runtime.hashing import digest, digest_files
 from omni.storage.report import record_stage, reset_timing
 from omni.storage.store import Store
 
-__all__ = ["Layout", "Matches", "MatchesOrder", "check_matches", "import_matches"]
+__all__ = ["check_matches", "import_matches"]
 
 log = logging.getLogger(__name__)
 
-Matches = Tracks | Path | str | None
-"""Tracks, a file of tracks, "none" to drop those of a run, or None to keep them."""
-
-MatchesOrder = Literal["ntxy", "ntyx", "tnxy", "tnyx"]
-"""Order of the axes of points (n) and frames (t), and of the coordinates."""
-
-COMMON_SIZES = (256, 256), (384, 512), (512, 512)
-"""Frame sizes (H, W) at which trained trackers run."""
-
-MAX_OUTSIDE_FRACTION = 0.1
-"""Fraction of the tracks that may be visible only outside the frame."""
-
-MIN_AGREEING_FRACTION = 0.5
-"""Fraction of the compared tracks that must agree with confident flow."""
-
-MIN_CONTRADICTED_TRACKS = 5
-"""Number of contradicted tracks that are needed to tell that a conversion is missing."""
-
-SCALE_TOLERANCE = 0.05
-"""Relative difference from the motion of confident flow, beyond the noise, that is accepted."""
-
-MIN_VISIBLE_FRACTION = 0.3
-"""Visible fraction of the positions inside the frame below which the flags may be inverted."""
-
-MAX_TRACKS = 2**16
-"""Number of tracks to which larger files, such as dense ones, are thinned."""
-
-MAX_SAMPLED_TRACKS = 1000
-"""Number of tracks on which conversions are tried."""
-
-_INVERSION_ADVICE = "if its flags are inverted, save them as `occluded` in place of `visible`"
-
-
-@dataclass(frozen=True)
-class Layout:
-    """How to read imported tracks.
-
-    Attributes:
-        size: (H, W) of the frames that the positions refer to. Defaults to the size that the tracks
-            state, or else to the video's.
-        order: Order of the axes. Defaults to `ntxy`.
-        frames: Source frame numbers as FIRST-LAST or FIRST-LASTxSTEP. Defaults to those that the
-            tracks state, or else to the processed frames.
-    """
-
-    size: tuple[int, int] | None = None
-    order: MatchesOrder | None = None
-    frames: str = ""
-
-    def __str__(self) -> str:
-        """Format the command-line options."""
-        values = {**vars(self), "size": " ".join(map(str, self.size or ()))}
-        return " ".join(f"--matches-{name} {value}" for name, value in values.items() if value)
-
 
 def check_matches(
-    matches: Matches, tracker: Tracker | str | None, layout: Layout, video: VideoSource | None
+    matches: Matches,
+    tracker: TrackerFunction | str | None,
+    layout: Layout,
+    video: VideoSource | None,
 ) -> None:
     """Make the checks of `import_matches` that need no preprocessing, and raise its errors."""
-    if _is_given(matches):
+    if is_given(matches):
         reject_options("--matches already gives the tracks", tracker=tracker)
         if video is not None:
-            _read_matches(matches, layout, video.timeline, video.size)
+            read_matches(matches, layout, video.timeline, video.size)
     else:
         options = {f"matches_{name}": value for name, value in vars(layout).items()}
         reject_options("no tracks are given with --matches", **options)
@@ -123,7 +66,7 @@ def check_matches(
 def import_matches(
     run: Run | Path | str,
     matches: Matches = None,
-    tracker: Tracker | str | None = None,
+    tracker: TrackerFunction | str | None = None,
     layout: Layout | None = None,
     video: VideoSource | None = None,
 ) -> None:
@@ -132,7 +75,7 @@ def import_matches(
     Args:
         run: Open run or run folder.
         matches: Tracks to import; see `Matches`.
-        tracker: Tracker to call instead, unless the run has the tracks of its `cache_key`.
+        tracker: TrackerFunction to call instead, unless the run has the tracks of its `cache_key`.
         layout: How to read `matches`.
         video: Source video, whose frames the tracker receives.
 
@@ -143,13 +86,10 @@ def import_matches(
     with open_locked(run, open_preprocessed) as opened:
         store, path, layout = opened.store, opened.paths.matches, layout or Layout()
         tracks, key = None, ""
-        if _is_given(matches):
+        if is_given(matches):
             ProtectedInputs(matches).check_folders([opened.folder], [path.name])
-            tracks = _read_matches(matches, layout, store.timeline, store.video_size)
-            with _suspect_inversion(_describe(matches), tracks):
-                _check_conversions(matches, layout, tracks, store)
-                advice = "check --matches-size, --matches-order and --matches-frames"
-                _require_agreement(verify_tracks(tracks, store), _describe(matches), advice)
+            tracks = read_matches(matches, layout, store.timeline, store.video_size)
+            check_against_flow(matches, layout, tracks, store)
             record_inputs(opened.folder, {"matches": matches})
         elif tracker is not None:
             function = resolve_tracker(tracker, opened.device)
@@ -175,11 +115,11 @@ def import_matches(
             discard_batches(store)
 
 
-def _run_checked_tracker(tracker: Tracker, run: Run, video: VideoSource | None) -> Tracks:
+def _run_checked_tracker(tracker: TrackerFunction, run: Run, video: VideoSource | None) -> Tracks:
     tracks = run_tracker(tracker, run.store, run.config, run.device, video)
     try:
         advice = "check its coordinates, or leave out --tracker"
-        _require_agreement(verify_tracks(tracks, run.store), describe_tracker(tracker), advice)
+        require_agreement(verify_tracks(tracks, run.store), describe_tracker(tracker), advice)
     except OmniError:
         discard_batches(run.store)  # a repaired tracker must be called again
         raise
@@ -205,228 +145,3 @@ def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:
         )
     counts = {name: getattr(verdict, name) for name in ("total", "used", "compared", "agreeing")}
     return counts | {"noise_px": verdict.noise, "covered_frames": store.num_frames - len(missing)}
-
-
-def _is_given(matches: Matches) -> bool:
-    return isinstance(matches, Tracks) or (matches is not None and str(matches) != "none")
-
-
-def _describe(matches: Matches) -> str:
-    return "matches" if isinstance(matches, Tracks) else str(matches)
-
-
-def _read_matches(
-    matches: Matches, layout: Layout, timeline: Timeline, size: tuple[int, int]
-) -> Tracks:
-    """Read tracks for a video of `size` (H, W), and refuse those that cannot belong to it."""
-    name, data = _describe(matches), _read_arrays(matches)
-    tracks = _convert(name, data, layout, timeline, size)
-    if not np.isin(timeline.numbers, tracks.timeline.numbers).sum() > 1:
-        raise OmniError(
-            f"{name} has tracks of the frames {tracks.timeline.describe()}, but the frames "
-            f"{timeline.describe()} are processed: change --frames, "
-            "or renumber the tracks with --matches-frames FIRST-LAST"
-        )
-    visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
-    if not visible.any():
-        raise OmniError(f"{name} has no visible position: {_INVERSION_ADVICE}")
-    if "query_points" in data and not (layout.order or layout.size):
-        at_query = length(tracks.tracks - tracks.query_points[:, None, :0:-1]) < 1
-        at_query &= tracks.timeline.times == tracks.query_points[:, :1]
-        if 2 * visible[at_query].sum() < at_query.sum():
-            raise OmniError(
-                f"most tracks in {name} are hidden at their queries: {_INVERSION_ADVICE}"
-            )
-    if np.quantile(np.abs(tracks.tracks[visible]), 0.9) <= 1:
-        raise OmniError(
-            f"the positions in {name} are normalized, not in pixels: if they range from 0 to 1, "
-            "add --matches-size 1 1"
-        )
-    if (outside := _measure_outside(tracks)) > MAX_OUTSIDE_FRACTION:
-        fitting = [
-            str(other)
-            for other in _list_geometries(layout, size)
-            if _measure_outside(_convert(name, data, other, timeline, size)) <= MAX_OUTSIDE_FRACTION
-        ]
-        with _suspect_inversion(name, tracks):
-            raise OmniError(
-                f"{outside:.0%} of the tracks in {name} lie outside the video's "
-                f"{size[1]}x{size[0]} pixels: give the size of the frames that the tracker saw "
-                "with --matches-size HEIGHT WIDTH, or positions (y, x) with --matches-order ntyx"
-                + (f" (they fit with {fitting[0]})" if fitting else "")
-            )
-    return tracks
-
-
-@contextmanager
-def _suspect_inversion(name: str, tracks: Tracks) -> Iterator[None]:
-    """Name inverted flags as a likely cause of a refusal if few positions in view are visible."""
-    try:
-        yield
-    except OmniError as error:
-        # TAP-Vid and others write (0, 0) for occluded points.
-        flags = tracks.visible[inside(tracks.tracks, tracks.size) & tracks.tracks.any(-1)]
-        if flags.sum() >= MIN_VISIBLE_FRACTION * len(flags):
-            raise
-        raise OmniError(
-            f"{name} marks {1 - flags.mean():.0%} of its positions inside the frame as hidden: "
-            f"{_INVERSION_ADVICE}. If they are right, {error}"
-        ) from None
-
-
-def _read_arrays(matches: Matches) -> dict[str, np.ndarray]:
-    data = matches.to_arrays() if isinstance(matches, Tracks) else read_track_arrays(str(matches))
-    require_arrays(_describe(matches), data, ("tracks", "visible"))
-    if data["tracks"].shape != (*data["visible"].shape, 2) or data["visible"].ndim != 2:
-        raise OmniError(
-            f"{_describe(matches)}: tracks must be (N, T, 2) and their visibility (N, T), not "
-            f"{data['tracks'].shape} and {data['visible'].shape}"
-        )
-    if not data["visible"].size:
-        raise OmniError(f"{_describe(matches)} holds no tracks: leave out --matches")
-    return data
-
-
-def _convert(
-    name: str,
-    data: dict[str, np.ndarray],
-    layout: Layout,
-    timeline: Timeline,
-    size: tuple[int, int],
-    limit: int = MAX_TRACKS,
-) -> Tracks:
-    """Convert up to `limit` of the tracks in `data` to original pixels and source frame numbers."""
-    order = layout.order or "ntxy"
-    arrays = {key: data[key] for key in ARRAY_DTYPES if key in data}
-    if order.startswith("tn"):
-        arrays = {key: v.swapaxes(0, 1) if v.ndim > 1 else v for key, v in arrays.items()}
-    if order.endswith("yx"):
-        arrays["tracks"] = arrays["tracks"][..., ::-1]
-    count, num_frames = arrays["visible"].shape
-    if layout.order or layout.size or np.shape(data.get("query_points", ())) != (count, 3):
-        arrays["query_points"] = first_visible_queries(arrays["tracks"], arrays["visible"])
-    arrays["size"] = np.asarray(layout.size or data.get("size", size))
-    tracks = Tracks.from_arrays(name, data | arrays)
-    tracks = tracks.subset(evenly_spaced_indices(count, limit)).resized(size)
-    if layout.frames:
-        numbers = parse_frame_range(layout.frames, reversible=True)
-        if len(numbers) != num_frames:
-            raise OmniError(
-                f"--matches-frames {layout.frames} has {len(numbers)} frames, but {name} has "
-                f"tracks over {num_frames}: give one frame number for each"
-            )
-        return replace(
-            tracks, timeline=replace(Timeline.uniform(num_frames), numbers=np.array(numbers, float))
-        )
-    if "frame_numbers" in data:
-        return tracks
-    if num_frames != len(timeline.numbers):
-        advice = "run the tracker on the same frames, or give its frames with --matches-frames"
-        if count == len(timeline.numbers):
-            advice = f"if its first axis is time, add --matches-order {order[1::-1]}{order[2:]}"
-        raise OmniError(
-            f"{name} has {count} tracks over {num_frames} frames, but {len(timeline.numbers)} "
-            f"frames are processed: {advice}"
-        )
-    return replace(tracks, timeline=timeline)
-
-
-def _measure_outside(tracks: Tracks) -> float:
-    """Return the fraction of the visible tracks that are never visible inside the frame."""
-    visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
-    within = visible & inside(tracks.tracks, tracks.size)
-    return float(1 - within.any(1).sum() / max(1, visible.any(1).sum()))
-
-
-def _list_geometries(layout: Layout, size: tuple[int, int]) -> Iterator[Layout]:
-    """Yield the layouts with other common sizes, with or without swapped coordinates."""
-    order = layout.order or "ntxy"
-    swapped: MatchesOrder = order[:2] + order[:1:-1]  # type: ignore[assignment]
-    multiples = [(round(size[0] * k), round(size[1] * k)) for k in (1, 0.5, 2)]
-    yield replace(layout, order=swapped)
-    for other in filter(min, [*COMMON_SIZES, *multiples]):
-        yield replace(layout, size=other)
-        yield replace(layout, size=other, order=swapped)
-
-
-def _list_timings(layout: Layout, tracks: Tracks) -> Iterator[Layout]:
-    """Yield the layouts in which time is shifted, reversed, scaled or on the other axis."""
-    numbers, order = tracks.timeline.numbers.astype(int), layout.order or "ntxy"
-    first, step, count = int(numbers[0]), int(np.median(np.diff(numbers))), len(numbers)
-    ranges = [(first + shift * step, step) for shift in (-1, 1, -2, 2)]
-    for start, stride in [*ranges, (int(numbers[-1]), -step), (first, 2 * step), (0, 1)]:
-        text = f"{start}-{start + (count - 1) * stride}" + f"x{abs(stride)}" * (abs(stride) > 1)
-        if stride:
-            yield replace(layout, frames=text)
-    if len(tracks.tracks) == count:
-        yield replace(layout, order=order[1::-1] + order[2:])  # type: ignore[arg-type]
-
-
-def _check_conversions(matches: Matches, layout: Layout, tracks: Tracks, store: Store) -> None:
-    """Raise `OmniError` if another layout removes most of the contradictions with optical flow."""
-    name, data, size = _describe(matches), _read_arrays(matches), store.video_size
-    stated = np.asarray(layout.size or data.get("size", size)).ravel()
-
-    def count(other: Layout) -> tuple[int, int, int]:
-        converted = _convert(name, data, other, store.timeline, size, MAX_SAMPLED_TRACKS)
-        if _measure_outside(converted) > MAX_OUTSIDE_FRACTION and other != layout:
-            return 0, 0, 0
-        scale = (stated / (other.size or stated))[::-1]
-        return count_contradictions(align_frames(converted, store.timeline), store, scale)
-
-    agreeing, contradicted, num_tracks = count(layout)
-    others = [*_list_geometries(layout, size), *_list_timings(layout, tracks)]
-    best, lowest = None, contradicted / max(1, agreeing + contradicted) / 3
-    for other in others if num_tracks >= MIN_CONTRADICTED_TRACKS else ():
-        right, wrong, _ = count(other)
-        if right > agreeing / 4 and (rate := (wrong + 1) / (right + wrong)) < lowest:
-            best, lowest = other, rate
-    scaled = _estimate_size(name, data, layout, store)
-    if best is not None:
-        # Where the motion accelerates, a shift in time resembles another scale.
-        ambiguous = scaled is not None and best.frames != layout.frames
-        raise OmniError(
-            f"the tracks in {name} have another scale, axis order or time than the video: "
-            f"confident optical flow contradicts {contradicted / (agreeing + contradicted):.0%} of "
-            f"their motion, but {lowest:.0%} after a conversion. Add {best}"
-            + f", or about {scaled} if the tracker saw resized frames"
-            * ambiguous
-        )
-    if scaled is not None:
-        raise OmniError(
-            f"the tracks in {name} have another scale than the video: they move as confident "
-            f"optical flow does with {scaled}. Add this, or the exact size that the tracker saw"
-        )
-
-
-def _estimate_size(
-    name: str, data: dict[str, np.ndarray], layout: Layout, store: Store
-) -> Layout | None:
-    """Return a layout with another frame size if only that makes the tracks move as flow does."""
-    size = store.video_size
-    stated, other = np.asarray(layout.size or data.get("size", size)).ravel(), layout
-    # Misplaced tracks are compared with the flow of other pixels, so the estimate is repeated.
-    for _ in range(4):
-        tracks = _convert(name, data, other, store.timeline, size, MAX_SAMPLED_TRACKS)
-        factors, errors = estimate_scale(align_frames(tracks, store.timeline), store)
-        if (np.abs(factors - 1) < SCALE_TOLERANCE + 3 * errors).all():
-            fits = other != layout and _measure_outside(tracks) <= MAX_OUTSIDE_FRACTION
-            return other if fits else None
-        height, width = np.rint(factors[::-1] * (other.size or stated)).astype(int).tolist()
-        if factors.min() < 0.2 or not 0 < min(height, width) <= max(height, width) < 1 << 16:
-            break
-        other = replace(layout, size=(height, width))
-    return None
-
-
-def _require_agreement(verdict: Verdict, name: str, advice: str) -> None:
-    if verdict.agreeing < MIN_AGREEING_FRACTION * verdict.compared:
-        noise = f" (their noise is about {verdict.noise:g} px)" if verdict.noise else ""
-        raise OmniError(
-            f"only {verdict.agreeing} of {verdict.compared} compared tracks of {name} agree with "
-            f"confident optical flow{noise}: {advice}"
-        )
-    if not verdict.used:
-        raise OmniError(
-            f"no track of {name} is visible in two frames of the processed region: {advice}"
-        )

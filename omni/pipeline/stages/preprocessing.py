@@ -12,23 +12,23 @@ import numpy as np
 
 from omni.config import Config
 from omni.errors import OmniError, reject_options
+from omni.io.protection import record_inputs
 from omni.pipeline.estimate import Outputs, estimate_run
-from omni.pipeline.inputs.clicks import Objects, cache_clicked_masks
-from omni.pipeline.inputs.grid import make_default_queries
-from omni.pipeline.inputs.video import Inputs, open_inputs
+from omni.pipeline.inputs import Inputs, open_inputs
 from omni.pipeline.loading import FIXED_SETTINGS_REASON, create_run, open_locked
 from omni.pipeline.outputs.flow_tracks import write_preliminary_tracks
-from omni.pipeline.protection import record_inputs
 from omni.pipeline.run import Run
-from omni.pipeline.state.settings import resolve_settings
 from omni.preprocess.cost import Workload
+from omni.preprocess.objects.clicks import Objects, cache_clicked_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.executor import Executor
 from omni.runtime.files import remove
 from omni.runtime.progress import show_run_progress
 from omni.storage.lock import lock_run
 from omni.storage.report import record_estimate, record_stage
+from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
+from omni.tracking.grid import make_default_queries
 
 __all__ = ["finish_preprocessing", "preprocess", "preprocess_video"]
 

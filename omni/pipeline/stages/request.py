@@ -9,19 +9,20 @@ from typing import TypeAlias
 import torch
 
 from omni.config import Config
+from omni.correspondences.imported.calling import TrackerFunction
+from omni.correspondences.imported.conversion import Layout, Matches
+from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries
+from omni.io.video.arrays import VideoData
 from omni.pipeline.estimate import Outputs
-from omni.pipeline.inputs.arrays import VideoData, locate_video
-from omni.pipeline.inputs.checks import MaskSource
-from omni.pipeline.inputs.clicks import Objects
-from omni.pipeline.inputs.video import Inputs, open_inputs
+from omni.pipeline.inputs import Inputs, locate_video, open_inputs
 from omni.pipeline.loading import create_run
 from omni.pipeline.run import Run
-from omni.pipeline.stages.matches import Layout, Matches, check_matches
-from omni.pipeline.stages.trackers import Tracker
-from omni.pipeline.state.settings import resolve_settings
+from omni.pipeline.stages.matches import check_matches
+from omni.preprocess.objects.clicks import Objects
 from omni.runtime.device import has_unusable_gpu
 from omni.runtime.executor import Executor
+from omni.storage.settings import resolve_settings
 
 __all__ = ["Request", "Video", "open_requested_video"]
 
@@ -50,7 +51,7 @@ class Request:
     fit: bool
     refit: bool = False
     matches: Matches = None
-    tracker: Tracker | str | None = None
+    tracker: TrackerFunction | str | None = None
     layout: Layout = Layout()
 
     @property

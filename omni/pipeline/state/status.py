@@ -22,13 +22,13 @@ from omni.field.motion import MotionField
 from omni.field.progress import fit_key, has_same_frames, load_windows, read_fit_progress
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
-from omni.pipeline.state.edit_log import EditLog
 from omni.pipeline.state.long_tracks import LongTrackFiles
 from omni.runtime.files import write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.log import EditLog
 
 __all__ = ["LoadedFit", "RunStage", "RunState", "Status", "get_source_record", "hash_supervision"]
 

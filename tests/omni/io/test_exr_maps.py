@@ -11,7 +11,7 @@ from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.exr_maps import write_maps
 from omni.io.tracks.api import Tracks
-from omni.pipeline.outputs.motion_maps import compute_dense_maps
+from omni.tracking.motion_maps import compute_dense_maps
 
 
 @pytest.mark.parametrize("size, stride", [((100, 150), 16), ((101, 157), 7), ((96, 128), 16)])

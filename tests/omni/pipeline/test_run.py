@@ -215,10 +215,10 @@ def optimized(clip, tmp_path_factory):
     """Return a finished run, and counts of the loading and locking calls that it made."""
     calls = {group: Counter() for group in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
-        count_calls(patch, omni.pipeline.state.settings, "load_config", calls["run"])
+        count_calls(patch, omni.storage.settings, "load_config", calls["run"])
         count_calls(patch, omni.pipeline.state.status, "load_windows", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
-        count_calls(patch, omni.pipeline.inputs.video, "load_config", calls["stages"])
+        count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
         opened = omni.optimize(
             clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY_SETTINGS
         )

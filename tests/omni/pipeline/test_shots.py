@@ -4,8 +4,8 @@ import numpy as np
 
 from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs.grid import MIN_SHOT_FRAMES
 from omni.pipeline.optimize import track
+from omni.tracking.grid import MIN_SHOT_FRAMES
 from scripts.synthetic.clip import make_clip
 
 SETTINGS = "data.resolution=0 threads=1 flow.workers=1 flow.max_gap=1 output.grid=8"

@@ -21,8 +21,8 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.edit_log import EditLog
 from omni.storage.store import Store
+from omni.tracking.edits.log import EditLog
 from omni.viewer import server
 from omni.viewer.app import Application
 from omni.viewer.frames import DisplayFrames

@@ -16,7 +16,7 @@ from PIL import Image
 import omni
 from omni.io.video.writing import write_video
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.edit_log import EditLog
+from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,6 @@ from simulated.devices import simulated
 
 from omni import OmniError
 from omni.config import load_config
-from omni.pipeline.inputs.checks import keep_preprocessing_settings
 from omni.preprocess.objects.discovery import discover_objects
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.segmenter import Segmenter
@@ -19,6 +18,7 @@ from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.runtime.threads import torch_threads
+from omni.storage.settings import keep_preprocessing_settings
 from omni.storage.stage import Stage
 
 SETTINGS = """

@@ -13,17 +13,10 @@ from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
 from omni.io.video.source import VideoSource
-from omni.pipeline import (
-    EditLog,
-    Objects,
-    Run,
-    RunStage,
-    get_labels,
-    open_run,
-    require_label,
-    resolve_masks,
-)
+from omni.pipeline import Run, RunStage, open_run, require_label
+from omni.preprocess import Objects, resolve_masks
 from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking import EditLog, get_labels
 
 __all__ = ["list_viewer_images", "open_labeled_run", "read_viewer_masks", "select_objects"]
 

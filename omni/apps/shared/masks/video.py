@@ -13,14 +13,7 @@ from omni.correspondences import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import resize_frame
 from omni.io.video.source import VideoSource
-from omni.pipeline import (
-    Run,
-    RunStage,
-    inference_device,
-    is_preprocessed,
-    open_run,
-    resolve_settings,
-)
+from omni.pipeline import Run, RunStage, is_preprocessed, open_run
 from omni.preprocess import Sam2, Segmenter, optional_weights, published_name
 from omni.runtime.archives import load_cached_arrays, save_cached_arrays
 from omni.runtime.device import choose_device
@@ -30,6 +23,7 @@ from omni.runtime.progress import progress_bar
 from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
 from omni.storage.layout import RunPaths
+from omni.storage.settings import inference_device, resolve_settings
 
 __all__ = ["compute_logits", "load_logits", "make_flow_propagator", "propagate_labels"]
 

@@ -14,11 +14,12 @@ from PIL import Image
 
 import omni
 from omni.cli import main
+from omni.correspondences.imported import calling
+from omni.correspondences.imported.conversion import Layout
 from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers
 from omni.pipeline.loading import open_preprocessed
-from omni.pipeline.stages import trackers
-from omni.pipeline.stages.matches import Layout, import_matches
+from omni.pipeline.stages.matches import import_matches
 from omni.pipeline.stages.preprocessing import preprocess_video
 
 NUM_FRAMES, RADIUS = 10, 4
@@ -209,7 +210,7 @@ def test_a_tracks_object_is_imported_at_its_own_size(run, save):
 
 
 def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypatch):
-    monkeypatch.setattr(trackers, "MAX_BATCH_QUERIES", 100)
+    monkeypatch.setattr(calling, "MAX_BATCH_QUERIES", 100)
     calls = []
 
     def tracker(video, queries):
@@ -248,8 +249,8 @@ def test_the_tracks_of_another_model_are_never_reused(run):
 
 
 def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
-    monkeypatch.setattr(trackers, "MAX_SPAN_FRAMES", 5)
-    monkeypatch.setattr(trackers, "OVERLAP_FRACTION", 0.4)
+    monkeypatch.setattr(calling, "MAX_SPAN_FRAMES", 5)
+    monkeypatch.setattr(calling, "OVERLAP_FRACTION", 0.4)
     frames, spans = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -271,7 +272,7 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
     ],
 )
 def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expected):
-    monkeypatch.setattr(trackers, "MIN_SPAN_FRAMES", 5)
+    monkeypatch.setattr(calling, "MIN_SPAN_FRAMES", 5)
     frames, calls = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -321,7 +322,7 @@ def test_trackers_are_found_by_module_or_entry_point(tmp_path, monkeypatch):
     (info := tmp_path / "mine-1.dist-info").mkdir()
     (info / "METADATA").write_text("Name: mine\nVersion: 1\n")
     (info / "entry_points.txt").write_text("[omni.trackers]\nmine = my_tracker:track\n")
-    resolve = partial(trackers.resolve_tracker, device=torch.device("cpu"))
+    resolve = partial(calling.resolve_tracker, device=torch.device("cpu"))
     assert resolve("my_tracker:track") is resolve("mine")
     with pytest.raises(OmniError, match="give bootstapir, tapir, cotracker3, mine or module"):
         resolve("cotracker3_online")

@@ -7,9 +7,9 @@ from PIL import Image
 from omni.config import Config
 from omni.errors import OmniError
 from omni.io.masks import load_masks
+from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
-from omni.pipeline.inputs.arrays import convert_frames
-from omni.pipeline.inputs.video import open_inputs
+from omni.pipeline.inputs import open_inputs
 
 
 def write_images(folder, stems):

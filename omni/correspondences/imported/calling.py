@@ -37,7 +37,7 @@ from omni.storage.store import Store
 from omni.storage.window import select_window
 
 __all__ = [
-    "Tracker",
+    "TrackerFunction",
     "call_tracker",
     "describe_tracker",
     "discard_batches",
@@ -48,7 +48,7 @@ __all__ = [
 
 log = logging.getLogger(__name__)
 
-Tracker = Callable[[np.ndarray, np.ndarray], Any]
+TrackerFunction = Callable[[np.ndarray, np.ndarray], Any]
 """A function `tracker(video, queries) -> (tracks, visible)`.
 
 `video` is (T, H, W, 3) uint8 RGB, and `queries` are (N, 3) float32 (t, y, x) in its frames and
@@ -93,7 +93,7 @@ _CONTRACT = (
 )
 
 
-def resolve_tracker(tracker: Tracker | str, device: torch.device) -> Tracker:
+def resolve_tracker(tracker: TrackerFunction | str, device: torch.device) -> TrackerFunction:
     """Return a callable, a named tracker, an entry point of `omni.trackers`, or `module:function`.
 
     Modules are also searched in the working directory. Only a named tracker uses `device`.
@@ -123,13 +123,13 @@ def resolve_tracker(tracker: Tracker | str, device: torch.device) -> Tracker:
     return found
 
 
-def describe_tracker(tracker: Tracker) -> str:
+def describe_tracker(tracker: TrackerFunction) -> str:
     """Name a tracker for messages."""
     function = tracker.func if isinstance(tracker, partial) else tracker
     return f"the tracker {getattr(function, '__name__', type(function).__name__)}"
 
 
-def hash_tracker_inputs(tracker: Tracker, store: Store, config: Config) -> str:
+def hash_tracker_inputs(tracker: TrackerFunction, store: Store, config: Config) -> str:
     """Hash what determines the result of `run_tracker`.
 
     Nothing that can be inspected identifies a model, whose weights may be in any file or variable.
@@ -142,7 +142,7 @@ def hash_tracker_inputs(tracker: Tracker, store: Store, config: Config) -> str:
 
 
 def run_tracker(
-    tracker: Tracker,
+    tracker: TrackerFunction,
     store: Store,
     config: Config,
     device: torch.device,
@@ -191,7 +191,7 @@ def run_tracker(
 
 
 def _track_spans(
-    tracker: Tracker,
+    tracker: TrackerFunction,
     store: Store,
     config: Config,
     video: VideoSource | None,
@@ -262,7 +262,7 @@ def _read_frames(
     return np.stack([resize_frame(region.crop(frame), region.size) for frame in selected])
 
 
-def call_tracker(tracker: Tracker, video: np.ndarray, queries: np.ndarray) -> np.ndarray:
+def call_tracker(tracker: TrackerFunction, video: np.ndarray, queries: np.ndarray) -> np.ndarray:
     """Call a tracker and check its result; return one array (N, T, 3) of x, y and visibility.
 
     Raises:

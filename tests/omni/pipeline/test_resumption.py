@@ -18,14 +18,14 @@ import omni
 from omni.cli import main
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
+from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs.arrays import convert_frames
 from omni.pipeline.opening import locate_run, open_run
 from omni.pipeline.run import Run
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.settings import resolve_settings
 from omni.pipeline.state.status import RunStage
+from omni.storage.settings import resolve_settings
 
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none threads=1 flow.workers=1 optim.steps=3 "

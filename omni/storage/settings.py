@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Sequence
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from omni.config import Config, load_config, preset_for
@@ -10,7 +11,12 @@ from omni.runtime.device import choose_device
 from omni.runtime.threads import set_torch_threads
 from omni.storage.layout import RunPaths
 
-__all__ = ["apply_thread_limit", "inference_device", "resolve_settings"]
+__all__ = [
+    "apply_thread_limit",
+    "inference_device",
+    "keep_preprocessing_settings",
+    "resolve_settings",
+]
 
 log = logging.getLogger(__name__)
 
@@ -57,3 +63,35 @@ def resolve_settings(
     if config is None:
         config = str(saved_path) if saved_path.is_file() else preset_for(overrides)
     return load_config(config, overrides)
+
+
+def keep_preprocessing_settings(
+    requested: Config, stored: Config, overrides: Sequence[str]
+) -> Config:
+    """Return the `requested` settings of a fit with the run's `stored` preprocessing settings.
+
+    Raises:
+        OmniError: An override or a non-default value asks for different preprocessing.
+    """
+    # The fit also reads cycle_threshold, and the number of workers does not affect the flow.
+    flow = replace(
+        stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
+    )
+    merged = replace(
+        requested,
+        data=stored.data,
+        flow=flow,
+        descriptors=stored.descriptors,
+        objects=stored.objects,
+    )
+    explicit = {text.partition("=")[0].strip() for text in overrides}
+    wanted, actual, defaults = asdict(requested), asdict(merged), asdict(Config())
+    for section in ("data", "flow", "descriptors", "objects"):
+        for name, value in wanted[section].items():
+            key, used = f"{section}.{name}", actual[section][name]
+            if value != used and (key in explicit or value != defaults[section][name]):
+                raise OmniError(
+                    f"a fit cannot apply {key}={value} because the run was preprocessed with "
+                    f"{used!r}: use `omni optimize VIDEO -o RUN` with these settings"
+                )
+    return merged

@@ -7,13 +7,13 @@ from collections import Counter
 import numpy as np
 import pytest
 
+from omni.batch import benchmark, predictions
+from omni.batch.benchmark import run_benchmark
+from omni.batch.jobs import run_worker
+from omni.batch.predictions import METHODS
 from omni.cli import main
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries
-from omni.pipeline.batch import benchmark, predictions
-from omni.pipeline.batch.benchmark import run_benchmark
-from omni.pipeline.batch.jobs import run_worker
-from omni.pipeline.batch.predictions import METHODS
 from omni.storage.store import Store
 from scripts.synthetic.clip import make_clip
 

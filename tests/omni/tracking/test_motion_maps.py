@@ -13,8 +13,8 @@ import pytest
 from omni.geometry.coords import inside, pixel_centers
 from omni.geometry.region import Region
 from omni.pipeline.outputs.exports import export_maps
-from omni.pipeline.outputs.motion_maps import compute_inverse_stmaps, compute_smart_vectors
 from omni.tracking import Edit
+from omni.tracking.motion_maps import compute_inverse_stmaps, compute_smart_vectors
 
 REGION = Region((80, 120), (10, 6), (70, 100), (35, 50))
 PIXELS = pixel_centers(REGION.video)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
 
+from omni.batch.engines import run_batch
+from omni.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
 from omni.errors import OmniError
-from omni.pipeline.batch.engines import run_batch
-from omni.pipeline.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
 from omni.storage.lock import lock_run
 
 CORRUPT_CLIPS = (3, 7)

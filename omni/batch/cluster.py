@@ -9,9 +9,9 @@ from contextlib import chdir, suppress
 from pathlib import Path
 from typing import Any, Literal
 
+from omni.batch import schedulers
+from omni.batch.resources import Resources
 from omni.errors import OmniError
-from omni.pipeline.batch import schedulers
-from omni.pipeline.batch.resources import Resources
 from omni.runtime.executor import Executor, Result, execute, unpack_outcome
 from omni.runtime.files import remove
 from omni.runtime.signals import Interrupted

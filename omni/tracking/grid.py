@@ -11,16 +11,19 @@ from omni.config import OutputConfig
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.geometry.region import Region
+from omni.geometry.tracks import check_frames
 from omni.io.images.numbering import parse_frame_numbers
+from omni.io.mask_arrays import MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs.checks import MaskSource, check_frames, check_stride, prepare_mask_arrays
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = [
     "Frames",
     "Grid",
     "check_every",
+    "check_label",
+    "check_stride",
     "choose_grid_stride",
     "get_labels",
     "make_default_queries",
@@ -119,7 +122,7 @@ def select_grid(
     frames = [] if frame is None else np.atleast_1d(frame).tolist()
     check_stride(stride)
     check_every(every, len(frames))
-    check_frames(frames, store)
+    check_frames(frames, store.num_frames)
     if frame is not None and not 0 < len(frames) == len(set(frames)):
         raise OmniError("the frames are missing or repeated: give each --frame once")
     given = None if masks is None else _read_masks(masks, store, open_video)
@@ -189,3 +192,15 @@ def _read_masks(
     if len(labels) == 1 and not names_frame:
         return dict.fromkeys(range(store.num_frames), *labels.values())
     return labels
+
+
+def check_stride(stride: int | None) -> None:
+    """Raise `OmniError` if a grid stride is given and is not positive."""
+    if stride is not None and stride < 1:
+        raise OmniError(f"the grid stride is {stride}: use a --grid of at least 1 pixel")
+
+
+def check_label(name: str, value: int | None) -> None:
+    """Raise `OmniError` if the argument `name` is given and does not fit in an 8-bit mask."""
+    if value is not None and not 0 <= value <= 255:
+        raise OmniError(f"{name} must be a label from 0 to 255, not {value}")

@@ -10,13 +10,13 @@ import pytest
 import torch
 from commands import FAST_OPTIONS, write_clip
 
+from omni.batch import engines, schedulers
+from omni.batch.cluster import Cluster
+from omni.batch.engines import run_batch
+from omni.batch.jobs import plan_batch
+from omni.batch.resources import Resources
 from omni.cli.main import main
 from omni.errors import OmniError
-from omni.pipeline.batch import engines, schedulers
-from omni.pipeline.batch.cluster import Cluster
-from omni.pipeline.batch.engines import run_batch
-from omni.pipeline.batch.jobs import plan_batch
-from omni.pipeline.batch.resources import Resources
 
 
 @pytest.fixture

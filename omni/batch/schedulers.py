@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from omni.batch.resources import Resources
 from omni.errors import OmniError, reject_options
-from omni.pipeline.batch.resources import Resources
 from omni.runtime.cores import count_usable_cores
 
 __all__ = [

@@ -1,28 +1,18 @@
-"""Checks of arguments and settings against an existing run."""
+"""Validate masks that are given as arrays, and convert them to labels."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, replace
+from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
 
-from omni.config import Config
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels, resize_labels
+from omni.geometry.tracks import check_frames
 from omni.io.masks import check_mask_size, is_binary
 from omni.io.video.source import VideoSource
 from omni.storage.store import Store
 
-__all__ = [
-    "MaskSource",
-    "Masks",
-    "check_frames",
-    "check_label",
-    "check_stride",
-    "keep_preprocessing_settings",
-    "prepare_mask_arrays",
-    "prepare_masks",
-]
+__all__ = ["MaskSource", "Masks", "prepare_mask_arrays", "prepare_masks"]
 
 MIN_SOFT_MASK_LEVELS = 16
 """Number of distinct values from which a mask may be a binary one with soft edges."""
@@ -32,26 +22,6 @@ Masks = PackedLabels | Mapping[int, np.ndarray]
 
 MaskSource = Path | str | np.ndarray | Masks | None
 """A file or folder of masks, or masks as `prepare_mask_arrays` accepts them."""
-
-
-def check_frames(frames: Iterable[float], store: Store | VideoSource) -> None:
-    """Raise `OmniError` if a zero-based frame index is outside the video."""
-    last = store.num_frames - 1
-    for frame in frames:
-        if not 0 <= frame <= last:
-            raise OmniError(f"there is no frame {frame:g}: the video has frames 0 to {last}")
-
-
-def check_stride(stride: int | None) -> None:
-    """Raise `OmniError` if a grid stride is given and is not positive."""
-    if stride is not None and stride < 1:
-        raise OmniError(f"the grid stride is {stride}: use a --grid of at least 1 pixel")
-
-
-def check_label(name: str, value: int | None) -> None:
-    """Raise `OmniError` if the argument `name` is given and does not fit in an 8-bit mask."""
-    if value is not None and not 0 <= value <= 255:
-        raise OmniError(f"{name} must be a label from 0 to 255, not {value}")
 
 
 def prepare_masks(masks: Masks, store: Store | VideoSource, labels: bool = True) -> PackedLabels:
@@ -70,7 +40,7 @@ def prepare_masks(masks: Masks, store: Store | VideoSource, labels: bool = True)
     values: set[int] = set()
     if not masks:
         raise OmniError("no mask was given: give one for at least one frame")
-    check_frames(masks, store)
+    check_frames(masks, store.num_frames)
     for frame, mask in masks.items():
         if mask.dtype.kind == "f" and not np.isfinite(mask).all():
             raise OmniError(f"the mask of frame {frame} contains NaN or infinity: replace them")
@@ -101,35 +71,3 @@ def prepare_mask_arrays(masks: np.ndarray | Masks, video: Store | VideoSource) -
             )
         masks = dict(enumerate(stack[None] if stack.ndim == 2 else stack))
     return prepare_masks(masks, video)
-
-
-def keep_preprocessing_settings(
-    requested: Config, stored: Config, overrides: Sequence[str]
-) -> Config:
-    """Return the `requested` settings of a fit with the run's `stored` preprocessing settings.
-
-    Raises:
-        OmniError: An override or a non-default value asks for different preprocessing.
-    """
-    # The fit also reads cycle_threshold, and the number of workers does not affect the flow.
-    flow = replace(
-        stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
-    )
-    merged = replace(
-        requested,
-        data=stored.data,
-        flow=flow,
-        descriptors=stored.descriptors,
-        objects=stored.objects,
-    )
-    explicit = {text.partition("=")[0].strip() for text in overrides}
-    wanted, actual, defaults = asdict(requested), asdict(merged), asdict(Config())
-    for section in ("data", "flow", "descriptors", "objects"):
-        for name, value in wanted[section].items():
-            key, used = f"{section}.{name}", actual[section][name]
-            if value != used and (key in explicit or value != defaults[section][name]):
-                raise OmniError(
-                    f"a fit cannot apply {key}={value} because the run was preprocessed with "
-                    f"{used!r}: use `omni optimize VIDEO -o RUN` with these settings"
-                )
-    return merged

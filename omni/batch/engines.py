@@ -1,6 +1,6 @@
 """Start the workers of a batch locally, on a Ray cluster, or as a Slurm job array.
 
-Every engine runs `omni.pipeline.batch.jobs.run_worker`, which claims its own clips.
+Every engine runs `omni.batch.jobs.run_worker`, which claims its own clips.
 """
 
 import logging
@@ -15,11 +15,9 @@ from typing import Any
 
 import torch
 
-from omni.config import load_config
-from omni.errors import OmniError
-from omni.pipeline.batch.jobs import Batch, read_batch, read_outcomes, run_worker
-from omni.pipeline.batch.resources import Resources
-from omni.pipeline.batch.schedulers import (
+from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
+from omni.batch.resources import Resources
+from omni.batch.schedulers import (
     Engine,
     QueueNotice,
     check_engine,
@@ -32,12 +30,14 @@ from omni.pipeline.batch.schedulers import (
     submit_slurm_jobs,
     wrap_ray_errors,
 )
-from omni.pipeline.state.settings import resolve_settings
+from omni.config import load_config
+from omni.errors import OmniError
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import assign_gpus
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import interruptible
 from omni.storage.layout import RunPaths
+from omni.storage.settings import resolve_settings
 
 __all__ = ["run_batch"]
 
@@ -59,7 +59,7 @@ def run_batch(
     """Run a batch until every clip is done or has failed.
 
     Args:
-        runs: Folder of the batch, written by `omni.pipeline.batch.jobs.plan_batch`.
+        runs: Folder of the batch, written by `omni.batch.jobs.plan_batch`.
         jobs: Number of clips processed at once, which the local engine spreads evenly over the
             GPUs. 0 means one per GPU there, and otherwise half the number of cores.
         engine: Local processes, tasks on an existing Ray cluster, or a Slurm job array.

@@ -17,9 +17,9 @@ from omni.apps.keypoints.task import label_frames
 from omni.cli.commands import find_commands
 from omni.cli.main import main
 from omni.cli.signatures import call_command, list_options
+from omni.io.protection import ProtectedInputs
 from omni.io.video.writing import write_video
 from omni.pipeline.opening import locate_run
-from omni.pipeline.protection import ProtectedInputs
 from omni.pipeline.stages.preprocessing import preprocess_video
 from omni.storage.layout import RUN_ENTRIES
 

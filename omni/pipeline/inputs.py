@@ -1,7 +1,11 @@
 """Open and validate the inputs of a command before anything is written."""
 
+import hashlib
 import logging
+import os
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,22 +15,24 @@ from omni.config import Config, load_config
 from omni.errors import OmniError
 from omni.geometry.tracks import check_queries
 from omni.io.images.numbering import list_sequence_files
+from omni.io.mask_arrays import MaskSource
+from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, read_queries
+from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
-from omni.pipeline.inputs.checks import MaskSource
-from omni.pipeline.inputs.clicks import Objects, resolve_masks
-from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.state.settings import resolve_settings
 from omni.pipeline.state.status import RunStage, RunState, get_source_record
-from omni.runtime.files import read_json
+from omni.preprocess.objects.clicks import Objects, resolve_masks
+from omni.runtime.files import atomic_path, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
+from omni.storage.settings import resolve_settings
 
 __all__ = [
     "Inputs",
     "check_output_frame",
     "default_folder",
     "find_other_video",
+    "locate_video",
     "open_inputs",
     "open_source_video",
 ]
@@ -72,6 +78,41 @@ def default_folder(video: Path | str, run: Path | str | None) -> Path:
     stem = re.sub(r"[#%*?].*", "", Path(parts[-1]).stem) if parts else ""
     names = (re.sub(r"[^\w.-]+", "_", name).strip(". -_") for name in (*parts[:-1], stem))
     return _DEFAULT_RUNS_FOLDER / ("-".join(name for name in names if name) or "video")
+
+
+@contextmanager
+def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+    """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
+
+    Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
+    The copy lets the run be resumed, reopened and edited like that of any other file.
+
+    Raises:
+        OmniError: The frames are invalid or cannot be saved.
+    """
+    if isinstance(video, str | os.PathLike):
+        yield Path(video), default_folder(Path(video), run)
+        return
+    frames = convert_frames(video)
+    checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
+    checksum.update(frames.data)
+    name = f"array-{checksum.hexdigest()[:12]}.npy"
+    folder = default_folder(name, run)
+    path = folder / name
+    had_folder, had_copy = folder.exists(), path.exists()
+    if not had_copy:
+        make_folder(folder)
+        with atomic_path(path) as temporary:
+            np.save(temporary, frames)
+    try:
+        yield path, folder
+    except OmniError:
+        with suppress(OSError):
+            if not had_copy:
+                remove(path)
+            if not had_folder:
+                folder.rmdir()
+        raise
 
 
 def open_inputs(

@@ -1,23 +1,15 @@
-"""Accept in-memory frames as a video by saving them in the run folder.
+"""Convert frames that are given as arrays or tensors."""
 
-The saved copy lets the run be resumed, reopened and edited like the run of any other file.
-"""
-
-import hashlib
 import logging
-import os
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
 import torch
 
 from omni.errors import OmniError
-from omni.pipeline.inputs.video import default_folder
-from omni.runtime.files import atomic_path, make_folder, remove
 
-__all__ = ["VideoData", "convert_frames", "locate_video"]
+__all__ = ["VideoData", "convert_frames"]
 
 log = logging.getLogger(__name__)
 
@@ -27,40 +19,6 @@ VideoData = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch
 _CHANNEL_COUNTS = (1, 3, 4)
 
 _ROUNDING_TOLERANCE_LEVELS = 1e-3
-
-
-@contextmanager
-def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
-    """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
-
-    Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
-
-    Raises:
-        OmniError: The frames are invalid or cannot be saved.
-    """
-    if isinstance(video, str | os.PathLike):
-        yield Path(video), default_folder(Path(video), run)
-        return
-    frames = convert_frames(video)
-    checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
-    checksum.update(frames.data)
-    name = f"array-{checksum.hexdigest()[:12]}.npy"
-    folder = default_folder(name, run)
-    path = folder / name
-    had_folder, had_copy = folder.exists(), path.exists()
-    if not had_copy:
-        make_folder(folder)
-        with atomic_path(path) as temporary:
-            np.save(temporary, frames)
-    try:
-        yield path, folder
-    except OmniError:
-        with suppress(OSError):
-            if not had_copy:
-                remove(path)
-            if not had_folder:
-                folder.rmdir()
-        raise
 
 
 def convert_frames(video: object) -> np.ndarray:

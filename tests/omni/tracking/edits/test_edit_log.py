@@ -17,9 +17,9 @@ from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.stages.fitting import fit
-from omni.pipeline.state.edit_log import EditLog, parse_edit
 from omni.storage.lock import lock_run
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.log import EditLog, parse_edit
 
 ON_SQUARE, NEIGHBOR, ON_BACKGROUND = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0, 80.0, 100.0)
 

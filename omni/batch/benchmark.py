@@ -1,7 +1,7 @@
 """Benchmark trackers on datasets: load the clips, predict as a batch, and score.
 
 OUT/results.json   scores, times, settings, code version and machine
-OUT/NAME/          run folder of each clip; see `omni.pipeline.batch.predictions`
+OUT/NAME/          run folder of each clip; see `omni.batch.predictions`
 OUT/_clips/        unpacked and resized videos
 """
 
@@ -12,17 +12,17 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Literal
 
+from omni.batch.engines import run_batch
+from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
+from omni.batch.predictions import METHODS, PredictionCache, define_experiment
+from omni.batch.resources import Resources
+from omni.batch.schedulers import Engine, check_engine
 from omni.config import Config, load_config, preset_for
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips, resize_clip
 from omni.evaluation.metrics import Mode, evaluate
 from omni.evaluation.scores import Row, average_rows
-from omni.pipeline.batch.engines import run_batch
-from omni.pipeline.batch.jobs import Batch, Task, read_outcomes, write_batch
-from omni.pipeline.batch.predictions import METHODS, PredictionCache, define_experiment
-from omni.pipeline.batch.resources import Resources
-from omni.pipeline.batch.schedulers import Engine, check_engine
-from omni.pipeline.protection import ProtectedInputs
+from omni.io.protection import ProtectedInputs
 from omni.runtime.files import make_folder, remove, write_atomic
 from omni.runtime.provenance import code_revision, describe_machine
 from omni.storage.layout import RunPaths

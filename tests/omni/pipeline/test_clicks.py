@@ -12,13 +12,13 @@ from PIL import Image
 import omni
 from omni.apps.masks import propagate
 from omni.apps.shared.masks.video import make_flow_propagator
+from omni.batch.jobs import read_task_list
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
-from omni.pipeline.batch.jobs import read_task_list
 from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.edit_log import EditLog
 from omni.pipeline.state.status import RunStage
 from omni.storage.store import Store
+from omni.tracking.edits.log import EditLog
 from omni.viewer.api import RunApi
 
 SIZE, NUM_FRAMES = (96, 128), 3

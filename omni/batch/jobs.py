@@ -26,14 +26,14 @@ from typing import Any, Literal, get_args
 import torch
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
+from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
+from omni.correspondences.imported.calling import resolve_tracker
 from omni.errors import BusyError, OmniError, reject_options
-from omni.pipeline.batch.predictions import Experiment, predict_clip
-from omni.pipeline.inputs.clicks import Click
-from omni.pipeline.inputs.video import default_folder
+from omni.io.protection import ProtectedInputs
+from omni.pipeline.inputs import default_folder
 from omni.pipeline.optimize import optimize, track
-from omni.pipeline.protection import ProtectedInputs
-from omni.pipeline.stages.trackers import resolve_tracker
+from omni.preprocess.objects.clicks import Click
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.memory import available_memory

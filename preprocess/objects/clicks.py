@@ -10,10 +10,9 @@ import torch
 
 from omni.errors import OmniError
 from omni.geometry.region import Region
+from omni.io.mask_arrays import Masks, MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs.checks import Masks, MaskSource, prepare_mask_arrays
-from omni.pipeline.state.settings import inference_device, resolve_settings
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.sam2_image import select_object
 from omni.preprocess.pretrained.weights import find_weights
@@ -21,6 +20,7 @@ from omni.runtime.archives import load_cached_arrays, save_cached_arrays
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
+from omni.storage.settings import inference_device, resolve_settings
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = ["Click", "Objects", "cache_clicked_masks", "load_segmenter", "resolve_masks"]

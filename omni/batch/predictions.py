@@ -33,7 +33,7 @@ from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_configured_video
-from omni.pipeline.inputs.video import open_inputs
+from omni.pipeline.inputs import open_inputs
 from omni.pipeline.run import Run
 from omni.pipeline.stages.fitting import fit
 from omni.pipeline.stages.preprocessing import preprocess_video
