@@ -38,13 +38,13 @@ from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
 from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
-from omni.pipeline.state.long_tracks import LongTrackFiles
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
@@ -97,10 +97,10 @@ class Ablation:
     def fit(self, config: Config, checkpoint: Path) -> tuple[MotionField, float]:
         """Fit a field, and return it with the CPU time that this took."""
         store, device = self.store, self.device
-        track_windows(store, config, device)
+        long_tracks = compute_long_tracks(store, config)
         start = time.process_time()
         with torch_threads(1):
-            fit = Fit.plan(store, config, checkpoint)
+            fit = Fit(config, checkpoint.absolute(), long_tracks, FIT.key(store.keys, config))
             for index in range(len(fit.windows)):
                 fit.make_trainer(store, device, index).run()
         seconds = round(time.process_time() - start, 1)
@@ -117,7 +117,7 @@ class Ablation:
         elif source == "field":
             tracker = FieldAloneTracker(field.chain, self.store.size)
         else:
-            files = LongTrackFiles.plan(self.store, config)
+            files = locate_long_tracks(self.store, config)
             tracker = InterpolatingTracker(field.chain, files.read, self.store, flow.for_window)
         rules = VisibilityRules(flow.scene, None, tracker.device)
         predictor = TrackPredictor(tracker, rules, config.output.chunk)

@@ -29,7 +29,7 @@ from record import format_markdown, write_record
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline import optimize
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.preprocess import stages
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
@@ -45,8 +45,8 @@ STAGES = {
     "segmentation": (stages, "write_objects"),
     "long tracks": (optimize, "compute_long_tracks"),
     "fit": (optimize, "fit_field"),
-    "export": (optimize, "export_tracks"),
-    "previews": (optimize, "write_previews"),
+    "export": (optimize, "export"),
+    "previews": (optimize, "visualize"),
     "whole run": (optimize, "run_stages"),
 }
 """The function that performs each stage. Flow and consistency include those of the cutouts."""

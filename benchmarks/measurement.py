@@ -18,9 +18,7 @@ from record import format_markdown, write_record
 from omni.apps.measure import measure_points, measure_strain
 from omni.config import load_config
 from omni.io.video.writing import write_video
-from omni.pipeline.optimize import track
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import fit, preprocess_video, track
 from scripts.synthetic.clip import render
 from scripts.synthetic.scene import Scene, rectangle_outline
 from scripts.synthetic.surfaces import Camera, Joint, Motion, Sheet

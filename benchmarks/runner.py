@@ -23,10 +23,9 @@ from omni.correspondences.imported.calling import TrackerFunction, describe_trac
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.pipeline.loading import load
+from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.matches import import_matches
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.stages.matches import OtherTracker, import_matches
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
@@ -166,7 +165,7 @@ def fit_clip(
     key = digest(base.name, to_dict(config), *([describe_tracker(tracker)] if tracker else []))
     folder = _clone_run(base, cache / f"{clip.name}-{key}")
     if tracker is not None:
-        import_matches(Run(folder, config), tracker=tracker)
+        import_matches(Store.open(folder), config, OtherTracker(tracker=tracker))
     fit(folder, config)
     return load(folder, config.device)
 

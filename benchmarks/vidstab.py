@@ -34,7 +34,7 @@ from record import format_markdown, write_record
 from scipy.ndimage import gaussian_filter1d
 
 from omni.apps.stabilize import stabilize_video
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 
 SHORT_SIDE_PX = 360
 SHAKE_PX = 3.0

@@ -9,6 +9,7 @@ from .io.flo import Flow as Flow
 from .io.tracks.api import TrackBatch as TrackBatch
 from .io.tracks.api import Tracks as Tracks
 from .pipeline.loading import load as load
+from .pipeline.optimize import fit as fit
 from .pipeline.optimize import optimize as optimize
 from .pipeline.optimize import track as track
 from .pipeline.outputs.exports import export as export
@@ -16,6 +17,5 @@ from .pipeline.outputs.exports import export_maps as export_maps
 from .pipeline.outputs.previews import visualize as visualize
 from .pipeline.points import track_points as track_points
 from .pipeline.run import Run as Run
-from .pipeline.stages.fitting import fit as fit
 
 __version__: str

@@ -1,10 +1,11 @@
 """Plan the preprocessing of a video: which stages it needs, and which of them are finished.
 
-Each stage has a key that hashes its inputs and settings. A stage is computed again only if its key
-has changed or its files are damaged.
+A stage is computed again only if its key has changed or its files are damaged; see
+`omni.storage.stage`.
 """
 
 import logging
+import math
 import os
 import zlib
 from collections.abc import Callable, Iterator, Sequence
@@ -21,7 +22,6 @@ from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
 from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
-from omni.preprocess.cost import ArraySpecs, Workload, file_bytes, limit_workers, require_space
 from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
@@ -33,13 +33,24 @@ from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import remove_sensor_pattern
 from omni.preprocess.shots import find_cuts
-from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
 from omni.runtime.executor import Executor
-from omni.runtime.hashing import digest
+from omni.runtime.files import require_disk_space
+from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import PairMaps
-from omni.storage.stage import Stage, read_finished_fraction
+from omni.storage.partial import PartialStage
+from omni.storage.stage import (
+    CHAINED,
+    CUTOUTS,
+    DESCRIPTORS,
+    EVIDENCE,
+    FLOW,
+    FRAMES,
+    GIVEN_OBJECTS,
+    MASKS,
+    OBJECTS,
+)
 from omni.storage.store import Store
 
 __all__ = ["CutoutJob", "Job", "Labels"]
@@ -52,7 +63,10 @@ Labels = dict[int, np.ndarray]
 _PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
-StageWriter = Callable[[Stage, tqdm], None]
+_FLOW_BYTES_PER_PIXEL = 460
+"""Memory of a thread that computes and refines one flow."""
+
+StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
 
 
@@ -69,7 +83,7 @@ class Job:
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
-        keys: Hash of the inputs and settings of each stage; empty if the stage is skipped.
+        keys: Key of each stage by name; empty if the stage is skipped.
         provider: Flow provider; None if the flow is finished.
         extractor: Feature extractor; None if the descriptors are finished or skipped.
         segmentation_weights: Weights of SAM 2; None if they are not needed or unavailable.
@@ -93,16 +107,18 @@ class Job:
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
         self.flow_size = max(self.size, flow_region.size)
+        self.keys = {"frames": FRAMES.key({}, config, source.fingerprint, source.crop, self.size)}
+        self.keys["masks"] = self._masks_key()
         self.provider = self._select_provider()
-        self.keys = self._compute_stage_keys()
+        provider = self.provider.name if self.provider else self._finished_provider()
+        self.keys["flow"] = self._flow_key(provider)
         weights = descriptor_weights(config.descriptors, self._finished_descriptors())
         self.keys["descriptors"] = self._descriptors_key(weights)
-        if threshold := config.flow.appearance_threshold:
-            filtered = self.keys["evidence"], self.keys["descriptors"], threshold
-            self.keys["evidence"] = digest(*filtered)
-        self.keys["chained"] = digest("chained", self.keys["evidence"]) if config.flow.chain else ""
+        self.keys["evidence"] = self._evidence_key(provider)
+        self.keys["chained"] = CHAINED.key(self.keys, config) if config.flow.chain else ""
         self.keys["objects"], self.segmentation_weights = self._plan_objects()
-        self.keys["cutouts"] = self._cutouts_key()
+        has_cutouts = self.keys["objects"] and config.objects.cutouts
+        self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
         self.extractor: FeatureExtractor | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
             self.extractor = load_feature_extractor(weights, self.device)
@@ -136,17 +152,35 @@ class Job:
         """Return the name of the provider that computed the stored flow."""
         return self.store.meta("flow").get("provider", "")
 
-    def _frames_key(self) -> str:
-        return digest("frames", self.source.fingerprint, self.size, *self._crop_key())
-
-    def _crop_key(self) -> Sequence[tuple[int, int, int, int]]:
-        """Return the crop's contribution to stage keys, which is empty for uncropped video."""
-        return [self.source.crop] if self.source.crop else []
+    def _masks_key(self) -> str:
+        """Return the key of the given masks or, if none are given, of the stored ones."""
+        if self.labels is not None:
+            checksums = _checksum_masks(self.labels)
+            return MASKS.key(self.keys, self.config, checksums) if checksums else ""
+        if self.store.has("masks") and self.store.has("frames", self.keys["frames"]):
+            logger.info(
+                "reusing the run's masks or clicks (`omni preprocess --masks none` drops them)"
+            )
+            return self.store.keys["masks"]
+        if self.store.has("masks"):
+            logger.warning(
+                "the frames changed, so the stored masks are dropped: "
+                "pass --masks or --object again"
+            )
+        elif "masks" in self.store.pending:
+            logger.warning(
+                "the run was interrupted before its masks were stored: "
+                "pass --masks or --object again"
+            )
+        return ""
 
     def _flow_key(self, provider: str) -> str:
-        flow = self.config.flow
-        size_key = [self.flow_size] if self.flow_size > self.size else []
-        return digest("flow", self._frames_key(), provider, flow.pairs, flow.max_gap, *size_key)
+        return FLOW.key(self.keys, self.config, provider, self.flow_size)
+
+    def _evidence_key(self, provider: str) -> str:
+        sigma = SENSOR_NOISE_PX, load_calibration(provider, [1, 2, 4, 8, 16, 32])
+        descriptors = self.keys["descriptors"] if self.config.flow.appearance_threshold else ""
+        return EVIDENCE.key(self.keys, self.config, sigma, descriptors)
 
     def _finished_descriptors(self) -> str | None:
         """Return the name of the weights that produced this video's stored descriptors.
@@ -165,18 +199,16 @@ class Job:
         return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
 
     def _hash_descriptors(self, name: str | None) -> str:
-        inputs = self.source.fingerprint, name, self.config.descriptors.stride, *self._crop_key()
-        return digest("descriptors", *inputs) if name else ""
+        video = self.source.fingerprint, self.source.crop
+        return DESCRIPTORS.key(self.keys, self.config, video, name) if name else ""
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
         config, keys = self.config.objects, self.keys
         if config.provider == "none":
             return "", None
-        inputs = (
-            (keys["masks"], keys["flow"]) if keys["masks"] else (keys["evidence"], config.limit)
-        )
-        key = digest("objects", published_name("sam2"), inputs)
+        stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
+        key = stage.key(keys, self.config, published_name("sam2"))
         if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
             return key, None
         # Repeating a run that finished offline must neither wait for a download nor warn again.
@@ -191,43 +223,11 @@ class Job:
         assert masks is not None
         return len(masks) == self.source.num_frames and not any(map(is_partial, masks))
 
-    def _cutouts_key(self) -> str:
-        if not (self.keys.get("objects") and self.config.objects.cutouts):
-            return ""
-        inputs = [self.keys[name] for name in ("objects", "evidence")]
-        return digest("cutouts", inputs, self.config.objects.cutouts)
-
-    def _compute_stage_keys(self) -> dict[str, str]:
-        """Hash the inputs and settings of each stage; an empty key means the stage is skipped."""
-        frames = self._frames_key()
-        masks = digest("masks", frames, _checksum_masks(self.labels)) if self.labels else ""
-        if self.labels is None and self.store.has("masks"):
-            if self.store.has("frames", frames):  # keep the stored masks
-                masks = self.store.manifest["stages"]["masks"]["key"]
-                logger.info(
-                    "reusing the run's masks or clicks (`omni preprocess --masks none` drops them)"
-                )
-            else:
-                logger.warning(
-                    "the frames changed, so the stored masks are dropped: "
-                    "pass --masks or --object again"
-                )
-        elif self.labels is None and "masks" in self.store.pending:
-            logger.warning(
-                "the run was interrupted before its masks were stored: "
-                "pass --masks or --object again"
-            )
-        name = self.provider.name if self.provider else self._finished_provider()
-        flow = self._flow_key(name)
-        sigma = SENSOR_NOISE_PX, load_calibration(name, [1, 2, 4, 8, 16, 32])
-        consistency = digest("evidence", flow, masks, self.config.flow.cycle_threshold, sigma)
-        return {"frames": frames, "masks": masks, "flow": flow, "evidence": consistency}
-
-    def _array_specs(self, shots: np.ndarray | None = None) -> ArraySpecs:
+    def _array_specs(self, shots: np.ndarray | None = None) -> dict[str, tuple]:
         """Return the shape and dtype of each stage's array, by stage name."""
         num_pixels = self.pair_offsets(shots)[-1]
         shape = (self.source.num_frames, *self.size)
-        arrays: ArraySpecs = {
+        arrays: dict[str, tuple] = {
             "frames": ((*shape, 3), np.uint8),
             "flow": ((num_pixels, 2), np.int16),
             "evidence": ((num_pixels,), np.uint8),
@@ -285,10 +285,10 @@ class Job:
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
             self.store.update_manifest(**entries)
 
-    def check_resources(self) -> Workload:
-        """Check disk space, limit the flow threads to fit in memory, and return the pending work.
+    def check_resources(self) -> set[str]:
+        """Check disk space, limit the flow threads to fit in memory, and name the pending stages.
 
-        Cuts are not known yet. They only remove pairs, so the estimate is an upper bound.
+        Cuts are not known yet. They only remove pairs, so the space is an upper bound.
         """
         arrays = self._array_specs()
         done = {n: self.store.has(n, key) for n, key in self.keys.items()}
@@ -296,26 +296,17 @@ class Job:
         for size in self.list_flow_sizes():
             if "flow" in missing and size > self.size:
                 missing[f"frames of {size}"] = ((self.source.num_frames, *size, 3), np.uint8)
-        require_space(self.store.folder, missing)
-        if self.provider:
-            limit_workers(self.provider, self.flow_size, self.source.size)
-        pending = {
-            name: 1 - read_finished_fraction(self.store.folder, name, key)
-            for name, key in self.keys.items()
-            if key and not done[name]
-        }
-        return Workload(
-            pending=pending,
-            num_frames=self.source.num_frames,
-            num_pairs=len(self.schedule_pairs()),
-            video_size=self.source.size,
-            size=self.size,
-            flow_size=self.flow_size,
-            provider=self.provider.name if self.provider else "",
-            workers=self.provider.workers if self.provider else count_usable_cores(),
-            device=self.device if pending else "cpu",
-            disk=file_bytes(missing),
-        )
+        folder = self.store.folder
+        needed = sum(math.prod(shape) * np.dtype(kind).itemsize for shape, kind in missing.values())
+        partial = [folder / f"{name}.partial.npy" for name in missing]
+        reserved = sum(path.stat().st_size for path in partial if path.is_file())
+        advice = "choose another run folder, or lower data.resolution or flow.max_gap"
+        require_disk_space(folder, needed - reserved, "preprocessing", advice)
+        allowed = max(1, available_memory() // (_FLOW_BYTES_PER_PIXEL * math.prod(self.flow_size)))
+        if self.provider and allowed < self.provider.workers:
+            logger.warning("not enough memory for all flow threads: using %d", allowed)
+            self.provider.workers = allowed
+        return {name for name, key in self.keys.items() if key and not done[name]}
 
     def run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.

@@ -9,7 +9,7 @@ from tqdm import tqdm
 
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
 
 __all__ = ["NETWORK_THREAD_BYTES", "run_items", "worker_count"]
 
@@ -25,7 +25,7 @@ def worker_count(workers: int) -> int:
 
 
 def run_items(
-    stage: Stage,
+    stage: PartialStage,
     levels: Sequence[Sequence[int]],
     work: Callable[[Sequence[int]], None],
     workers: int,

@@ -1,10 +1,9 @@
-"""`prepare`, which runs the preprocessing stages in order.
+"""The preprocessing stages in order.
 
 `omni.preprocess.job` decides which of them are pending, and `omni.preprocess.stages` writes them.
 """
 
 import logging
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -12,7 +11,6 @@ from omni.config import Config
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess import stages
-from omni.preprocess.cost import Workload
 from omni.preprocess.job import CutoutJob, Job, Labels
 from omni.preprocess.objects.cutouts import (
     choose_cutout_side,
@@ -20,10 +18,9 @@ from omni.preprocess.objects.cutouts import (
     plan_cutouts,
     render_cutout,
 )
-from omni.runtime.executor import Executor
 from omni.storage.store import Store
 
-__all__ = ["prepare"]
+__all__ = ["compute_flow", "find_objects", "prepare"]
 
 logger = logging.getLogger(__name__)
 
@@ -34,10 +31,7 @@ def prepare(
     config: Config,
     masks: Labels | Path | str | None = None,
     progress: bool = True,
-    on_start: Callable[[Workload], None] = lambda work: None,
-    on_flow: Callable[[Store], None] = lambda store: None,
     cutouts: bool = True,
-    cluster: Executor | None = None,
 ) -> Store:
     """Preprocess a video into the store of a run folder.
 
@@ -51,11 +45,7 @@ def prepare(
         masks: Object labels for some or all frames, or a path to load them from. None keeps
             previously stored masks, and an empty dict drops them.
         progress: Whether to show progress bars on a terminal.
-        on_start: Called with the pending work once inputs, weights and disk space are checked,
-            before any stage changes.
-        on_flow: Called once points can be tracked with the flow of the whole frames.
         cutouts: Whether to compute the flow of the objects' cutouts, or to leave it pending.
-        cluster: Cluster that estimates the flow. All files are still written by this process.
 
     Returns:
         The finished store.
@@ -66,31 +56,32 @@ def prepare(
     """
     source = video if isinstance(video, VideoSource) else open_configured_video(video, config.data)
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
-    store = Store.create(run)
-    job = Job(source, store, config, labels, progress)
-    if cluster:
-        cluster.connect(store.run, config.device)
-        job.cluster = cluster
-    work = job.check_resources()  # a failure must leave finished stages and settings in place
-    if not cutouts:
-        work.pending.pop("cutouts", None)
-    on_start(work)
+    job = Job(source, Store.create(run), config, labels, progress)
+    job.check_resources()
+    compute_flow(job)
+    find_objects(job, cutouts)
+    return job.store
+
+
+def compute_flow(job: Job) -> None:
+    """Run the stages up to the consistency maps, after which points can be tracked."""
     job.drop_outdated_stages()
     job.record_plan()
-
     stages.write_frames(job)
     stages.write_masks(job)
     stages.write_descriptors(job)
     stages.record_dissolves(job)
     stages.write_flow(job)
     stages.write_consistency(job)
-    on_flow(store)
+
+
+def find_objects(job: Job, cutouts: bool = True) -> None:
+    """Run the stages that follow `compute_flow`; see `prepare` for `cutouts`."""
     stages.write_chained(job)
     stages.write_objects(job)
     if cutouts:
         _write_cutouts(job)
-    store.check()
-    return store
+    job.store.check()
 
 
 def _write_cutouts(job: Job) -> None:
@@ -107,15 +98,7 @@ def _write_cutouts(job: Job) -> None:
         logger.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)
         render = partial(render_cutout, cutout, job.store)
         video = job.enhanced_source.derive(cutout.frames, (side, side), render, name)
-        _prepare_cutout(CutoutJob(video, job.store.file("cutouts") / name, job))
+        part = CutoutJob(video, job.store.file("cutouts") / name, job)
+        part.check_resources()
+        compute_flow(part)
     job.store.record_cutouts(key, cutouts)
-
-
-def _prepare_cutout(job: CutoutJob) -> None:
-    """Run or resume the stages that the tracker needs of a cutout."""
-    job.check_resources()
-    job.drop_outdated_stages()
-    job.record_plan()
-    stages.write_frames(job)
-    stages.write_flow(job)
-    stages.write_consistency(job)

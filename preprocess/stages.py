@@ -37,7 +37,7 @@ from omni.runtime.files import is_intact
 from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.manifest import serialize_timeline
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
@@ -60,7 +60,7 @@ _GPU_BATCH_PIXELS = 1 << 22
 def write_frames(job: Job) -> None:
     """Decode, resize and store the frames; find the cuts between them."""
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         frames = stage.arrays["frames"]
         resize = partial(_crop_and_resize, job, size=job.size)
         for t, image in enumerate(map_in_order(resize, job.enhanced_source)):
@@ -91,7 +91,7 @@ def write_masks(job: Job) -> None:
     if not labels:
         return
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         for t in range(job.source.num_frames):
             mask = labels.get(t, np.full(job.source.size, UNKNOWN_LABEL, np.uint8))
             stage.arrays["masks"][t] = resize_nearest(job.region.crop(mask), job.size)
@@ -109,7 +109,7 @@ def write_descriptors(job: Job) -> None:
     cuts, stride = job.store.meta("frames")["cuts"], job.config.descriptors.stride
     groups = group_frames(job.source.num_frames, cuts, stride)
 
-    def read_batches(stage: Stage) -> Iterator[dict[int, np.ndarray]]:
+    def read_batches(stage: PartialStage) -> Iterator[dict[int, np.ndarray]]:
         images = (item for item in enumerate(job.enhanced_source) if item[0] in groups)
         while batch := dict(islice(images, extractor.batch)):
             # A partly finished batch is repeated, because rounding can depend on its size.
@@ -120,7 +120,7 @@ def write_descriptors(job: Job) -> None:
         crops = list(map(job.region.crop, batch.values()))
         return dict(zip(batch, extractor.extract_batch(crops), strict=True))
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         threads = count_threads(NETWORK_THREAD_BYTES) if job.device == "cpu" else 1
         for batch in run_tasks(describe, read_batches(stage), threads, 2 * threads):
             for described, descriptors in batch.items():
@@ -151,7 +151,7 @@ def write_flow(job: Job) -> None:
     shots = job.store.shots
     pairs = job.schedule_pairs(shots)
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         assert job.provider is not None  # None only if the flow is already finished
         background = outlines = None
         if not isinstance(job.provider, RaftFlow):  # a GPU would wait for these host corrections
@@ -221,7 +221,7 @@ def write_consistency(job: Job) -> None:
     threshold = job.config.flow.cycle_threshold
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         consistency = PairMaps(stage.arrays["evidence"], pairs, size)
 
         def check(batch: Sequence[int]) -> None:
@@ -261,7 +261,7 @@ def write_consistency(job: Job) -> None:
 
 
 def _run_pair_batches(
-    job: Job, stage: Stage, bar: tqdm, work: Callable[[Sequence[int]], None]
+    job: Job, stage: PartialStage, bar: tqdm, work: Callable[[Sequence[int]], None]
 ) -> None:
     """Call `work` on batches of pairs of one gap that suit the job's device, by increasing gap."""
     on_cpu = job.device == "cpu"
@@ -283,7 +283,7 @@ def write_chained(job: Job) -> None:
         return
     pairs = job.store.pairs
 
-    def fill(stage: Stage, bar: tqdm) -> None:
+    def fill(stage: PartialStage, bar: tqdm) -> None:
         output = PairMaps(stage.arrays["chained"], pairs, job.size)
         chainer = FlowChainer(job.store, job.config.flow, output, torch.device(job.device))
         _run_pair_batches(job, stage, bar, chainer.write)

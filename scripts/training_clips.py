@@ -26,8 +26,7 @@ from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.io.video.writing import write_video
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import fit, preprocess_video
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.provenance import code_revision

@@ -1,14 +1,19 @@
 """Helpers that create trainers, fitted runs and predictors for preprocessed videos."""
 
+from dataclasses import replace
+
 import torch
 
 from omni.config import Config
 from omni.correspondences.supervision import track_samples
 from omni.correspondences.tracker import FlowTracker
 from omni.field.motion import MotionField
+from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.run import Run
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
+from omni.pipeline.stages.matches import OtherTracker, import_matches
+from omni.storage.stage import FIT
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
@@ -16,17 +21,21 @@ from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
 
+def plan_fit(store, config, checkpoint, device="cpu"):
+    """Compute the long tracks on a device, and return the fit that learns from them."""
+    long_tracks = compute_long_tracks(store, replace(config, device=str(device)))
+    return Fit(config, checkpoint.absolute(), long_tracks, FIT.key(store.keys, config))
+
+
 def make_trainer(store, config, checkpoint, device):
-    """Create the trainer of the first window, after computing the long tracks."""
-    track_windows(store, config, device)
-    return Fit.plan(store, config, checkpoint).make_trainer(store, device)
+    """Create the trainer of the first window."""
+    return plan_fit(store, config, checkpoint, device).make_trainer(store, device)
 
 
 def fit_run(store, config):
     """Fit all windows of a store on the CPU, and return its run."""
     device, run = torch.device("cpu"), Run(store.run, config, "cpu")
-    track_windows(store, config, device)
-    fit = Fit.plan(store, config, run.paths.checkpoint)
+    fit = plan_fit(store, config, run.paths.checkpoint)
     for index in range(len(fit.windows)):
         fit.make_trainer(store, device, index).run()
     return run
@@ -48,3 +57,10 @@ def make_predictor(store, field=None, chunk=4096, source="fused", flow=None):
         tracks = track_samples(store, Config(), torch.device("cpu"))
         tracker = InterpolatingTracker(field.chain, lambda _: tracks, store, flow.for_window)
     return TrackPredictor(tracker, VisibilityRules(flow.scene, flow.matches, tracker.device), chunk)
+
+
+def import_into(run, matches=None, tracker=None, **layout):
+    """Import another tracker's tracks into an open run or a run folder."""
+    run = run if isinstance(run, Run) else open_preprocessed(run)
+    import_matches(run.store, run.config, OtherTracker(matches, tracker, **layout))
+    run.reload()

@@ -89,6 +89,7 @@ CALLS = {
     "Run.dense": lambda f, c: f(c.run, 0, 8),
     "Run.explain": lambda f, c: f(c.run, QUERY[0]),
     "Run.flow": lambda f, c: f(c.run, 0, 2),
+    "Run.reload": lambda f, c: f(c.run),
     "Run.tracks": lambda f, c: f(c.run, QUERY),
     "Run.velocity": lambda f, c: f(c.run, QUERY, [1]),
     "Run.with_source": lambda f, c: f(c.run, "field"),

@@ -28,16 +28,14 @@ from omni.errors import OmniError
 from omni.evaluation.baselines import Method, predict_baseline
 from omni.evaluation.metrics import Mode, sample_queries
 from omni.evaluation.truth import Truth, load_truth
-from omni.field.progress import FIT_SETTINGS, read_fit_progress
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_configured_video
 from omni.pipeline.inputs import open_inputs
+from omni.pipeline.optimize import fit
 from omni.pipeline.run import Run
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.status import RunStage, Status
+from omni.pipeline.stages.preprocessing import preprocess
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest, digest_files
@@ -68,6 +66,9 @@ _STAGE_SOURCES = {
     "predict": (*_FIT_SOURCES, "runtime", "tracking", "evaluation", "pipeline"),
 }
 """Packages of omni whose files can change each stage's result. "fit" includes the long tracks."""
+
+_FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
+"""Settings that do not affect the methods without a fit."""
 
 _SOURCE_SUFFIXES = (".py", ".json", ".safetensors")
 
@@ -160,7 +161,6 @@ class PredictionCache:
     Attributes:
         code: Hash of the code behind each stage, which is older than the experiment's if reused.
         input_key: Hash of the inputs and settings of preprocessing.
-        flow_key: Hash of the inputs and settings of optical flow alone.
 
     Raises:
         OmniError: The video or ground truth is unreadable, or their lengths differ.
@@ -179,12 +179,11 @@ class PredictionCache:
         reused = {stage: provenance[stage] for stage in experiment.reuse if stage in provenance}
         self.code = experiment.code | reused
         settings = {k: v for k, v in experiment.settings.items() if k not in ("threads", "device")}
-        self._fit_settings = [settings.pop(name) for name in FIT_SETTINGS]
-        flow = settings.pop("flow") | {"workers": 0, "provider": experiment.resolved["flow"]}
-        self.flow_key = digest(source.fingerprint, settings["data"], flow)
+        self._fit_settings = [settings.pop(name) for name in _FIT_SETTINGS]
+        settings["flow"] = settings["flow"] | {"workers": 0, "provider": ""}  # see `resolved`
         files = sorted(Path(masks).iterdir()) if masks else []
         labels = [file.name for file in files], digest_files(*files)
-        self.input_key = digest(self.flow_key, settings, experiment.resolved, labels)
+        self.input_key = digest(source.fingerprint, settings, experiment.resolved, labels)
 
     def locate(self, method: str, mode: Mode) -> Path:
         """Return the path of a prediction, which may not exist yet."""
@@ -262,9 +261,10 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
         raise OmniError(f"{folder} holds another tracker's matches: choose another folder with -o")
     threads = config.threads or torch.get_num_threads()
     config = replace(config, flow=replace(config.flow, workers=config.flow.workers or threads))
-    run, missing = Run(folder, config).uncorrected(), cache.list_missing()
+    missing = cache.list_missing()
     with torch_threads(threads):
-        _update_store(run, cache, video, masks)
+        _update_store(config, cache, video, masks)
+        run = Run(folder, config).uncorrected()
         for method, mode in missing:
             if method not in FITTED_METHODS:
                 _predict(run, cache, method, mode)
@@ -274,15 +274,15 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
                 _predict(run, cache, method, mode)
 
 
-def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> None:
+def _update_store(config: Config, cache: PredictionCache, video: str, masks: str) -> None:
     """Discard outdated preprocessing, and compute the missing part."""
-    folder, code, previous = run.folder, cache.code, _read_provenance(run.folder)
+    folder, code, previous = cache.folder, cache.code, _read_provenance(cache.folder)
     # First, because it refuses the run of another video before anything is discarded.
-    inputs = open_inputs(video, folder, run.config)
+    inputs = open_inputs(video, folder, config)
     if masks and inputs.video:  # unlike a user's masks, the ground truth may have no objects
         inputs = replace(inputs, masks=load_masks(masks, inputs.video), sources={"masks": masks})
     if previous.get("preprocess", code["preprocess"]) != code["preprocess"]:
-        paths = run.paths
+        paths = RunPaths(folder)
         for path in (*_list_fit_files(paths), paths.manifest, paths.store, paths.report):
             remove(path)
     store = Store.create(folder)
@@ -298,12 +298,8 @@ def _update_store(run: Run, cache: PredictionCache, video: str, masks: str) -> N
     for name in outdated:
         del stages[name]
         store.update_manifest()
-    if "flow" in outdated or previous.get("flow", cache.flow_key) != cache.flow_key:
-        reset_timing(folder, "preprocess")
-    _update_provenance(
-        folder, preprocess=code["preprocess"], predict=code["predict"], flow=cache.flow_key
-    )
-    preprocess_video(inputs, run)
+    _update_provenance(folder, preprocess=code["preprocess"], predict=code["predict"])
+    preprocess(inputs, config)
 
 
 def _update_fit(run: Run, cache: PredictionCache) -> None:
@@ -312,9 +308,7 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
     if _read_provenance(run.folder).get("fit", code) != code:
         for path in _list_fit_files(run.paths):
             remove(path)
-    if run.state.status(RunStage.LONG_TRACKS) in (Status.MISSING, Status.STALE):
         reset_timing(run.folder, "long_tracks")
-    if read_fit_progress(run.paths.checkpoint, run.store, run.config)[0] == 0:
         reset_timing(run.folder, "fit")
     _update_provenance(run.folder, fit=code)
     fit(run)

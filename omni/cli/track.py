@@ -178,8 +178,8 @@ def preprocess(
     Examples:
         omni preprocess clip.mp4 -o runs/clip
     """
+    from omni.pipeline.optimize import preprocess_video
     from omni.pipeline.outputs.dense_file import warn_if_outdated
-    from omni.pipeline.stages.preprocessing import preprocess_video
 
     run = preprocess_video(_resolve_video(video), run=out, **inputs.to_arguments())
     warn_if_outdated(run)
@@ -207,10 +207,10 @@ def fit(
     Examples:
         omni fit runs/clip --set optim.steps=2000
     """
+    from omni.pipeline import optimize as stages
     from omni.pipeline.outputs.dense_file import warn_if_outdated
-    from omni.pipeline.stages import fitting
 
-    warn_if_outdated(fitting.fit(run, config=config, overrides=overrides, cluster=cluster.open()))
+    warn_if_outdated(stages.fit(run, config=config, overrides=overrides, cluster=cluster.open()))
 
 
 def _resolve_video(video: Path) -> Path:

@@ -4,6 +4,7 @@ Shapes: M tracks, T frames. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
+from typing import Self
 
 import torch
 from torch import Tensor
@@ -11,6 +12,7 @@ from torch import Tensor
 from omni.correspondences.interface import TRACK_SOURCES
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.records import ArrayRecord
+from omni.storage.results import Arrays
 
 __all__ = ["MAX_VALUE_PX", "LongTracks", "Supervision"]
 
@@ -19,6 +21,9 @@ MIN_CONFIDENCE = 0.02
 
 MAX_VALUE_PX = 1e6
 """Upper bound on the magnitude of a position or a standard deviation."""
+
+_FILE_DTYPES = {"tracks": "<f4", "sigma": "<f4", "confidence": "<f4", "source": "|u1"}
+"""Names and data types of the fields of `LongTracks` in a file."""
 
 
 @dataclass
@@ -38,6 +43,26 @@ class LongTracks(ArrayRecord):
     confidence: Tensor
     source: Tensor
 
+    @classmethod
+    def from_arrays(cls, arrays: Arrays) -> Self:
+        """Restore the result of `to_arrays`, given the (T,) indices `times` of the frames.
+
+        Raises:
+            KeyError: An array is missing.
+            ValueError: The arrays, which are untrusted, are not valid tracks.
+        """
+        if any(arrays[name].dtype != dtype for name, dtype in _FILE_DTYPES.items()):
+            raise ValueError("the long tracks have other data types")
+        tracks = cls(*(torch.tensor(arrays[name]) for name in _FILE_DTYPES))
+        if not tracks._is_plausible(len(arrays["times"])):
+            raise ValueError("the long tracks have invalid shapes or values")
+        return tracks
+
+    def to_arrays(self) -> Arrays:
+        """Return the arrays of a file, which `docs/data_format.md` describes."""
+        arrays = (values.numpy() for values in vars(self).values())
+        return dict(zip(_FILE_DTYPES, arrays, strict=True))
+
     @property
     def starts(self) -> Tensor:
         """(M,) frame in which each track starts."""
@@ -48,7 +73,7 @@ class LongTracks(ArrayRecord):
         """(M, T) mask of the positions that are more likely right than not."""
         return self.confidence > 0.5
 
-    def is_plausible(self, num_frames: int) -> bool:
+    def _is_plausible(self, num_frames: int) -> bool:
         """Return whether untrusted tracks have valid shapes and ranges, and a start each."""
         shape = (*self.xy.shape[:1], num_frames)
         return bool(

@@ -1,33 +1,30 @@
-"""Identify a fit by its inputs, and find out from its files how far it has come.
+"""Find out from the files of a fit how far it has come, and load them.
 
 The checkpoint holds the first window. Each of the others has a file of the same format in the
 folder `RunPaths.windows`, so that they can be trained in any order. All of these files are
 untrusted.
 """
 
+import logging
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice, pairwise, takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
 from omni.config import Config
-from omni.config.merging import to_dict
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, load_field, reject_inconsistent
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
-from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 
 __all__ = [
-    "FIT_SETTINGS",
-    "fit_key",
-    "has_same_frames",
-    "list_input_keys",
+    "LoadedFit",
+    "load_fit",
     "load_windows",
     "read_fit_progress",
     "read_window",
@@ -36,34 +33,15 @@ __all__ = [
     "window_path",
 ]
 
-FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
-"""Settings that affect a fit other than through the store."""
+log = logging.getLogger(__name__)
 
 
-def fit_key(store: Store, config: Config, imported: str = "") -> str:
-    """Hash the inputs and settings that determine the result of a fit.
+class LoadedFit(NamedTuple):
+    """A fitted field, its number of training steps over all windows, and its key."""
 
-    Args:
-        store: Finished preprocessing.
-        config: Settings of the run.
-        imported: Hash of imported tracks and pins that supervise the fit; empty if there are none.
-    """
-    settings = {k: v for k, v in to_dict(config).items() if k in FIT_SETTINGS}
-    del settings["optim"]["checkpoint_seconds"]
-    return digest(settings, config.flow.cycle_threshold, list_input_keys(store, config), imported)
-
-
-def list_input_keys(store: Store, config: Config) -> list[str]:
-    """List the keys of the preprocessing stages on which the long tracks and the fit depend."""
-    names = ["evidence", "chained", "descriptors"]
-    names += ["objects", "cutouts"] if config.objects.cutouts else []
-    stages = store.manifest["stages"]
-    return [stages[name]["key"] for name in names if name in stages]
-
-
-def has_same_frames(state: dict[str, Any], store: Store) -> bool:
-    """Return False if a checkpoint was fitted to different frames than the store's."""
-    return state["frames_key"] == store.manifest["stages"]["frames"]["key"]
+    field: MotionField
+    step: int
+    key: str
 
 
 def window_path(checkpoint: Path, index: int) -> Path:
@@ -98,19 +76,42 @@ def read_windows(
         yield read_window(window_path(checkpoint, index), key, index)
 
 
-def read_fit_progress(
-    checkpoint: Path, store: Store, config: Config, imported: str = ""
-) -> tuple[int, bool]:
+def read_fit_progress(checkpoint: Path, key: str) -> tuple[int, bool]:
     """Return the step of a fit, counted over all windows, and whether the fit is finished.
 
-    The result is (0, False) if the checkpoint is missing, is damaged, or belongs to different
-    inputs or settings.
+    The result is (0, False) if the checkpoint is missing, is damaged, or has another key.
     """
     step, finished = 0, True
-    for state in read_windows(checkpoint, fit_key(store, config, imported)):
+    for state in read_windows(checkpoint, key):
         step += state["step"] if state else 0
         finished = finished and state is not None and state["finished"]
     return step, finished
+
+
+def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> LoadedFit | None:
+    """Load a fit, with a warning unless it is finished and has the given key.
+
+    Returns:
+        The fit, or None if it is a fit of other frames.
+
+    Raises:
+        OmniError: The checkpoint is damaged or has an unsupported format.
+    """
+    state = load_checkpoint(checkpoint)
+    fitted, problem = None, "belongs to other frames and is not used"
+    if state["frames_key"] == store.keys["frames"]:
+        field, config, step, finished = load_windows(checkpoint, state, store, device)
+        fitted = LoadedFit(field, step, state["key"])
+        if finished and fitted.key == key:
+            return fitted
+        problem = "is out of date because its inputs or settings changed"
+        if not finished:
+            problem = f"is unfinished (step {step} of {config.optim.steps * len(state['windows'])})"
+            if field.frames[-1] + 1 < state["windows"][-1][1]:
+                last = store.timeline.numbers[field.frames[-1]]
+                problem += f" and has no field after frame {last:g}"
+    log.warning("the fit of %s %s: run `omni fit %s`", store.run, problem, store.run)
+    return fitted
 
 
 def load_windows(

@@ -1,9 +1,9 @@
 """Compute a run stage by stage, and read it through `Run`.
 
-Start at `optimize.run_stages`, which calls the `stages` in order. From the bottom up: `state`
-tells what a run folder holds, `inputs` validates the arguments, `run` tracks points with the
-results, `loading` opens runs, and `outputs` writes files from them. `opening` completes the stages
-that an application needs, and `batch` processes many videos.
+Start at `optimize.run_stages`, which calls the `stages` in order. From the bottom up: `inputs`
+validates the arguments, `stages` compute the results, `run` tracks points with them, `loading`
+opens runs, and `outputs` writes files from them. `opening` completes the stages that an application
+needs.
 """
 
 import lazy_loader

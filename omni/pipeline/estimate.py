@@ -1,41 +1,41 @@
-"""Estimate the time, peak memory and disk space of a run before it starts.
+"""The cost model: the time, peak memory and disk space of a run, from its settings and its size.
 
-The estimate follows from the settings and from one table of costs, scaled by a short speed test of
-the CPU. The progress display corrects it by the speed that it measures.
+The times are those of a typical core. The progress display corrects them by the measured rate.
 """
 
+import logging
 import math
-import timeit
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
 
-import numpy as np
+import torch
 
 from omni.config import Config
-from omni.correspondences.supervision import (
-    FIRST_SET_FRACTION,
-    MAX_QUERIES_PER_FRAME,
-    QUERY_INTERVAL_FRAMES,
-)
-from omni.errors import OmniError
-from omni.field.progress import read_fit_progress
-from omni.field.training.initialization.warm_start import RAYS_FACTOR
 from omni.field.training.sampling import count_rays
-from omni.field.windows import count_shared_frames
-from omni.pipeline.run import Run
-from omni.pipeline.state.status import hash_supervision
-from omni.preprocess.cost import Workload, format_bytes
+from omni.geometry.coords import processing_size
+from omni.geometry.region import Region
+from omni.preprocess.flow.pairs import schedule_pairs
+from omni.runtime.files import format_bytes
 from omni.runtime.memory import available_memory
-from omni.runtime.progress import Phase, format_duration
+from omni.runtime.progress import Phase, format_duration, show_run_progress
 from omni.runtime.threads import count_threads
-from omni.storage.store import Store
+from omni.storage.codec import PairMaps
+from omni.storage.report import read_report, record_estimate
 from omni.tracking.grid import choose_grid_stride
 
-__all__ = ["Estimate", "Outputs", "estimate_run"]
+__all__ = ["PROCESS_BYTES", "Work", "estimate_run", "estimate_window_memory", "show_estimate"]
+
+log = logging.getLogger(__name__)
+
+Work = Literal["flow", "preliminary", "objects", "chains", "fit", "export", "previews"]
+"""A part of a run. `flow` includes the frames and the descriptors, and `fit` the long tracks."""
 
 SECONDS = {
-    "speed test": 1.0e-3,  # result of `_time_cpu` on the machine that all other entries refer to
     "decoding": 0.015,  # per megapixel of the source
-    "encoding": 0.05,  # per megapixel of the source, with drawing
+    "encoding": 0.06,  # per megapixel of the source, with drawing
     "dis": 1.8,  # per megapixel of a pair
     "search": 0.25,  # per megapixel of a pair
     "raft": 2.0,  # per megapixel of a pair and update; a third for RAFT-small
@@ -44,30 +44,30 @@ SECONDS = {
     "objects": 1.1,  # per frame, on a typical video
     "cutouts": 0.25,  # per frame and unit of `objects.cutouts`, on a typical video
     "chains": 6e-6,  # per point and frame
-    "tracker": 1.1e-4,  # per point and frame
-    "fitted tracks": 4e-5,  # per point and frame
-    "pseudo-depth": 2e-5,  # per long track and frame
+    "full": 1.1e-4,  # per point and frame of the full tracker
+    "export": 4e-5,  # per point and frame
     "initial volume": 1.9,  # per megapixel of a frame
     "sample": 1.1e-6,  # per sample of a training step
     "weight": 2e-10,  # per sample and weight of the conditioner MLPs
-    "field previews": 2.0,  # per window
 }
 """Time of one unit of each kind of work on one thread. RAFT and the MLPs are rough guesses."""
 
 BYTES = {
-    "process": 1.3e9,  # memory of the libraries and the networks
-    "worker": 6e8,  # memory of a further process that fits windows
-    "window": 8e6,  # memory per frame of each window that is being fitted, at 256 x 455
+    "window": 32,  # memory per pixel of a window's frames: depth maps, sampler and volume
     "position": 110,  # memory per point and frame of the output
-    "stored position": 25,  # disk space per point and frame of each file of tracks
-    "cutouts": 6e5,  # disk space per frame and unit of `objects.cutouts`
-    "field": 8e5,  # disk space per frame of a window, at 256 x 455
-    "logs": 4e6,  # disk space per window
-    "previews": 1.5e5,  # disk space per megapixel of the source
+    "stored position": 25,  # disk space per point and frame of the output
+    "descriptors": 2e5,  # disk space per frame
+    "cutouts": 4e5,  # disk space per frame and unit of `objects.cutouts`
+    "field": 14,  # disk space per pixel of a window's frames
+    "previews": 0.15,  # disk space per pixel of the source
 }
-"""Memory and disk space of one unit, besides what preprocessing computes exactly."""
+"""Memory or disk space of one unit."""
 
-REFERENCE_PIXELS = 256 * 455
+PROCESS_BYTES = 1 << 30
+"""Memory of a process with its libraries, and its networks or one batch of long tracks."""
+
+TRACKS_PER_FRAME = 130
+"""Number of long tracks that start per frame, unless `sampling.num_tracks` limits them."""
 
 SCALING_EXPONENT = 0.8
 """Work is faster on several cores by their number to this power."""
@@ -77,217 +77,193 @@ GPU_SPEEDUP = 30.0
 
 
 @dataclass(frozen=True)
-class Outputs:
-    """The work of a command after preprocessing.
-
-    Attributes:
-        previews: Whether preliminary tracks and preview videos are written.
-        fit: Whether the field is fitted.
-        omitted: Names of further work, whose cost is unknown.
-    """
-
-    previews: bool
-    fit: bool = False
-    omitted: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True)
 class Estimate:
-    """The resources that the unfinished part of a run needs.
+    """The resources that a run, or a part of it, needs.
 
     Attributes:
-        phases: Wall-clock time of the steps, by the titles of their progress bars.
+        phases: Wall-clock time of the steps, in the order of execution.
+        disk: Disk space in bytes.
         memory: Peak memory of the host in bytes.
-        disk: Additional disk space in bytes.
-        caveats: Reasons why the time can be far off.
     """
 
-    phases: list[Phase]
-    memory: int
-    disk: int
-    caveats: list[str]
+    phases: Sequence[Phase]
+    disk: float = 0
+    memory: float = 0
 
     @property
     def seconds(self) -> float:
         """Total wall-clock time."""
-        return sum(sum(phase.seconds.values()) for phase in self.phases)
+        return sum(sum(phase.values()) for phase in self.phases)
 
-    @property
-    def fits(self) -> bool:
-        """Whether steps of a fit remain."""
-        return any("fit" in phase.seconds for phase in self.phases)
 
-    def __str__(self) -> str:
-        return (
-            f"about {format_duration(self.seconds)}, {format_bytes(self.memory)} of memory, "
-            f"{format_bytes(self.disk)} on disk"
-        ) + (f" ({'; '.join(self.caveats)})" if self.caveats else "")
+@contextmanager
+def show_estimate(
+    folder: Path,
+    config: Config,
+    num_frames: int,
+    region: Region,
+    work: Sequence[Work],
+    num_queries: int | None = None,
+) -> Iterator[None]:
+    """Log the estimate, add it to the report of the run `folder`, and show the time left.
 
-    def to_json(self) -> dict[str, object]:
-        """Return the entry `estimate` of `report.json`."""
-        steps = {name: round(s, 1) for phase in self.phases for name, s in phase.seconds.items()}
-        return {
-            "seconds": round(self.seconds, 1),
-            "peak_memory_mb": round(self.memory / 2**20),
-            "disk_mb": round(self.disk / 2**20),
-            "steps": steps,
-            "caveats": self.caveats,
-        }
+    The progress bars that open within the block correct the time. Steps that turn out to be
+    finished, and thus open no bar, are dropped from it. See `estimate_run` for the arguments.
+
+    Raises:
+        OmniError: The report cannot be written.
+    """
+    estimate = estimate_run(config, num_frames, region, work, num_queries)
+    log.info(
+        "rough estimate for %d frames at %dx%d on this machine: %s, %s of memory, %s on disk%s",
+        *(num_frames, *region.size[::-1], format_duration(estimate.seconds)),
+        *(format_bytes(estimate.memory), format_bytes(estimate.disk)),
+        " (less if earlier results are reused)" if read_report(folder) else "",
+    )
+    steps = {title: round(s, 1) for phase in estimate.phases for title, s in phase.items() if s}
+    record = {
+        "seconds": round(estimate.seconds, 1),
+        "peak_memory_mb": round(estimate.memory / 2**20),
+        "disk_mb": round(estimate.disk / 2**20),
+        "steps": steps,
+    }
+    record_estimate(folder, record)
+    with show_run_progress(estimate.phases):
+        yield
 
 
 def estimate_run(
-    run: Run,
-    work: Workload,
-    extent: tuple[int, int],
-    outputs: Outputs | None = None,
-    queries: np.ndarray | None = None,
+    config: Config,
+    num_frames: int,
+    region: Region,
+    work: Sequence[Work],
+    num_queries: int | None = None,
 ) -> Estimate:
-    """Estimate the cost of the pending preprocessing and of the outputs after it.
+    """Estimate the cost of some parts of a run from scratch, for a video without cuts.
 
     Args:
-        run: Run with the settings and any finished work. Its folder need not exist.
-        work: Pending preprocessing.
-        extent: (H, W) of the processed region in original pixels.
-        outputs: Work after preprocessing, if any.
-        queries: (N, 3) points to track. Defaults to the grid.
+        config: Settings of the run, including its device and threads.
+        num_frames: Number of frames.
+        region: Sizes of the source and of the processed frames.
+        work: Parts to include, in the order of execution.
+        num_queries: Number of points to track. Defaults to that of the grid.
     """
-    config, steps = run.config, _count_fitted_steps(run, work) if outputs and outputs.fit else 0
-    if outputs and outputs.fit and steps < math.inf:
-        work = replace(work, device=str(run.device))
-    slowdown, cores = _time_cpu() / SECONDS["speed test"], config.threads or count_threads()
-    on_gpu = work.device != "cpu"
+    cores = config.threads or count_threads()
+    on_gpu = torch.cuda.is_available() if config.device == "auto" else config.device != "cpu"
     # Wall-clock time per second of the table
-    host, flow = (slowdown / count**SCALING_EXPONENT for count in (cores, work.workers))
+    host = 1 / cores**SCALING_EXPONENT
     device = 1 / GPU_SPEEDUP if on_gpu else host
-    frames, pending = work.num_frames, work.pending
-    source_megapixels = frames * math.prod(work.video_size) / 1e6
-    decoding = SECONDS["decoding"] * source_megapixels * slowdown
-    flow_seconds, is_known = _estimate_flow(work, config, flow, device)
-    checking = SECONDS["evidence"] * work.num_pairs * math.prod(work.size) / 1e6 * flow
-    describing = SECONDS["descriptors"] * frames / config.descriptors.stride * device
-    cutouts = frames * config.objects.cutouts * pending.get("cutouts", 0)
-    grid = math.prod(extent) / choose_grid_stride(config.output, extent, frames) ** 2
-    positions = frames * (grid if queries is None else len(queries))
-    is_slow = outputs and outputs.previews and (work.segments or outputs.fit)
-    preliminary = positions if is_slow else 0
 
-    def plan(name: str, seconds: float, calibrated: bool = True) -> Phase:
-        return Phase({name: seconds * pending.get(name, 0)}, calibrated=calibrated)
+    if num_queries is None:
+        stride = choose_grid_stride(config.output, region.extent, num_frames)
+        num_queries = math.prod(region.extent) // stride**2
+    positions = num_frames * num_queries
+    tracks_disk = BYTES["stored position"] * positions
+    source_pixels = num_frames * math.prod(region.video)
+    encoding = SECONDS["encoding"] * source_pixels / 1e6 * host
 
-    phases = [
-        plan("frames", 2 * decoding),
-        plan("descriptors", decoding + describing, not on_gpu),
-        plan("flow", flow_seconds, is_known),
-        plan("evidence", checking),
-        plan("chained", checking),
-        Phase({"preliminary tracks": SECONDS["chains"] * preliminary * host}),
-        plan("objects", SECONDS["objects"] * frames * device, calibrated=False),
-        Phase({"cutout flow": SECONDS["cutouts"] * cutouts * flow}, config.objects.cutouts, False),
-    ]
-    memory, disk = max(BYTES["process"], work.memory), work.disk + BYTES["cutouts"] * cutouts
-    caveats = ["depends on the objects that are found"] * work.segments
-    caveats += ["a guess for this flow provider"] * (not is_known)
-    caveats += ["a guess for a GPU"] * on_gpu
-    if outputs:
-        memory += BYTES["position"] * positions
-        disk += BYTES["stored position"] * positions
-        if not outputs.fit:
-            phases.append(Phase({"chaining flow": SECONDS["tracker"] * positions * host}))
-        else:
-            fit = _estimate_fit(work, config, steps, slowdown, cores)
-            phases += [
-                *fit.phases,
-                Phase({"export": SECONDS["fitted tracks"] * positions * device}),
-            ]
-            memory, disk = memory + fit.memory, disk + fit.disk
-        if outputs.previews:
-            video = decoding + SECONDS["encoding"] * source_megapixels * host
-            phases.append(Phase({"plate.mp4": video / 2, "overlay.mp4": video}))
-            disk += BYTES["previews"] * source_megapixels
-        caveats += [f"without {name}" for name in outputs.omitted]
-    phases = [replace(p, repeats=max(1, p.repeats)) for p in phases if any(p.seconds.values())]
-    return Estimate(phases, round(memory), round(disk), caveats)
+    parts = {
+        "flow": _estimate_flow(config, num_frames, region, host, device),
+        "preliminary": Estimate([{"preliminary tracks": SECONDS["chains"] * positions * host}]),
+        "objects": _estimate_objects(config, num_frames, region.size, host, device),
+        "chains": Estimate([{"chaining flow": SECONDS["full"] * positions * host}], tracks_disk),
+        "fit": _estimate_fit(config, num_frames, region.size, cores, on_gpu),
+        "export": Estimate([{"export": SECONDS["export"] * positions * device}], tracks_disk),
+        "previews": Estimate(
+            [{"plate.mp4": encoding / 2, "overlay.mp4": encoding}],
+            BYTES["previews"] * source_pixels,
+        ),
+    }
+    chosen = [parts[name] for name in work]
+    return Estimate(
+        [phase for part in chosen for phase in part.phases],
+        sum(part.disk for part in chosen),
+        max([PROCESS_BYTES, *(part.memory for part in chosen)]) + BYTES["position"] * positions,
+    )
 
 
-def _count_fitted_steps(run: Run, work: Workload) -> float:
-    """Count the steps of the fit that stay valid, over all windows; infinite if it is finished."""
-    if work.pending or not run.paths.checkpoint.is_file():
-        return 0
-    try:
-        supervision = hash_supervision(run.state.load_matches())
-    except OmniError:  # the command may be about to replace the damaged file
-        return 0
-    step, done = read_fit_progress(run.paths.checkpoint, Store(run.folder), run.config, supervision)
-    return math.inf if done else step
+def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int]) -> int:
+    """Estimate the peak bytes of a process that tracks and fits `num_frames` of `size` (h, w)."""
+    model = config.model
+    pairs = schedule_pairs(num_frames, config.flow.pairs, config.flow.max_gap)
+    flow_bytes = 10 * PairMaps.layout(pairs, size)[-1]
+    samples = 2 * model.samples * sum(count_rays(config.sampling, size))
+    width = model.hidden * (model.layers + 1) if model.conditioner == "mlp" else 8
+    frame_bytes = BYTES["window"] * math.prod(size) + 8 * samples * model.couplings * width
+    return round(PROCESS_BYTES + flow_bytes + num_frames * frame_bytes)
 
 
 def _estimate_flow(
-    work: Workload, config: Config, host: float, device: float
-) -> tuple[float, bool]:
-    """Return the time of all flows, and whether the table was measured for their provider."""
-    per_pair = SECONDS["search" if work.provider == "search" else "dis"] * host
-    per_pair *= math.prod(work.flow_size) / 1e6
-    if "raft" in work.provider:
-        if work.device != "cpu":  # the refinement runs there too
-            per_pair *= device / host
-        side = min(config.flow.raft_resolution, 2 * min(work.video_size))
-        megapixels = side**2 * max(work.size) / min(work.size) / 1e6
-        updates = config.flow.updates / (3 if "small" in work.provider else 1)
-        per_pair += SECONDS["raft"] * megapixels * updates * device
-    return work.num_pairs * per_pair, work.provider.partition("-")[0] in ("", "dis", "search")
+    config: Config, num_frames: int, region: Region, host: float, device: float
+) -> Estimate:
+    """Estimate the preprocessing of the whole frames. Other providers count as DIS."""
+    flow, pixels = config.flow, math.prod(region.size)
+    pairs = schedule_pairs(num_frames, flow.pairs, flow.max_gap)
+    flow_size = processing_size(region.extent, flow.resolution or config.data.resolution)
+    per_pair = SECONDS["search" if flow.provider == "search" else "dis"]
+    per_pair *= max(pixels, math.prod(flow_size)) / 1e6
+    if flow.provider == "raft" or flow.weights:
+        raft_pixels = math.prod(processing_size(region.extent, flow.raft_resolution))
+        updates = flow.updates / 3 if flow.raft == "small" else flow.updates
+        per_pair = (per_pair + SECONDS["raft"] * updates * raft_pixels / 1e6) * device
+    else:
+        per_pair *= host
+    described = 0 if config.descriptors.provider == "none" else num_frames
+    checking = SECONDS["evidence"] * len(pairs) * pixels / 1e6 * host
+    phases = [
+        {"frames": 2 * SECONDS["decoding"] * num_frames * math.prod(region.video) / 1e6},
+        {"descriptors": SECONDS["descriptors"] * described / config.descriptors.stride * device},
+        {"flow": per_pair * len(pairs)},
+        {"evidence": checking},
+        {"chained": checking if flow.chain else 0},
+    ]
+    # Each flow vector takes four bytes, and its consistency one.
+    flow_disk = (9 if flow.chain else 5) * PairMaps.layout(pairs, region.size)[-1]
+    return Estimate(phases, 3 * pixels * num_frames + flow_disk + BYTES["descriptors"] * described)
+
+
+def _estimate_objects(
+    config: Config, num_frames: int, size: tuple[int, int], host: float, device: float
+) -> Estimate:
+    """Estimate the segmentation and the cutouts of a video with a typical number of objects."""
+    if config.objects.provider == "none":
+        return Estimate([])
+    cutouts = num_frames * config.objects.cutouts
+    phases = [
+        {"objects": SECONDS["objects"] * num_frames * device},
+        {"cutout flow": SECONDS["cutouts"] * cutouts * host},
+    ]
+    return Estimate(phases, num_frames * math.prod(size) + BYTES["cutouts"] * cutouts)
 
 
 def _estimate_fit(
-    work: Workload, config: Config, fitted_steps: float, slowdown: float, cores: int
+    config: Config, num_frames: int, size: tuple[int, int], cores: int, on_gpu: bool
 ) -> Estimate:
-    """Estimate the long tracks and the rest of a fit, if no cut or pan shortens a window."""
-    model, optim, on_gpu = config.model, config.optim, work.device != "cpu"
-    overlap = count_shared_frames(model.window)
-    windows = max(1, math.ceil((work.num_frames - overlap) / (model.window - overlap)))
-    length = overlap + (work.num_frames - overlap) / windows
-    if (left := windows - fitted_steps / optim.steps) <= 0:
-        return Estimate([], 0, 0, [])
-    count = math.ceil(left)
-    area = math.prod(work.size) / REFERENCE_PIXELS
-    window_bytes = round(BYTES["worker"] + BYTES["window"] * length * area)
-    jobs = count if count < 2 * cores else cores
-    parallel = 1 if on_gpu or cores == 1 else max(1, min(jobs, available_memory() // window_bytes))
-    host = slowdown / cores**SCALING_EXPONENT * count
-    training = 1 / GPU_SPEEDUP if on_gpu else slowdown / min(parallel, cores) ** SCALING_EXPONENT
-    sample = SECONDS["sample"]
+    """Estimate the long tracks and the fit, if no pan shortens a window."""
+    model, optim = config.model, config.optim
+    length, windows = min(num_frames, model.window), math.ceil(num_frames / model.window)
+    memory = estimate_window_memory(config, length, size)
+    jobs = 1 if on_gpu else max(1, min(windows, cores, available_memory() // memory))
+    host = 1 / cores**SCALING_EXPONENT
+    training = 1 / GPU_SPEEDUP if on_gpu else 1 / jobs**SCALING_EXPONENT
+
+    per_sample = SECONDS["sample"]
     if model.conditioner == "mlp":
-        sample += SECONDS["weight"] * model.couplings * model.layers * model.hidden**2
-    sample *= length * left * training
-    track_rays, flow_rays, color_rays = count_rays(config.sampling, work.size)
-    rays = 2 * (track_rays + flow_rays) + color_rays
-    tracks = min(
-        config.sampling.num_tracks,
-        (1 + FIRST_SET_FRACTION) * MAX_QUERIES_PER_FRAME * length / QUERY_INTERVAL_FRAMES,
-    )
-    tracker = SECONDS["tracker" if config.sampling.tracker == "full" else "chains"]
-    # The long tracks of all windows are finished before the first step.
-    long_tracks = Phase(
-        {"long tracks": tracker * tracks * length * host * (not fitted_steps)}, count
-    )
-    pseudo_depth = SECONDS["pseudo-depth"] * tracks * length * host
-    seconds = {
-        "warm start": pseudo_depth + sample * optim.warm_start_steps * 3 * RAYS_FACTOR * track_rays,
-        "initial volume": SECONDS["initial volume"] * math.prod(work.size) / 1e6 * length * host,
-        "fit": sample * optim.steps * model.samples * rays + SECONDS["field previews"] * host,
-    }
-    disk = count * (BYTES["logs"] + BYTES["field"] * length * area)
-    memory = parallel * window_bytes - BYTES["worker"]  # one window is fitted in this process
-    phases = [replace(long_tracks, calibrated=not on_gpu), Phase(seconds, count, not on_gpu)]
-    return Estimate(phases, round(memory), round(disk), [])
-
-
-def _time_cpu() -> float:
-    """Time many small array operations, which are typical of a run, in seconds."""
-    values = np.random.default_rng(0).random(1 << 14, np.float32)
-    order = np.argsort(values)
-
-    def work() -> object:
-        return np.sqrt(values[order] * values + 1).sum() + sum(range(1000))
-
-    # The best of many trials, because a CPU can be much slower for tens of milliseconds.
-    return min(timeit.repeat(work, number=20, repeat=150))
+        per_sample += SECONDS["weight"] * model.couplings * model.layers * model.hidden**2
+    per_sample *= num_frames * training
+    track_rays, flow_rays, color_rays = count_rays(config.sampling, size)
+    samples = model.samples * (2 * (track_rays + flow_rays) + color_rays)
+    tracks = min(config.sampling.num_tracks, TRACKS_PER_FRAME * length)
+    pixels = num_frames * math.prod(size)
+    phases = [
+        {"long tracks": SECONDS[config.sampling.tracker] * tracks * num_frames * host},
+        {
+            "warm start": per_sample
+            * optim.warm_start_steps
+            * 8
+            * track_rays,  # with the pseudo-depth
+            "initial volume": SECONDS["initial volume"] * pixels / 1e6 * host,
+            "fit": per_sample * optim.steps * samples,
+        },
+    ]
+    return Estimate(phases, BYTES["field"] * pixels, jobs * memory)

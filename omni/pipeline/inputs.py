@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.config import Config, load_config
-from omni.errors import OmniError
+from omni.errors import DamagedError, OmniError
 from omni.geometry.tracks import check_queries
 from omni.io.images.numbering import list_sequence_files
 from omni.io.mask_arrays import MaskSource
@@ -21,17 +21,20 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, read_queries
 from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
-from omni.pipeline.state.status import RunStage, RunState, get_source_record
 from omni.preprocess.objects.clicks import Objects, resolve_masks
 from omni.runtime.files import atomic_path, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
+from omni.storage.manifest import read_source_record
 from omni.storage.settings import resolve_settings
+from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
+from omni.storage.store import Store
 
 __all__ = [
     "Inputs",
     "check_output_frame",
     "default_folder",
     "find_other_video",
+    "is_preprocessed",
     "locate_video",
     "open_inputs",
     "open_source_video",
@@ -44,9 +47,11 @@ _DEFAULT_RUNS_FOLDER = Path("runs")
 
 @dataclass(frozen=True)
 class Inputs:
-    """An open video and its masks.
+    """What a command computes a run from.
 
     Attributes:
+        folder: Run folder, which need not exist.
+        config: Settings.
         video: Source video, or None if it no longer exists but the run is fully preprocessed.
         masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
         sources: The masks and queries as passed in, for `record_inputs`.
@@ -54,8 +59,10 @@ class Inputs:
         points: (N, 3) validated queries, if there are any.
     """
 
+    folder: Path
+    config: Config
     video: VideoSource | None
-    masks: dict[int, np.ndarray] | None
+    masks: dict[int, np.ndarray] | None = None
     sources: dict[str, object] = field(default_factory=dict)
     objects: Objects = ()
     points: np.ndarray | None = None
@@ -147,7 +154,7 @@ def open_inputs(
             option = "--object" if objects else "--masks"
             raise OmniError(f"{path} does not exist, but {option} needs it: restore the video")
         log.warning("%s no longer exists: using the frames stored in %s", path, folder)
-        return Inputs(None, None)
+        return Inputs(folder, config, None)
     source = open_configured_video(path, config.data)
     if other := find_other_video(source, folder):
         raise OmniError(
@@ -166,7 +173,8 @@ def open_inputs(
         masks, labels = None, {}
     else:
         labels = resolve_masks(masks, objects, source, folder, config.device)
-    return Inputs(source, labels, {"masks": masks, "queries": queries}, objects, points)
+    sources: dict[str, object] = {"masks": masks, "queries": queries}
+    return Inputs(folder, config, source, labels, sources, objects, points)
 
 
 def check_output_frame(config: Config, num_frames: int) -> None:
@@ -176,6 +184,31 @@ def check_output_frame(config: Config, num_frames: int) -> None:
             f"output.frame is {config.output.frame}, but the frame indices are 0 to "
             f"{num_frames - 1}: change it with --set output.frame=INDEX"
         )
+
+
+def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:
+    """Return whether a folder holds intact preprocessing, of `video` if that is given.
+
+    Args:
+        folder: Run folder, which need not exist.
+        video: Video to compare the stored frames with.
+        needs: FLOW for all planned stages except the cutouts, which only tracking needs. CUTOUTS
+            includes those, and OBJECTS requires object labels even if they were not planned.
+
+    Raises:
+        OmniError: The run was written in an unsupported format.
+    """
+    recorded = read_source_record(folder).get("fingerprint")
+    if video is not None and recorded not in (None, video.fingerprint):
+        return False
+    try:
+        store = Store(folder)
+        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name}):
+            return False
+        store.check()
+    except DamagedError:
+        return False
+    return needs != OBJECTS or store.has(OBJECTS.name)
 
 
 def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
@@ -189,20 +222,19 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
             getattr(saved, k) == getattr(config, k)
             for k in ("data", "flow", "descriptors", "objects")
         )
-        and get_source_record(read_json(paths.manifest)).get("name") == video.name
-        and RunState(paths, config).is_complete(RunStage.CUTOUTS)
+        and read_source_record(folder).get("name") == video.name
+        and is_preprocessed(folder, needs=CUTOUTS)
     )
 
 
 def find_other_video(source: VideoSource, folder: Path) -> str | None:
     """Return the name of a run's video, unless that is `source` or an earlier version of it."""
-    manifest = read_json(RunPaths(folder).manifest)
-    recorded = get_source_record(manifest)
+    recorded = read_source_record(folder)
     name = recorded.get("name")
     if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
         return None
-    if "video" not in manifest:  # no frames were ever stored, so there is no work to lose
-        return None
+    if "video" not in read_json(RunPaths(folder).manifest):
+        return None  # no frames were ever stored, so there is no work to lose
     same_path = (
         name == source.path.name and recorded.get("place", source.path_hash) == source.path_hash
     )
@@ -219,7 +251,7 @@ def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSou
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    record = get_source_record(read_json(RunPaths(folder).manifest))
+    record = read_source_record(folder)
     recorded_path = record.get("path", record.get("name", ""))
     path = Path(video or folder / str(recorded_path))
     try:

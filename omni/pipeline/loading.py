@@ -1,8 +1,7 @@
-"""Open and create runs."""
+"""Open runs without changing them."""
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 
 import torch
@@ -17,26 +16,13 @@ from omni.pipeline.inputs import check_output_frame, default_folder
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder
 from omni.storage.layout import RunPaths
-from omni.storage.lock import lock_run
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.store import Store
 
-__all__ = [
-    "FIXED_SETTINGS_REASON",
-    "as_run",
-    "create_run",
-    "load",
-    "open_locked",
-    "open_preprocessed",
-    "protect_inputs",
-]
+__all__ = ["as_run", "load", "open_preprocessed", "protect_inputs"]
 
 log = logging.getLogger(__name__)
-
-FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
-"""Reason for `reject_options` if a stage gets settings together with an open run."""
 
 
 @validate_arguments
@@ -96,23 +82,6 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
     return run
 
 
-@contextmanager
-def open_locked(run: Run | Path | str, open_folder: Callable[[Path], Run]) -> Iterator[Run]:
-    """Open a run folder with `open_folder` and lock it for the duration of the block.
-
-    An open `Run` is yielded unchanged, and its caller is responsible for the lock.
-
-    Raises:
-        OmniError: The folder cannot be opened, or another process has locked it.
-    """
-    if isinstance(run, Run):
-        yield run
-        return
-    opened = open_folder(Path(run))
-    with lock_run(opened.folder):
-        yield opened
-
-
 def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
     """Check the output of a command that takes a run, its folder or its video.
 
@@ -123,16 +92,6 @@ def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> N
     if not RunPaths(folder).is_run:
         folder, inputs = default_folder(folder, None), (folder, *inputs)
     ProtectedInputs(*inputs, run=folder).check_output(out)
-
-
-def create_run(folder: Path, config: Config) -> Run:
-    """Return a run with the given settings, creating its folder if necessary.
-
-    Raises:
-        OmniError: The folder is not writable.
-    """
-    make_folder(folder)
-    return Run(folder, config)
 
 
 def open_preprocessed(

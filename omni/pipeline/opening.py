@@ -1,7 +1,6 @@
 """Open the run of a command that accepts a run folder or a video, and complete its stages."""
 
 import logging
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,35 +14,23 @@ from omni.pipeline.inputs import (
     check_output_frame,
     default_folder,
     find_other_video,
+    is_preprocessed,
     open_source_video,
 )
 from omni.pipeline.loading import load
 from omni.pipeline.run import Run
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.long_tracks import compute_long_tracks
-from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.status import RunStage, Status
+from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.fitting import fit_field
+from omni.pipeline.stages.preprocessing import preprocess
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
-from omni.storage.lock import lock_run
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
+from omni.storage.stage import CUTOUTS, FIT, OBJECTS, Stage
+from omni.storage.store import Store
 
-__all__ = ["locate_run", "is_preprocessed", "open_run", "unpack_run"]
+__all__ = ["locate_run", "open_run", "unpack_run"]
 
 log = logging.getLogger(__name__)
-
-
-def _preprocess(run: Run, cutouts: bool = False) -> None:
-    preprocess_video(Inputs(run.video, None), run, cutouts=cutouts)
-
-
-_RUNNERS: dict[RunStage, Callable[[Run], object]] = {
-    RunStage.PREPROCESS: _preprocess,
-    RunStage.OBJECTS: _preprocess,
-    RunStage.CUTOUTS: lambda run: _preprocess(run, cutouts=True),
-    RunStage.LONG_TRACKS: compute_long_tracks,
-    RunStage.FIT: fit,
-}
 
 
 def unpack_run(
@@ -109,17 +96,10 @@ def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> Non
         )
 
 
-def is_preprocessed(folder: Path, source: VideoSource | None = None) -> bool:
-    """Return whether a folder holds complete preprocessing, of `source` if that is given."""
-    return Run(folder, resolve_settings(folder), video=source).state.is_complete(
-        RunStage.PREPROCESS
-    )
-
-
 def open_run(
     path: Path | str,
     source: VideoSource,
-    needs: RunStage = RunStage.FIT,
+    needs: Stage = FIT,
     device: str | None = None,
 ) -> Run:
     """Start, resume or update the stages that a command needs, and open the run.
@@ -130,7 +110,7 @@ def open_run(
     Args:
         path: The run folder or video that was passed to `locate_run`.
         source: The video that `locate_run` returned.
-        needs: Stage to complete, with its prerequisites.
+        needs: FLOW, OBJECTS or FIT, which is completed with the stages before it.
         device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting, which is not changed.
 
     Raises:
@@ -143,25 +123,21 @@ def open_run(
         choose_device(device, "--device cpu")  # the settings would suggest --set instead
     config = resolve_settings(folder, None, [f"device={device}"] if device else [])
     saved = replace(config, device=resolve_settings(folder).device)
-    if needs is RunStage.OBJECTS:
+    if needs == OBJECTS:
         if config.objects.provider == "none":
             # Later commands would drop the labels of a run whose settings ask for none. Cutouts
             # stay off so that no track changes.
             saved = replace(saved, objects=replace(saved.objects, provider="auto", cutouts=0))
         config = replace(config, objects=replace(saved.objects, provider="sam2"))
-    run = Run(folder, config, inference_device(config, device), source)
-    run.state.saved_config = saved
-    target = RunStage.CUTOUTS if is_run and needs is RunStage.FIT else needs
-    if pending := run.state.list_pending(target):
+    config = replace(config, device=inference_device(config, device))
+    if not is_preprocessed(folder, source, CUTOUTS if needs == FIT else needs):
         ProtectedInputs(source.path).check_run_folders(folder)
         check_output_frame(config, len(source))
-        with lock_run(folder):
-            for stage in pending:
-                if (status := run.state.status(stage)) in (Status.PARTIAL, Status.STALE):
-                    log.info("the %s stage of %s is %s: updating it", stage, folder, status)
-                if status is not Status.COMPLETE:  # an earlier runner may have completed it
-                    _RUNNERS[stage](run)
-    if needs is RunStage.FIT:
-        return load(folder, str(run.device), source)
-    apply_thread_limit(config)
-    return run
+        preprocess(Inputs(folder, config, source), saved, cutouts=needs == FIT)
+    if needs != FIT:
+        apply_thread_limit(config)
+        return Run(folder, config, video=source)
+    if not is_run:
+        store = Store.open(folder)
+        fit_field(store, config, compute_long_tracks(store, config))
+    return load(folder, config.device, source)

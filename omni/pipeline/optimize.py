@@ -1,59 +1,93 @@
-"""The sequence of the stages, and `optimize` and `track`, its public entry points."""
+"""The sequences of stages: `optimize`, its parts `preprocess_video` and `fit`, and `track`."""
 
+import logging
 from collections.abc import Sequence
-from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
+from typing import TypeAlias
+
+import numpy as np
+import torch
 
 from omni.config import Config
 from omni.correspondences.imported.calling import TrackerFunction
 from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
+from omni.errors import OmniError, reject_options
 from omni.geometry.tracks import QueryOrder
 from omni.io.mask_arrays import MaskSource
+from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order
+from omni.io.video.arrays import VideoData
+from omni.pipeline.estimate import Work
+from omni.pipeline.inputs import Inputs, locate_video, open_inputs
+from omni.pipeline.loading import open_preprocessed
+from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.flow_tracks import write_flow_tracks, write_preliminary_tracks
+from omni.pipeline.outputs.previews import visualize
 from omni.pipeline.outputs.quality import log_quality, record_quality
 from omni.pipeline.run import Run
-from omni.pipeline.stages.fitting import fit_field
-from omni.pipeline.stages.long_tracks import compute_long_tracks
-from omni.pipeline.stages.matches import import_matches
-from omni.pipeline.stages.preprocessing import preprocess
-from omni.pipeline.stages.request import Request, Video, open_requested_video
-from omni.pipeline.stages.tracks import export_tracks, write_previews
-from omni.pipeline.stages.workers import share_workers
+from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.fitting import fit_field, refit_field
+from omni.pipeline.stages.matches import OtherTracker, import_matches
+from omni.pipeline.stages.preprocessing import preprocess, start_run
 from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import validate_arguments
+from omni.runtime.device import has_unusable_gpu
 from omni.runtime.executor import Executor
+from omni.runtime.files import remove
+from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
+from omni.storage.settings import keep_preprocessing_settings, resolve_settings, save_settings
+from omni.storage.store import Store
+from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
-__all__ = ["optimize", "run_stages", "track"]
+__all__ = ["Video", "fit", "optimize", "preprocess_video", "run_stages", "track"]
+
+log = logging.getLogger(__name__)
+
+Video: TypeAlias = VideoData | Run
+"""A video file, folder of frames or pattern, frames in memory, or the video of a run."""
+
+_FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
 
 
-def run_stages(request: Request) -> Run:
-    """Run the stages of `omni optimize` in order, or without a fit those of `omni track`.
+def run_stages(
+    inputs: Inputs,
+    queries: Queries,
+    other: OtherTracker,
+    refit: bool,
+    previews: bool,
+    cluster: Executor | None,
+) -> Run:
+    """Run the stages of `optimize` in order; see there for the arguments.
 
-    Each stage has a module in `omni.pipeline.stages`, and leaves its result in the run folder.
+    Each stage leaves its result in the run folder, and is skipped if that is up to date.
     """
-    # 1. Video
-    run, inputs = open_requested_video(request)
-    cluster, video = request.cluster, inputs.video
-    view = run if request.fit else run.without_fit()  # `track` ignores an earlier fit
-    with lock_run(run.folder), ExitStack() as progress_display:
-        with share_workers(run, video if request.fit and not cluster else None):
-            # 2. Frames, optical flow and objects: store/
-            preprocess(run, inputs, cluster, progress_display, request.outputs)
-            if request.fit:
-                import_matches(run, request.matches, request.tracker, request.layout, video)
-                # 3. Correspondences: long_tracks/
-                compute_long_tracks(run, cluster)
-                # 4. Field: checkpoint.pt
-                fit_field(run, cluster)
-        # 5. Tracks: tracks.npz, or chains.npz without a fit
-        export_tracks(view, request)
-        if request.refit:
-            fit_field(run, cluster, refit=True)
-        # 6. Quality summary and previews: report.json, overlay.mp4, tensorboard/
-        quality = record_quality(view)
-        if request.previews:
-            write_previews(view, request, video)
+    folder, config = inputs.folder, inputs.config
+    outputs: list[Work] = ["fit", "export", "previews"] if previews else ["fit", "export"]
+    with start_run(inputs, config, cluster, outputs) as preprocessing:
+        # 1. Frames, optical flow and objects: store/
+        store = preprocessing.compute_flow()
+        if "preliminary" in preprocessing.work:
+            write_preliminary_tracks(store, config, inputs.points)
+        store = preprocessing.find_objects()
+        # 2. Correspondences: matches.npz, long_tracks/
+        import_matches(store, config, other, inputs.video)
+        long_tracks = compute_long_tracks(store, config, cluster)
+        # 3. Field: checkpoint.pt
+        fit_field(store, config, long_tracks, cluster)
+        # 4. Tracks: tracks.npz
+        run = Run(folder, config)
+        export(run, None, queries, edits=False)
+        remove(run.paths.preliminary)
+        if previews or refit:  # they take a while longer
+            log.info("the tracks are ready: %s", run.paths.tracks)
+        if refit:
+            _refit(folder, config, cluster)
+        # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
+        quality = record_quality(run)
+        if previews:
+            visualize(run, inputs.video, precomputed=Tracks.load(run.paths.tracks))
     log_quality(quality)
     return run
 
@@ -100,7 +134,7 @@ def optimize(
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
-        tracker: TrackerFunction to call for such tracks, on queries that omni chooses: "bootstapir"
+        tracker: Tracker to call for such tracks, on queries that omni chooses: "bootstapir"
             (recommended), "tapir", "cotracker3" (non-commercial), an entry point of
             `omni.trackers`, `module:function`, or `tracker(video, queries) -> (tracks, visible)`.
             It receives (T, H, W, 3) uint8 RGB frames and (N, 3) queries (t, y, x) in their pixels,
@@ -121,14 +155,15 @@ def optimize(
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
-    queries, layout = (
-        apply_order(queries, order),
-        Layout(matches_size, matches_order, matches_frames),
-    )
-    common = video, run, config, overrides, masks, objects, queries, previews, cluster
-    return run_stages(
-        Request(*common, fit=True, refit=refit, matches=matches, tracker=tracker, layout=layout)
-    )
+    queries = apply_order(queries, order)
+    other = OtherTracker(matches, tracker, Layout(matches_size, matches_order, matches_frames))
+    inputs = _open_arguments(video, run, config, overrides, masks, objects, queries, other)
+    if inputs.config.device == "auto" and has_unusable_gpu():
+        log.warning(
+            "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
+            torch.__version__,
+        )
+    return run_stages(inputs, queries, other, refit, previews, cluster)
 
 
 @validate_arguments
@@ -166,8 +201,138 @@ def track(
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     queries = apply_order(queries, order)
-    return run_stages(
-        Request(
-            video, run, config, overrides, masks, objects, queries, previews, cluster, fit=False
-        )
-    )
+    inputs = _open_arguments(video, run, config, overrides, masks, objects, queries, OtherTracker())
+    outputs: list[Work] = ["chains", "previews"] if previews else ["chains"]
+    with start_run(inputs, inputs.config, cluster, outputs) as preprocessing:
+        store = preprocessing.compute_flow()
+        if "preliminary" in preprocessing.work:
+            write_preliminary_tracks(store, inputs.config, inputs.points)
+        preprocessing.find_objects()
+        opened = Run(inputs.folder, inputs.config)
+        unfitted = opened.without_fit()  # the folder may hold an earlier fit
+        write_flow_tracks(unfitted, queries)
+        remove(opened.paths.preliminary)
+        tracks = Tracks.load(opened.paths.chains)
+        if queries is not None:
+            warn_about_lost_tracks(tracks, unfitted.predictor.rules)
+        quality = record_quality(unfitted)
+        if previews:
+            visualize(unfitted, inputs.video, None if queries is None else tracks, tracks)
+    log_quality(quality)
+    return opened
+
+
+@validate_arguments
+def preprocess_video(
+    video: Path | str,
+    run: Path | str,
+    config: Config | str | None = None,
+    overrides: Sequence[str] = (),
+    masks: Path | str | None = None,
+    objects: Objects = (),
+    cutouts: bool = True,
+) -> Run:
+    """Compute and store frames, masks, optical flow and consistency maps.
+
+    See `optimize` for the arguments. With `cutouts=False`, the optical flow of the individual
+    objects is left for a later call.
+
+    Raises:
+        OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
+    """
+    folder = Path(run)
+    settings = resolve_settings(folder, config, overrides)
+    preprocess(open_inputs(video, folder, settings, masks, objects=objects), settings, cutouts)
+    return Run(folder, settings)
+
+
+@validate_arguments
+def fit(
+    run: Run | Path | str,
+    config: Config | str | None = None,
+    overrides: Sequence[str] = (),
+    refit: bool = False,
+    cluster: Executor | None = None,
+) -> Run:
+    """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
+
+    The long tracks are computed first, unless they are up to date.
+
+    Args:
+        run: Open run or run folder. A fit that is up to date is not repeated.
+        config: Settings, preset name or YAML file. Defaults to the run's saved settings. It is not
+            allowed with an open run and must not change the preprocessing.
+        overrides: Settings of the form `section.key=value`, with the same restrictions.
+        refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
+            is used instead of the first fit until one of those pins is undone.
+        cluster: An `omni.Cluster` that tracks and fits the windows.
+
+    Returns:
+        The fitted run.
+
+    Raises:
+        OmniError: The settings are invalid, or the run is not preprocessed, damaged or locked.
+    """
+    if isinstance(run, Run):
+        reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
+        opened, saved = run, run.saved_config
+    else:
+        saved = resolve_settings(Path(run), config, overrides)
+        if RunPaths(Path(run)).config.is_file():
+            saved = keep_preprocessing_settings(saved, resolve_settings(Path(run)), overrides)
+        opened = open_preprocessed(Path(run), saved)
+    settings = replace(saved, device=str(opened.device))
+    with lock_run(opened.folder):
+        save_settings(opened.folder, saved)  # an interrupted command resumes with them
+        store = _finish_preprocessing(opened, saved, cluster)
+        opened.reload()  # the caller's run may have read files that are about to change
+        fit_field(store, settings, compute_long_tracks(store, settings, cluster), cluster)
+        if refit:
+            _refit(opened.folder, settings, cluster)
+    return opened
+
+
+def _open_arguments(
+    video: Video,
+    run: Run | Path | str | None,
+    config: Config | str | None,
+    overrides: Sequence[str],
+    masks: MaskSource,
+    objects: Objects,
+    queries: Queries,
+    other: OtherTracker,
+) -> Inputs:
+    """Resolve the settings, open the video and validate all inputs before any work starts."""
+    if isinstance(video, Run):
+        video, run = video.video.path, video if run is None else run
+    if isinstance(run, Run):
+        run.reload()  # its files are about to change
+        run = run.folder
+    with locate_video(video, run) as (path, folder):
+        settings = resolve_settings(folder, config, overrides)
+        inputs = open_inputs(path, folder, settings, masks, queries, other.matches, objects)
+        other.check(inputs.video)
+    return inputs
+
+
+def _finish_preprocessing(run: Run, saved: Config, cluster: Executor | None) -> Store:
+    """Complete the preprocessing that other commands left pending, which would outdate a fit."""
+    if not run.store.pending:
+        return run.store
+    try:
+        video = run.video
+    except OmniError:
+        log.warning("the video of %s has moved or changed: fitting what is stored", run.folder)
+        return run.store
+    return preprocess(Inputs(run.folder, run.config, video), saved, cluster=cluster)
+
+
+def _refit(folder: Path, config: Config, cluster: Executor | None) -> None:
+    """Fit a second field to a fitted run and its pins."""
+    run = Run(folder, config)
+    pins = [edit for edit in run.edits.active if edit.kind == "pin"]
+    if not pins:
+        log.info("skipping the refit: no track has been corrected with a pin")
+        return
+    pinned = run.tracks(np.array([pin.query for pin in pins]))
+    refit_field(run.store, config, run.long_tracks, pins, pinned, cluster)

@@ -14,9 +14,8 @@ from omni.errors import OmniError
 from omni.geometry.tracks import QueryOrder
 from omni.io.tracks.api import TrackBatch, Tracks
 from omni.io.tracks.queries import Queries, apply_order
-from omni.pipeline.optimize import optimize, track
+from omni.pipeline.optimize import Video, optimize, track
 from omni.pipeline.run import Run
-from omni.pipeline.stages.request import Video
 from omni.runtime.arguments import validate_arguments
 from omni.storage.layout import RunPaths
 

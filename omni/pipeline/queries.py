@@ -1,4 +1,4 @@
-"""Select points to track: from text, on a masked object, or covering the whole video."""
+"""Select points to track: from text, or on a masked object."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -7,14 +7,11 @@ import numpy as np
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
-from omni.runtime.progress import progress_bar
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.grid import get_labels
 
 __all__ = [
-    "cover_video",
     "lookup_labels",
     "object_queries",
     "parse_points",
@@ -69,36 +66,6 @@ def require_label(masks: Iterable[np.ndarray], label: int | None) -> None:
         f"label {label} is not in any mask (objects: {available}): choose another --label, or "
         "select the object with --object"
     )
-
-
-def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
-    """Track enough points to cover areas that appear during the video.
-
-    In several evenly spaced frames, a point is added to each grid cell without a visible track.
-
-    Args:
-        run: Preprocessed run.
-        stride: Grid spacing in original pixels.
-        initial: Tracks to extend. Defaults to those of a grid in the first frame.
-    """
-    region = run.store.region
-    frames = evenly_spaced_indices(run.store.num_frames, MAX_SEED_FRAMES)[::-1].tolist()
-    with progress_bar("covering the video", None, unit="tracks") as bar:
-
-        def track_points(points: np.ndarray) -> Tracks:
-            bar.total = (bar.total or 0) + len(points)
-            return run.predictor.tracks(points, None, bar.update)
-
-        tracks = initial if initial is not None else track_points(region.grid_queries(0, stride))
-        for frame in frames:
-            points = region.grid_queries(frame, stride)
-            visible_xy = tracks.tracks[tracks.visible[:, frame], frame]
-            occupied = {tuple(cell) for cell in (visible_xy // stride).astype(int).tolist()}
-            cells = (points[:, :0:-1] // stride).astype(int).tolist()
-            is_empty = np.array([tuple(cell) not in occupied for cell in cells])
-            if is_empty.any():
-                tracks = Tracks.concatenate([tracks, track_points(points[is_empty])])
-    return tracks
 
 
 def object_queries(

@@ -7,7 +7,7 @@
 import copy
 import logging
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
@@ -16,9 +16,11 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackSource
+from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.motion import MotionField
+from omni.field.progress import LoadedFit, load_fit
 from omni.geometry.tracks import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
@@ -27,12 +29,15 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline.inputs import open_source_video
-from omni.pipeline.state.status import LoadedFit, RunState
+from omni.pipeline.stages.correspondences import locate_long_tracks
+from omni.pipeline.stages.matches import load_matches
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
+from omni.storage.results import WindowResults
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.explanation import Explanation, explain_track
@@ -65,7 +70,7 @@ class Run:
     """A processed video, in which any point can be tracked.
 
     Use `omni.optimize` or `omni.load` to get one. A run without a fitted motion field tracks with
-    optical flow alone. Files are read on first use and cached until `state.reload` is called.
+    optical flow alone. Files are read on first use and cached until `reload` is called.
     A pickle or a copy of a run refers to the same folder, and reads its files again.
 
     Frame indices count the processed frames from 0. Positions are in pixels of the original video,
@@ -80,8 +85,8 @@ class Run:
     Attributes:
         folder: Run folder.
         config: Settings of the run.
+        saved_config: The settings without those that apply only to a view of the run.
         paths: Locations of the run's files.
-        state: Status of the run's stages, and access to their files.
         edits: Manual corrections, which apply to everything that is read from the run.
         max_threads: The setting `threads`, which applies during each call that is given this run.
     """
@@ -95,28 +100,33 @@ class Run:
         video: VideoSource | None = None,
     ):
         self.folder, self.config, self.edits = folder, config, EditLog(folder)
+        self.saved_config = config
         self.paths = RunPaths(folder)
-        self.state = RunState(self.paths, config, video)
+        self._video = video
+        self._cache: dict[object, Any] = {}  # shared with the views
         self._device = config.device if device is None else device
         self._corrected = self._uses_fit = True
         self.max_threads = config.threads
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out what has been loaded, and make the paths valid in any working directory."""
-        folder, state = self.folder.absolute(), copy.copy(self.state)
-        state.paths, state.cache = RunPaths(folder), {}
-        located = {"folder": folder, "paths": state.paths, "edits": EditLog(folder)}
-        return vars(self) | located | {"state": state}
+        folder = self.folder.absolute()
+        located = {"folder": folder, "paths": RunPaths(folder), "edits": EditLog(folder)}
+        return vars(self) | located | {"_cache": {}}
+
+    def reload(self) -> None:
+        """Read the files again when they are next used, because another command changed them."""
+        self._cache.clear()
 
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
-        if key not in self.state.cache:
-            self.state.cache[key] = compute()
-        return cast(_Value, self.state.cache[key])
+        if key not in self._cache:
+            self._cache[key] = compute()
+        return cast(_Value, self._cache[key])
 
     def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
         """Return a restricted view that shares this run's cache."""
-        view = Run(self.folder, config, self._device, self.state.video)
-        view.state = self.state
+        view = Run(self.folder, config, self._device, self._video)
+        view._cache, view.saved_config = self._cache, self.saved_config
         view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
         return view
 
@@ -132,18 +142,46 @@ class Run:
     @property
     def store(self) -> Store:
         """Frames, flows and consistency maps."""
-        return self._cached("store", self.state.open_store)
+        return self._cached("store", self._open_store)
+
+    def _open_store(self) -> Store:
+        store = Store.open(self.folder)
+        if store.pending - {"cutouts"}:
+            log.warning(
+                "preprocessing is unfinished (%s): run `omni preprocess VIDEO -o %s`",
+                *(", ".join(sorted(store.pending)), self.folder),
+            )
+        return store
+
+    @property
+    def matches(self) -> Tracks | None:
+        """The tracks imported from another tracker, if there are any."""
+        return self._cached("matches", lambda: load_matches(self.folder))
+
+    @property
+    def long_tracks(self) -> WindowResults[LongTracks]:
+        """The files of the long tracks, which may be missing."""
+        return self._cached("long_tracks", lambda: locate_long_tracks(self.store, self.config))
 
     @property
     def fitted(self) -> LoadedFit | None:
-        """The field with its number of training steps and its checkpoint, or None without a fit.
+        """The field with its number of training steps and its key, or None without a fit.
 
         This is the refit if corrections are enabled and all of its pins are still active.
         """
-        path = self.state.find_checkpoint(self.edits.active if self._corrected else ())
-        if not self._uses_fit or (path not in self.state.cache and not path.is_file()):
+        edits = self.edits.active if self._corrected else ()
+        pins = EditLog(self.paths.refit).active if edits else []
+        if not set(pins) <= set(edits):
+            pins = []
+        path = (RunPaths(self.paths.refit) if pins else self.paths).checkpoint
+        if not self._uses_fit or (path not in self._cache and not path.is_file()):
             return None
-        return self._cached(path, lambda: self.state.load_fit(path, self.store, self.device))
+
+        def load() -> LoadedFit | None:
+            key = FIT.key(self.store.keys, self.config, *map(asdict, pins))
+            return load_fit(path, key, self.store, self.device)
+
+        return self._cached(path, load)
 
     @property
     def field(self) -> MotionField:
@@ -186,9 +224,7 @@ class Run:
     def flow_tracker(self) -> FlowTracker:
         """The tracker that uses optical flow alone. It loads nothing before it is called."""
         store, settings = self.store, self.config.tracking
-        return self._cached(
-            "flow", lambda: FlowTracker(store, settings, self.state.load_matches(), self.device)
-        )
+        return self._cached("flow", lambda: FlowTracker(store, settings, self.matches, self.device))
 
     @property
     def _output_guard(self) -> Callable[[Path], None]:
@@ -200,7 +236,7 @@ class Run:
         if field is not None and self.config.output.source == "field":
             return FieldAloneTracker(field.chain, self.store.size)
         if field is not None:
-            files = self.state.plan_long_tracks(self.store)
+            files = self.long_tracks
             if list(files.windows) == list(field.chain.windows.spans) and not files.list_missing():
                 return InterpolatingTracker(
                     field.chain, files.read, self.store, self.flow_tracker.for_window
@@ -397,7 +433,7 @@ class Run:
         Raises:
             OmniError: The video has moved or its contents have changed.
         """
-        return self.state.video or self._cached("video", lambda: open_source_video(self.folder))
+        return self._video or self._cached("video", lambda: open_source_video(self.folder))
 
     @validate_arguments
     def explain(self, query: np.ndarray, order: QueryOrder = "tyx") -> Explanation:

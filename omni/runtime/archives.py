@@ -1,26 +1,17 @@
 """Read untrusted zip archives and `.npz` files, without unpickling or exhausting the memory."""
 
-import io
 import math
 import struct
 import zipfile
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
 
 from omni.errors import OmniError, wrap_errors
-from omni.runtime.files import write_atomic
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = [
-    "load_cached_arrays",
-    "open_archive",
-    "read_arrays",
-    "require_arrays",
-    "save_cached_arrays",
-]
+__all__ = ["open_archive", "read_arrays", "require_arrays"]
 
 _BLOCK_BYTES = 1 << 22
 
@@ -89,24 +80,6 @@ def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Seque
     if missing := [name for name in names if name not in arrays]:
         present = f"{', '.join(arrays)!r:.200}"
         raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {present})")
-
-
-def save_cached_arrays(path: Path, key: str, arrays: dict[str, np.ndarray]) -> None:
-    """Cache arrays in an `.npz` file under `key`, ignoring write errors."""
-    file = io.BytesIO()
-    np.savez(file, **{**arrays, key: np.array(True)})  # type: ignore[arg-type]
-    with suppress(OmniError):
-        write_atomic(path, file.getbuffer())
-
-
-def load_cached_arrays(path: Path, key: str) -> dict[str, np.ndarray]:
-    """Load the output of `save_cached_arrays`; the caller must validate the arrays.
-
-    Returns an empty dict if the file is missing, corrupt or was saved under another key.
-    """
-    with suppress(OmniError):
-        return read_arrays(path, (key,))
-    return {}
 
 
 def _is_stored(path: Path) -> bool:

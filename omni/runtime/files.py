@@ -17,7 +17,9 @@ from omni.errors import OmniError
 
 __all__ = [
     "atomic_path",
+    "describe_file",
     "file_crc32",
+    "format_bytes",
     "is_intact",
     "make_folder",
     "make_write_error",
@@ -27,6 +29,7 @@ __all__ = [
     "remove_others",
     "replace",
     "report_read_errors",
+    "require_disk_space",
     "sync_folder",
     "write_atomic",
 ]
@@ -209,22 +212,60 @@ def file_crc32(path: Path) -> int:
     return checksum
 
 
-_verified: dict[tuple, bool] = {}
-"""Cached results of `is_intact`, by path, inode, size, modification time and checksum."""
+_checksums: dict[tuple, int] = {}
+"""Checksums by path, inode, size and modification time."""
 
 
-def is_intact(path: Path, size: int, crc32: int) -> bool:
-    """Return whether a file has the given size in bytes and checksum.
+def describe_file(path: Path) -> dict[str, int] | None:
+    """Return the size `bytes` and the checksum `crc32` of a regular file, or else None.
 
-    The result is cached until the file changes.
+    The checksum is cached until the file changes.
     """
     try:
         status = path.stat()
-        if status.st_size != size or not stat.S_ISREG(status.st_mode):
-            return False
-        cache_key = path, status.st_ino, size, status.st_mtime_ns, crc32
-        if cache_key not in _verified:
-            _verified[cache_key] = file_crc32(path) == crc32
+        if not stat.S_ISREG(status.st_mode):
+            return None
+        version = path, status.st_ino, status.st_size, status.st_mtime_ns
+        if version not in _checksums:
+            _checksums[version] = file_crc32(path)
     except (OSError, ValueError):
-        return False
-    return _verified[cache_key]
+        return None
+    return {"bytes": status.st_size, "crc32": _checksums[version]}
+
+
+def is_intact(path: Path, size: int, crc32: int) -> bool:
+    """Return whether a file has the given size in bytes and checksum."""
+    with suppress(OSError, ValueError):
+        if path.stat().st_size == size:  # a hostile file may be too large to read
+            return describe_file(path) == {"bytes": size, "crc32": crc32}
+    return False
+
+
+def require_disk_space(folder: Path, num_bytes: int, purpose: str, advice: str) -> None:
+    """Check for disk space, because writing to a memory map on a full disk kills the process.
+
+    Args:
+        folder: Folder to write to. It need not exist.
+        num_bytes: Additional space that is needed.
+        purpose: Subject of the error message, such as "the decoded video".
+        advice: Remedy to suggest in the error message, besides freeing space.
+
+    Raises:
+        OmniError: Less space is free.
+    """
+    existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
+    free = shutil.disk_usage(existing).free
+    if free < num_bytes:
+        raise OmniError(
+            f"not enough disk space: {purpose} needs {format_bytes(num_bytes)}, but only "
+            f"{format_bytes(free)} are free in {existing}. Free up space, {advice}"
+        )
+
+
+def format_bytes(count: float) -> str:
+    """Format a size in MB or GB.
+
+    >>> format_bytes(2.5e6), format_bytes(3e8)
+    ('2.5 MB', '0.3 GB')
+    """
+    return f"{count / 1e9:.1f} GB" if count >= 1e8 else f"{count / 1e6:.1f} MB"

@@ -13,7 +13,6 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from tqdm import tqdm
@@ -32,6 +31,10 @@ __all__ = [
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
+
+Phase = Mapping[str, float]
+"""Expected seconds of steps that may overlap, by the title of their bars and summed over windows.
+A phase ends when a step of a later one starts."""
 
 _BarFactory = Callable[[str, int | None, int, str], tqdm]
 
@@ -56,21 +59,6 @@ log = logging.getLogger(__name__)
 
 _factories: list[_BarFactory] = []
 """The argument of each open `redirect_progress` block, innermost last."""
-
-
-@dataclass(frozen=True)
-class Phase:
-    """Steps of a run that may overlap. A phase ends when a step of a later one starts.
-
-    Attributes:
-        seconds: Expected duration by title of the step, summed over the repeats.
-        repeats: Number of times that each step runs, such as once per window.
-        calibrated: Whether a deviation from `seconds` also predicts that of other phases.
-    """
-
-    seconds: Mapping[str, float]
-    repeats: int = 1
-    calibrated: bool = True
 
 
 class _ThrottledLog(io.TextIOBase):
@@ -109,24 +97,29 @@ class _Step(tqdm):
 
 
 class _RunProgress:
-    """The steps of a run so far, from which its remaining time is predicted."""
+    """The steps of a run so far, from which its remaining time is predicted.
+
+    Steps repeat for each window. A bar around them with the unit `windows` tells how often.
+    """
 
     def __init__(self, phases: Sequence[Phase]):
         self._phases, self._created = phases, time.monotonic()
         self._steps: list[_Step] = []
-        self._starts: dict[int, float] = {}  # start time by index of the phase
         self._lock = threading.Lock()
         self._fraction = 0.0
+        self._current, self._start = -1, self._created  # the phase in progress
+        self._windows, self._reused_windows = 1, 0  # of that phase
+        self._spent = self._planned = 0.0  # seconds of the earlier phases
 
     def open_step(self, title: str, total: int | None, done: int, unit: str) -> _Step:
         """Register a step that starts now. It need not be part of the plan."""
         step = _Step(title, total, done, unit)
         with self._lock:
-            self._steps.append(step)
-            for index in range(max(self._starts, default=-1) + 1, len(self._phases)):
-                if step.desc in self._phases[index].seconds:
-                    self._starts[index] = time.monotonic()
+            for index in range(self._current + 1, len(self._phases)):
+                if title in self._phases[index]:
+                    self._start_phase(index)
                     break
+            self._steps.append(step)
         return step
 
     def describe(self) -> tuple[float, str]:
@@ -140,32 +133,41 @@ class _RunProgress:
         times = f"{tqdm.format_interval(elapsed)} so far, about {format_duration(remaining)} left"
         return self._fraction, f"{times} | {', '.join(steps)}"
 
-    def _predict_remaining(self) -> float:
-        """Scale the current phase by its own speed, and later ones by that of the run so far."""
-        totals = [sum(phase.seconds.values()) for phase in self._phases]
-        if not self._starts:
-            return sum(totals)
-        spent = planned = max(PRIOR_FRACTION * sum(totals), MIN_PRIOR_SECONDS)
-        ends = [*list(self._starts.values())[1:], time.monotonic()]
-        for (index, start), end in zip(self._starts.items(), ends, strict=True):
-            done, left = self._measure(self._phases[index])
-            if self._phases[index].calibrated:
-                spent, planned = spent + end - start, planned + done
-        speed, prior = spent / planned, max(PRIOR_FRACTION * totals[index], MIN_PRIOR_SECONDS)
-        own_speed = (end - start + speed * prior) / (done + prior)
-        return own_speed * left + speed * sum(totals[index + 1 :])
+    def _start_phase(self, index: int) -> None:
+        now = time.monotonic()
+        if self._current >= 0:
+            self._spent += now - self._start
+            self._planned += self._measure_phase()[0]
+        self._current, self._start = index, now
+        self._windows, self._reused_windows = 1, 0
+        for step in self._steps:
+            if step.is_open and step.unit == "windows" and step.total:
+                self._windows, self._reused_windows = step.total, step.initial
 
-    def _measure(self, phase: Phase) -> tuple[float, float]:
-        """Return the planned seconds of the work done in this run, and of the work left."""
+    def _predict_remaining(self) -> float:
+        """Scale the current phase by its own rate, and later ones by that of the run so far."""
+        totals = [sum(phase.values()) for phase in self._phases]
+        if self._current < 0:
+            return sum(totals)
+        elapsed, (done, left) = time.monotonic() - self._start, self._measure_phase()
+        prior = max(PRIOR_FRACTION * sum(totals), MIN_PRIOR_SECONDS)
+        slowdown = (self._spent + elapsed + prior) / (self._planned + done + prior)
+        prior = max(PRIOR_FRACTION * (done + left), MIN_PRIOR_SECONDS)
+        own_slowdown = (elapsed + slowdown * prior) / (done + prior)
+        return own_slowdown * left + slowdown * sum(totals[self._current + 1 :])
+
+    def _measure_phase(self) -> tuple[float, float]:
+        """Return the planned seconds of the current phase's work done in this run, and left."""
         done = left = 0.0
-        for title, seconds in phase.seconds.items():
+        for title, seconds in self._phases[self._current].items():
             steps = [step for step in self._steps if step.desc == title and step.total]
-            repeats = max(phase.repeats, len(steps))
-            # The plan covers only the items that an earlier, interrupted run left.
-            fractions = [(s.n - s.initial) / max(1, (s.total or 0) - s.initial) for s in steps]
-            stopped = sum(1 - f for f, s in zip(fractions, steps, strict=True) if not s.is_open)
-            done += seconds * sum(fractions) / repeats
-            left += seconds * max(0, 1 - (sum(fractions) + stopped) / repeats)
+            pending = max(self._windows - self._reused_windows, len(steps))
+            per_step = seconds / (self._reused_windows + pending)
+            left += per_step * (pending - len(steps))
+            for step in steps:
+                done += per_step * (step.n - step.initial) / step.total
+                if step.is_open:  # others are finished, or have stopped early
+                    left += per_step * max(0, 1 - step.n / step.total)
         return done, left
 
 

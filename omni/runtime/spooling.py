@@ -1,15 +1,15 @@
 """Keep the frames of a video in a temporary file, for random access with little memory."""
 
-import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain
+from pathlib import Path
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.runtime.files import report_read_errors
+from omni.runtime.files import report_read_errors, require_disk_space
 
 __all__ = ["spool_frames"]
 
@@ -21,18 +21,16 @@ def spool_frames(frames: Iterable[np.ndarray], count: int) -> Iterator[np.ndarra
     Raises:
         OmniError: The temporary folder has no room for them.
     """
-    frames, folder = report_read_errors(frames), tempfile.gettempdir()
+    frames, folder = report_read_errors(frames), Path(tempfile.gettempdir())
     first = next(frames)
-    needed, free = count * first.nbytes, shutil.disk_usage(folder).free
-    problem = f"the decoded video needs {needed / 1e9:.2f} GB in {folder}"
-    advice = "free disk space, or set the environment variable TMPDIR to another folder"
-    if free < needed:
-        raise OmniError(f"{problem}, but only {free / 1e9:.2f} GB are free: {advice}")
+    advice = "or set the environment variable TMPDIR to another folder"
+    require_disk_space(folder, count * first.nbytes, "the decoded video", advice)
     with tempfile.TemporaryFile(buffering=0) as file:
         # On a full disk, writing to a memory map would kill the process without a message.
         try:
             for frame in chain([first], frames):
                 np.ascontiguousarray(frame, first.dtype).tofile(file)
         except OSError:
-            raise OmniError(f"{problem}, but cannot be written there: {advice}") from None
+            problem = f"the decoded video cannot be written to {folder}"
+            raise OmniError(f"{problem}: free up space, {advice}") from None
         yield np.memmap(file, first.dtype, "r", shape=(count, *first.shape))

@@ -25,6 +25,7 @@ __all__ = [
     "describes_arrays",
     "parse_timeline",
     "read_manifest",
+    "read_source_record",
     "serialize_timeline",
     "write_manifest",
 ]
@@ -203,6 +204,13 @@ def read_manifest(run: Path) -> dict[str, Any]:
     if not valid:
         raise DamagedError(f"{path} is damaged: run `omni optimize VIDEO -o {run}` to rebuild it")
     return manifest
+
+
+def read_source_record(run: Path) -> dict[str, Any]:
+    """Return the entry that identifies a run's video, even in a damaged manifest, or else {}."""
+    manifest = read_json(RunPaths(run).manifest)
+    source = manifest.get("source") if isinstance(manifest, dict) else None
+    return source if isinstance(source, dict) else {}
 
 
 def write_manifest(run: Path, manifest: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Per-stage timings, memory use and statistics in a run's `report.json`."""
+"""A run's `report.json`: the time, memory and statistics of its stages, and its outputs' keys."""
 
 import json
 import logging
@@ -13,14 +13,19 @@ import psutil
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from omni.errors import OmniError
-from omni.runtime.files import read_json, write_atomic
+from omni.runtime.files import describe_file, read_json, write_atomic
 from omni.storage.layout import RunPaths
 
-__all__ = ["read_report", "record_estimate", "record_stage", "reset_timing"]
+__all__ = [
+    "is_current_output",
+    "read_report",
+    "record_estimate",
+    "record_output",
+    "record_stage",
+    "reset_timing",
+]
 
 log = logging.getLogger(__name__)
-
-_RESUMABLE_STAGES = ("preprocess", "long_tracks", "fit")
 
 _MEMORY_POLL_SECONDS = 0.2
 """Interval between memory samples; psutil reports peak memory only on Windows."""
@@ -52,38 +57,60 @@ class _Report(_Record):
     """The entries that run summaries rely on. Stages may record others."""
 
     stages: dict[str, _StageReport]
+    outputs: dict[str, dict[str, Any]] = {}
 
 
 @contextmanager
-def record_stage(run: Path, stage: str) -> Iterator[dict[str, Any]]:
+def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any]]:
     """Record the block's wall time, CPU time and peak memory under `stage` in `report.json`.
 
-    Entries added to the yielded dict are stored too. The times of the resumable stages accumulate
-    across calls. A write failure is only logged, so that read-only runs remain usable.
+    Entries added to the yielded dict are stored too. A resumable stage gives its `key`: its times
+    accumulate until the key changes. A write failure is only logged, so that read-only runs remain
+    usable.
     """
     import torch
 
     start, cpu_start = time.monotonic(), time.process_time()
-    record: dict[str, Any] = {}
+    record: dict[str, Any] = {"key": key} if key else {}
     try:
         with _record_peak_memory(record):
             yield record
     finally:
         report = read_report(run)
         stages = report.setdefault("stages", {})
-        previous = stages.get(stage, {}) if stage in _RESUMABLE_STAGES else {}
+        previous = stages.get(stage, {})
+        if not key or previous.get("key") != key:
+            previous = {}
+        record["peak_memory_mb"] = max(record["peak_memory_mb"], previous.get("peak_memory_mb", 0))
         record["seconds"] = round(previous.get("seconds", 0) + time.monotonic() - start, 2)
         cpu_seconds = previous.get("cpu_seconds", 0) + time.process_time() - cpu_start
         record["cpu_seconds"] = round(cpu_seconds, 2)
         if torch.cuda.is_available():
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
             record["peak_gpu_memory_mb"] = round(max(peaks) / 2**20)
-        stages[stage] = {**stages.get(stage, {}), **record}
+        stages[stage] = (previous if key else stages.get(stage, {})) | record
         if run.is_dir():
             try:
-                write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
+                _write_report(run, report)
             except OmniError as error:
                 log.warning("%s", error)
+
+
+def record_output(path: Path, key: str) -> None:
+    """Store the key and the checksum of a file that was written directly into the run folder.
+
+    Raises:
+        OmniError: The report cannot be written.
+    """
+    report = {"stages": {}, "outputs": {}} | read_report(path.parent)
+    report["outputs"][path.name] = {"key": key, "file": describe_file(path)}
+    _write_report(path.parent, report)
+
+
+def is_current_output(path: Path, key: str) -> bool:
+    """Return whether `record_output` has the given key for a file, and the file is unchanged."""
+    output = read_report(path.parent).get("outputs", {}).get(path.name, {})
+    return output.get("key") == key and path.is_file() and output.get("file") == describe_file(path)
 
 
 def record_estimate(run: Path, estimate: dict[str, object]) -> None:
@@ -93,7 +120,7 @@ def record_estimate(run: Path, estimate: dict[str, object]) -> None:
         OmniError: The report cannot be written.
     """
     report = {"stages": {}} | read_report(run) | {"estimate": estimate}
-    write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
+    _write_report(run, report)
 
 
 def reset_timing(run: Path, stage: str) -> None:
@@ -104,7 +131,7 @@ def reset_timing(run: Path, stage: str) -> None:
     """
     report = read_report(run)
     if report and report["stages"].pop(stage, None):
-        write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
+        _write_report(run, report)
 
 
 @contextmanager
@@ -137,3 +164,7 @@ def read_report(run: Path) -> dict[str, Any]:
     except ValidationError:
         return {}
     return report
+
+
+def _write_report(run: Path, report: dict[str, Any]) -> None:
+    write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())

@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from omni.config import Config, load_config, preset_for
+from omni.config import Config, load_config, preset_for, to_yaml
 from omni.errors import OmniError
 from omni.runtime.device import choose_device
+from omni.runtime.files import write_atomic
 from omni.runtime.threads import set_torch_threads
 from omni.storage.layout import RunPaths
 
@@ -16,6 +17,7 @@ __all__ = [
     "inference_device",
     "keep_preprocessing_settings",
     "resolve_settings",
+    "save_settings",
 ]
 
 log = logging.getLogger(__name__)
@@ -63,6 +65,11 @@ def resolve_settings(
     if config is None:
         config = str(saved_path) if saved_path.is_file() else preset_for(overrides)
     return load_config(config, overrides)
+
+
+def save_settings(folder: Path, config: Config) -> None:
+    """Write a run's `config.yaml`; raise `OmniError` if it cannot be written."""
+    write_atomic(RunPaths(folder).config, to_yaml(config).encode())
 
 
 def keep_preprocessing_settings(

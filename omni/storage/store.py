@@ -15,7 +15,7 @@
 Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
 
 A stage writes `NAME.partial.npy` and can resume after an interruption. When it finishes, the file
-is renamed and recorded in the manifest with a hash of its inputs and settings. Files are never
+is renamed and recorded in the manifest with its key; see `omni.storage.stage`. Files are never
 overwritten in place. If Windows refuses to replace a file that another process has mapped, the new
 one is named `NAME.XXXXXXXX.npy`. The contents are untrusted: `Store.open` validates checksums,
 shapes and ranges.
@@ -37,15 +37,16 @@ from omni.geometry.cutout import Cutout
 from omni.geometry.labels import resize_labels
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
-from omni.runtime.archives import load_cached_arrays, save_cached_arrays
-from omni.runtime.files import is_intact, make_write_error, remove
+from omni.runtime.files import describe_file, is_intact, make_write_error, remove
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
 from omni.storage.manifest import describes_arrays, parse_timeline, read_manifest, write_manifest
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
+from omni.storage.results import ArrayFile
+from omni.storage.stage import MATCHES, PREPROCESSING, Stage
 
 __all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
 
@@ -153,6 +154,14 @@ class Store:
         planned = self.manifest.get("planned", ())
         return _REQUIRED_STAGES.union(planned).difference(self.manifest["stages"])
 
+    @property
+    def keys(self) -> dict[str, str]:
+        """Keys of preprocessing and of the imported tracks by stage name; "" for absent ones."""
+        finished = {name: record["key"] for name, record in self.manifest["stages"].items()}
+        matches = describe_file(RunPaths(self.run).matches)
+        keys = {stage.name: finished.get(stage.name, "") for stage in PREPROCESSING}
+        return keys | {MATCHES.name: digest(matches) if matches else ""}
+
     def has(self, stage: str, key: str | None = None) -> bool:
         """Return whether `stage` is finished, has intact files, and matches `key` if given."""
         record = self.manifest["stages"].get(stage)
@@ -213,14 +222,14 @@ class Store:
     @contextmanager
     def stage(
         self, name: str, key: str, arrays: dict[str, tuple], items: int | Sequence[int]
-    ) -> Iterator[Stage]:
+    ) -> Iterator[PartialStage]:
         """Start or resume writing a stage, and record it in the manifest if the block succeeds.
 
         After an exception, the finished items stay on disk for the next attempt.
 
         Args:
             name: Name of the stage in the manifest.
-            key: Hash of the stage's inputs and settings.
+            key: Key of the stage.
             arrays: Shape and dtype of each array, by name.
             items: Number of independently resumable items, or their row offsets and the total.
 
@@ -234,7 +243,7 @@ class Store:
             self.folder.mkdir(parents=True, exist_ok=True)
             self._invalidate_stage(name)
             rows = items if isinstance(items, int) else [slice(*ends) for ends in pairwise(items)]
-            stage = Stage(self.folder, key, arrays, rows)
+            stage = PartialStage(self.folder, key, arrays, rows)
         except OSError as error:
             raise make_write_error(self.folder, error) from None
         try:
@@ -267,18 +276,16 @@ class Store:
             compute: Function that returns the arrays in the order of `shapes`.
             is_valid: Further check of the cached arrays, which are untrusted.
         """
-        path = self.folder / f"{name}.npz"
-        key = digest(
-            settings, {name: record["key"] for name, record in self.manifest["stages"].items()}
-        )
+        key = Stage(name, PREPROCESSING).key(self.keys, None, settings)
+        file = ArrayFile(self.folder / f"{name}.npz", key)
         with suppress(KeyError, ValueError):
-            cached = load_cached_arrays(path, key)
+            cached = file.load()
             arrays = [cached[array_name].reshape(shape) for array_name, shape in shapes.items()]
             finite = all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays)
             if finite and is_valid(*arrays):
                 return arrays
         computed = compute()
-        save_cached_arrays(path, key, dict(zip(shapes, computed, strict=True)))
+        file.try_save(dict(zip(shapes, computed, strict=True)))
         return computed
 
     def release(self) -> None:

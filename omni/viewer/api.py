@@ -142,7 +142,7 @@ class RunApi:
 
     def load_imported_tracks(self) -> bytes:
         """Return the encoded tracks that were imported from another tracker, if there are any."""
-        matches = self.run.state.load_matches()
+        matches = self.run.matches
         if matches is None:
             return _NO_TRACKS
         return self._encode_tracks(align_frames(_limit_tracks(matches), self.store.timeline))

@@ -20,7 +20,7 @@ from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
 from omni.runtime.threads import chunk_slices, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, decode_flow, encode_flow
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
 
 __all__ = ["compute_flows", "levels_by_gap"]
 
@@ -36,7 +36,7 @@ def compute_flows(
     size: tuple[int, int],
     pairs: np.ndarray,
     provider: FlowProvider,
-    stage: Stage,
+    stage: PartialStage,
     bar: tqdm,
     background: StaticBackground | None = None,
     outlines: OutlineMotion | None = None,

@@ -16,11 +16,11 @@ from omni.io.video.source import VideoSource
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.sam2_image import select_object
 from omni.preprocess.pretrained.weights import find_weights
-from omni.runtime.archives import load_cached_arrays, save_cached_arrays
 from omni.runtime.device import choose_device
-from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
+from omni.storage.results import ArrayFile
 from omni.storage.settings import inference_device, resolve_settings
+from omni.storage.stage import Stage
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = ["Click", "Objects", "cache_clicked_masks", "load_segmenter", "resolve_masks"]
@@ -131,7 +131,7 @@ def resolve_masks(
     for click in clicks:
         click.locate(len(source), source.region(0))
     frames = sorted({click.frame for click in clicks})
-    cache = load_cached_arrays(RunPaths(folder).clicked_masks, _hash_clicks(objects, source))
+    cache = _locate_cache(objects, source, folder).load()
     labels = cache.get("labels", np.empty(0))
     if labels.shape != (len(frames), *source.size) or labels.dtype != np.uint8:
         device = device or inference_device(resolve_settings(folder))
@@ -149,8 +149,7 @@ def cache_clicked_masks(
 
     On another device, SAM 2 may label a few pixels differently, which would discard finished work.
     """
-    arrays = {"labels": np.stack(list(masks.values()))}
-    save_cached_arrays(RunPaths(folder).clicked_masks, _hash_clicks(objects, source), arrays)
+    _locate_cache(objects, source, folder).try_save({"labels": np.stack(list(masks.values()))})
 
 
 def load_segmenter(device: torch.device) -> Sam2:
@@ -188,8 +187,10 @@ def _load_object_masks(
     return masks
 
 
-def _hash_clicks(objects: Objects, source: VideoSource) -> str:
-    return digest([str(Click.parse(value)) for value in objects], source.fingerprint, source.crop)
+def _locate_cache(objects: Objects, source: VideoSource, folder: Path) -> ArrayFile:
+    clicks = [str(Click.parse(value)) for value in objects]
+    key = Stage("clicks").key({}, None, clicks, source.fingerprint, source.crop)
+    return ArrayFile(RunPaths(folder).clicked_masks, key)
 
 
 def _segment_frame(network: Sam2, source: VideoSource, t: int, clicks: list[Click]) -> np.ndarray:

@@ -15,8 +15,8 @@ from scipy.ndimage import find_objects, gaussian_filter1d
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale
 from omni.geometry.cutout import Cutout
-from omni.runtime.hashing import digest
 from omni.storage.codec import decode_flow, unpack_consistency
+from omni.storage.stage import FRAMES, Stage
 from omni.storage.store import Store
 
 __all__ = ["choose_cutout_side", "hash_cutout", "plan_cutouts", "render_cutout"]
@@ -156,7 +156,7 @@ def hash_cutout(cutout: Cutout, store: Store) -> str:
     for t in cutout.frames:
         checksum = zlib.crc32((store.objects[t] == cutout.label).tobytes(), checksum)
         store.release()
-    return digest(store.manifest["stages"]["frames"]["key"], cutout.to_json(), checksum)
+    return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum)
 
 
 def render_cutout(

@@ -17,7 +17,7 @@ from omni.preprocess.pretrained.weights import (
     find_weights,
     optional_weights,
 )
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
 from omni.storage.store import Store
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ def write_object_labels(
     load_network: Callable[[], "Sam2"] | None,
     limit: int,
     threads: int,
-    stage: Stage,
+    stage: PartialStage,
     bar: tqdm,
 ) -> None:
     """Write or resume the labels of the given objects, or else those of the moving ones.

@@ -10,7 +10,7 @@ import torch
 from torchvision.models.optical_flow import raft_small
 
 from omni.evaluation.datasets import load_clips
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS
 from scripts.synthetic.clip import make_clip
 

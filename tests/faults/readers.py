@@ -98,8 +98,8 @@ class ResumeReader(Reader):
 
         from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
+        from omni.pipeline.stages.correspondences import compute_long_tracks
         from omni.pipeline.stages.fitting import Fit
-        from omni.pipeline.stages.long_tracks import track_windows
         from omni.storage.store import Store
 
         torch.set_num_threads(1)
@@ -110,8 +110,8 @@ class ResumeReader(Reader):
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
-        track_windows(store, config, torch.device("cpu"))
-        self.trainer = Fit.plan(store, config, self.path).make_trainer(store, torch.device("cpu"))
+        fit = Fit(config, self.path, compute_long_tracks(store, config), "key")
+        self.trainer = fit.make_trainer(store, torch.device("cpu"))
         self.initial_state = self.trainer.state()
         self.trainer._is_stopped = lambda: self.trainer.step == 1
         self.trainer.run()

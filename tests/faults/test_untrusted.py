@@ -266,20 +266,19 @@ from omni.config import load_config
 from omni.geometry.coords import grid_queries
 from omni.field.motion import MotionField
 from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 from omni.correspondences.tracker import FlowTracker
-from omni.pipeline.state.long_tracks import LongTrackFiles
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
 config = load_config("cpu", ["optim.steps=2", "optim.warm_start_steps=0",
                              "sampling.color_rays=%s" % sys.argv[3]])
-track_windows(store, config, torch.device("cpu"))
-trainer = Fit.plan(store, config, Path(sys.argv[2])).make_trainer(store, torch.device("cpu"))
+files = compute_long_tracks(store, config)
+trainer = Fit(config, Path(sys.argv[2]), files, "key").make_trainer(store, torch.device("cpu"))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
@@ -287,7 +286,6 @@ limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
 field, flow = MotionField.single(store, trainer.field), FlowTracker(store)
-files = LongTrackFiles.plan(store, config)
 tracker = InterpolatingTracker(field.chain, files.read, store, flow.for_window)
 predictor = TrackPredictor(tracker, VisibilityRules(flow.scene, None, tracker.device), 1 << 14)
 points = grid_queries(store.video_size, 0, 1)

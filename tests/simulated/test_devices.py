@@ -34,7 +34,7 @@ from omni.field.checkpoint import load_field
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid_encoding
 from omni.field.training.loop import TrainingLoop
 from omni.field.training.update import CapturedUpdate
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pretrained.weights import Weights

@@ -10,9 +10,10 @@ from omni.apps.masks.drawing import draw_objects
 from omni.errors import OmniError
 from omni.io.masks import list_mask_names, write_labels
 from omni.io.video.previews import write_preview
-from omni.pipeline import Run, RunStage, locate_run, open_run, protect_inputs, unpack_run
+from omni.pipeline import Run, locate_run, open_run, protect_inputs, unpack_run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
+from omni.storage.stage import OBJECTS
 
 __all__ = ["PREVIEW_NAME", "segment_video"]
 
@@ -51,7 +52,7 @@ def segment_video(
     if out.is_file():
         raise OmniError(f"{out} is a file: give a folder for the labels with -o")
     folder, source = locate_run(run, video)
-    store = open_run(run, source, RunStage.OBJECTS, device).store
+    store = open_run(run, source, OBJECTS, device).store
     objects, timeline = store.objects, source.timeline
     assert objects is not None
     if store.masks is not None:

@@ -21,7 +21,6 @@ from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import (
     Run,
-    RunStage,
     locate_run,
     object_queries,
     open_run,
@@ -33,6 +32,7 @@ from omni.preprocess import Objects, resolve_masks
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
+from omni.storage.stage import FIT, FLOW
 
 __all__ = ["stabilize_video"]
 
@@ -114,9 +114,7 @@ def stabilize_video(
     elif label is not None:
         open_labeled_run(run, source, label, device)
     tracks_object = any(option is not None for option in (label_maps, label, queries))
-    opened = open_run(
-        run, source, RunStage.FIT if tracks_object else RunStage.PREPROCESS, device=device
-    )
+    opened = open_run(run, source, FIT if tracks_object else FLOW, device=device)
     points = None if queries is None else opened.queries(queries)
     if label_maps is not None or label is not None:
         points = object_queries(opened, label_maps, label, frame)

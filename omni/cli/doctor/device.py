@@ -32,12 +32,13 @@ from omni.field.training.sampling import Batch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.weights import find_weights
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 
 __all__ = ["check_device"]
@@ -172,8 +173,9 @@ class _Comparison:
                 yield Finding("ok", "CUDA graph captured")
 
     def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
-        track_windows(self.store, config, device)
-        trainer = Fit.plan(self.store, config, self.folder / name).make_trainer(self.store, device)
+        store, config = self.store, replace(config, device=str(device))
+        long_tracks, key = compute_long_tracks(store, config), FIT.key(store.keys, config)
+        trainer = Fit(config, self.folder / name, long_tracks, key).make_trainer(store, device)
         trainer.run()
         return trainer
 

@@ -29,10 +29,10 @@ from omni.io.video.source import VideoSource
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.device import release_device_memory
 from omni.runtime.files import remove
-from omni.runtime.hashing import digest
 from omni.runtime.isolation import as_caller
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
+from omni.storage.stage import TRACKER
 from omni.storage.store import Store
 from omni.storage.window import select_window
 
@@ -137,8 +137,7 @@ def hash_tracker_inputs(tracker: TrackerFunction, store: Store, config: Config) 
     """
     stated = getattr(tracker, "cache_key", None)
     identity = describe_tracker(tracker), uuid4().hex if stated is None else str(stated)
-    frames = store.manifest["stages"]["frames"]["key"]
-    return digest(identity, frames, config.seed, config.sampling.num_tracks)
+    return TRACKER.key(store.keys, config, identity)
 
 
 def run_tracker(

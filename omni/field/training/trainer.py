@@ -15,7 +15,7 @@ from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import Supervision
 from omni.field.checkpoint import load_field
 from omni.field.model.field import Field
-from omni.field.progress import fit_key, read_window, warm_start_path
+from omni.field.progress import read_window, warm_start_path
 from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out
 from omni.field.training.initialization.initial_field import initialize_field
@@ -43,7 +43,7 @@ class Trainer(TrainingLoop[RaySampler]):
         path: Checkpoint to resume from and save to.
         device: Device of the model and the training data.
         supervision: Long tracks through the store's frames.
-        imported: Hash of imported tracks and manual pins that supervise the fit, or empty.
+        key: Key of the fit. A checkpoint with another key is not resumed.
         windows: Frames of all windows of the fit, if the store is one of several.
 
     Attributes:
@@ -57,7 +57,7 @@ class Trainer(TrainingLoop[RaySampler]):
         path: Path,
         device: torch.device,
         supervision: Supervision,
-        imported: str = "",
+        key: str,
         windows: Sequence[range] = (),
     ):
         self.store, self.config, self.path, self.supervision = store, config, path, supervision
@@ -65,8 +65,8 @@ class Trainer(TrainingLoop[RaySampler]):
         start, windows = time.monotonic(), windows or [store.span]
         window = windows.index(store.span)
         header = {
-            "key": fit_key(store, config, imported),
-            "frames_key": store.manifest["stages"]["frames"]["key"],
+            "key": key,
+            "frames_key": store.keys["frames"],
             "config": to_dict(config),
             "num_frames": store.num_frames,
             "windows": [[span.start, span.stop] for span in windows],

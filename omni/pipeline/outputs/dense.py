@@ -8,7 +8,6 @@ applied only then, so the stored blocks never depend on them.
 import hashlib
 import logging
 import math
-import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
@@ -19,23 +18,25 @@ from typing import Any
 
 import numpy as np
 
-from omni import __version__
-from omni.correspondences.selection.network import SELECTOR_WEIGHTS_PATH
 from omni.errors import OmniError
 from omni.geometry.tracks import ARRAY_DTYPES, COMPACT_DTYPES, cast_array, check_times
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import check_replaceable, find_format
 from omni.pipeline.run import Run
-from omni.preprocess.cost import format_bytes
-from omni.runtime.files import atomic_path, make_write_error, remove
-from omni.runtime.hashing import digest, digest_files
+from omni.runtime.files import (
+    atomic_path,
+    format_bytes,
+    make_write_error,
+    remove,
+    require_disk_space,
+)
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar
 from omni.runtime.provenance import code_revision
 from omni.runtime.threads import chunk_slices
-from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
+from omni.storage.stage import DENSE
 from omni.tracking.grid import Grid
 from omni.tracking.predictor import Block, TrackPredictor
 
@@ -91,13 +92,16 @@ def write_dense(
         *(path, f"{count:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
         format_bytes(output_bytes),
     )
-    key = digest(_describe_tracker(run), checksums, staged_times.tolist(), grid.stride, exact)
+    # The fit in use may be the refit, unfinished, or without its long tracks.
+    tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
+    request = checksums, staged_times.tolist(), grid.stride, exact
+    key = DENSE.key(store.keys, run.config, code_revision(), str(tracker), request)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):
             staged_bytes = _count_bytes(layout) + QUERY_BYTES * count
             _require_space(path, folder, staged_bytes + bool(steps) * num_bytes + output_bytes)
-            stage = Stage(folder, key, layout, [_index_block(block) for block in blocks])
+            stage = PartialStage(folder, key, layout, [_index_block(block) for block in blocks])
             try:
                 queries = _map_batches(({"": points} for _, points in grid), folder)[""]
                 _track_blocks(predictor.uncorrected, queries, staged_times, blocks, stage)
@@ -127,22 +131,6 @@ def write_dense(
             folder.rmdir()
 
 
-def _describe_tracker(run: Run) -> list[object]:
-    """List the code, settings and files that determine a run's tracks."""
-    files = [run.paths.matches, SELECTOR_WEIGHTS_PATH]
-    if fitted := run.fitted:
-        windows = RunPaths(fitted.checkpoint.parent).windows.glob("*.pt")
-        files += [fitted.checkpoint, *sorted(windows), *sorted(run.paths.long_tracks.glob("*.npz"))]
-    return [
-        __version__,
-        code_revision(),
-        [run.store.manifest[part] for part in ("stages", "video")],
-        vars(run.config.tracking),
-        [type(run.predictor.sparse.tracker).__name__, run.config.output.chunk],
-        digest_files(*files),
-    ]
-
-
 def _lay_out(dtypes: Mapping[str, str], count: int, num_times: int) -> dict[str, tuple]:
     """Return the shape and the dtype of each array of some tracks, by name."""
     shape = count, num_times
@@ -167,7 +155,7 @@ def _track_blocks(
     queries: np.ndarray,
     times: np.ndarray,
     blocks: list[Block],
-    stage: Stage,
+    stage: PartialStage,
 ) -> None:
     """Fill the blocks of `stage` that are not done yet."""
     if stage.done.any():
@@ -247,10 +235,5 @@ def _map_batches(batches: Iterable[dict[str, np.ndarray]], folder: Path) -> dict
 def _require_space(path: Path, folder: Path, num_bytes: int) -> None:
     """Raise `OmniError` unless `num_bytes` fit on the disk, counting stored batches as free."""
     reserved = sum(file.stat().st_size for file in folder.glob("*.partial.npy"))
-    free = shutil.disk_usage(folder).free + reserved
-    if free < num_bytes:
-        raise OmniError(
-            f"{path} needs {format_bytes(num_bytes)} while it is written, but only "
-            f"{format_bytes(free)} are free there: free disk space, increase --grid or --every, "
-            "or choose another folder with -o"
-        )
+    advice = "increase --grid or --every, or choose another folder with -o"
+    require_disk_space(folder, num_bytes - reserved, f"writing {path}", advice)

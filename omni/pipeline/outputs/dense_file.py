@@ -9,7 +9,9 @@ from omni.io.video.source import open_configured_video
 from omni.pipeline.inputs import default_folder
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.run import Run
+from omni.storage.report import is_current_output, record_output
 from omni.storage.settings import resolve_settings
+from omni.storage.stage import DENSE
 from omni.tracking.grid import check_every, check_label, check_stride
 
 __all__ = ["DenseFile", "warn_if_outdated"]
@@ -60,17 +62,14 @@ class DenseFile:
             all_arrays=self.all_arrays,
             edits=False,
         )
+        record_output(path, DENSE.key(run.store.keys, run.config))
         return path
 
 
 def warn_if_outdated(run: Run) -> None:
-    """Warn if a run has the file `DENSE_NAME`, and it is older than its preprocessing or fit."""
-    if not (path := run.folder / DENSE_NAME).is_file():
-        return
-    sources = [*map(run.store.file, run.store.manifest["stages"]), run.paths.matches]
-    sources.append(run.state.find_checkpoint(run.edits.active))
-    written = path.stat().st_mtime
-    if any(f.is_file() and f.stat().st_mtime > written for f in sources):
+    """Warn if a run has the file `DENSE_NAME`, and it is not up to date."""
+    path = run.folder / DENSE_NAME
+    if path.is_file() and not is_current_output(path, DENSE.key(run.store.keys, run.config)):
         log.warning(
             "%s is from an earlier state of the run, whose frames, inputs or fit have changed: "
             "write it again with `omni optimize --dense`",

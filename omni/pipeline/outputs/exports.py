@@ -19,8 +19,8 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
 from omni.pipeline.loading import as_run, open_preprocessed, protect_inputs
+from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
-from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder

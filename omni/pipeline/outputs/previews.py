@@ -17,11 +17,9 @@ from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.inputs import open_source_video
 from omni.pipeline.loading import as_run, protect_inputs
+from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks
 from omni.pipeline.outputs.exports import export
-from omni.pipeline.outputs.long_track_cover import cover_with_long_tracks
-from omni.pipeline.queries import cover_video
 from omni.pipeline.run import Run
-from omni.pipeline.state.status import RunStage
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
@@ -278,7 +276,7 @@ def _compute_overlay_tracks(
             initial = run.predictor.tracks(grid[kept], None, bar.update)
     is_alike = config.output.source == "fused" and config.sampling.tracker == "full"
     reuse = reuse and is_alike and run.fitted is not None and not run.edits.track_edits
-    if reuse and run.state.is_complete(RunStage.LONG_TRACKS):
+    if reuse and not run.long_tracks.list_missing():
         return cover_with_long_tracks(run, step * spacing, initial)
     return cover_video(run, step * spacing, initial)
 

@@ -4,12 +4,13 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 """
 
 import logging
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
 import torch
 
+from omni.config import Config
 from omni.correspondences.imported.calling import (
     TrackerFunction,
     describe_tracker,
@@ -26,104 +27,112 @@ from omni.correspondences.imported.conversion import (
     read_matches,
     require_agreement,
 )
-from omni.correspondences.imported.verification import (
-    verify_tracks,
-)
+from omni.correspondences.imported.verification import verify_tracks
 from omni.errors import OmniError, reject_options
 from omni.io.protection import ProtectedInputs, record_inputs
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
-from omni.pipeline.loading import open_locked, open_preprocessed
-from omni.pipeline.run import Run
+from omni.runtime.device import choose_device
 from omni.runtime.files import remove
-from omni.runtime.hashing import digest, digest_files
-from omni.storage.report import record_stage, reset_timing
+from omni.storage.layout import RunPaths
+from omni.storage.lock import lock_run
+from omni.storage.report import is_current_output, record_output, record_stage, reset_timing
+from omni.storage.stage import MATCHES
 from omni.storage.store import Store
 
-__all__ = ["check_matches", "import_matches"]
+__all__ = ["OtherTracker", "import_matches", "load_matches"]
 
 log = logging.getLogger(__name__)
 
 
-def check_matches(
-    matches: Matches,
-    tracker: TrackerFunction | str | None,
-    layout: Layout,
-    video: VideoSource | None,
-) -> None:
-    """Make the checks of `import_matches` that need no preprocessing, and raise its errors."""
-    if is_given(matches):
-        reject_options("--matches already gives the tracks", tracker=tracker)
-        if video is not None:
-            read_matches(matches, layout, video.timeline, video.size)
-    else:
-        options = {f"matches_{name}": value for name, value in vars(layout).items()}
-        reject_options("no tracks are given with --matches", **options)
-    if tracker is not None:
-        resolve_tracker(tracker, torch.device("cpu"))  # loads no model yet
+@dataclass(frozen=True)
+class OtherTracker:
+    """Where the imported tracks of a run come from. By default, it keeps those that it has.
+
+    Attributes:
+        matches: Tracks to import; see `Matches`.
+        tracker: Tracker to call instead, unless the run has the tracks of its `cache_key`.
+        layout: How to read `matches`.
+    """
+
+    matches: Matches = None
+    tracker: TrackerFunction | str | None = None
+    layout: Layout = Layout()
+
+    def check(self, video: VideoSource | None) -> None:
+        """Make the checks of `import_matches` that need no preprocessing, and raise its errors."""
+        if is_given(self.matches):
+            reject_options("--matches already gives the tracks", tracker=self.tracker)
+            if video is not None:
+                read_matches(self.matches, self.layout, video.timeline, video.size)
+        else:
+            options = {f"matches_{name}": value for name, value in vars(self.layout).items()}
+            reject_options("no tracks are given with --matches", **options)
+        if self.tracker is not None:
+            resolve_tracker(self.tracker, torch.device("cpu"))  # loads no model yet
+
+
+def load_matches(folder: Path) -> Tracks | None:
+    """Load the imported tracks of a run, if it has any."""
+    path = RunPaths(folder).matches
+    return Tracks.load(path) if path.is_file() else None
 
 
 def import_matches(
-    run: Run | Path | str,
-    matches: Matches = None,
-    tracker: TrackerFunction | str | None = None,
-    layout: Layout | None = None,
-    video: VideoSource | None = None,
+    store: Store, config: Config, other: OtherTracker, video: VideoSource | None = None
 ) -> None:
-    """Replace, drop or keep the imported tracks of a preprocessed run, and report on them.
+    """Replace, drop or keep the imported tracks of a run, and report on them.
 
     Args:
-        run: Open run or run folder.
-        matches: Tracks to import; see `Matches`.
-        tracker: TrackerFunction to call instead, unless the run has the tracks of its `cache_key`.
-        layout: How to read `matches`.
-        video: Source video, whose frames the tracker receives.
+        store: Preprocessed video.
+        config: Settings of the run.
+        other: Origin of the tracks.
+        video: Source video, whose frames a tracker receives instead of the stored ones.
 
     Raises:
         OmniError: The tracks are unreadable, have another scale, axis order or time, or contradict
             confident optical flow; or the tracker fails. The run keeps the tracks that it had.
     """
-    with open_locked(run, open_preprocessed) as opened:
-        store, path, layout = opened.store, opened.paths.matches, layout or Layout()
-        tracks, key = None, ""
-        if is_given(matches):
-            ProtectedInputs(matches).check_folders([opened.folder], [path.name])
-            tracks = read_matches(matches, layout, store.timeline, store.video_size)
-            check_against_flow(matches, layout, tracks, store)
-            record_inputs(opened.folder, {"matches": matches})
-        elif tracker is not None:
-            function = resolve_tracker(tracker, opened.device)
-            key = hash_tracker_inputs(function, store, opened.config)
-            recorded = opened.report.get("stages", {}).get("matches", {}).get("tracker")
-            if matches is None and recorded == digest(key, digest_files(path)):
-                log.info("reusing the tracks of %s", describe_tracker(function))
-            else:
-                tracks = _run_checked_tracker(function, opened, video)
-        elif matches is not None:
+    folder, path = store.run, RunPaths(store.run).matches
+    with lock_run(folder):
+        if is_given(other.matches):
+            ProtectedInputs(other.matches).check_folders([folder], [path.name])
+            tracks = read_matches(other.matches, other.layout, store.timeline, store.video_size)
+            check_against_flow(other.matches, other.layout, tracks, store)
+            record_inputs(folder, {"matches": other.matches})
+            replace(tracks, output_guard=None).save(path)
+        elif other.tracker is not None:
+            _import_from_tracker(store, config, other, video)
+        elif other.matches is not None:
             remove(path)
             discard_batches(store)
-            reset_timing(opened.folder, "matches")
-        if tracks is not None:
-            replace(tracks, output_guard=None).save(path)
-        opened.state.reload()
-        if (stored := opened.state.load_matches()) is not None:
-            with record_stage(opened.folder, "matches") as record:
+            reset_timing(folder, MATCHES.name)
+        if (stored := load_matches(folder)) is not None:
+            with record_stage(folder, MATCHES.name) as record:
                 record |= _report(stored, store)
-                if key:
-                    record["tracker"] = digest(key, digest_files(path))
-        if key:
-            discard_batches(store)
 
 
-def _run_checked_tracker(tracker: TrackerFunction, run: Run, video: VideoSource | None) -> Tracks:
-    tracks = run_tracker(tracker, run.store, run.config, run.device, video)
+def _import_from_tracker(
+    store: Store, config: Config, other: OtherTracker, video: VideoSource | None
+) -> None:
+    """Call a tracker and save its tracks, unless they are up to date."""
+    assert other.tracker is not None
+    path, device = RunPaths(store.run).matches, choose_device(config.device)
+    tracker = resolve_tracker(other.tracker, device)
+    key = hash_tracker_inputs(tracker, store, config)
+    if other.matches is None and is_current_output(path, key):  # "none" asks for a new call
+        log.info("reusing the tracks of %s", describe_tracker(tracker))
+        return
+    tracks = run_tracker(tracker, store, config, device, video)
     try:
         advice = "check its coordinates, or leave out --tracker"
-        require_agreement(verify_tracks(tracks, run.store), describe_tracker(tracker), advice)
+        require_agreement(verify_tracks(tracks, store), describe_tracker(tracker), advice)
     except OmniError:
-        discard_batches(run.store)  # a repaired tracker must be called again
+        discard_batches(store)  # a repaired tracker must be called again
         raise
-    return tracks
+    tracks.save(path)
+    record_output(path, key)
+    discard_batches(store)
 
 
 def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:

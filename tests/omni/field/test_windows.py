@@ -8,7 +8,7 @@ from itertools import pairwise
 import numpy as np
 import pytest
 import torch
-from fits import fit_run
+from fits import fit_run, plan_fit
 from sliding_square import compute_truth, make_video
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from training_helpers import CPU, at_step, diff_states
@@ -17,13 +17,13 @@ from omni.cli.doctor.pipeline import diagnose_pipeline
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.progress import fit_key, load_windows, read_fit_progress
+from omni.field.progress import load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows, measure_change, plan_windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
 from omni.runtime.threads import torch_threads
+from omni.storage.stage import FIT
 from omni.storage.window import select_window
 
 SETTINGS = "model.window=8 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
@@ -178,7 +178,7 @@ def test_a_sweep_leads_each_batch_only_as_far_as_needed_in_two_passes():
 
 def fit(store, folder, windows=(0, 1, 2), stop_at=None):
     """Fit windows, with an optional interrupt, and return the (window, step) that were trained."""
-    planned, steps = Fit.plan(store, CONFIG, folder / FILES[0]), set()
+    planned, steps = plan_fit(store, CONFIG, folder / FILES[0]), set()
     stop = at_step(stop_at, lambda: signal.raise_signal(signal.SIGINT))
     for index in windows:
         trainer = planned.make_trainer(store, CPU, index)
@@ -195,7 +195,7 @@ def open_windows(store, folder, **changes):
 
 def assert_same_fit(store, folder):
     assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.pt")) == FILES
-    assert read_fit_progress(folder / FILES[0], store, CONFIG) == (12, True)
+    assert read_fit_progress(folder / FILES[0], FIT.key(store.keys, CONFIG)) == (12, True)
     for name in FILES:
         assert diff_states(load_checkpoint(folder / name), load_checkpoint(store.run / name)) == []
 
@@ -205,8 +205,7 @@ def store(write_store, tmp_path_factory):
     """A run that is fitted in the windows 0-7, 5-11 and 9-15."""
     store = write_store(tmp_path_factory.mktemp("run"), *make_video(len(TIMES)))
     with torch_threads(1):
-        track_windows(store, CONFIG, CPU)
-    fit(store, store.run)
+        fit(store, store.run)
     return store
 
 
@@ -260,7 +259,7 @@ def test_derivatives_of_derivatives_are_right_across_windows(store):
 
 
 def test_every_window_reports_its_own_held_out_error(store):
-    errors = read_held_out_errors(store.run / FILES[0], fit_key(store, CONFIG))
+    errors = read_held_out_errors(store.run / FILES[0], FIT.key(store.keys, CONFIG))
     histories = [load_checkpoint(store.run / name)["history"] for name in FILES]
     assert [entry["window"] for entry in errors] == [0, 1, 2]
     assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]
@@ -270,7 +269,7 @@ def test_every_window_reports_its_own_held_out_error(store):
 def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         fit(store, tmp_path, windows=(2, 0), stop_at=(0, 2))
-    assert read_fit_progress(tmp_path / FILES[0], store, CONFIG) == (6, False)
+    assert read_fit_progress(tmp_path / FILES[0], FIT.key(store.keys, CONFIG)) == (6, False)
     assert open_windows(store, tmp_path).frames == range(8)
     assert fit(store, tmp_path) == [(0, 3), (0, 4), *((1, step) for step in range(1, 5))]
     assert_same_fit(store, tmp_path)
@@ -294,7 +293,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     caplog.set_level("INFO", "omni")
     (tmp_path / "windows").mkdir()
     (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
-    record = Fit.plan(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
+    record = plan_fit(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
     assert_same_fit(store, tmp_path)
     assert record["steps"] == 12 and record["windows"] == [[0, 7], [5, 11], [9, 15]]
     assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))
@@ -321,7 +320,7 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
     assert open_windows(store, run).frames == range(8)
     *_, finding = diagnose_pipeline(run)
     assert finding.status == "problem" and "0001.pt" in str(finding)
-    assert not read_fit_progress(run / FILES[0], store, CONFIG)[1]
+    assert not read_fit_progress(run / FILES[0], FIT.key(store.keys, CONFIG))[1]
     assert fit(store, run) == [(1, step) for step in range(1, 5)]
     assert_same_fit(store, run)
 

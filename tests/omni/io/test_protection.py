@@ -20,7 +20,7 @@ from omni.cli.signatures import call_command, list_options
 from omni.io.protection import ProtectedInputs
 from omni.io.video.writing import write_video
 from omni.pipeline.opening import locate_run
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.storage.layout import RUN_ENTRIES
 
 COMMANDS = find_commands()

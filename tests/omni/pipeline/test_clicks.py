@@ -15,8 +15,8 @@ from omni.apps.shared.masks.video import make_flow_propagator
 from omni.batch.jobs import read_task_list
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
-from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.status import RunStage
+from omni.pipeline.optimize import preprocess_video
+from omni.storage.settings import save_settings
 from omni.storage.store import Store
 from omni.tracking.edits.log import EditLog
 from omni.viewer.api import RunApi
@@ -182,7 +182,7 @@ def test_segment_labels_a_draft_run_and_keeps_its_tracks(sam2, capsys):
     assert all(iou(masks[t] > 0, true_labels(t) > 0) > 0.8 for t in range(6))
     assert len(open_video("out/preview.mp4")) == 6
     run, label = omni.load("run"), masks[0][28, 30]
-    assert run.state.list_pending(*RunStage) == [RunStage.LONG_TRACKS, RunStage.FIT]
+    assert run.store.has("objects") and not run.store.pending
     np.testing.assert_array_equal(run.tracks([[0, 28, 30]]).tracks, before.tracks)
 
     assert RunApi(run.folder).info()["labels"] == [0, 1, 2]
@@ -199,7 +199,7 @@ def test_segment_labels_a_draft_run_and_keeps_its_tracks(sam2, capsys):
 def test_segment_reports_a_static_scene_and_defers_the_cutouts(sam2, capsys):
     write_frames([0] * NUM_FRAMES)
     Path("runs/clip").mkdir(parents=True)
-    omni.Run(Path("runs/clip"), omni.load_config("cpu", SETTINGS)).state.write_settings()
+    save_settings(Path("runs/clip"), omni.load_config("cpu", SETTINGS))
     assert run_cli("segment", "clip", "-o", "out") == 0
     assert "no moving objects" in capsys.readouterr().out
     assert run_cli("layers", "clip", "-o", "layers") == 2

@@ -1,49 +1,64 @@
 """The estimate at the start of a run, and the preliminary tracks."""
 
-from dataclasses import replace
+import json
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 import omni
-from omni.config import load_config, presets
-from omni.pipeline.estimate import SECONDS, Outputs, estimate_run
-from omni.preprocess.cost import Workload
+from omni.config import load_config
+from omni.geometry.region import Region
+from omni.pipeline.estimate import estimate_run
 from scripts.synthetic.clip import make_clip
 
-STAGES = dict.fromkeys(("frames", "descriptors", "flow", "evidence", "objects", "cutouts"), 1.0)
-SIZE = 1080, 1920
+RESULTS = Path(__file__).parents[3] / "benchmarks" / "results"
+FULL_HD = Region((1080, 1920), (0, 0), (1080, 1920), (256, 455))
+OPTIMIZE = "flow", "preliminary", "objects", "fit", "export", "previews"
 
 
 @pytest.fixture
-def estimate(tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.pipeline.estimate._time_cpu", lambda: SECONDS["speed test"])
+def estimate(monkeypatch):
     monkeypatch.setattr("omni.pipeline.estimate.available_memory", lambda: 1 << 40)
 
-    def estimate(count, preset="cpu", cores=1, **changes):
-        run = omni.Run(tmp_path, load_config(preset, [f"threads={cores}", "device=cpu"]))
-        size = 256, 455
-        work = Workload(STAGES, count, 6 * count, SIZE, size, size, "dis", cores, "cpu", count)
-        return estimate_run(run, replace(work, **changes), SIZE, Outputs(previews=True, fit=True))
+    def estimate(num_frames, preset="cpu", work=OPTIMIZE, cores=2):
+        config = load_config(preset, [f"threads={cores}", "device=cpu"])
+        return estimate_run(config, num_frames, FULL_HD, work)
 
     return estimate
 
 
-@pytest.mark.parametrize("preset", presets())
-def test_time_and_disk_grow_linearly_and_memory_does_not(estimate, preset):
-    short, long = estimate(2000, preset), estimate(20000, preset)
+def test_estimate_agrees_with_a_recorded_run(estimate):
+    recorded = json.loads((RESULTS / "large_video.json").read_text(encoding="utf-8"))
+    (measured,), seconds = recorded["results"], recorded["stage_seconds"]
+    whole = estimate(240, work=[*OPTIMIZE, "chains"])  # that run also wrote chains.npz
+    assert whole.seconds == pytest.approx(measured["seconds"], rel=0.25)
+    assert whole.disk == pytest.approx(measured["disk_mb"] * 2**20, rel=0.25)
+    assert whole.memory == pytest.approx(measured["peak_memory_mb"] * 2**20, rel=0.5)
+    for work, expected in {
+        ("flow", "preliminary", "objects"): seconds["preprocess"],
+        ("fit",): seconds["long_tracks"] + seconds["fit"],
+        ("export", "previews"): seconds["export"] + seconds["visualize"],
+    }.items():
+        assert estimate(240, work=work).seconds == pytest.approx(expected, rel=0.35), work
+
+
+def test_a_long_video_needs_more_time_but_no_more_memory(estimate):
+    short, long = estimate(2000), estimate(20000)
     assert 7 < long.seconds / short.seconds < 10.5 and 7 < long.disk / short.disk < 10.5
     assert long.memory == pytest.approx(short.memory, rel=0.1)
 
 
-def test_cores_finished_work_and_guesses_are_considered(estimate):
-    whole = estimate(240)
-    assert 1.4 < whole.seconds / estimate(240, cores=2).seconds < 2
-    resumed = estimate(240, pending={"flow": 0.25}).to_json()["steps"]
-    assert "objects" not in resumed
-    assert resumed["flow"] == pytest.approx(whole.to_json()["steps"]["flow"] / 4, abs=0.1)
-    raft = estimate(240, provider="raft-large-0-12updates-256px")
-    assert raft.seconds > whole.seconds and "guess" in str(raft) and "guess" not in str(whole)
+def test_the_papers_settings_on_a_cpu_are_announced_to_take_hours(estimate):
+    assert estimate(50, "omnimotion").seconds > 10 * 3600 > 100 * estimate(50, "draft").seconds
+
+
+def test_disk_space_of_the_flow_is_that_of_its_files(tmp_path):
+    video = make_clip("demo", 6, (64, 96)).video
+    run = omni.track(video, tmp_path, "draft", ["data.resolution=0"], previews=False)
+    stored = sum(path.stat().st_size for path in run.store.folder.glob("*.npy"))
+    estimate = estimate_run(run.config, len(video), run.store.region, ["flow"])
+    assert estimate.disk == pytest.approx(stored, rel=0.01)
 
 
 def test_preliminary_tracks_precede_the_objects_and_are_removed(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ import numpy as np
 
 import omni
 from omni.io.tracks.api import Tracks
-from omni.pipeline.outputs.long_track_cover import cover_with_long_tracks
+from omni.pipeline.outputs.covering import cover_with_long_tracks
 from omni.pipeline.stages.fitting import Fit
 from scripts.synthetic.clip import make_clip
 
@@ -20,7 +20,7 @@ def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, mo
 
     monkeypatch.setattr(Fit, "run", record)
     monkeypatch.setattr(
-        "omni.pipeline.stages.tracks.visualize", lambda *_, **__: announced.append(caplog.text)
+        "omni.pipeline.optimize.visualize", lambda *_, **__: announced.append(caplog.text)
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]

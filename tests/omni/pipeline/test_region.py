@@ -10,8 +10,8 @@ from omni.errors import OmniError
 from omni.geometry.region import Region
 from omni.io.video.writing import write_video
 from omni.pipeline.loading import load
+from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs.exports import export
-from omni.pipeline.stages.preprocessing import preprocess_video
 from scripts.synthetic.clip import make_clip
 
 SIZE = (96, 128)

@@ -18,14 +18,17 @@ import omni
 from omni.cli import main
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
+from omni.field.progress import read_fit_progress
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
+from omni.pipeline.inputs import is_preprocessed
 from omni.pipeline.opening import locate_run, open_run
-from omni.pipeline.run import Run
-from omni.pipeline.stages.preprocessing import preprocess_video
-from omni.pipeline.state.status import RunStage
+from omni.pipeline.optimize import preprocess_video
+from omni.storage.layout import RunPaths
 from omni.storage.settings import resolve_settings
+from omni.storage.stage import FIT
+from omni.storage.store import Store
 
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none threads=1 flow.workers=1 optim.steps=3 "
@@ -121,8 +124,11 @@ def read_results():
 
 
 def read_status():
-    state = Run(RUN, resolve_settings(RUN), video=open_video("clip")).state
-    return state.status(RunStage.PREPROCESS), state.status(RunStage.FIT)
+    """Return whether the preprocessing and the fit are finished and up to date."""
+    if not is_preprocessed(RUN, open_video("clip")):
+        return False, False
+    key = FIT.key(Store(RUN).keys, resolve_settings(RUN))
+    return True, read_fit_progress(RunPaths(RUN).checkpoint, key)[1]
 
 
 def list_interruption_cases():
@@ -151,39 +157,39 @@ def test_command_interrupted_in_every_stage_gives_the_uninterrupted_result(line,
 
 def test_status_and_warnings_at_each_stage_of_a_run(caplog):
     measure = "measure --points 0,16,24 -o out/points.csv"
-    assert read_status() == ("missing", "missing")
+    assert read_status() == (False, False)
     interrupt(measure, "clip", "flow")
-    assert read_status() == ("partial", "missing")
+    assert read_status() == (False, False)
     interrupt(measure, "clip", "fit")
     for line in measure, "export -o out/tracks.npz":
         caplog.clear()
         run_command(line, RUN)
         assert caplog.text.count("is unfinished (step 1 of 3)") == 1
-    assert read_status() == ("complete", "partial")
+    assert read_status() == (True, False)
 
     caplog.clear()
     run_command("fit", RUN)
     assert omni.load(RUN).fitted.step == 3 and "the fit of" not in caplog.text
-    assert read_status() == ("complete", "complete")
+    assert read_status() == (True, True)
 
     preprocess_video("clip", RUN, None, ["optim.steps=4"])
-    assert read_status() == ("complete", "stale")
+    assert read_status() == (True, False)
     assert omni.load(RUN).fitted.step == 3 and "out of date" in caplog.text
 
     save_frames(FRAMES[1:])
-    assert read_status() == ("stale", "stale")
+    assert read_status() == (False, False)
     run_command("stabilize -o out/transforms.csv", "clip")
     assert omni.load(RUN).fitted is None and "belongs to other frames" in caplog.text
     run_command(measure, "clip")
-    assert read_status() == ("complete", "complete")
+    assert read_status() == (True, True)
 
 
 @pytest.mark.parametrize("stage", ["frames", "chained"])
 def test_run_folder_resumes_the_preprocessing_of_another_command(stage):
     interrupt("track --set flow.chain=true", "clip", stage)
-    assert read_status() == ("partial", "missing")
+    assert read_status() == (False, False)
     assert open_run(*locate_run(RUN, None)).store.chained is not None
-    assert read_status() == ("complete", "missing")
+    assert read_status() == (True, False)
 
 
 def test_a_fit_first_computes_the_pending_cutouts():
@@ -194,14 +200,14 @@ def test_a_fit_first_computes_the_pending_cutouts():
     omni.fit(RUN)
     assert not omni.load(RUN).store.pending
     open_run(*locate_run(RUN, None))
-    assert read_status() == ("complete", "complete")
+    assert read_status() == (True, True)
 
 
 def test_options_of_one_command_or_view_are_not_saved():
     saved = resolve_settings(RUN)
     run = open_run("clip", open_video("clip"), device="cpu")
     assert run.fitted and saved.device == "auto" and resolve_settings(RUN) == saved
-    run.with_source("field").state.write_settings()
+    omni.fit(run.with_source("field"))
     assert resolve_settings(RUN) == saved
 
 

@@ -12,7 +12,7 @@ import numpy as np
 import psutil
 import pytest
 import torch
-from fits import make_predictor
+from fits import import_into, make_predictor
 
 import omni
 from omni.apps.paint import paint
@@ -25,10 +25,8 @@ from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.loading import load
-from omni.pipeline.optimize import track
+from omni.pipeline.optimize import fit, track
 from omni.pipeline.outputs.exports import export
-from omni.pipeline.stages.fitting import fit
-from omni.pipeline.stages.matches import import_matches
 from omni.storage import lock
 from omni.storage.store import Store
 
@@ -70,13 +68,13 @@ def run(small_store, tmp_path):
 def test_matches_of_the_same_size_are_imported_unchanged(run, scene, tmp_path):
     tracks = exact_tracks(scene)
     tracks.save(tmp_path / "other.npz")
-    import_matches(run, tmp_path / "other.npz")
+    import_into(run, tmp_path / "other.npz")
     assert (run / "matches.npz").read_bytes() == (tmp_path / "other.npz").read_bytes()
 
 
 def test_matches_are_rescaled_to_the_video(run, scene, tmp_path):
     exact_tracks(scene, size=(72, 96)).save(tmp_path / "other.npz")
-    import_matches(run, tmp_path / "other.npz")
+    import_into(run, tmp_path / "other.npz")
     imported, expected = Tracks.load(run / "matches.npz"), exact_tracks(scene)
     assert imported.size == (48, 64)
     for name in ("tracks", "sigma", "query_points"):
@@ -88,16 +86,16 @@ def test_matches_of_another_length_without_frame_numbers_are_rejected(run, scene
     tracks = exact_tracks(scene, frames=5)
     np.savez(tmp_path / "other.npz", tracks=tracks.tracks, visible=tracks.visible)
     with pytest.raises(OmniError, match=r"other\.npz .* 5 frames, .* 6 .* --matches-frames"):
-        import_matches(run, tmp_path / "other.npz")
+        import_into(run, tmp_path / "other.npz")
     assert not (run / "matches.npz").exists()
 
 
 def test_unreadable_matches_are_rejected(run, tmp_path):
     (tmp_path / "text.npz").write_text("tracks")
     with pytest.raises(OmniError, match="text.npz"):
-        import_matches(run, tmp_path / "text.npz")
+        import_into(run, tmp_path / "text.npz")
     with pytest.raises(OmniError, match="missing.npz"):
-        import_matches(run, tmp_path / "missing.npz")
+        import_into(run, tmp_path / "missing.npz")
 
 
 def test_folder_as_output_file_is_rejected(run, tmp_path, capsys):
@@ -154,7 +152,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
         shutil.copytree(inconsistent_run, tmp_path / name) for name in ("plain", "guided")
     )
     exact_tracks(scene).save(tmp_path / "other.npz")
-    import_matches(guided, tmp_path / "other.npz")
+    import_into(guided, tmp_path / "other.npz")
     without, with_tracks = (fit_error(run, scene, config) for run in (plain, guided))
     assert with_tracks < 0.75 * without
 
@@ -170,9 +168,9 @@ def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp
 
     assert fitted_again() and not fitted_again()
     exact_tracks(scene).save(tmp_path / "other.npz")
-    import_matches(run, tmp_path / "other.npz")
+    import_into(run, tmp_path / "other.npz")
     assert fitted_again() and not fitted_again()
-    import_matches(run, tmp_path / "other.npz")
+    import_into(run, tmp_path / "other.npz")
     assert not fitted_again()
 
 
@@ -216,7 +214,7 @@ def optimized(clip, tmp_path_factory):
     calls = {group: Counter() for group in ("run", "stages")}
     with pytest.MonkeyPatch.context() as patch:
         count_calls(patch, omni.storage.settings, "load_config", calls["run"])
-        count_calls(patch, omni.pipeline.state.status, "load_windows", calls["run"])
+        count_calls(patch, omni.field.progress, "load_windows", calls["run"])
         count_calls(patch, lock, "_acquire", calls["run"])
         count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
         opened = omni.optimize(

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import torch
 from fits import fit_run
 from footage import pan
 from sliding_square import compute_truth, is_on_square, make_video
@@ -19,8 +18,8 @@ from omni.correspondences.tracker import FlowTracker
 from omni.field import progress
 from omni.geometry.coords import grid_queries, inside, length, pixel_centers
 from omni.pipeline.run import Run
-from omni.pipeline.stages.long_tracks import track_windows
-from omni.pipeline.state.long_tracks import LongTrackFiles
+from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.storage.results import WindowResults
 from omni.storage.store import Store
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
@@ -131,8 +130,7 @@ def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tm
     pairs = [(i, j) for i in range(6) for j in range(6) if abs(i - j) in (1, 2)]
     flows = {(i, j): np.float32(masks[i][..., None] * (path[j] - path[i])) for i, j in pairs}
     store = write_store(tmp_path, frames, pairs, flows)
-    track_windows(store, CONFIG, torch.device("cpu"))
-    files = LongTrackFiles.plan(store, CONFIG)
+    files = compute_long_tracks(store, CONFIG)
     tracks = files.read(0)
     files.write(0, tracks.subset(length(tracks.xy.numpy() - path).min(1) > 6))
     run, queries = fit_run(store, CONFIG), [(0, 81, 61), (0, 150, 200)]
@@ -199,13 +197,13 @@ READS = {
 
 @pytest.mark.parametrize("read", READS)
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
-    loads, load_field, read_tracks = Counter(), progress.load_field, LongTrackFiles.read
+    loads, load_field, read_tracks = Counter(), progress.load_field, WindowResults.read
     monkeypatch.setattr("omni.tracking.dense.MAX_BAND_POSITIONS", 2**12)  # several bands
     monkeypatch.setattr(
         progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )
     monkeypatch.setattr(
-        LongTrackFiles, "read", lambda files, k: loads.update([k]) or read_tracks(files, k)
+        WindowResults, "read", lambda files, k: loads.update([k]) or read_tracks(files, k)
     )
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads

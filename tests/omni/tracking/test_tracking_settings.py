@@ -13,10 +13,10 @@ from omni.correspondences.interface import CAMERA, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection.selector import generate_candidates
 from omni.correspondences.tracker import FlowTracker
-from omni.field.progress import fit_key
 from omni.geometry.coords import grid_queries
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 
 
@@ -69,7 +69,7 @@ def test_settings_change_the_tracks_but_not_the_fit(store):
     configs = Config(device="cpu"), Config(device="cpu", tracking=TrackingConfig(smoothing=100.0))
     before, after = (Run(store.run, config).dense(0, 8) for config in configs)
     assert np.abs(before.tracks - after.tracks).max() > 0.01
-    assert fit_key(store, configs[0]) == fit_key(store, configs[1])
+    assert FIT.key(store.keys, configs[0]) == FIT.key(store.keys, configs[1])
 
 
 def test_settings_invalidate_cached_tracks(tmp_path):

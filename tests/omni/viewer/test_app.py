@@ -20,7 +20,7 @@ import omni
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.storage.store import Store
 from omni.tracking.edits.log import EditLog
 from omni.viewer import server

@@ -15,7 +15,7 @@ from PIL import Image
 
 import omni
 from omni.io.video.writing import write_video
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow

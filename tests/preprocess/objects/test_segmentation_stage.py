@@ -18,8 +18,8 @@ from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.runtime.threads import torch_threads
+from omni.storage.partial import PartialStage
 from omni.storage.settings import keep_preprocessing_settings
-from omni.storage.stage import Stage
 
 SETTINGS = """
     data.resolution=0 flow.provider=dis flow.workers=1 flow.max_gap=1 descriptors.provider=none
@@ -122,7 +122,7 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
     assert labels.max() == 2 and min(iou(labels == k, truth == k) for k in (1, 2)) > 0.8
     assert (num_encoded := len(encoded)) == len(set(encoded))
 
-    mark_done = Stage.mark_done
+    mark_done = PartialStage.mark_done
 
     def interrupt(stage, item):
         if "objects" in stage.arrays and stage.done.sum() == 13:
@@ -130,7 +130,7 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
         mark_done(stage, item)
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(Stage, "mark_done", interrupt)
+        patch.setattr(PartialStage, "mark_done", interrupt)
         segment(tmp_path, frames, masks=masks, run="resumed")
     encoded.clear()
     assert np.array_equal(segment(tmp_path, frames, run="resumed"), labels)

@@ -32,7 +32,7 @@ _scenes: WeakKeyDictionary[Store, dict[int, ShotTracks]] = WeakKeyDictionary()
 def track_scene(store: Store) -> dict[int, ShotTracks]:
     """Chain flows over every shot and identify the tracks on its background.
 
-    The result is cached for as long as the store is open, which is until `RunState.reload`.
+    The result is cached for as long as the store is open, which is until `Run.reload`.
     """
     if store in _scenes:
         return _scenes[store]

@@ -13,8 +13,9 @@ from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
 from omni.io.video.source import VideoSource
-from omni.pipeline import Run, RunStage, open_run, require_label
+from omni.pipeline import Run, open_run, require_label
 from omni.preprocess import Objects, resolve_masks
+from omni.storage.stage import FLOW, OBJECTS
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import EditLog, get_labels
 
@@ -53,7 +54,7 @@ def open_labeled_run(path: Path | str, video: VideoSource, label: int, device: s
     Raises:
         OmniError: The run cannot be opened, or it has no such object.
     """
-    run = open_run(path, video, RunStage.PREPROCESS, device)
+    run = open_run(path, video, FLOW, device)
     require_label(get_labels(run.store), label)
     return run
 
@@ -120,8 +121,8 @@ def _read_run_objects(
     """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
     if label is not None:
         store = open_labeled_run(run, source, label, device).store
-    elif (store := open_run(run, source, RunStage.PREPROCESS, device).store).labels is None:
-        store = open_run(run, source, RunStage.OBJECTS, device).store
+    elif (store := open_run(run, source, FLOW, device).store).labels is None:
+        store = open_run(run, source, OBJECTS, device).store
     label_maps = PackedLabels(
         (t, store.labels_to_video_size(labels))
         for t, labels in enumerate(get_labels(store))

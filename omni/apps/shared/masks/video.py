@@ -13,17 +13,17 @@ from omni.correspondences import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import resize_frame
 from omni.io.video.source import VideoSource
-from omni.pipeline import Run, RunStage, is_preprocessed, open_run
+from omni.pipeline import Run, is_preprocessed, open_run
 from omni.preprocess import Sam2, Segmenter, optional_weights, published_name
-from omni.runtime.archives import load_cached_arrays, save_cached_arrays
 from omni.runtime.device import choose_device
-from omni.runtime.files import read_json
-from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
 from omni.storage.layout import RunPaths
+from omni.storage.results import ArrayFile
 from omni.storage.settings import inference_device, resolve_settings
+from omni.storage.stage import FLOW, FRAMES, Stage
+from omni.storage.store import Store
 
 __all__ = ["compute_logits", "load_logits", "make_flow_propagator", "propagate_labels"]
 
@@ -71,7 +71,7 @@ def propagate_labels(
                     bar.update()
         else:
             if not isinstance(run, Run):
-                run = open_run(run, video, RunStage.PREPROCESS, device)
+                run = open_run(run, video, FLOW, device)
             propagator = make_flow_propagator(run, masks)
 
     def label_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
@@ -91,8 +91,7 @@ def load_logits(
     propagator: MaskPropagator, num_frames: int, device: torch.device, run: Path
 ) -> bool:
     """Fill `propagator.sam_logits` from the cache of a run folder; return whether it had them."""
-    cached = load_cached_arrays(RunPaths(run).mask_logits, _hash_inputs(propagator, device, run))
-    logits = cached.get("logits", np.empty(0))
+    logits = _locate_cache(propagator, device, run).load().get("logits", np.empty(0))
     if logits.ndim != 4 or logits.shape[:2] != (num_frames, len(propagator.values) - 1):
         return False
     propagator.sam_logits.update(enumerate(logits))
@@ -119,7 +118,7 @@ def compute_logits(
         OmniError: The temporary folder has no room for the frames.
     """
     objects, size = propagator.list_object_masks(), (network.side, network.side)
-    key = "" if run is None else _hash_inputs(propagator, network.device, run)
+    cache = None if run is None else _locate_cache(propagator, network.device, run)
     incomplete = defaultdict[int, dict[int, np.ndarray]](dict)
     with spool_frames((resize_frame(frame, size) for frame in frames), num_frames) as resized:
         segmenter = Segmenter(resized, lambda: network, recent_frames=RECENT_FRAMES)
@@ -129,16 +128,17 @@ def compute_logits(
                 found = incomplete.pop(t)
                 propagator.sam_logits[t] = np.stack([found[k] for k in sorted(found)])
             yield
-    if run is not None:
+    if cache is not None:
         stacked = np.stack([propagator.sam_logits[t] for t in range(num_frames)])
-        save_cached_arrays(RunPaths(run).mask_logits, key, {"logits": stacked})
+        cache.try_save({"logits": stacked})
 
 
-def _hash_inputs(propagator: MaskPropagator, device: torch.device, run: Path) -> str:
-    """Hash the inputs of SAM 2: weights, device type, masks and video."""
+def _locate_cache(propagator: MaskPropagator, device: torch.device, run: Path) -> ArrayFile:
+    """Return the file of SAM 2's output for the current weights, device type, masks and video."""
     objects = [
         {t: hashlib.sha256(np.packbits(mask).data).hexdigest() for t, mask in masks.items()}
         for masks in propagator.list_object_masks()
     ]
-    video = read_json(RunPaths(run).manifest)["stages"].get("frames")
-    return digest(published_name("sam2"), device.type, objects, video)
+    arguments = published_name("sam2"), device.type, objects
+    key = Stage("mask_logits", (FRAMES,)).key(Store(run).keys, None, *arguments)
+    return ArrayFile(RunPaths(run).mask_logits, key)

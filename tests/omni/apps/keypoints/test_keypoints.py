@@ -11,7 +11,7 @@ import omni
 from omni.apps.keypoints import find_points, label_frames, save_points
 from omni.apps.keypoints.deeplabcut_labels import read_best_labeled_frame
 from omni.errors import OmniError
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.log import EditLog
 

@@ -20,7 +20,7 @@ from omni.apps.layers.object_surfaces import (
 from omni.apps.remove import add_shadows
 from omni.apps.shared.masks.shadows import ShadowDetector
 from omni.field.motion import MotionField
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 
 COUNT = 10
 SETTINGS = """

@@ -8,6 +8,7 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from fits import plan_fit
 from sliding_square import SIZE, get_velocity, is_on_square, make_video
 
 from omni.apps.paint.key_frames import PaintLayer
@@ -16,8 +17,6 @@ from omni.config import load_config
 from omni.field.motion import MotionField
 from omni.geometry.coords import length, pixel_centers, remap_image, transform_points
 from omni.pipeline import Run
-from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.long_tracks import track_windows
 from omni.storage.store import Store
 from tests.simulated.devices import simulated
 
@@ -35,8 +34,7 @@ def store(write_store, tmp_path_factory):
 @pytest.fixture(scope="module")
 def fields(store):
     config, fitted = load_config("default", SETTINGS), []
-    track_windows(store, config, torch.device("cpu"))
-    fit = Fit.plan(store, config, store.run / "checkpoint.pt")
+    fit = plan_fit(store, config, store.run / "checkpoint.pt")
     for index in range(len(fit.windows)):
         trainer = fit.make_trainer(store, torch.device("cpu"), index)
         trainer.run()

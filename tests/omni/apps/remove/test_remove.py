@@ -9,7 +9,7 @@ from omni.apps.remove import inpaint, inpaint_video
 from omni.errors import OmniError
 from omni.geometry.labels import dilate
 from omni.io.video.source import open_video
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from tests.footage import pan
 
 HEIGHT = 96

@@ -15,8 +15,8 @@ from omni.cli.main import main
 from omni.errors import OmniError
 from omni.geometry.coords import length
 from omni.pipeline.loading import load
+from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.queries import object_queries
-from omni.pipeline.stages.preprocessing import preprocess_video
 from scripts.synthetic.clip import make_clip
 
 

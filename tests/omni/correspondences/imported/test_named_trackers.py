@@ -14,14 +14,14 @@ import numpy as np
 import pytest
 import torch
 from commands import run_cli, write_clip
+from fits import import_into
 from huggingface_hub import constants
 
 from omni.correspondences.imported import named
 from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
 from omni.errors import OmniError
 from omni.pipeline.loading import open_preprocessed
-from omni.pipeline.stages.matches import import_matches
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.preprocess.pretrained.weights import PUBLISHED
 
 # The only weight of each model is its speed to the right, in widths per frame.
@@ -172,9 +172,9 @@ def test_missing_packages_are_named_before_any_work(tmp_path, monkeypatch, capsy
 def test_a_reopened_run_reuses_the_tracks(host, tmp_path, caplog):
     settings = "data.resolution=0 threads=1 flow.workers=1 device=cpu".split()
     run = preprocess_video(write_clip(tmp_path / "clip.mp4"), tmp_path / "run", "draft", settings)
-    import_matches(run, tracker="bootstapir")
+    import_into(run, tracker="bootstapir")
     with caplog.at_level("INFO", "omni"):
-        import_matches(run.folder, tracker="bootstapir")
+        import_into(run.folder, tracker="bootstapir")
     assert "reusing the tracks of the tracker bootstapir" in caplog.text
-    steps = np.diff(open_preprocessed(run.folder).state.load_matches().tracks, axis=1)
+    steps = np.diff(open_preprocessed(run.folder).matches.tracks, axis=1)
     np.testing.assert_allclose(steps - [2, 0], 0, atol=1e-3)

@@ -19,7 +19,7 @@ from omni.geometry.coords import pixel_centers
 from omni.geometry.covariance import covariance
 from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 from omni.storage.store import Store
 from scripts.synthetic.clip import make_clip
 

@@ -15,7 +15,7 @@ from omni.correspondences.steps.cutouts import combine_tracks
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError
 from omni.preprocess import pipeline
-from omni.storage.stage import Stage
+from omni.storage.partial import PartialStage
 from omni.storage.store import Store
 
 NUM_FRAMES, SIDE_PX, SPEED_PX = 16, 20, 7
@@ -92,7 +92,7 @@ def test_interrupted_cutout_resumes_to_the_same_flow(run, clip, tmp_path, monkey
     shutil.copytree(run.folder, tmp_path / "run", ignore=shutil.ignore_patterns("cutouts"))
     with pytest.raises(DamagedError, match="cutouts"):
         Store.open(tmp_path / "run")
-    mark_done, calls = Stage.mark_done, []
+    mark_done, calls = PartialStage.mark_done, []
 
     def interrupt_once(stage, item):
         mark_done(stage, item)
@@ -101,7 +101,7 @@ def test_interrupted_cutout_resumes_to_the_same_flow(run, clip, tmp_path, monkey
             if len(calls) == 10:
                 raise KeyboardInterrupt
 
-    monkeypatch.setattr(Stage, "mark_done", interrupt_once)
+    monkeypatch.setattr(PartialStage, "mark_done", interrupt_once)
     with pytest.raises(KeyboardInterrupt):
         pipeline.prepare(clip[0], tmp_path / "run", CONFIG)
     resumed = pipeline.prepare(clip[0], tmp_path / "run", CONFIG).open_cutouts()[0][1]

@@ -22,11 +22,11 @@ from omni.config import load_config, presets
 from omni.correspondences.long_tracks import Supervision
 from omni.field.model.volume import HashVolume
 from omni.field.motion import MotionField
-from omni.field.progress import fit_key
 from omni.field.training.objective import compute_losses, term_weights
 from omni.field.training.trainer import Trainer
 from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.run import Run
+from omni.storage.stage import FIT
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
 
@@ -65,11 +65,11 @@ def fit(store, tmp_path_factory):
 
     def fit(preset, *settings):
         config = override(load_config(preset, settings), **REDUCED)
-        if (key := fit_key(store, config)) not in trainers:
+        if (key := FIT.key(store.keys, config)) not in trainers:
             path = tmp_path_factory.mktemp("fit") / "checkpoint.pt"
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 80)
-                trainers[key] = Trainer(store, config, path, CPU, supervision)
+                trainers[key] = Trainer(store, config, path, CPU, supervision, key)
             trainers[key].run()
         return trainers[key]
 
@@ -171,7 +171,7 @@ def test_the_trained_map_changes_depth_within_the_band_and_is_cycle_consistent(t
 def test_hard_mining_concentrates_on_what_is_rendered_badly(trained):
     """The trainer is shown frames whose left quarter is inverted."""
     arguments = trained.store, trained.config, trained.path, CPU, trained.supervision
-    trainer = Trainer(*arguments)
+    trainer = Trainer(*arguments, FIT.key(trained.store.keys, trained.config))
     trainer.sampler.depth_maps = trained.sampler.depth_maps
     trainer.lr_scale, frames = 0.0, trained.store.frames.copy()
     frames[:, :, : SIZE[1] // 4, 1] ^= 128
@@ -194,7 +194,7 @@ def test_held_out_tracks_change_the_reported_error_but_not_the_field(store, tiny
     corrupt = Supervision(clean.training, replace(clean.held_out, xy=clean.held_out.xy + drift))
     config = override(tiny_config, optim=dict(steps=4, evaluate_every=2))
     for name, supervision in enumerate([clean, corrupt]):
-        trainers.append(Trainer(store, config, tmp_path / f"{name}.pt", CPU, supervision))
+        trainers.append(Trainer(store, config, tmp_path / f"{name}.pt", CPU, supervision, "key"))
         trainers[-1].run()
     differences = diff_states(*(trainer.state() for trainer in trainers))
     assert {name.split(".")[0] for name in differences} == {"history"}
@@ -242,7 +242,7 @@ def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
     ]
     caplog.set_level("INFO", "omni")
     run = omni.optimize(tmp_path / "clip", tmp_path / "run", "omnimotion", settings)
-    assert "a guess for this flow provider" in caplog.text and "on disk" in caplog.text
+    assert "estimate for 5 frames" in caplog.text and "on disk" in caplog.text
     assert len(np.unique(run.store.pairs, axis=0)) == len(run.store.chained) == 5 * 4
     assert {"overlay", "color", "depth"} <= {path.stem for path in run.folder.glob("*.mp4")}
     tags = EventAccumulator(str(run.folder / "tensorboard")).Reload().Tags()

@@ -18,7 +18,7 @@ import omni
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
-from omni.pipeline.outputs.dense_file import warn_if_outdated
+from omni.pipeline.outputs.dense_file import DenseFile, warn_if_outdated
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
 
@@ -62,10 +62,11 @@ def test_omni_reads_back_its_dense_export(run, entry):
 
 
 def test_dense_tracks_of_an_earlier_state_are_reported_and_kept(run, caplog):
-    (path := run.folder / "dense.npz").touch()
+    path = DenseFile(grid=16).write(run)
+    os.utime(path, (0, 0))
     warn_if_outdated(run)
     assert not caplog.messages
-    os.utime(path, (0, run.store.file("frames").stat().st_mtime - 10))
+    run.store.manifest["stages"]["flow"]["key"] = "other"
     warn_if_outdated(run)
     assert "dense.npz" in caplog.text and path.exists()
 

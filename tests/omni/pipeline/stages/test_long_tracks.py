@@ -1,4 +1,4 @@
-"""The long tracks stage: its files, its status, resuming, and the stages that read it."""
+"""The long tracks stage: its files, resuming, and the stages that read it."""
 
 import shutil
 import time
@@ -10,10 +10,8 @@ from sliding_square import make_video
 import omni
 from omni.errors import DamagedError, OmniError
 from omni.pipeline.outputs.quality import assess_quality
-from omni.pipeline.stages import long_tracks
+from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
-from omni.pipeline.stages.long_tracks import compute_long_tracks
-from omni.pipeline.state.status import RunStage
 from omni.runtime import workers
 
 SETTINGS = """model.window=4 optim.steps=1 optim.warm_start_steps=0 sampling.num_tracks=40
@@ -29,15 +27,15 @@ def read_files(run):
     return {path.name: dict(np.load(path)) for path in run.paths.long_tracks.iterdir()}
 
 
-def get_status(run):
-    return run.state.status(RunStage.LONG_TRACKS)
+def compute_long_tracks(run):
+    return correspondences.compute_long_tracks(run.store, run.config)
 
 
 @pytest.fixture(scope="module")
 def finished(write_store, tmp_path_factory):
     """A run with the long tracks of the frames 0-3 and 2-5."""
     run = open_run(write_store(tmp_path_factory.mktemp("run"), *make_video(6)).run)
-    assert get_status(run) == "missing"
+    assert run.long_tracks.list_missing() == [0, 1]
     compute_long_tracks(run)
     return run
 
@@ -50,17 +48,17 @@ def run(finished, tmp_path):
 @pytest.fixture
 def tracked(monkeypatch):
     """Record the windows that this process tracks."""
-    spans, track = [], long_tracks.track_samples
+    spans, track = [], correspondences.track_samples
     monkeypatch.setattr(
-        long_tracks, "track_samples", lambda *args: spans.append(args[0].span) or track(*args)
+        correspondences, "track_samples", lambda *args: spans.append(args[0].span) or track(*args)
     )
     return spans
 
 
 def test_files_and_report_describe_each_window(finished):
     files, record = read_files(finished), finished.report["stages"]["long_tracks"]
-    assert get_status(finished) == "complete" and sorted(files) == FILES
-    assert record["windows"] == [[0, 3], [2, 5]] and record["tracks"] == [40, 40]
+    assert not finished.long_tracks.list_missing() and sorted(files) == FILES
+    assert record["windows"] == [[0, 3], [2, 5]]
     assert files[FILES[1]]["times"].tolist() == [2, 3, 4, 5]
     assert files[FILES[1]]["tracks"].shape == (40, 4, 2)
 
@@ -99,16 +97,18 @@ def test_only_a_damaged_window_is_tracked_again(run, finished, tracked, damage):
         np.savez(path, **expected[FILES[1]] | CRAFTED[damage](expected[FILES[1]]))
     else:
         path.write_bytes(path.read_bytes()[:-99]) if damage == "truncated" else path.unlink()
-    assert get_status(run) == "partial"
+    assert run.long_tracks.list_missing() == [1]
     compute_long_tracks(run)
     assert tracked == [range(2, 6)]
     np.testing.assert_equal(read_files(run), expected)
 
 
 def test_only_settings_of_the_tracks_outdate_them(run):
-    assert get_status(open_run(run.folder, "optim.steps=9", "sampling.held_out=0.2")) == "complete"
+    same = open_run(run.folder, "optim.steps=9", "sampling.held_out=0.2")
+    assert not same.long_tracks.list_missing()
     for setting in ("seed=1", "sampling.num_tracks=50", "sampling.tracker=full", "model.window=7"):
-        assert get_status(changed := open_run(run.folder, setting)) == "stale", setting
+        changed = open_run(run.folder, setting)
+        assert 0 in changed.long_tracks.list_missing(), setting
     compute_long_tracks(changed)
     assert list(read_files(run)) == FILES[:1]
 
@@ -121,7 +121,7 @@ def test_diverged_positions_have_no_confidence(run, monkeypatch):
 
     monkeypatch.setattr("omni.correspondences.supervision.track_chains", track)
     compute_long_tracks(run := open_run(run.folder, "seed=1"))
-    tracks = run.state.plan_long_tracks(run.store).read(0)
+    tracks = run.long_tracks.read(0)
     assert tracks.confidence[:, :-1].all() and not tracks.confidence[:, -1].any()
 
 
@@ -129,12 +129,11 @@ def test_diverged_positions_have_no_confidence(run, monkeypatch):
 def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, tracked):
     shutil.rmtree(run.paths.long_tracks)
     with pytest.raises(DamagedError, match="0000.npz"):
-        fit_field(run)
+        fit_field(run.store, run.config, run.long_tracks)
     omni.fit(run)
     assert len(tracked) == 2 and assess_quality(run).overall > 0.5
     shutil.rmtree(run.paths.long_tracks)
-    run.state.reload()
-    assert run.state.is_complete(RunStage.FIT)
+    run.reload()
     omni.visualize(run)
     checkpoint = run.paths.checkpoint.read_bytes()
     omni.fit(run)
@@ -143,7 +142,7 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, 
 
 @pytest.mark.slow
 def test_one_worker_process_serves_both_stages_with_the_same_tracks(run, finished, monkeypatch):
-    track, started, start = long_tracks.track_samples, [], workers._Worker.__init__
+    track, started, start = correspondences.track_samples, [], workers._Worker.__init__
 
     def wait_for_worker(*args):
         """Keep this process busy until the worker has saved the other window."""
@@ -154,7 +153,7 @@ def test_one_worker_process_serves_both_stages_with_the_same_tracks(run, finishe
         return track(*args)
 
     shutil.rmtree(run.paths.long_tracks)
-    monkeypatch.setattr(long_tracks, "track_samples", wait_for_worker)
+    monkeypatch.setattr(correspondences, "track_samples", wait_for_worker)
     monkeypatch.setattr(workers._Worker, "__init__", lambda *a: started.append(a) or start(*a))
     monkeypatch.setattr("omni.pipeline.stages.workers._count_jobs", lambda *_: 2)
     omni.fit(open_run(run.folder, "threads=2"))

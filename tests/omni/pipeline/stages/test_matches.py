@@ -9,6 +9,7 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
+from fits import import_into
 from footage import SIZE, pan
 from PIL import Image
 
@@ -19,8 +20,7 @@ from omni.correspondences.imported.conversion import Layout
 from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers
 from omni.pipeline.loading import open_preprocessed
-from omni.pipeline.stages.matches import import_matches
-from omni.pipeline.stages.preprocessing import preprocess_video
+from omni.pipeline.optimize import preprocess_video
 
 NUM_FRAMES, RADIUS = 10, 4
 TIMES = np.arange(NUM_FRAMES)
@@ -85,9 +85,9 @@ def read_files(run):
 
 
 def test_one_track_corrects_its_query_until_it_is_dropped(run, save):
-    import_matches(run, save(TRACKS[:1], VISIBLE[:1]))
+    import_into(run, save(TRACKS[:1], VISIBLE[:1]))
     assert ball_error(run).max() < 2 and run.tracks(ON_BALL).visible.all()
-    import_matches(run, "none")
+    import_into(run, "none")
     assert not run.paths.matches.exists() and "matches" not in run.report["stages"]
     assert ball_error(run).max() > 20
 
@@ -99,7 +99,7 @@ def test_files_of_mosca_and_compact_files_need_no_options(run, tmp_path, layout)
         sigma = np.full(VISIBLE.shape, 0.5, np.float16)
         arrays = {"tracks": np.float32(TRACKS), "visible": VISIBLE, "sigma": sigma}
     np.savez(tmp_path / "other.npz", **arrays)
-    import_matches(run, tmp_path / "other.npz")
+    import_into(run, tmp_path / "other.npz")
     assert ball_error(run).max() < 2
 
 
@@ -113,11 +113,11 @@ def test_one_track_survives_the_fit(video, run, save, tracker):
 
 
 def test_tracks_keep_their_source_frames(video, run, save, caplog):
-    import_matches(run, save(TRACKS[:, :7], VISIBLE[:, :7]), layout=Layout(frames="0-6"))
+    import_into(run, save(TRACKS[:, :7], VISIBLE[:, :7]), layout=Layout(frames="0-6"))
     changes = ["data.frames=2-8x2", "data.region=0,8,112,80"]
     changed = preprocess_video(video, run.folder, None, changes)
     caplog.clear()
-    import_matches(changed)
+    import_into(changed)
     assert (
         "3 of 4 frames" in caplog.text
         and changed.report["stages"]["matches"]["covered_frames"] == 3
@@ -130,7 +130,7 @@ def test_outliers_are_counted_and_noise_is_measured(run, save):
     rng = np.random.default_rng(0)
     tracks = TRACKS + rng.normal(0, 0.8, TRACKS.shape)
     tracks[60:80] = rng.uniform(0, 96, (20, NUM_FRAMES, 2))
-    import_matches(run, save(tracks, VISIBLE | (np.arange(len(TRACKS)) // 20 == 3)[:, None]))
+    import_into(run, save(tracks, VISIBLE | (np.arange(len(TRACKS)) // 20 == 3)[:, None]))
     report = run.report["stages"]["matches"]
     assert report["total"] == len(TRACKS) and report["noise_px"] == pytest.approx(0.8, abs=0.2)
     assert 18 <= report["total"] - report["used"] == report["compared"] - report["agreeing"] <= 22
@@ -152,9 +152,9 @@ def test_outliers_are_counted_and_noise_is_measured(run, save):
 def test_a_refusal_names_the_option_that_converts_the_file(run, save, tracks, visible, layout):
     before = read_files(run)
     with pytest.raises(OmniError, match=str(layout)):
-        import_matches(run, save(tracks, visible))
+        import_into(run, save(tracks, visible))
     assert read_files(run) == before
-    import_matches(run, save(tracks, visible), layout=layout)
+    import_into(run, save(tracks, visible), layout=layout)
     assert ball_error(run).max() < 2
 
 
@@ -162,7 +162,7 @@ def test_a_refusal_names_the_option_that_converts_the_file(run, save, tracks, vi
 def test_an_uncommon_scale_is_estimated(run, save, scale):
     noise = np.random.default_rng(0).normal(0, 0.3, TRACKS.shape)
     with pytest.raises(OmniError, match="--matches-size") as refusal:
-        import_matches(run, save(TRACKS * scale + noise))
+        import_into(run, save(TRACKS * scale + noise))
     size = [int(side) for side in re.findall(r"size (\d+) (\d+)", str(refusal.value))[0]]
     np.testing.assert_allclose(size, np.multiply(SIZE, scale[::-1]), rtol=0.05)
 
@@ -170,21 +170,21 @@ def test_an_uncommon_scale_is_estimated(run, save, scale):
 @pytest.mark.parametrize("seed", range(3))
 def test_noise_is_not_taken_for_a_scale(run, save, seed):
     noise = np.random.default_rng(seed).normal(0, 1.2, TRACKS.shape)
-    import_matches(run, save((TRACKS + noise)[:: 1 + 2 * seed], VISIBLE[:: 1 + 2 * seed]))
-    assert run.state.load_matches() is not None
+    import_into(run, save((TRACKS + noise)[:: 1 + 2 * seed], VISIBLE[:: 1 + 2 * seed]))
+    assert run.matches is not None
 
 
 def test_tracks_that_are_visible_in_one_frame_only_are_refused(run, save):
     with pytest.raises(OmniError, match="no track .* is visible in two frames"):
-        import_matches(run, save(TRACKS, VISIBLE & (VISIBLE.cumsum(1) == 1)))
+        import_into(run, save(TRACKS, VISIBLE & (VISIBLE.cumsum(1) == 1)))
 
 
 def test_inverted_flags_are_named(run, save):
     with pytest.raises(OmniError, match="inverted"):
-        import_matches(run, save(TRACKS, ~VISIBLE))
+        import_into(run, save(TRACKS, ~VISIBLE))
     tracks = omni.Tracks.load(save(), SIZE)
     with pytest.raises(OmniError, match="inverted"):
-        import_matches(run, replace(tracks, visible=~tracks.visible))
+        import_into(run, replace(tracks, visible=~tracks.visible))
 
 
 def test_tracks_of_another_size_are_refused_before_any_work(video, save, tmp_path, capsys):
@@ -200,13 +200,13 @@ def test_random_tracks_are_refused(run, save, walk):
     rng = np.random.default_rng(0)
     walks = TRACKS[:, :1] + rng.normal(0, 4, TRACKS.shape).cumsum(1)
     with pytest.raises(OmniError, match="agree"):
-        import_matches(run, save(walks if walk else rng.uniform(0, 96, TRACKS.shape)))
+        import_into(run, save(walks if walk else rng.uniform(0, 96, TRACKS.shape)))
 
 
 def test_a_tracks_object_is_imported_at_its_own_size(run, save):
     tracks = omni.Tracks.load(save(), SIZE)
-    import_matches(run, replace(tracks, tracks=3 * tracks.tracks, size=(288, 384)))
-    np.testing.assert_allclose(run.state.load_matches().tracks, TRACKS, atol=1e-3)
+    import_into(run, replace(tracks, tracks=3 * tracks.tracks, size=(288, 384)))
+    np.testing.assert_allclose(run.matches.tracks, TRACKS, atol=1e-3)
 
 
 def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypatch):
@@ -222,16 +222,16 @@ def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypa
 
     tracker.cache_key = "first"
     with pytest.raises(OmniError, match="RuntimeError: device lost"):
-        import_matches(run, tracker=tracker)
+        import_into(run, tracker=tracker)
     for _ in range(2):
-        import_matches(run, tracker=tracker)
+        import_into(run, tracker=tracker)
         assert calls == [100, 100, 100, 40]
     assert ball_error(run).max() < 2, "some queries are on the ball, although flow loses it"
     assert not list(run.store.folder.glob("tracker-*"))
-    import_matches(run, "none", tracker)
+    import_into(run, "none", tracker)
     assert len(calls) == 7
     tracker.cache_key = "second"
-    import_matches(run, tracker=tracker)
+    import_into(run, tracker=tracker)
     assert len(calls) == 10
 
 
@@ -242,10 +242,10 @@ def test_the_tracks_of_another_model_are_never_reused(run):
         tracks, visible = true_tracks(queries)
         return tracks + model["offset"], visible
 
-    import_matches(run, tracker=tracker)
-    first, model["offset"] = run.state.load_matches().tracks, 0.25
-    import_matches(run, tracker=tracker)
-    assert np.nanmedian(run.state.load_matches().tracks - first) == pytest.approx(0.25, abs=1e-3)
+    import_into(run, tracker=tracker)
+    first, model["offset"] = run.matches.tracks, 0.25
+    import_into(run, tracker=tracker)
+    assert np.nanmedian(run.matches.tracks - first) == pytest.approx(0.25, abs=1e-3)
 
 
 def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
@@ -258,8 +258,8 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
         spans.append((first, first + len(video)))
         return [part[:, slice(*spans[-1])] for part in true_tracks(queries + [first, 0, 0])]
 
-    import_matches(run, tracker=tracker)
-    assert spans == [(0, 4), (2, 7), (5, 10)] and len(run.state.load_matches().tracks) == 2 * 240
+    import_into(run, tracker=tracker)
+    assert spans == [(0, 4), (2, 7), (5, 10)] and len(run.matches.tracks) == 2 * 240
     assert ball_error(run).max() < 2
 
 
@@ -284,9 +284,9 @@ def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expect
             part[:, first : first + len(video)] for part in true_tracks(queries + [first, 0, 0])
         ]
 
-    import_matches(run, tracker=tracker)
+    import_into(run, tracker=tracker)
     assert calls == expected
-    tracks = run.state.load_matches()
+    tracks = run.matches
     last = slice(240)  # the rows of the last span
     true, visible = true_tracks(tracks.query_points[last])
     np.testing.assert_allclose(tracks.tracks[last, -4:], true[:, -4:], atol=1e-3)
@@ -296,7 +296,7 @@ def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expect
 
 def test_a_tracker_that_never_fits_in_memory_is_explained(run):
     with pytest.raises(OmniError, match="out of memory even with 16 queries in 10 frames"):
-        import_matches(run, tracker=lambda video, queries: np.empty(1 << 60, np.uint8))
+        import_into(run, tracker=lambda video, queries: np.empty(1 << 60, np.uint8))
 
 
 @pytest.mark.parametrize(
@@ -311,8 +311,8 @@ def test_a_tracker_that_never_fits_in_memory_is_explained(run):
 )
 def test_malformed_results_are_explained(run, change, problem):
     with pytest.raises(OmniError, match=problem):
-        import_matches(run, tracker=lambda video, queries: change(*true_tracks(queries)))
-    assert run.state.load_matches() is None
+        import_into(run, tracker=lambda video, queries: change(*true_tracks(queries)))
+    assert run.matches is None
 
 
 def test_trackers_are_found_by_module_or_entry_point(tmp_path, monkeypatch):

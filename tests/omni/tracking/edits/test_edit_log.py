@@ -15,8 +15,8 @@ from omni.apps.paint import paint
 from omni.errors import OmniError
 from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
+from omni.pipeline.optimize import fit
 from omni.pipeline.outputs.exports import export
-from omni.pipeline.stages.fitting import fit
 from omni.storage.lock import lock_run
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.log import EditLog, parse_edit

@@ -1,4 +1,4 @@
-"""Cover the areas that appear during a video with the long tracks that supervised its fit."""
+"""Cover the areas that appear during a video, with new tracks or with the stored long tracks."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -9,8 +9,39 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.pipeline.queries import MAX_SEED_FRAMES
 from omni.pipeline.run import Run
+from omni.runtime.progress import progress_bar
 
-__all__ = ["cover_with_long_tracks"]
+__all__ = ["cover_video", "cover_with_long_tracks"]
+
+
+def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
+    """Track enough points to cover areas that appear during the video.
+
+    In several evenly spaced frames, a point is added to each grid cell without a visible track.
+
+    Args:
+        run: Preprocessed run.
+        stride: Grid spacing in original pixels.
+        initial: Tracks to extend. Defaults to those of a grid in the first frame.
+    """
+    region = run.store.region
+    frames = evenly_spaced_indices(run.store.num_frames, MAX_SEED_FRAMES)[::-1].tolist()
+    with progress_bar("covering the video", None, unit="tracks") as bar:
+
+        def track_points(points: np.ndarray) -> Tracks:
+            bar.total = (bar.total or 0) + len(points)
+            return run.predictor.tracks(points, None, bar.update)
+
+        tracks = initial if initial is not None else track_points(region.grid_queries(0, stride))
+        for frame in frames:
+            points = region.grid_queries(frame, stride)
+            visible_xy = tracks.tracks[tracks.visible[:, frame], frame]
+            occupied = {tuple(cell) for cell in (visible_xy // stride).astype(int).tolist()}
+            cells = (points[:, :0:-1] // stride).astype(int).tolist()
+            is_empty = np.array([tuple(cell) not in occupied for cell in cells])
+            if is_empty.any():
+                tracks = Tracks.concatenate([tracks, track_points(points[is_empty])])
+    return tracks
 
 
 def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
@@ -26,7 +57,7 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
     """
     store, region, threshold = run.store, run.store.region, run.config.tracking.confidence_threshold
     rows: dict[tuple[int, ...], np.ndarray] = {}  # x, y, sigma and confidence (T, 4)
-    files = run.state.plan_long_tracks(store)
+    files = run.long_tracks
     for index, span in enumerate(files.windows):
         long = files.read(index).hold_out(run.config.sampling.held_out, run.config.seed).training
         frames = slice(span.start, span.stop)

@@ -1,1 +1,0 @@
-"""The state of a run folder: its settings, its stages' status, long tracks and edit log."""

@@ -1,0 +1,118 @@
+"""Results of stages that are stored as `.npz` files together with their key.
+
+The files are untrusted. One that is damaged or has another key counts as missing.
+"""
+
+import io
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import numpy as np
+
+from omni.errors import DamagedError, OmniError
+from omni.runtime.archives import read_arrays
+from omni.runtime.files import make_folder, remove_others, write_atomic
+from omni.storage.lock import require_lock
+
+__all__ = ["ArrayFile", "Arrays", "WindowResults"]
+
+Arrays = Mapping[str, np.ndarray]
+"""Numeric or boolean arrays by name. The names `key` and `times` are reserved."""
+
+_Result = TypeVar("_Result")
+
+
+@dataclass(frozen=True)
+class ArrayFile:
+    """A file of arrays, which need not exist, and the key that it must have."""
+
+    path: Path
+    key: str
+
+    def load(self) -> dict[str, np.ndarray]:
+        """Return the arrays, which the caller must validate, or {} unless they are up to date."""
+        with suppress(OmniError):
+            arrays = read_arrays(self.path, ("key",), text=("key",))
+            if str(arrays.pop("key")) == self.key:
+                return arrays
+        return {}
+
+    def save(self, arrays: Arrays) -> None:
+        """Write the file atomically; raise `OmniError` if that fails."""
+        file = io.BytesIO()
+        np.savez(file, key=np.array(self.key), **arrays)  # type: ignore[arg-type]
+        write_atomic(self.path, file.getbuffer())
+
+    def try_save(self, arrays: Arrays) -> None:
+        """Write the file if possible. It is only a cache, and the run may be read-only."""
+        with suppress(OmniError):
+            self.save(arrays)
+
+
+@dataclass(frozen=True)
+class WindowResults(Generic[_Result]):
+    """The files `0000.npz`, `0001.npz`, ... of a stage that has one result for each window.
+
+    Attributes:
+        folder: Folder of the files, inside the run folder. It need not exist.
+        windows: Frames of each window.
+        key: Key that the files must have.
+        decode: Function that makes the result from the arrays of a file, among which `times` lists
+            its frames. It raises `KeyError` or `ValueError` if they are invalid.
+    """
+
+    folder: Path
+    windows: Sequence[range]
+    key: str
+    decode: Callable[[Arrays], _Result]
+
+    def read(self, index: int) -> _Result:
+        """Load the result of a window.
+
+        Raises:
+            DamagedError: The file is missing, damaged or out of date.
+        """
+        if (result := self._load(index)) is None:
+            raise DamagedError(
+                f"{self._locate(index).path} is missing, damaged or out of date: run "
+                f"`omni fit {self.folder.parent}` to compute it"
+            )
+        return result
+
+    def write(self, index: int, arrays: Arrays) -> None:
+        """Save the arrays of a window atomically.
+
+        Raises:
+            OmniError: The file cannot be written, or the lock on the run was lost.
+        """
+        require_lock(self.folder.parent)
+        make_folder(self.folder)
+        self._locate(index).save({**arrays, "times": np.array(self.windows[index])})
+
+    def list_missing(self) -> list[int]:
+        """List the indices of the windows that `read` would refuse."""
+        return [index for index in range(len(self.windows)) if self._load(index) is None]
+
+    def remove_other_windows(self) -> None:
+        """Delete the files that an earlier plan with more windows has left.
+
+        Raises:
+            OmniError: The folder is a file, or a link to files that may not be the run's.
+        """
+        if self.folder.is_symlink() or self.folder.is_file():
+            raise OmniError(f"{self.folder} is a link or a file instead of a folder: remove it")
+        planned = [self._locate(index).path for index in range(len(self.windows))]
+        remove_others(self.folder, "[0-9]" * 4 + ".npz", planned)
+
+    def _locate(self, index: int) -> ArrayFile:
+        return ArrayFile(self.folder / f"{index:04d}.npz", self.key)
+
+    def _load(self, index: int) -> _Result | None:
+        arrays = self._locate(index).load()
+        with suppress(KeyError, ValueError):
+            if np.array_equal(arrays["times"], self.windows[index]):
+                return self.decode(arrays)
+        return None
