@@ -26,7 +26,7 @@ from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, lo
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
-from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL, FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.objects.stage import segmentation_weights
@@ -62,9 +62,6 @@ Labels = dict[int, np.ndarray]
 
 _PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
-
-_FLOW_BYTES_PER_PIXEL = 460
-"""Memory of a thread that computes and refines one flow."""
 
 StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
@@ -302,7 +299,7 @@ class Job:
         reserved = sum(path.stat().st_size for path in partial if path.is_file())
         advice = "choose another run folder, or lower data.resolution or flow.max_gap"
         require_disk_space(folder, needed - reserved, "preprocessing", advice)
-        allowed = max(1, available_memory() // (_FLOW_BYTES_PER_PIXEL * math.prod(self.flow_size)))
+        allowed = max(1, available_memory() // (FLOW_BYTES_PER_PIXEL * math.prod(self.flow_size)))
         if self.provider and allowed < self.provider.workers:
             logger.warning("not enough memory for all flow threads: using %d", allowed)
             self.provider.workers = allowed

@@ -18,6 +18,7 @@ from omni.field.training.sampling import count_rays
 from omni.geometry.coords import processing_size
 from omni.geometry.region import Region
 from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL
 from omni.runtime.files import format_bytes
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import Phase, format_duration, show_run_progress
@@ -47,6 +48,7 @@ SECONDS = {
     "full": 1.1e-4,  # per point and frame of the full tracker
     "export": 4e-5,  # per point and frame
     "initial volume": 1.9,  # per megapixel of a frame
+    "window": 8.0,  # to set up, evaluate and save a fit
     "sample": 1.1e-6,  # per sample of a training step
     "weight": 2e-10,  # per sample and weight of the conditioner MLPs
 }
@@ -54,6 +56,7 @@ SECONDS = {
 
 BYTES = {
     "window": 32,  # memory per pixel of a window's frames: depth maps, sampler and volume
+    "objects": 4e8,  # memory of the segmentation
     "position": 110,  # memory per point and frame of the output
     "stored position": 25,  # disk space per point and frame of the output
     "descriptors": 2e5,  # disk space per frame
@@ -64,7 +67,7 @@ BYTES = {
 """Memory or disk space of one unit."""
 
 PROCESS_BYTES = 1 << 30
-"""Memory of a process with its libraries, and its networks or one batch of long tracks."""
+"""Memory of a process with its libraries and one batch of tracks."""
 
 TRACKS_PER_FRAME = 130
 """Number of long tracks that start per frame, unless `sampling.num_tracks` limits them."""
@@ -83,7 +86,7 @@ class Estimate:
     Attributes:
         phases: Wall-clock time of the steps, in the order of execution.
         disk: Disk space in bytes.
-        memory: Peak memory of the host in bytes.
+        memory: Peak memory of the host in bytes; for a part, what it adds to `PROCESS_BYTES`.
     """
 
     phases: Sequence[Phase]
@@ -163,7 +166,7 @@ def estimate_run(
     encoding = SECONDS["encoding"] * source_pixels / 1e6 * host
 
     parts = {
-        "flow": _estimate_flow(config, num_frames, region, host, device),
+        "flow": _estimate_flow(config, num_frames, region, cores, host, device),
         "preliminary": Estimate([{"preliminary tracks": SECONDS["chains"] * positions * host}]),
         "objects": _estimate_objects(config, num_frames, region.size, host, device),
         "chains": Estimate([{"chaining flow": SECONDS["full"] * positions * host}], tracks_disk),
@@ -175,10 +178,11 @@ def estimate_run(
         ),
     }
     chosen = [parts[name] for name in work]
+    # The parts' memory adds up, because a process keeps much of what it has freed.
     return Estimate(
         [phase for part in chosen for phase in part.phases],
         sum(part.disk for part in chosen),
-        max([PROCESS_BYTES, *(part.memory for part in chosen)]) + BYTES["position"] * positions,
+        PROCESS_BYTES + sum(part.memory for part in chosen) + BYTES["position"] * positions,
     )
 
 
@@ -194,14 +198,15 @@ def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int
 
 
 def _estimate_flow(
-    config: Config, num_frames: int, region: Region, host: float, device: float
+    config: Config, num_frames: int, region: Region, cores: int, host: float, device: float
 ) -> Estimate:
     """Estimate the preprocessing of the whole frames. Other providers count as DIS."""
     flow, pixels = config.flow, math.prod(region.size)
     pairs = schedule_pairs(num_frames, flow.pairs, flow.max_gap)
     flow_size = processing_size(region.extent, flow.resolution or config.data.resolution)
+    flow_pixels = max(pixels, math.prod(flow_size))
     per_pair = SECONDS["search" if flow.provider == "search" else "dis"]
-    per_pair *= max(pixels, math.prod(flow_size)) / 1e6
+    per_pair *= flow_pixels / 1e6
     if flow.provider == "raft" or flow.weights:
         raft_pixels = math.prod(processing_size(region.extent, flow.raft_resolution))
         updates = flow.updates / 3 if flow.raft == "small" else flow.updates
@@ -219,7 +224,8 @@ def _estimate_flow(
     ]
     # Each flow vector takes four bytes, and its consistency one.
     flow_disk = (9 if flow.chain else 5) * PairMaps.layout(pairs, region.size)[-1]
-    return Estimate(phases, 3 * pixels * num_frames + flow_disk + BYTES["descriptors"] * described)
+    disk = 3 * pixels * num_frames + flow_disk + BYTES["descriptors"] * described
+    return Estimate(phases, disk, FLOW_BYTES_PER_PIXEL * flow_pixels * (flow.workers or cores))
 
 
 def _estimate_objects(
@@ -233,7 +239,8 @@ def _estimate_objects(
         {"objects": SECONDS["objects"] * num_frames * device},
         {"cutout flow": SECONDS["cutouts"] * cutouts * host},
     ]
-    return Estimate(phases, num_frames * math.prod(size) + BYTES["cutouts"] * cutouts)
+    disk = num_frames * math.prod(size) + BYTES["cutouts"] * cutouts
+    return Estimate(phases, disk, BYTES["objects"])
 
 
 def _estimate_fit(
@@ -263,7 +270,7 @@ def _estimate_fit(
             * 8
             * track_rays,  # with the pseudo-depth
             "initial volume": SECONDS["initial volume"] * pixels / 1e6 * host,
-            "fit": per_sample * optim.steps * samples,
+            "fit": per_sample * optim.steps * samples + SECONDS["window"] * windows * host,
         },
     ]
-    return Estimate(phases, BYTES["field"] * pixels, jobs * memory)
+    return Estimate(phases, BYTES["field"] * pixels, jobs * memory - PROCESS_BYTES)

@@ -9,7 +9,10 @@ from typing import Protocol
 
 import numpy as np
 
-__all__ = ["FlowProvider", "ImagePair"]
+__all__ = ["FLOW_BYTES_PER_PIXEL", "FlowProvider", "ImagePair"]
+
+FLOW_BYTES_PER_PIXEL = 460
+"""Memory of a thread that computes and refines one flow."""
 
 ImagePair = tuple[np.ndarray, np.ndarray, np.ndarray | None]
 """Source and target image `(h, w, 3)` uint8 RGB, and the initial flow `(h, w, 2)` or None."""

@@ -34,7 +34,7 @@ def test_estimate_agrees_with_a_recorded_run(estimate):
     whole = estimate(240, work=[*OPTIMIZE, "chains"])  # that run also wrote chains.npz
     assert whole.seconds == pytest.approx(measured["seconds"], rel=0.25)
     assert whole.disk == pytest.approx(measured["disk_mb"] * 2**20, rel=0.25)
-    assert whole.memory == pytest.approx(measured["peak_memory_mb"] * 2**20, rel=0.5)
+    assert whole.memory == pytest.approx(measured["peak_memory_mb"] * 2**20, rel=0.35)
     for work, expected in {
         ("flow", "preliminary", "objects"): seconds["preprocess"],
         ("fit",): seconds["long_tracks"] + seconds["fit"],
@@ -59,6 +59,13 @@ def test_disk_space_of_the_flow_is_that_of_its_files(tmp_path):
     stored = sum(path.stat().st_size for path in run.store.folder.glob("*.npy"))
     estimate = estimate_run(run.config, len(video), run.store.region, ["flow"])
     assert estimate.disk == pytest.approx(stored, rel=0.01)
+
+
+def test_flow_threads_are_limited_by_memory(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("omni.preprocess.job.available_memory", lambda: 0)
+    video, settings = make_clip("demo", 2, (32, 48)).video, ["data.resolution=0", "flow.workers=2"]
+    omni.track(video, tmp_path, "draft", settings, previews=False)
+    assert "flow threads: using 1" in caplog.text
 
 
 def test_preliminary_tracks_precede_the_objects_and_are_removed(tmp_path, monkeypatch):

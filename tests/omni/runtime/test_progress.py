@@ -38,8 +38,7 @@ def test_remaining_time_follows_the_measured_rate_and_drops_skipped_steps(clock)
             clock.now = 300
             bar.update(10)
         assert 1.5 * 600 < run._predict_remaining() <= 3 * 600, "three times slower than planned"
-        with progress.progress_bar("fit", 4) as bar:
-            bar.update()
+        with progress.progress_bar("fit", 4):
             assert 100 < run._predict_remaining() <= 300, "there were no objects"
         assert run._predict_remaining() == 0, "the fit stopped early"
 
