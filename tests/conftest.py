@@ -253,7 +253,7 @@ class Fitted:
 @pytest.fixture(scope="session")
 def fitted(small_store, small_config, tmp_path_factory):
     """A finished fit of the small store and the scalars that it reported."""
-    scalars, path = [], tmp_path_factory.mktemp("fitted") / "checkpoint.pt"
+    scalars, path = [], tmp_path_factory.mktemp("fitted") / "checkpoint.safetensors"
     device = torch.device("cpu")
     trainer = make_trainer(small_store, small_config, path, device)
     trainer.on_scalars = lambda step, values: scalars.append((step, values))

@@ -17,7 +17,10 @@ DOCUMENTS = [REPO / "README.md", REPO / "CONTRIBUTING.md", *sorted((REPO / "docs
 FILE_REFERENCE = re.compile(
     r"(?P<path>[\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::(?P<name>[\w.]+))?"
 )
-RUN_FILE = re.compile(r"(report|results|manifest|inputs|outcome|edits|layers)\.json|config\.yaml")
+RUN_FILE = re.compile(
+    r"(report|results|manifest|inputs|outcome|edits|layers)\.json|config\.yaml"
+    r"|(checkpoint|warm)\.safetensors"
+)
 ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow", "omni.trackers"}
 FLAGS = {
     name: {"help", *(option.flag.removeprefix("--") for option in list_options(command).values())}

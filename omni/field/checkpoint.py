@@ -1,22 +1,26 @@
-"""Save checkpoints, and load them safely from untrusted files."""
+"""Save checkpoints as safetensors files, and load them safely from untrusted sources.
 
-import io
-import pickletools
-import zipfile
+A training state is a nested dict. Each tensor is stored under its path, such as `field/gain`, and
+all other values as JSON in the metadata entry `state`.
+"""
+
+import json
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
 import pydantic
+import safetensors.torch
 import torch
+from torch import Tensor
 
 from omni.config import Config, parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
-from omni.runtime.archives import open_archive
 from omni.runtime.files import write_atomic
-from omni.runtime.memory import is_out_of_memory
+from omni.runtime.memory import is_out_of_memory, require_memory
 
 __all__ = [
     "FORMAT_VERSION",
@@ -27,20 +31,11 @@ __all__ = [
     "save_checkpoint",
 ]
 
-FORMAT_VERSION = 4
-
-_ALLOWED_GLOBALS = {
-    "collections OrderedDict",
-    "torch._utils _rebuild_tensor_v2",
-    *(f"torch {kind}Storage" for kind in ("Byte", "Int", "Long", "Float", "Double", "Bool")),
-}
-"""Pickle globals that a checkpoint may refer to.
-
-PyTorch's safe unpickler accepts more, such as `bytearray(n)`, which can allocate unlimited memory.
-"""
+FORMAT_VERSION = 5
 
 _Count = Annotated[int, pydantic.Field(strict=True, ge=0, lt=1 << 40)]
-_Float = pydantic.InstanceOf[float]  # a strict float could still be a tensor
+# A strict float could still be a tensor.
+_Float = Annotated[pydantic.InstanceOf[float], pydantic.Field(allow_inf_nan=False)]
 
 
 class _Evaluation(pydantic.BaseModel, extra="allow"):
@@ -76,41 +71,42 @@ class _Checkpoint(_TrainingState):
 
 
 def save_checkpoint(path: Path, state: dict[str, Any]) -> None:
-    """Write `state` (tensors and plain Python values only) atomically.
+    """Write `state`, a nested dict of tensors and JSON values with string keys, atomically.
 
     Raises:
         OmniError: The file cannot be written; the previous checkpoint is preserved.
     """
-    buffer = io.BytesIO()
-    torch.save({"format_version": FORMAT_VERSION, **state}, buffer)
-    write_atomic(path, buffer.getbuffer())
+    values, tensors = _split_tensors({"format_version": FORMAT_VERSION, **state})
+    text = json.dumps(values)
+    tensors["checksum"] = torch.tensor(_compute_checksum(text, tensors))
+    write_atomic(path, safetensors.torch.save(tensors, {"state": text}))
 
 
 def load_checkpoint(path: Path) -> dict[str, Any]:
-    """Load a checkpoint on the CPU without executing code; verify its checksums and values.
+    """Load a checkpoint on the CPU, and verify its checksum and its plain values.
 
     Raises:
-        OmniError: The file is missing or has an unsupported format version.
+        OmniError: The file is missing or too large, or has an unsupported format version.
         DamagedError: The file is corrupt or inconsistent.
     """
     if not path.is_file():
         raise OmniError(f"{path} does not exist: run `omni optimize` or `omni fit` first")
     try:
-        _validate_archive(path)
-        state = torch.load(path, map_location="cpu", weights_only=True)
-        version = state.get("format_version") if isinstance(state, dict) else None
+        state, tensors = _read_file(path)
+        version = state["format_version"]
     except OmniError:
         raise
     except Exception as error:  # parsing a corrupt file can raise any exception
         if is_out_of_memory(error):
             raise
         raise DamagedError(f"{path} is damaged: delete it and run `omni fit` again") from None
-    if type(version) is not int or version != FORMAT_VERSION:  # it could be a tensor
+    if version != FORMAT_VERSION:
         raise OmniError(
             f"{path} was written by another version (format {version!r:.20}, this omni reads "
             f"{FORMAT_VERSION}): delete it and run `omni fit` again"
         )
     with reject_inconsistent(path):
+        _insert_tensors(state, tensors)
         _Checkpoint.model_validate(state)
     return state
 
@@ -160,59 +156,96 @@ def load_field(
         )
     with reject_inconsistent(path):
         config, weights = parse_config(state["config"], str(path)), state["field"]
-        # An untrusted file can describe a huge field, so check its size before allocating it.
-        # Count storage bytes, because an expanded tensor can declare any shape.
-        storages = [value.untyped_storage() for value in weights.values()]
-        stored_bytes = sum({storage.data_ptr(): storage.nbytes() for storage in storages}.values())
+        # Untrusted settings can describe a huge field, so compare it before allocating it.
         with torch.device("meta"):
             declared = Field.like(weights, num_frames, size, config.model).state_dict()
-        if sum(value.nbytes for value in declared.values()) > 2 * stored_bytes:
-            raise ValueError("the field is larger than its stored weights")
+        if not all(_has_same_layout(weights[name], value) for name, value in declared.items()):
+            raise ValueError("the weights do not match the settings")
         field = Field.like(weights, num_frames, size, config.model, device)
         field.load_state_dict(weights)
         field.validate()
     return field.to(device).requires_grad_(False), config, state["step"]
 
 
-def restore_optimizer(optimizer: torch.optim.Optimizer, saved: dict[str, Any]) -> None:
+def restore_optimizer(
+    optimizer: torch.optim.Optimizer, saved: dict[str, dict[str, Tensor]]
+) -> None:
     """Validate and load an untrusted Adam state, keeping the optimizer's hyperparameters.
 
     PyTorch does not check shapes, and its fused step writes out of bounds if a moment is smaller
     than its parameter.
 
+    Args:
+        optimizer: Optimizer to restore.
+        saved: Step and moments of each parameter, by the parameter's index as a string.
+
     Raises:
         ValueError: The state does not match the optimizer's parameters.
     """
-    current = optimizer.state_dict()
     parameters = [p for group in optimizer.param_groups for p in group["params"]]
-    for index, entry in saved["state"].items():
-        if type(index) is not int or not 0 <= index < len(parameters):
+    state = {int(index): entry for index, entry in saved.items()}
+    for index, entry in state.items():
+        if not 0 <= index < len(parameters):
             raise ValueError("optimizer state refers to an unknown parameter")
-        moments = entry["exp_avg"], entry["exp_avg_sq"]
-        for moment in moments:
-            same_layout = moment.shape == parameters[index].shape and moment.is_contiguous()
-            if not same_layout or moment.dtype != parameters[index].dtype:
+        for moment in entry["exp_avg"], entry["exp_avg_sq"]:
+            if not _has_same_layout(moment, parameters[index]):
                 raise ValueError("optimizer state does not match its parameter")
         if len(entry) != 3 or entry["step"].numel() != 1:
             raise ValueError("optimizer state is not an Adam state")
-    optimizer.load_state_dict({**current, "state": saved["state"]})
+    optimizer.load_state_dict({**optimizer.state_dict(), "state": state})
 
 
-def _validate_archive(path: Path) -> None:
-    """Verify the checksums, pickle globals and unpacked size, which `torch.load` does not check.
+def _has_same_layout(a: Tensor, b: Tensor) -> bool:
+    return a.shape == b.shape and a.dtype == b.dtype
 
-    Raises:
-        ValueError: The archive is corrupt, is compressed, or refers to a forbidden global.
-    """
-    with open_archive(path) as archive:
-        for member in archive.infolist():
-            if member.compress_type != zipfile.ZIP_STORED:
-                raise ValueError(f"{member.filename} is compressed")
-            if member.filename.endswith(".pkl"):
-                for opcode, name, _ in pickletools.genops(archive.read(member)):
-                    if opcode.name in ("GLOBAL", "INST") and name not in _ALLOWED_GLOBALS:
-                        raise ValueError(f"{name} is not allowed")
-                    if opcode.name == "STACK_GLOBAL":
-                        raise ValueError("computed pickle globals are not allowed")
-        if archive.testzip() is not None:
-            raise ValueError("checksum mismatch")
+
+def _read_file(path: Path) -> tuple[Any, dict[str, Tensor]]:
+    """Return the JSON values and the tensors of a file; raise any exception if it is corrupt."""
+    require_memory(2 * path.stat().st_size, f"reading {path}", "free some memory")
+    # `safe_open` would map the file, and Windows cannot replace a file that is mapped.
+    data = path.read_bytes()
+    tensors = safetensors.torch.load(data)
+    header_bytes = int.from_bytes(data[:8], "little")
+    text = json.loads(data[8 : 8 + header_bytes])["__metadata__"]["state"]
+    checksum = tensors.pop("checksum").item()
+    if checksum != _compute_checksum(text, tensors):
+        raise ValueError("checksum mismatch")
+    return json.loads(text), tensors
+
+
+def _compute_checksum(text: str, tensors: dict[str, Tensor]) -> int:
+    """Compute the CRC-32 of the JSON text, and of each tensor's name, type, shape and data."""
+    checksum = zlib.crc32(text.encode())
+    for name in sorted(tensors):
+        array = tensors[name].numpy()
+        checksum = zlib.crc32(f"{name} {array.dtype} {array.shape}".encode(), checksum)
+        checksum = zlib.crc32(array.data, checksum)
+    return checksum
+
+
+def _split_tensors(
+    state: dict[str, Any], prefix: str = ""
+) -> tuple[dict[str, Any], dict[str, Tensor]]:
+    """Return a nested dict without its tensors, and copies of those on the CPU by path."""
+    values: dict[str, Any] = {}
+    tensors: dict[str, Tensor] = {}
+    for key, value in state.items():
+        if isinstance(value, Tensor):
+            # safetensors refuses tensors that share memory or are not contiguous.
+            tensors[prefix + key] = value.detach().to("cpu", copy=True).contiguous()
+        elif isinstance(value, dict):
+            values[key], nested = _split_tensors(value, f"{prefix}{key}/")
+            tensors |= nested
+        else:
+            values[key] = value
+    return values, tensors
+
+
+def _insert_tensors(state: dict[str, Any], tensors: dict[str, Tensor]) -> None:
+    """Undo `_split_tensors` in place."""
+    for name, tensor in tensors.items():
+        *parents, key = name.split("/")
+        entry = state
+        for parent in parents:
+            entry = entry[parent]
+        entry[key] = tensor

@@ -46,12 +46,12 @@ class LoadedFit(NamedTuple):
 
 def window_path(checkpoint: Path, index: int) -> Path:
     """Return the file of a window."""
-    return RunPaths(checkpoint.parent).windows / f"{index:04d}.pt" if index else checkpoint
+    return RunPaths(checkpoint.parent).windows / f"{index:04d}.safetensors" if index else checkpoint
 
 
 def warm_start_path(path: Path) -> Path:
     """Return the file that holds the warm start of a window until its own file `path` exists."""
-    return path.with_suffix(".warm.pt")
+    return path.with_suffix(".warm.safetensors")
 
 
 def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:

@@ -74,7 +74,7 @@ def run_stages(
         # 2. Correspondences: matches.npz, long_tracks/
         import_matches(store, config, other, inputs.video)
         long_tracks = compute_long_tracks(store, config, cluster)
-        # 3. Field: checkpoint.pt
+        # 3. Field: checkpoint.safetensors
         fit_field(store, config, long_tracks, cluster)
         # 4. Tracks: tracks.npz
         run = Run(folder, config)

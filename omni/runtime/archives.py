@@ -1,4 +1,4 @@
-"""Read untrusted zip archives and `.npz` files, without unpickling or exhausting the memory."""
+"""Read untrusted `.npz` files, without unpickling or exhausting the memory."""
 
 import math
 import struct
@@ -11,12 +11,12 @@ import numpy as np
 from omni.errors import OmniError, wrap_errors
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["open_archive", "read_arrays", "require_arrays"]
+__all__ = ["read_arrays", "require_arrays"]
 
 _BLOCK_BYTES = 1 << 22
 
 
-def open_archive(path: Path) -> zipfile.ZipFile:
+def _open_archive(path: Path) -> zipfile.ZipFile:
     """Open a zip file after checking that its contents fit in half of the available memory.
 
     A member never unpacks to more than its size in the central directory, so the check holds even
@@ -65,7 +65,7 @@ def read_arrays(
         "copy it again from its source, or write it with numpy.savez without object arrays",
     ):
         mapped = may_map and 4 * path.stat().st_size > available_memory() and _is_stored(path)
-        with zipfile.ZipFile(path) if mapped else open_archive(path) as archive:
+        with zipfile.ZipFile(path) if mapped else _open_archive(path) as archive:
             for member in archive.infolist():
                 name = member.filename.removesuffix(".npy")
                 array = _read_array(archive, member, path if mapped else None)

@@ -75,7 +75,9 @@ def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, mo
     settings = [*TINY_SETTINGS, f"--preprocessed={tmp_path / 'runs'}", f"--runs={tmp_path / 'new'}"]
     rows = run_script(command, settings)
     assert [row["mode"] for row in rows] == ["first", "given"]
-    assert not list(tmp_path.glob("new/*/store")) and not list(tmp_path.glob("runs/*/*.pt"))
+    assert not list(tmp_path.glob("new/*/store")) and not list(
+        tmp_path.glob("runs/*/*.safetensors")
+    )
     monkeypatch.setattr("omni.pipeline.stages.fitting.Trainer", None)
     assert run_script(command, settings) == rows
 

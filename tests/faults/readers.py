@@ -46,7 +46,7 @@ def make_small_fields():
 
 
 class CheckpointReader(Reader):
-    suffix = ".pt"
+    suffix = ".safetensors"
 
     def make(self):
         import torch
@@ -79,6 +79,18 @@ class CheckpointReader(Reader):
         save_checkpoint(self.path, state)
         return self.path.read_bytes()
 
+    def __call__(self, plan):
+        from omni.field.checkpoint import load_checkpoint, save_checkpoint
+
+        seed_index, kind, location, value, _ = plan
+        if kind not in ("values", "keys"):
+            return super().__call__(plan)
+        self.path.write_bytes(self.seeds[seed_index % len(self.seeds)])
+        tree = mutate_tree(load_checkpoint(self.path), kind, location, value)
+        if isinstance(tree, dict):
+            save_checkpoint(self.path, tree)
+            self.read()
+
     def read(self):
         import torch
 
@@ -91,7 +103,7 @@ class CheckpointReader(Reader):
 class ResumeReader(Reader):
     """Resumption of training from a checkpoint with mutated bytes or entries."""
 
-    suffix = ".pt"
+    suffix = ".safetensors"
 
     def make(self):
         import torch
@@ -121,15 +133,11 @@ class ResumeReader(Reader):
         self.tree = load_checkpoint(self.path) | {"config": {}}
         self.tree["good"]["config"] = {}
         self.hostile_tensors = [torch.zeros(1), torch.zeros(0), torch.full((3,), float("nan"))]
-        self.hostile_tensors += [
-            torch.zeros(1).expand(1 << 40),
-            torch.zeros(2, 3).t(),
-            torch.ones(2).long(),
-        ]
+        self.hostile_tensors += [torch.zeros(1 << 40, 0), torch.ones(2).long(), torch.ones(2) * 1j]
         return [self.path.read_bytes()]
 
     def __call__(self, plan):
-        import torch
+        from omni.field.checkpoint import save_checkpoint
 
         seed_index, kind, location, value, _ = plan
         self.trainer._restore(self.initial_state)
@@ -137,9 +145,10 @@ class ResumeReader(Reader):
             if kind == "values" and seed_index % 2:
                 value = self.hostile_tensors[seed_index // 2 % len(self.hostile_tensors)]
             tree = mutate_tree(self.tree, kind, location, value)
-            if not isinstance(tree, dict):
+            try:
+                save_checkpoint(self.path, tree)
+            except TypeError:  # the format cannot hold this tree, such as a tensor in a list
                 return
-            torch.save(tree, self.path)
             self.trainer.run()
         else:
             super().__call__(plan)

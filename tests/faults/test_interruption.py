@@ -78,12 +78,12 @@ def test_killed_moved_and_corrupted_run_resumes_to_identical_tracks(reference, t
 def test_truncated_manifest_checkpoint_and_report_are_rebuilt(reference, tmp_path):
     clip, uninterrupted, _ = reference
     run = shutil.copytree(uninterrupted, tmp_path / "run")
-    for name in ("manifest.json", "checkpoint.pt", "report.json", "tracks.npz"):
+    for name in ("manifest.json", "checkpoint.safetensors", "report.json", "tracks.npz"):
         content = (run / name).read_bytes()
         (run / name).write_bytes(content[: len(content) // 2])
     result = kills.run_to_completion(clip, run)
     assert result.returncode == 0, result.stderr
-    for name in ("manifest.json", "checkpoint.pt"):
+    for name in ("manifest.json", "checkpoint.safetensors"):
         assert f"{name} is damaged" in result.stderr
     assert have_identical_tracks(run, uninterrupted)
     assert len(json.loads((run / "report.json").read_text())["stages"]) == 6

@@ -173,13 +173,15 @@ def test_owner_stops_without_recreating_deleted_lock(tmp_path, monkeypatch):
 def test_lost_lock_prevents_checkpoint_and_manifest_writes(small_store, small_config, tmp_path):
     run = shutil.copytree(small_store.run, tmp_path / "run")
     trainer = make_trainer(
-        Store.open(run), small_config, run / "checkpoint.pt", torch.device("cpu")
+        Store.open(run), small_config, run / "checkpoint.safetensors", torch.device("cpu")
     )
     trainer._last_good_state = trainer.state()
     with lock_run(run):
         trainer.save()
         trainer.step = 7
-        before = {name: (run / name).read_bytes() for name in ("checkpoint.pt", "manifest.json")}
+        before = {
+            name: (run / name).read_bytes() for name in ("checkpoint.safetensors", "manifest.json")
+        }
         lock_as_other_process(run)
         with pytest.raises(OmniError, match=f"process {os.getppid()}"):
             trainer.save()

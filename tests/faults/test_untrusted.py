@@ -80,8 +80,8 @@ def test_item_lost_in_power_failure_is_rewritten(tmp_path):
 def test_a_checkpoint_of_a_newer_format_is_neither_used_nor_replaced(
     small_store, small_config, tmp_path
 ):
-    path = tmp_path / "checkpoint.pt"
-    torch.save({"format_version": FORMAT_VERSION + 1, "key": "k"}, path)
+    path = tmp_path / "checkpoint.safetensors"
+    save_checkpoint(path, {"format_version": FORMAT_VERSION + 1, "key": "k"})
     before = path.read_bytes()
     with pytest.raises(OmniError, match="another version"):
         make_trainer(small_store, small_config, path, CPU).run()
@@ -94,33 +94,6 @@ def test_tracks_of_a_newer_format_are_refused(tmp_path):
     )
     with pytest.raises(OmniError, match="format 2"):
         Tracks.load(tmp_path / "t.npz")
-
-
-def test_flipped_bit_in_checkpoint_is_detected(tmp_path):
-    path = tmp_path / "checkpoint.pt"
-    save_checkpoint(path, {"field": {"w": torch.full((1000,), 0.5)}})
-    damage.flip(path, path.read_bytes().index(torch.full((8,), 0.5).numpy().tobytes()) + 17)
-    assert torch.load(path, weights_only=True)["field"]["w"].unique().numel() == 2, (
-        "torch should not detect the corruption itself"
-    )
-    with pytest.raises(DamagedError, match="checkpoint.pt"):
-        load_checkpoint(path)
-
-
-def test_checkpoint_cannot_trigger_large_allocations(tmp_path):
-    path = tmp_path / "checkpoint.pt"
-    torch.save({"format_version": 1, "x": bytearray(3)}, path)
-    with pytest.raises(DamagedError, match=r"\.pt"):
-        load_checkpoint(path)
-    save_checkpoint(path, {"x": torch.zeros(1 << 20)})
-    packed = tmp_path / "packed.pt"
-    with zipfile.ZipFile(path) as source:
-        with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as target:
-            for member in source.infolist():
-                target.writestr(member.filename, source.read(member))
-    assert packed.stat().st_size < path.stat().st_size / 50
-    with pytest.raises(DamagedError, match=r"\.pt"):
-        load_checkpoint(packed)
 
 
 def test_npz_with_oversized_header_is_rejected(tmp_path):
@@ -310,7 +283,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
         "-c",
         MEMORY_LIMITED_SCRIPT,
         str(small_store.run),
-        str(tmp_path / "c.pt"),
+        str(tmp_path / "c.safetensors"),
         str(1 << 20),
     ]
     # Unmap freed arrays immediately, so that the remaining memory is independent of training.
@@ -320,7 +293,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
     assert "out of memory" in result.stderr
     output = dict(line.rsplit(" ", 1) for line in result.stdout.splitlines())
     assert int(output["chunk"]) < 1 << 14
-    assert load_checkpoint(tmp_path / "c.pt")["halvings"] > 0
+    assert load_checkpoint(tmp_path / "c.safetensors")["halvings"] > 0
 
 
 def test_oversized_prediction_is_rejected_early(small_store, monkeypatch):

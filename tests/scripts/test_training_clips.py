@@ -39,7 +39,7 @@ def test_clips_are_cached_and_match_their_ground_truth(tmp_path):
     manifest = json.loads((work / "manifest.json").read_text())
     (name,) = manifest["clips"]
     assert name == "blocks-4-1-5-film-dis" and manifest["settings"]["optim"]["steps"] == 4
-    assert not (work / name / "run" / "checkpoint.pt").exists()
+    assert not (work / name / "run" / "checkpoint.safetensors").exists()
     modified = (work / name / "run" / "report.json").stat().st_mtime_ns
     assert make(2).returncode == 0
     assert (work / name / "run" / "report.json").stat().st_mtime_ns == modified

@@ -213,7 +213,9 @@ def test_training_resumes_on_another_device(small_store, preset, tmp_path):
     """A checkpoint has the same error on every device; only the random samples differ."""
     config, errors = reduce_preset(preset, steps=9, evaluate_every=3), []
     for step, device in enumerate(("cpu", "cuda", "cuda:1", "cpu")):
-        trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device(device))
+        trainer = make_trainer(
+            small_store, config, tmp_path / "c.safetensors", torch.device(device)
+        )
         trainer._last_good_state = trainer._resume() or trainer.state()
         errors.append(trainer.evaluate()["mean"])
         assert trainer.step == 3 * step
@@ -235,7 +237,7 @@ def test_the_initialization_does_not_synchronize_per_step(
         monkeypatch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", steps)
         WAITS.clear()
         config = reduce_preset(preset, warm_start_steps=steps)
-        make_trainer(small_store, config, tmp_path / f"{index}.pt", torch.device("cuda:1"))
+        make_trainer(small_store, config, tmp_path / f"{index}.safetensors", torch.device("cuda:1"))
         counts.append(WAITS.copy())
     assert counts[1] == counts[2] and counts[1]
 
@@ -249,7 +251,9 @@ def test_the_initialization_is_captured(small_store, preset, tmp_path, monkeypat
         captured[loop.title] = loop.update._graph is not None
 
     monkeypatch.setattr(TrainingLoop, "run", record)
-    make_trainer(small_store, reduce_preset(preset), tmp_path / "c.pt", torch.device("cuda:1"))
+    make_trainer(
+        small_store, reduce_preset(preset), tmp_path / "c.safetensors", torch.device("cuda:1")
+    )
     assert captured == {"warm start": True} | ({} if preset == "default" else {"hash grid": True})
 
 
@@ -263,7 +267,9 @@ def test_the_simulation_rejects_double_precision():
 @every_model
 def test_the_field_accepts_double_precision_arguments(small_store, preset, tmp_path):
     config = reduce_preset(preset)
-    field = get_field(make_trainer(small_store, config, tmp_path / "c.pt", torch.device("cuda")))
+    field = get_field(
+        make_trainer(small_store, config, tmp_path / "c.safetensors", torch.device("cuda"))
+    )
     field.track(np.array([[0.5, 20, 30]]), np.array([1, 2.5]))
     moved = field(torch.tensor([30.0, 20]).double(), np.array(0.5), 3)
     assert moved.dtype == field.render(1.5, (4, 4))[0].dtype == torch.float32
@@ -312,7 +318,7 @@ def test_mapping_points_copies_nothing_to_the_host(run):
 @every_model
 def test_training_step_is_captured_and_never_synchronizes(small_store, preset, device, tmp_path):
     config = reduce_preset(preset)
-    trainer = make_trainer(small_store, config, tmp_path / "c.pt", torch.device(device))
+    trainer = make_trainer(small_store, config, tmp_path / "c.safetensors", torch.device(device))
     assert trainer.train_step()  # captures the graph
     before = [parameter.detach().clone() for parameter in trainer.field.bijection.parameters()]
     WAITS.clear()
@@ -347,7 +353,7 @@ def test_flow_stays_on_the_host_if_device_memory_is_short(
         torch.cuda, "mem_get_info", lambda device: (2 * required_bytes, MEMORY_BYTES)
     )
     trainer = make_trainer(
-        small_store, reduce_preset("default"), tmp_path / "c.pt", torch.device("cuda:1")
+        small_store, reduce_preset("default"), tmp_path / "c.safetensors", torch.device("cuda:1")
     )
     sampler = trainer.sampler
     device_types = [
@@ -431,7 +437,7 @@ def tinycudann(monkeypatch):
 
 def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(small_store, tmp_path, tinycudann):
     config = reduce_preset("omnimotion", evaluate_every=2)
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     trainer = make_trainer(small_store, config, path, torch.device("cuda:1"))
     assert isinstance(trainer.field.volume.encoding, TcnnGridEncoding)
     trainer._last_good_state = trainer.state()

@@ -93,7 +93,7 @@ def resumed_run(system, clip, tmp_path_factory):
     run = tmp_path_factory.mktemp("日本") / "run"
     command = ("-m", "omni.cli", "optimize", clip, "-o", run, "--config", "cpu", *TINY_SETTINGS)
     process = system.start(*command)
-    while process.poll() is None and not (run / "checkpoint.pt").exists():
+    while process.poll() is None and not (run / "checkpoint.safetensors").exists():
         time.sleep(0.01)
     process.kill()
     process.communicate()

@@ -152,11 +152,11 @@ class _Comparison:
     def check_fit(self, model: str) -> Iterator[Finding]:
         """Compare the results from one checkpoint, and then two independent fits."""
         config = load_config("", [*SETTINGS, *MODELS[model]])
-        reference = self._fit(config, _CPU, f"{model} reference.pt")
+        reference = self._fit(config, _CPU, f"{model} reference.safetensors")
         cpu_error, cpu_speed = reference.evaluate()["mean"], _measure_speed(reference)
         yield from self._check_checkpoint(reference)
         _reset_peak_memory(self.device)
-        trainer = self._fit(config, self.device, f"{model}.pt")
+        trainer = self._fit(config, self.device, f"{model}.safetensors")
         error, (factor, margin) = trainer.evaluate()["mean"], FIT_TOLERANCE
         limit = factor * cpu_error + margin
         yield _judge(

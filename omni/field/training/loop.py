@@ -225,6 +225,7 @@ class TrainingLoop(Generic[_Sampler]):
 
     def state(self) -> dict[str, Any]:
         """Return a copy of the complete training state, as tensors and plain values."""
+        moments = self.optimizer.state_dict()["state"]
         return copy.deepcopy(
             {
                 **(self.checkpoint.header if self.checkpoint else {}),
@@ -233,7 +234,7 @@ class TrainingLoop(Generic[_Sampler]):
                 "rollbacks": self.rollbacks,
                 "history": self.history,
                 "field": self.model.state_dict(),
-                "optimizer": self.optimizer.state_dict(),
+                "optimizer": {str(index): entry for index, entry in moments.items()},
                 "sampler": self.sampler.state_dict(),
                 "halvings": self.sampler.halvings,
                 "finished": self.finished,
@@ -250,9 +251,7 @@ class TrainingLoop(Generic[_Sampler]):
             return
         require_lock(self.checkpoint.run)
         # Without what only resuming needs, a finished fit takes a sixth of the space.
-        resuming = (
-            {"optimizer": {"state": {}}} if self.finished else {"good": self._last_good_state}
-        )
+        resuming = {"optimizer": {}} if self.finished else {"good": self._last_good_state}
         save_checkpoint(self.checkpoint.path, self.state() | resuming)
         self._saved_at = time.monotonic()
 

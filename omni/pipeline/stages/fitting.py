@@ -180,7 +180,7 @@ class Fit:
         """Delete the files that an earlier fit with more windows has left."""
         paths, indices = RunPaths(self.checkpoint.parent), range(len(self.windows))
         files = [window_path(self.checkpoint, index) for index in indices]
-        remove_others(paths.windows, "*.pt", [*files, *map(warm_start_path, files)])
+        remove_others(paths.windows, "*.safetensors", [*files, *map(warm_start_path, files)])
         remove_others(paths.tensorboard, "window-*", map(self._get_log_folder, indices))
 
     def _summarize(self) -> dict[str, Any]:

@@ -72,7 +72,7 @@ def test_command_scores_an_official_pickle(clip, tmp_path, capsys):
 
 def test_only_missing_work_is_done(measure, tmp_path, monkeypatch):
     measure(methods=["track"])
-    assert not (tmp_path / "tiny" / "checkpoint.pt").exists()
+    assert not (tmp_path / "tiny" / "checkpoint.safetensors").exists()
     next(tmp_path.rglob("track-*.npz")).write_bytes(b"damaged")
     (row,) = measure(methods=["track"], keep="tracks")["results"]
     monkeypatch.setattr(benchmark, "run_batch", lambda *_: pytest.fail("not cached"))
@@ -102,7 +102,7 @@ def test_changed_video_is_tracked_again(measure, tmp_path):
     ("stage", "output", "method"),
     [
         ("preprocess", "store/flow.npy", "chain"),
-        ("fit", "checkpoint.pt", "field"),
+        ("fit", "checkpoint.safetensors", "field"),
         ("fit", "long_tracks/0000.npz", "field"),
     ],
 )

@@ -28,7 +28,7 @@ from omni.storage.window import select_window
 
 SETTINGS = "model.window=8 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
-FILES = ["checkpoint.pt", "windows/0001.pt", "windows/0002.pt"]
+FILES = ["checkpoint.safetensors", "windows/0001.safetensors", "windows/0002.safetensors"]
 TIMES = np.arange(16)
 
 
@@ -194,7 +194,7 @@ def open_windows(store, folder, **changes):
 
 
 def assert_same_fit(store, folder):
-    assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.pt")) == FILES
+    assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.safetensors")) == FILES
     assert read_fit_progress(folder / FILES[0], FIT.key(store.keys, CONFIG)) == (12, True)
     for name in FILES:
         assert diff_states(load_checkpoint(folder / name), load_checkpoint(store.run / name)) == []
@@ -292,7 +292,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     monkeypatch.setattr("omni.pipeline.stages.workers._count_jobs", lambda *_: 2)
     caplog.set_level("INFO", "omni")
     (tmp_path / "windows").mkdir()
-    (tmp_path / "windows" / "0003.pt").touch()  # from an earlier fit
+    (tmp_path / "windows" / "0003.safetensors").touch()  # from an earlier fit
     record = plan_fit(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
     assert_same_fit(store, tmp_path)
     assert record["steps"] == 12 and record["windows"] == [[0, 7], [5, 11], [9, 15]]
@@ -315,11 +315,11 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
     run = shutil.copytree(store.run, tmp_path / "run")
     opened = open_windows(store, run)
     DAMAGE[damage](run / FILES[1])
-    with pytest.raises(DamagedError, match=r"0001\.pt .* run `omni fit`"):
+    with pytest.raises(DamagedError, match=r"0001\.safetensors .* run `omni fit`"):
         opened.render(7)
     assert open_windows(store, run).frames == range(8)
     *_, finding = diagnose_pipeline(run)
-    assert finding.status == "problem" and "0001.pt" in str(finding)
+    assert finding.status == "problem" and "0001.safetensors" in str(finding)
     assert not read_fit_progress(run / FILES[0], FIT.key(store.keys, CONFIG))[1]
     assert fit(store, run) == [(1, step) for step in range(1, 5)]
     assert_same_fit(store, run)

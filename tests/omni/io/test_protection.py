@@ -134,7 +134,7 @@ def test_every_command_refuses_each_input_as_output(command, mode, name, path):
         "convert run/chains.npz -o first.csv",
         "track run/plate.mp4 -o run",
         "track frames -o run --queries run/chains.npz",
-        "track frames -o run --set flow.weights=run/checkpoint.pt",
+        "track frames -o run --set flow.weights=run/checkpoint.safetensors",
         "track in.mp4 -o run/store",
         "batch frames -o .",
     ],

@@ -159,7 +159,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
 
 def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp_path):
     config = load_config(small_config, ["device=cpu", "optim.warm_start_steps=2", "optim.steps=2"])
-    checkpoint = run / "checkpoint.pt"
+    checkpoint = run / "checkpoint.safetensors"
 
     def fitted_again():
         before = checkpoint.stat().st_mtime_ns if checkpoint.exists() else None
@@ -265,17 +265,17 @@ def test_the_masks_of_a_run_are_kept_until_others_are_given(clip, scene, tmp_pat
         iio.imwrite(folder / f"{t}.png", square.repeat(2, 0).repeat(2, 1))
     run = tmp_path / "run"
     first = omni.optimize(clip, run, None, TINY_SETTINGS, masks=folder)
-    fitted, masks = (run / "checkpoint.pt").read_bytes(), np.array(first.store.masks)
+    fitted, masks = (run / "checkpoint.safetensors").read_bytes(), np.array(first.store.masks)
     again = omni.optimize(clip, run, None, TINY_SETTINGS)
-    assert (run / "checkpoint.pt").read_bytes() == fitted
+    assert (run / "checkpoint.safetensors").read_bytes() == fitted
     np.testing.assert_array_equal(again.store.masks, masks)
 
 
 def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
-    fitted = (run / "checkpoint.pt").read_bytes()
+    fitted = (run / "checkpoint.safetensors").read_bytes()
     again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"])
-    assert (run / "checkpoint.pt").read_bytes() == fitted
+    assert (run / "checkpoint.safetensors").read_bytes() == fitted
     queries = grid_queries(again.store.video_size, 2, 24)
     np.testing.assert_array_equal(Tracks.load(run / "tracks.npz").query_points, queries)
     assert load_config(str(run / "config.yaml")).output.grid == 24

@@ -129,7 +129,7 @@ def test_frames_update_after_preprocessing(plate_run, tmp_path):
 
 def test_unfitted_run_is_tracked_by_flow(client, tmp_path):
     folder = shutil.copytree(client.folder, tmp_path / "unfitted")
-    (folder / "checkpoint.pt").unlink()
+    (folder / "checkpoint.safetensors").unlink()
     _, samples = decode_tracks(
         Client(Application(folder)).get("/query?run=unfitted&points=0,35,55")
     )

@@ -34,7 +34,7 @@ def store(write_store, tmp_path_factory):
 @pytest.fixture(scope="module")
 def fields(store):
     config, fitted = load_config("default", SETTINGS), []
-    fit = plan_fit(store, config, store.run / "checkpoint.pt")
+    fit = plan_fit(store, config, store.run / "checkpoint.safetensors")
     for index in range(len(fit.windows)):
         trainer = fit.make_trainer(store, torch.device("cpu"), index)
         trainer.run()

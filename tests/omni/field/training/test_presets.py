@@ -66,7 +66,7 @@ def fit(store, tmp_path_factory):
     def fit(preset, *settings):
         config = override(load_config(preset, settings), **REDUCED)
         if (key := FIT.key(store.keys, config)) not in trainers:
-            path = tmp_path_factory.mktemp("fit") / "checkpoint.pt"
+            path = tmp_path_factory.mktemp("fit") / "checkpoint.safetensors"
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 80)
                 trainers[key] = Trainer(store, config, path, CPU, supervision, key)
@@ -194,7 +194,7 @@ def test_held_out_tracks_change_the_reported_error_but_not_the_field(store, tiny
     corrupt = Supervision(clean.training, replace(clean.held_out, xy=clean.held_out.xy + drift))
     config = override(tiny_config, optim=dict(steps=4, evaluate_every=2))
     for name, supervision in enumerate([clean, corrupt]):
-        trainers.append(Trainer(store, config, tmp_path / f"{name}.pt", CPU, supervision, "key"))
+        trainers.append(Trainer(store, config, tmp_path / f"{name}.safetensors", CPU, supervision, "key"))
         trainers[-1].run()
     differences = diff_states(*(trainer.state() for trainer in trainers))
     assert {name.split(".")[0] for name in differences} == {"history"}

@@ -22,16 +22,16 @@ def mutate_state(state, *path, to):
     return state
 
 
-MOMENT = "optimizer", "state", 0, "exp_avg"
+MOMENT = "optimizer", "0", "exp_avg"
 LAYOUT, LIMITS = ("field", "volume.layout"), ("field", "bijection.bands.limits")
 MUTATIONS = {
     "moments with the wrong shape": (*MOMENT, lambda x: x.flatten()[:1].clone()),
-    "expanded moments": (*MOMENT, lambda x: x.new_zeros(1).expand(x.shape)),
     "moments with the wrong dtype": (*MOMENT, lambda x: x.double()),
     "moments that are not a tensor": (*MOMENT, 1.0),
-    "steps with the wrong shape": ("optimizer", "state", 0, "step", torch.ones(3)),
-    "state of an unknown parameter": ("optimizer", "state", lambda x: x | {999: x[0]}),
-    "state by name": ("optimizer", "state", lambda x: x | {"0": x[0]}),
+    "steps with the wrong shape": ("optimizer", "0", "step", torch.ones(3)),
+    "state of an unknown parameter": ("optimizer", lambda x: x | {"999": x["0"]}),
+    "state by name": ("optimizer", lambda x: x | {"gain": x["0"]}),
+    "a parameter with the wrong dtype": ("field", "gain", lambda x: x.long()),
     "a parameter with the wrong shape": ("field", "bijection.couplings.0.shifts", torch.ones(2)),
     "a missing buffer": ("field", lambda x: {k: v for k, v in x.items() if k != "occupancy"}),
     "an unknown knot": ("field", "occupancy", lambda x: x + 100),
@@ -41,7 +41,7 @@ MUTATIONS = {
     "a slice with negative sides": (*LAYOUT, lambda x: x * torch.tensor([1, -1, -1])),
     "a slice whose size overflows": (*LAYOUT, lambda x: x.index_fill(1, torch.arange(1, 3), 2**32)),
     "too few voxels": ("field", "volume.voxels", lambda x: x[:-1].clone()),
-    "a huge volume": ("field", "volume.voxels", torch.zeros(1).expand(1 << 36, 4)),
+    "a huge volume": ("field", "volume.voxels", torch.zeros(1 << 36, 0)),
     "slices that are not finite": ("field", "volume.boxes", lambda x: x / 0),
     "no bands": (*LIMITS, torch.zeros(0, 2)),
     "a band behind the last knot": (*LIMITS, lambda x: x + torch.tensor([0, 1])),
@@ -81,7 +81,8 @@ PLAIN_MUTATIONS = {
     "history of the wrong type": ("history", {}),
     "a good state of the wrong type": ("good", 3),
     "a good state with a negative step": ("good", "step", -1),
-    "a metric as a tensor": ("history", 0, "outliers", torch.ones(1)),
+    "a metric that is not a number": ("history", 0, "outliers", float("nan")),
+    "an infinite metric": ("history", 0, "mean", float("inf")),
     "a negative window": ("window", -2),
     "a window as a tensor": ("window", torch.ones(2)),
     "windows of fractional frames": ("windows", [[0.0, 6.0]]),
@@ -92,7 +93,7 @@ PLAIN_MUTATIONS = {
 @pytest.fixture(scope="module")
 def partial_checkpoint(small_store, tiny_config, tmp_path_factory):
     """A checkpoint after 3 of 6 steps, with a good state after 2."""
-    path = tmp_path_factory.mktemp("halfway") / "checkpoint.pt"
+    path = tmp_path_factory.mktemp("halfway") / "checkpoint.safetensors"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=6, evaluate_every=2)
     trainer.on_scalars = at_step(3, lambda: signal.raise_signal(signal.SIGTERM))
     with pytest.raises(Interrupted):
@@ -106,10 +107,10 @@ def test_a_crafted_checkpoint_is_rejected(
 ):
     *path, to = MUTATIONS[mutation]
     state = mutate_state(load_checkpoint(partial_checkpoint), *path, to=to)
-    save_checkpoint(tmp_path / "c.pt", state)
-    with pytest.raises(DamagedError, match=r"c\.pt is inconsistent"):
+    save_checkpoint(tmp_path / "c.safetensors", state)
+    with pytest.raises(DamagedError, match=r"c\.safetensors is inconsistent"):
         make_cpu_trainer(
-            small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=2
+            small_store, tiny_config, tmp_path / "c.safetensors", steps=6, evaluate_every=2
         ).run()
 
 
@@ -117,9 +118,9 @@ def test_a_crafted_checkpoint_is_rejected(
 def test_crafted_plain_values_are_rejected_on_loading(tmp_path, partial_checkpoint, mutation):
     *path, to = PLAIN_MUTATIONS[mutation]
     state = mutate_state(load_checkpoint(partial_checkpoint), *path, to=to)
-    save_checkpoint(tmp_path / "c.pt", state)
-    with pytest.raises(DamagedError, match=r"c\.pt"):
-        load_checkpoint(tmp_path / "c.pt")
+    save_checkpoint(tmp_path / "c.safetensors", state)
+    with pytest.raises(DamagedError, match=r"c\.safetensors"):
+        load_checkpoint(tmp_path / "c.safetensors")
 
 
 OUT_OF_BOUNDS_SCRIPT = """
@@ -128,8 +129,10 @@ from omni.field.checkpoint import restore_optimizer
 big = torch.nn.Parameter(torch.ones(1 << 22))
 adam = torch.optim.Adam([big], fused=True)
 state = {"step": torch.tensor(1.0), "exp_avg": torch.zeros(1), "exp_avg_sq": torch.zeros(1)}
-saved = {"state": {0: state}, "param_groups": adam.state_dict()["param_groups"]}
-(restore_optimizer if sys.argv[1] == "checked" else torch.optim.Adam.load_state_dict)(adam, saved)
+if sys.argv[1] == "checked":
+    restore_optimizer(adam, {"0": state})
+else:
+    adam.load_state_dict(adam.state_dict() | {"state": {0: state}})
 big.grad = torch.ones_like(big)
 adam.step()
 """

@@ -27,7 +27,7 @@ SHIFTS = "bijection.couplings.0.shifts"
 @pytest.fixture(scope="module")
 def uninterrupted(small_store, tiny_config, tmp_path_factory):
     """Checkpoint after 20 uninterrupted steps."""
-    path = tmp_path_factory.mktemp("uninterrupted") / "checkpoint.pt"
+    path = tmp_path_factory.mktemp("uninterrupted") / "checkpoint.safetensors"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=20, evaluate_every=8)
     trainer.run()
     return load_checkpoint(path)
@@ -38,7 +38,7 @@ def uninterrupted(small_store, tiny_config, tmp_path_factory):
 def test_resuming_after_a_signal_is_bit_exact_and_repeats_no_initialization(
     small_store, tiny_config, tmp_path, monkeypatch, uninterrupted, number, step
 ):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     settings = dict(steps=20, evaluate_every=8)
     first = make_cpu_trainer(small_store, tiny_config, path, **settings)
     first.on_scalars = at_step(step, lambda: signal.raise_signal(number))
@@ -57,7 +57,7 @@ def test_a_signal_during_a_save_stops_after_it(
     small_store, tiny_config, tmp_path, monkeypatch, seconds
 ):
     """This includes the final save, because rendering and export can take a long time."""
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=3, checkpoint_seconds=seconds)
     trainer.on_images = lambda fit: fit.step == 3 and pytest.fail("the fit continued")
 
@@ -75,7 +75,7 @@ def test_a_signal_during_a_save_stops_after_it(
 
 def test_a_batch_is_freed_after_running_out_of_memory(small_store, tiny_config, tmp_path):
     """The failed batch must be freed before the smaller one is allocated."""
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=3)
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", steps=3)
     counts = trainer.sampler.counts
     alive, draw, halve, live_locals = [], trainer.sampler.draw, trainer._halve_batch, []
 
@@ -107,7 +107,7 @@ def test_running_out_of_memory_with_one_ray_of_each_kind_is_an_error(
     def fail(*arguments):
         raise MemoryError
 
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt")
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors")
     trainer.update = fail
     with pytest.raises(MemoryError):
         trainer.run()
@@ -115,7 +115,7 @@ def test_running_out_of_memory_with_one_ray_of_each_kind_is_an_error(
 
 
 def test_a_finished_fit_is_not_repeated(small_store, tiny_config, tmp_path):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     written = path.stat().st_mtime_ns
     again = make_cpu_trainer(small_store, tiny_config, path, steps=3)
@@ -124,7 +124,7 @@ def test_a_finished_fit_is_not_repeated(small_store, tiny_config, tmp_path):
 
 
 def test_changed_settings_restart_the_fit(small_store, tiny_config, tmp_path, caplog):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     other = make_cpu_trainer(small_store, tiny_config, path, steps=2)
     with caplog.at_level(logging.WARNING, "omni"):
@@ -135,7 +135,7 @@ def test_changed_settings_restart_the_fit(small_store, tiny_config, tmp_path, ca
 def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     small_store, tiny_config, tmp_path
 ):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     same = replace(config, threads=3, optim=replace(config.optim, checkpoint_seconds=7.0))
@@ -154,7 +154,7 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     [{"step": "3"}, {"step": -1}, {"step": 1.0}, {"finished": 1}, {"finished": None}, {"key": []}],
 )
 def test_a_crafted_checkpoint_gives_no_progress(small_store, tiny_config, tmp_path, changes):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     save_checkpoint(path, load_checkpoint(path) | changes)
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
@@ -162,7 +162,7 @@ def test_a_crafted_checkpoint_gives_no_progress(small_store, tiny_config, tmp_pa
 
 
 def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config, tmp_path, caplog):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     path.write_bytes(b"cut short")
     with caplog.at_level(logging.WARNING, "omni"):
         make_cpu_trainer(small_store, tiny_config, path, steps=2).run()
@@ -190,7 +190,7 @@ def inject_nan(trainer, name, index=slice(None)):
 def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     small_store, tiny_config, tmp_path, caplog, name, step
 ):
-    path = tmp_path / "checkpoint.pt"
+    path = tmp_path / "checkpoint.safetensors"
     trainer = make_cpu_trainer(small_store, tiny_config, path, steps=24, evaluate_every=8)
     trainer.on_scalars = at_step(step, inject_nan(trainer, name))
     with caplog.at_level(logging.WARNING, "omni"):
@@ -207,10 +207,12 @@ def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
 ):
     """The rollback target is not the resumed checkpoint, which may itself contain NaN."""
     settings = dict(steps=20, evaluate_every=8)
-    reference = make_cpu_trainer(small_store, tiny_config, tmp_path / "whole.pt", **settings)
+    reference = make_cpu_trainer(
+        small_store, tiny_config, tmp_path / "whole.safetensors", **settings
+    )
     reference.on_scalars = at_step(13, inject_nan(reference, SHIFTS))
     reference.run()
-    first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings)
+    first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.safetensors", **settings)
 
     def corrupt_and_stop():
         inject_nan(first, SHIFTS)()
@@ -219,8 +221,8 @@ def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
     first.on_scalars = at_step(13, corrupt_and_stop)
     with pytest.raises(KeyboardInterrupt):
         first.run()
-    make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.pt", **settings).run()
-    expected, resumed = (load_checkpoint(tmp_path / f"{n}.pt") for n in ("whole", "parts"))
+    make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.safetensors", **settings).run()
+    expected, resumed = (load_checkpoint(tmp_path / f"{n}.safetensors") for n in ("whole", "parts"))
     assert resumed["rollbacks"] == 1 and diff_states(resumed, expected) == []
 
 
@@ -229,7 +231,7 @@ def test_a_gradient_that_is_not_finite_never_reaches_the_parameters(
 ):
     """This must hold even if the loss and the gradients of the couplings are finite."""
     trainer = make_cpu_trainer(
-        small_store, tiny_config, tmp_path / "c.pt", steps=6, evaluate_every=3
+        small_store, tiny_config, tmp_path / "c.safetensors", steps=6, evaluate_every=3
     )
     calls = []
 
@@ -248,7 +250,7 @@ def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
     small_store, tiny_config, tmp_path, name
 ):
     """This includes parameters that do not affect the held-out error."""
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=8)
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", steps=8)
     trainer.on_scalars = at_step(8, inject_nan(trainer, name, index=0))
     trainer.run()
     assert trainer.step == 8 and trainer.rollbacks == 1
@@ -257,7 +259,7 @@ def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
 
 
 def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", steps=30)
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", steps=30)
     trainer.on_scalars = lambda step, values: inject_nan(trainer, SHIFTS)()
     trainer.run()
     assert trainer.finished and trainer.rollbacks == MAX_ROLLBACKS + 1
@@ -268,7 +270,13 @@ def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, 
     zero_rates = dict(lr_bijection=0.0, lr_volume=0.0)
     config = replace(tiny_config, loss=replace(tiny_config.loss, distortion=Term(0.2, 0.3, 0.6)))
     trainer = make_cpu_trainer(
-        small_store, config, tmp_path / "c.pt", steps=50, evaluate_every=5, patience=2, **zero_rates
+        small_store,
+        config,
+        tmp_path / "c.safetensors",
+        steps=50,
+        evaluate_every=5,
+        patience=2,
+        **zero_rates,
     )
     trainer.run()
     assert trainer.step == 35, "the ramps end at step 30, and two evaluations are no better"
@@ -290,7 +298,7 @@ def test_photometric_loss_corrects_drifting_flow(write_store, small_config, scen
     for term in (Term(0), small_config.loss.photometric):
         loss = replace(small_config.loss, photometric=term)
         trainer = make_cpu_trainer(
-            store, replace(small_config, loss=loss), tmp_path / f"{term.weight}.pt"
+            store, replace(small_config, loss=loss), tmp_path / f"{term.weight}.safetensors"
         )
         trainer.run()
         estimate = get_field(trainer).track(queries, times).xy / 2
@@ -303,7 +311,7 @@ def test_a_two_frame_video_can_be_fitted_and_tracked(write_store, tiny_config, s
     pairs = [(0, 1), (1, 0)]
     frames = np.stack([scene.frame(t) for t in range(2)])
     store = write_store(tmp_path, frames, pairs, {pair: scene.flow(*pair) for pair in pairs})
-    trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.pt", steps=3)
+    trainer = make_cpu_trainer(store, tiny_config, tmp_path / "c.safetensors", steps=3)
     trainer.run()
     tracks = make_predictor(store, get_field(trainer)).tracks([[0, 10, 10], [1, 20, 30]])
     assert trainer.rollbacks == 0 and np.isfinite(tracks.tracks).all()

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("short_transfer")
 @both_models
 def test_gradients_do_not_synchronize_with_the_host(small_store, tiny_config, tmp_path):
     """Host synchronization prevents graph capture, even inside operations such as `cumprod`."""
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt")
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors")
     batch, weights, _ = make_update_arguments(trainer, 5)
     with profile(activities=[ProfilerActivity.CPU]) as profiled:
         trainer.update.compute_gradients(batch, weights)
@@ -33,7 +33,7 @@ def make_update_arguments(trainer, step):
 @pytest.fixture
 def trainers(small_store, tiny_config, tmp_path):
     """Two equal trainers on a simulated device."""
-    path, device = tmp_path / "c.pt", torch.device("cuda:1")
+    path, device = tmp_path / "c.safetensors", torch.device("cuda:1")
     with simulated():
         yield [make_trainer(small_store, tiny_config, path, device) for _ in range(2)]
 
@@ -71,7 +71,7 @@ def test_a_non_finite_batch_changes_nothing(trainers):
         assert not update(replace(batch, weight=batch.weight * float("nan")), *rest)[2]
         after = trainer.state()
         assert diff_states(before["field"], after["field"]) == []
-        assert diff_states(before["optimizer"]["state"], after["optimizer"]["state"]) == []
+        assert diff_states(before["optimizer"], after["optimizer"]) == []
 
 
 @pytest.mark.simulated
@@ -116,7 +116,7 @@ def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path)
     device, errors = torch.device("cuda"), []
     for captured in (True, False):
         config = replace(tiny_config, optim=replace(tiny_config.optim, steps=60, evaluate_every=60))
-        trainer = make_trainer(small_store, config, tmp_path / f"{captured}.pt", device)
+        trainer = make_trainer(small_store, config, tmp_path / f"{captured}.safetensors", device)
         assert isinstance(trainer.update, CapturedUpdate)
         trainer.update.capture_failed = not captured
         trainer.run()
@@ -129,7 +129,7 @@ def test_a_captured_fit_matches_an_eager_fit(small_store, tiny_config, tmp_path)
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
 @both_models
 def test_a_gpu_fit_resumes_on_the_cpu(small_store, tiny_config, tmp_path):
-    path = tmp_path / "c.pt"
+    path = tmp_path / "c.safetensors"
     for steps, device in ((4, torch.device("cuda")), (8, CPU)):
         config = replace(tiny_config, optim=replace(tiny_config.optim, steps=8))
         trainer = make_trainer(small_store, config, path, device)

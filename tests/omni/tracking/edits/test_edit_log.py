@@ -168,13 +168,13 @@ def test_names_stay_with_their_tracks(run_copy, tmp_path):
 def test_refit_is_used_while_its_pins_are_active(plate_run, tmp_path):
     folder = shutil.copytree(plate_run.folder, tmp_path / "run")
     run, points = omni.load(folder, "cpu"), np.array([ON_SQUARE, ON_BACKGROUND], np.float32)
-    before, fitted = run.tracks(points), (folder / "checkpoint.pt").read_bytes()
+    before, fitted = run.tracks(points), (folder / "checkpoint.safetensors").read_bytes()
     x, y = (position_at(before, 0, 6) + [5, 4]).tolist()
     run.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
     fit(folder, refit=True)
     refitted = omni.load(folder, "cpu")
-    assert refitted.fitted.checkpoint == folder / "refit" / "checkpoint.pt"
-    assert (folder / "checkpoint.pt").read_bytes() == fitted
+    assert refitted.fitted.checkpoint == folder / "refit" / "checkpoint.safetensors"
+    assert (folder / "checkpoint.safetensors").read_bytes() == fitted
     run.edits.undo()
     for opened in (run, refitted, omni.load(folder, "cpu")):
         assert (opened.tracks(points).tracks == before.tracks).all()

@@ -40,7 +40,7 @@ def store(write_store, tmp_path_factory):
 def field(store):
     """A field that has missed the ball too, since it starts from the flow."""
     config = load_config("cpu", ["sampling.num_tracks=200", "optim.warm_start_steps=0"])
-    return get_field(make_trainer(store, config, store.run / "c.pt", torch.device("cpu")))
+    return get_field(make_trainer(store, config, store.run / "c.safetensors", torch.device("cpu")))
 
 
 @pytest.mark.parametrize("source", ["flow", "fused", "field"])

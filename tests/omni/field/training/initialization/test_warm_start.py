@@ -51,7 +51,7 @@ def kill(_):
 def test_a_stopped_warm_start_resumes_and_gives_the_same_fit(
     small_store, tiny_config, tmp_path, watch, stop, error, resumed_step
 ):
-    whole, parts = tmp_path / "whole.pt", tmp_path / "parts.pt"
+    whole, parts = tmp_path / "whole.safetensors", tmp_path / "parts.safetensors"
     make_cpu_trainer(small_store, tiny_config, whole, **SETTINGS).run()
     watch(6, stop)
     with pytest.raises(error):
@@ -64,15 +64,15 @@ def test_a_stopped_warm_start_resumes_and_gives_the_same_fit(
 
 
 def test_a_finished_warm_start_is_not_repeated(small_store, tiny_config, tmp_path, watch):
-    first = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", **SETTINGS)
+    first = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", **SETTINGS)
     steps = watch()
-    second = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", **SETTINGS)
+    second = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", **SETTINGS)
     assert not steps and diff_states(first.state(), second.state()) == []
 
 
 def test_a_diverged_warm_start_rolls_back(small_store, tiny_config, tmp_path, watch, caplog):
     steps = watch(6, lambda running: running.model[0].detach().fill_(torch.nan))
-    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", **SETTINGS)
+    trainer = make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", **SETTINGS)
     assert steps == [*range(7), *range(4, 12)] and "warm start diverged at step 6" in caplog.text
     assert all(parameter.isfinite().all() for parameter in trainer.field.parameters())
 
@@ -84,5 +84,5 @@ def test_a_warm_start_without_memory_halves_its_batch(
         raise torch.OutOfMemoryError("CUDA out of memory")
 
     steps = watch(3, exhaust)
-    make_cpu_trainer(small_store, tiny_config, tmp_path / "c.pt", **SETTINGS)
+    make_cpu_trainer(small_store, tiny_config, tmp_path / "c.safetensors", **SETTINGS)
     assert steps == [*range(4), *range(3, 12)] and "step 3 of the warm start" in caplog.text
