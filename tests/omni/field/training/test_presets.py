@@ -194,7 +194,9 @@ def test_held_out_tracks_change_the_reported_error_but_not_the_field(store, tiny
     corrupt = Supervision(clean.training, replace(clean.held_out, xy=clean.held_out.xy + drift))
     config = override(tiny_config, optim=dict(steps=4, evaluate_every=2))
     for name, supervision in enumerate([clean, corrupt]):
-        trainers.append(Trainer(store, config, tmp_path / f"{name}.safetensors", CPU, supervision, "key"))
+        trainers.append(
+            Trainer(store, config, tmp_path / f"{name}.safetensors", CPU, supervision, "key")
+        )
         trainers[-1].run()
     differences = diff_states(*(trainer.state() for trainer in trainers))
     assert {name.split(".")[0] for name in differences} == {"history"}
