@@ -281,7 +281,8 @@ def fit(
         if RunPaths(Path(run)).config.is_file():
             saved = keep_preprocessing_settings(saved, resolve_settings(Path(run)), overrides)
         opened = open_preprocessed(Path(run), saved)
-    settings = replace(saved, device=str(opened.device))
+    device = str(opened.device)  # fails before an unavailable device is saved
+    settings = saved if cluster else replace(saved, device=device)  # jobs choose their own
     with lock_run(opened.folder):
         save_settings(opened.folder, saved)  # an interrupted command resumes with them
         store = _finish_preprocessing(opened, saved, cluster)

@@ -1,4 +1,4 @@
-"""Stable hashes for cache keys."""
+"""Stable hashes for the keys of stored results."""
 
 import hashlib
 import json
