@@ -12,6 +12,7 @@ from functools import cache, reduce
 from pathlib import Path
 
 import numpy as np
+import torch
 from raft_cache import cache_predictions
 from record import format_markdown, write_record
 
@@ -24,7 +25,7 @@ from omni.io.video.source import open_video
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.registry import resolve_provider
-from omni.preprocess.flow.warp import compose
+from omni.preprocess.flow.tensors import compose, download, upload
 
 SOURCE_FRAME = 8
 GAPS = (4, 16)
@@ -40,7 +41,8 @@ def measure_errors(clip: Clip, provider: FlowProvider, resolution: int) -> dict[
     def estimate(source: int, gap: int) -> np.ndarray:
         first, second, flow_init = frames[source], frames[source + gap], None
         if step := gap // 4:
-            flow_init = reduce(compose, [estimate(source + k * step, step) for k in range(4)])
+            links = [estimate(source + k * step, step) for k in range(4)]
+            flow_init = download(reduce(compose, upload(links, torch.device("cpu")).split(1)))[0]
         if not getattr(provider, "handles_exposure", False):
             second = match_exposure(first, second, flow_init)
         return provider.estimate(first, second, flow_init)

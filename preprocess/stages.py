@@ -19,8 +19,8 @@ from tqdm import tqdm
 from omni.geometry.coords import resize_frame
 from omni.geometry.labels import resize_nearest
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
-from omni.preprocess.consistency.chaining import FlowChainer
 from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
@@ -285,8 +285,8 @@ def write_chained(job: Job) -> None:
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         output = PairMaps(stage.arrays["chained"], pairs, job.size)
-        chainer = FlowChainer(job.store, job.config.flow, output, torch.device(job.device))
-        _run_pair_batches(job, stage, bar, chainer.write)
+        replacer = FlowReplacer(job.store, job.config.flow, output, torch.device(job.device))
+        _run_pair_batches(job, stage, bar, replacer.write)
 
     job.run_stage("chained", job.store.flow.starts, fill)
 

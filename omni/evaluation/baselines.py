@@ -9,16 +9,16 @@ best candidate. They differ in the flows that they use:
   (Neoral et al., WACV 2024), with the forward-backward error in place of its learned uncertainty
   and occlusion.
 
-Unlike omni's own chaining, they fuse no candidates. Shapes: N points, T frames.
+Unlike `chain_flows`, they merge no candidates and never sweep back. Shapes: N points, T frames.
 """
 
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Literal, get_args
 
 import numpy as np
 
+from omni.correspondences.flow.chaining import LOST, OUTWARD_SWEEPS, STRICT, Chains, sweep_chains
 from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import inside
@@ -66,12 +66,10 @@ def predict_baseline(store: Store, query_points: np.ndarray, method: Method) -> 
     query_points = check_queries(query_points, store.num_frames, store.region)
     frames = np.rint(query_points[:, 0]).astype(int)
     xy = store.region.to_processing(query_points[:, :0:-1])
-    order = np.argsort(frames, kind="stable")
-    state, graph = _State.start(store.num_frames, frames[order], xy[order]), FlowGraph(store)
-    for step in (1, -1):
-        _sweep(state, graph, method, step)
-    unsort = np.argsort(order)
-    xy, sigma, visible = (v.swapaxes(0, 1)[unsort] for v in (state.xy, state.sigma, state.visible))
+    graph, chains = FlowGraph(store), Chains.start(store.num_frames, frames, xy)
+    selector = _LinkSelector(chains, graph, frames, method)
+    sweep_chains(chains, graph, frames, selector.advance, OUTWARD_SWEEPS)
+    xy, sigma, visible = chains.xy.swapaxes(0, 1), chains.sigma.T, chains.level.T == STRICT
     return make_tracks(store, xy, sigma, visible, frames, query_points)
 
 
@@ -109,94 +107,52 @@ def make_tracks(
     )
 
 
-@dataclass
-class _State:
-    """Best estimate so far of each point in each frame; points sorted by query frame.
+class _LinkSelector:
+    """Extends chains by their best link. Visible states are `STRICT`, and all others `LOST`."""
 
-    Attributes:
-        frames: (N,) query frames.
-        xy: (T, N, 2) positions in processing pixels.
-        sigma: (T, N) standard deviations, inf where there is no estimate yet.
-        visible: (T, N) visibility mask.
-    """
+    def __init__(self, chains: Chains, graph: FlowGraph, frames: np.ndarray, method: Method):
+        self._chains, self._graph, self._frames, self._method = chains, graph, frames, method
+        queried = np.unique(frames).tolist() if method == "direct" else []
+        self._predecessors = {
+            frame: _find_shortest_paths(graph, frame, 1) | _find_shortest_paths(graph, frame, -1)
+            for frame in queried
+        }
 
-    frames: np.ndarray
-    xy: np.ndarray
-    sigma: np.ndarray
-    visible: np.ndarray
+    def advance(self, target: int, step: int, rows: np.ndarray) -> None:
+        """Locate the points `rows` in frame `target`, sweeping in direction `step`."""
+        # Points that no flow reaches, such as beyond a cut, keep their previous position.
+        self._chains.xy[target, rows] = self._chains.xy[target - step, rows]
+        for source, linked in self._iter_sources(target, step, rows):
+            if self._graph.has_pair(source, target):
+                self._try_link(source, target, linked)
 
-    @classmethod
-    def start(cls, num_frames: int, frames: np.ndarray, xy: np.ndarray) -> "_State":
-        """Create a state in which each point is known only in its query frame."""
-        count = len(frames)
-        state = cls(
-            frames,
-            np.broadcast_to(xy, (num_frames, count, 2)).astype(np.float32),
-            np.full((num_frames, count), np.inf, np.float32),
-            np.zeros((num_frames, count), bool),
-        )
-        state.sigma[frames, np.arange(count)] = 0
-        state.visible[frames, np.arange(count)] = True
-        return state
+    def _iter_sources(
+        self, target: int, step: int, rows: np.ndarray
+    ) -> Iterator[tuple[int, np.ndarray]]:
+        """Yield the source frame of each link into `target`, and the points that it applies to."""
+        frames = self._frames[rows]
+        if self._method != "direct":
+            for gap in _MFT_FRAME_GAPS if self._method == "mft" else (1,):
+                yield target - step * gap, rows[np.abs(target - frames) >= gap]
+        if self._method != "chain":
+            for frame in np.unique(frames).tolist():
+                if self._method == "direct":
+                    yield self._predecessors[frame].get(target, frame), rows[frames == frame]
+                elif abs(target - frame) not in _MFT_FRAME_GAPS:
+                    yield frame, rows[frames == frame]
 
-    def select_started(self, frame: int, step: int) -> slice:
-        """Select the points queried at or before `frame`, in the direction of `step`."""
-        if step > 0:
-            return slice(0, np.searchsorted(self.frames, frame, "right"))
-        return slice(np.searchsorted(self.frames, frame, "left"), len(self.frames))
-
-    def select_queried(self, frame: int) -> slice:
-        """Select the points whose query frame is `frame`."""
-        return slice(*np.searchsorted(self.frames, [frame, frame + 1]))
-
-    def update(
-        self, target: int, rows: slice, xy: np.ndarray, sigma: np.ndarray, visible: np.ndarray
-    ) -> None:
-        """Accept the candidates that are better, first by visibility and then by sigma."""
-        old_sigma, old_visible = self.sigma[target, rows], self.visible[target, rows]
-        better = (visible > old_visible) | ((visible == old_visible) & (sigma < old_sigma))
-        self.xy[target, rows][better] = xy[better]
-        old_sigma[better] = sigma[better]
-        old_visible[better] = visible[better]
-
-
-def _sweep(state: _State, graph: FlowGraph, method: Method, step: int) -> None:
-    """Fill every frame after (`step` 1) or before (-1) each query, nearest first."""
-    queried = np.unique(state.frames).tolist() if method == "direct" else []
-    paths = {frame: _find_shortest_paths(graph, frame, step) for frame in queried}
-    for target in range(graph.num_frames)[::step]:
-        for source, rows in _iter_sources(state, graph, method, paths, target, step):
-            xy, error = graph.advect(source, target, state.xy[source, rows])
-            flow_sigma = _MIN_SIGMA_PX + _SIGMA_PER_ERROR * error
-            sigma = np.hypot(state.sigma[source, rows], flow_sigma)
-            visible = state.visible[source, rows] & (error < _MAX_ERROR_PX) & inside(xy, graph.size)
-            state.update(target, rows, xy, sigma, visible)
-        if 0 <= target - step < graph.num_frames:
-            _fill_unreached(state, target, step)
-        graph.release()
-
-
-def _iter_sources(
-    state: _State,
-    graph: FlowGraph,
-    method: Method,
-    paths: dict[int, dict[int, int]],
-    target: int,
-    step: int,
-) -> Iterator[tuple[int, slice]]:
-    """Yield the source frame of each flow into `target`, and the points that it applies to."""
-    if method != "direct":
-        for gap in _MFT_FRAME_GAPS if method == "mft" else (1,):
-            source = target - step * gap
-            if 0 <= source < graph.num_frames and graph.has_pair(source, target):
-                yield source, state.select_started(source, step)
-    if method != "chain":
-        earlier = state.frames[state.select_started(target - step, step)]
-        for frame in np.unique(earlier).tolist():
-            if method == "direct" and target in paths[frame]:
-                yield paths[frame][target], state.select_queried(frame)
-            elif graph.has_pair(frame, target) and abs(target - frame) not in _MFT_FRAME_GAPS:
-                yield frame, state.select_queried(frame)
+    def _try_link(self, source: int, target: int, rows: np.ndarray) -> None:
+        """Accept the candidates from `source` that are better, by visibility and then by sigma."""
+        chains = self._chains
+        xy, error = self._graph.advect(source, target, chains.xy[source, rows])
+        sigma = np.hypot(chains.sigma[source, rows], _MIN_SIGMA_PX + _SIGMA_PER_ERROR * error)
+        consistent = (error < _MAX_ERROR_PX) & inside(xy, self._graph.size)
+        level = np.where(consistent, chains.level[source, rows], LOST)
+        old_level, old_sigma = chains.level[target, rows], chains.sigma[target, rows]
+        better = (level > old_level) | ((level == old_level) & (sigma < old_sigma))
+        chains.xy[target, rows[better]] = xy[better]
+        chains.sigma[target, rows[better]] = sigma[better]
+        chains.level[target, rows[better]] = level[better]
 
 
 def _find_shortest_paths(graph: FlowGraph, source: int, step: int) -> dict[int, int]:
@@ -209,10 +165,3 @@ def _find_shortest_paths(graph: FlowGraph, source: int, step: int) -> dict[int, 
                 predecessors[target] = frame
                 queue.append(target)
     return predecessors
-
-
-def _fill_unreached(state: _State, target: int, step: int) -> None:
-    """Give points that no flow reaches, such as beyond a cut, their previous position."""
-    rows = state.select_started(target - step, step)
-    lost = np.isinf(state.sigma[target, rows])
-    state.xy[target, rows][lost] = state.xy[target - step, rows][lost]

@@ -15,7 +15,7 @@ from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
-from omni.preprocess.flow.tensors import centers_like, download, sample, upload
+from omni.preprocess.flow.tensors import compose, download, upload
 from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
 from omni.runtime.threads import chunk_slices, torch_threads
@@ -76,8 +76,8 @@ def compute_flows(
         with torch_threads(1):  # each worker has one core
             total = torch.zeros(1, 2, *size, device=device)
             for k in map(index.__getitem__, steps):
-                nodes = (centers_like(total) - 0.5 + total) / int(flow.spacing[k]) + 0.5
-                total += sample(upload([flow[k]], device) / FLOW_SCALE, nodes)
+                link = upload([flow[k]], device) / FLOW_SCALE
+                total = compose(total, link, (1, int(flow.spacing[k])))
             return download(total)[0]
 
     def prepare_pair(k: int) -> ImagePair:

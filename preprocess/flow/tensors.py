@@ -1,4 +1,4 @@
-"""Warp, resize and filter batches of images and flows on a torch device.
+"""Warp, compose, resize and filter batches of images and flows on a torch device.
 
 Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pixels, x first.
 Disable cuDNN around the filters, because it may round their inputs to 10 bits.
@@ -19,6 +19,7 @@ from omni.geometry.coords import normalize, pixel_centers
 __all__ = [
     "box_mean",
     "centers_like",
+    "compose",
     "download",
     "filter_axis",
     "gaussian_blur",
@@ -70,6 +71,16 @@ def sample(images: Tensor, xy: Tensor, mode: str = "bilinear") -> Tensor:
 def warp(images: Tensor, flow: Tensor, mode: str = "bilinear") -> Tensor:
     """Backward-warp images by flow of the same size."""
     return sample(images, flow + centers_like(flow), mode)
+
+
+def compose(first: Tensor, second: Tensor, spacings: tuple[int, int] = (1, 1)) -> Tensor:
+    """Compose the flows a -> b (`first`) and b -> c (`second`) into a -> c, shaped like `first`.
+
+    A point that leaves the frame in b is extrapolated with the motion of the nearest border pixel.
+    `spacings` are the pixels between the vectors of each flow, which start at the top-left pixel.
+    """
+    middle = (centers_like(first) - 0.5) * spacings[0] + first
+    return first + sample(second, middle / spacings[1] + 0.5)
 
 
 def resize(images: Tensor, size: tuple[int, int], mode: str = "bilinear") -> Tensor:

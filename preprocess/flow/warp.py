@@ -1,4 +1,4 @@
-"""Warp images by flow, and compose, resize and filter flows.
+"""Warp images by flow, and resize and filter flows.
 
 Flows are `(h, w, 2)` float32 displacements `(dx, dy)` in pixels, from a source to a target frame.
 Adding the flow to a source array index gives the target array index, with no half-pixel offset.
@@ -9,7 +9,7 @@ from functools import lru_cache
 import cv2
 import numpy as np
 
-__all__ = ["compose", "median_filter_flow", "pixel_grid", "resize_flow", "sample"]
+__all__ = ["median_filter_flow", "pixel_grid", "resize_flow", "sample"]
 
 
 def sample(
@@ -24,18 +24,6 @@ def sample(
         interpolation,
         borderMode=cv2.BORDER_REPLICATE,
     )
-
-
-def compose(first: np.ndarray, second: np.ndarray) -> np.ndarray:
-    """Compose the flows a -> b (`first`) and b -> c (`second`) into a -> c, sampling bilinearly.
-
-    A point that leaves the frame in b is extrapolated with the motion of the nearest border pixel.
-
-    >>> shift = np.ones((4, 4, 2), np.float32)
-    >>> compose(shift, shift)[0, 0].tolist()
-    [2.0, 2.0]
-    """
-    return first + sample(second, first)
 
 
 def resize_flow(flow: np.ndarray, size: tuple[int, int]) -> np.ndarray:

@@ -4,6 +4,7 @@ A point's state in a frame is a mean position, an isotropic standard deviation a
 consistency. Each stored flow into that frame extends a known state by one link and yields a
 proposal. Proposals that agree are merged as correlated estimates. Two sweeps run outward from the
 query; two more run back from the ends of the video to recover points after an occlusion.
+`sweep_chains` also runs the baselines, which have a simpler rule for choosing among proposals.
 
 Shapes: K proposals, N points, T frames. Positions are in processing pixels.
 
@@ -11,7 +12,7 @@ Source: "ProTracker: Probabilistic Integration for Robust and Accurate Point Tra
 rule can be worse than the best input, so generalized least squares is used instead.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -24,7 +25,17 @@ from omni.geometry.gaps import NO_FRAME, bridge_gaps, find_known_neighbors
 from omni.runtime.progress import no_progress
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["LOOSE", "LOST", "STRICT", "UNVERIFIED", "Chains", "chain_flows", "complete_chains"]
+__all__ = [
+    "LOOSE",
+    "LOST",
+    "OUTWARD_SWEEPS",
+    "STRICT",
+    "UNVERIFIED",
+    "Chains",
+    "chain_flows",
+    "complete_chains",
+    "sweep_chains",
+]
 
 LOST = 0
 """Consistency level: no chain reaches this frame."""
@@ -63,8 +74,11 @@ arise where the finite differences cross a motion boundary."""
 GATE_SIGMAS = 2.5
 """Proposals further from the best than this many joint standard deviations are not merged."""
 
-SWEEPS = (1, 1), (-1, -1), (1, -1), (-1, 1)
-"""(side of the query, direction in time) of each sweep: first outward, then back."""
+OUTWARD_SWEEPS = (1, 1), (-1, -1)
+"""(side of the query, direction in time) of the sweeps that lead away from the query."""
+
+RETURN_SWEEPS = (1, -1), (-1, 1)
+"""The sweeps that lead from the ends of the video back to the query."""
 
 
 @dataclass
@@ -133,17 +147,40 @@ def chain_flows(
     chains = Chains.start(flow_graph.num_frames, frames, xy)
     labels, outside = flow_graph.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
     builder = _ChainBuilder(chains, flow_graph, frames, labels, np.zeros(len(xy), bool), outside)
+    sweeps = OUTWARD_SWEEPS + RETURN_SWEEPS
+    sweep_chains(chains, flow_graph, frames, builder.advance, sweeps, report_fraction)
+    return chains
+
+
+def sweep_chains(
+    chains: Chains,
+    flow_graph: FlowGraph,
+    frames: np.ndarray,
+    advance: Callable[[int, int, np.ndarray], None],
+    sweeps: Sequence[tuple[int, int]],
+    report_fraction: Callable[[float], None] = no_progress,
+) -> None:
+    """Extend chains frame by frame.
+
+    Args:
+        chains: States of the points, which `advance` updates.
+        flow_graph: The stored flows.
+        frames: (N,) query frames.
+        advance: Called with a frame, the direction of the sweep, and the indices of the points
+            that are not yet strict in that frame.
+        sweeps: Side of the query and direction in time of each sweep, both 1 or -1.
+        report_fraction: Called with the fraction of the work finished since the previous call.
+    """
     schedule = [
-        (side, step, t) for side, step in SWEEPS for t in range(flow_graph.num_frames)[::step]
+        (side, step, t) for side, step in sweeps for t in range(flow_graph.num_frames)[::step]
     ]
     # Drop the steps that concern no query, so that they do not count as progress.
     schedule = [(side, step, t) for side, step, t in schedule if ((t - frames) * side > 0).any()]
     for side, step, target in schedule:
         pending = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
-        builder.advance(target, step, np.flatnonzero(pending))
+        advance(target, step, np.flatnonzero(pending))
         flow_graph.release()
         report_fraction(1 / len(schedule))
-    return chains
 
 
 def complete_chains(chains: Chains, camera: GlobalAffineMotion) -> np.ndarray:

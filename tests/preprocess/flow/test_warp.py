@@ -1,6 +1,17 @@
 import numpy as np
+import pytest
+import torch
 
-from omni.preprocess.flow.warp import compose, sample
+from omni.preprocess.flow import tensors
+from omni.preprocess.flow.warp import sample
+
+
+def compose(first, second, spacings=(1, 1)):
+    batches = (
+        tensors.upload([flow[::spacing, ::spacing]], torch.device("cpu"))
+        for flow, spacing in zip((first, second), spacings, strict=True)
+    )
+    return tensors.download(tensors.compose(*batches, spacings))[0]
 
 
 def constant_flow(dx, dy, size=(20, 30)):
@@ -13,15 +24,18 @@ def test_translations_compose_to_their_sum():
     )
 
 
-def test_affine_flows_compose_exactly_inside_the_frame():
+@pytest.mark.parametrize("spacings", [(1, 1), (2, 1), (1, 2)])
+def test_affine_flows_compose_exactly_inside_the_frame(spacings):
     y, x = np.mgrid[:20, :30].astype(np.float32)
     first = np.dstack([0.1 * x - 2, 0.5 * np.ones_like(y)])
     second = np.dstack([0.05 * x, -0.1 * y])
     x1, y1 = x + first[..., 0], y + first[..., 1]
     expected = np.dstack([x1 * 1.05 - x, y1 * 0.9 - y])
-    in_frame = (x1 >= 0) & (x1 <= 29) & (y1 >= 0) & (y1 <= 19)
+    in_frame = (x1 >= 0) & (x1 <= 28) & (y1 >= 0) & (y1 <= 18)
     assert in_frame.sum() > 300
-    np.testing.assert_allclose(compose(first, second)[in_frame], expected[in_frame], atol=0.01)
+    nodes = np.s_[:: spacings[0], :: spacings[0]]
+    error = compose(first, second, spacings) - expected[nodes]
+    assert np.abs(error[in_frame[nodes]]).max() < 1e-4
 
 
 def test_a_point_that_leaves_is_extrapolated_with_the_border_motion():

@@ -1,7 +1,9 @@
-"""Flow chaining: fill in correspondences where the direct flow of a frame pair is unreliable.
+"""Replace the direct flow of a frame pair with composed adjacent flow where it is unreliable.
 
 Direct flow fails on fast and deforming objects, which would leave them without long-range
-supervision. Their correspondences are extended frame by frame with adjacent flow instead.
+supervision. Their correspondences are extended frame by frame with adjacent flow instead. This
+concerns every pixel of every pair, so it composes whole maps on the device instead of tracking
+points as `omni.correspondences.flow.chaining` does.
 
 Source: Wang et al., Tracking Everything Everywhere All at Once, ICCV 2023, supplement.
 """
@@ -14,11 +16,11 @@ from torch import Tensor
 
 from omni.config import FlowConfig
 from omni.preprocess.consistency.appearance import feature_similarity
-from omni.preprocess.flow.tensors import centers_like, download, sample, upload
+from omni.preprocess.flow.tensors import centers_like, compose, download, sample, upload
 from omni.storage.codec import FLOW_SCALE, NO_FLOW, PairMaps, encode_flow, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = ["FlowChainer"]
+__all__ = ["FlowReplacer"]
 
 MAX_COLOR_DISTANCE = 0.3 * 255
 """Largest RGB distance between the end points of a chain, in 8-bit levels, as in the paper."""
@@ -26,7 +28,7 @@ MAX_COLOR_DISTANCE = 0.3 * 255
 _NEGLIGIBLE_WEIGHT = 5e-4  # bilinear weight that is due to the rounding of positions
 
 
-class FlowChainer:
+class FlowReplacer:
     """Writes the visible correspondences of each frame pair, direct or chained.
 
     Args:
@@ -74,8 +76,9 @@ class FlowChainer:
         stride = spacing // int(output.spacing[heads[0]])
         head = upload([output[k] for k in heads], device)[..., ::stride, ::stride]
         start = ((centers_like(head) - 0.5) * spacing + 0.5).expand_as(head)
-        middle = start + head / FLOW_SCALE
-        end = middle + sample(upload([store.flow[k] for k in links], device), middle) / FLOW_SCALE
+        link = upload([store.flow[k] for k in links], device)
+        flow = compose(head / FLOW_SCALE, link / FLOW_SCALE, (spacing, 1))
+        middle, end = start + head / FLOW_SCALE, start + flow
 
         chained = head[:, 0] != NO_FLOW
         unreliable = sample((~self._find_reliable(links)).float(), middle)[:, 0]
@@ -87,4 +90,4 @@ class FlowChainer:
             features = store.descriptors[sources], store.descriptors[targets]
             similarity = feature_similarity(*features, start, end, store.size)
             chained &= similarity > self._config.appearance_threshold
-        return torch.where(chained[:, None], encode_flow(end - start), NO_FLOW)
+        return torch.where(chained[:, None], encode_flow(flow), NO_FLOW)

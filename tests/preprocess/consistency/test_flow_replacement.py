@@ -1,4 +1,4 @@
-"""Flow chaining and the appearance filter."""
+"""The replacement of unreliable flow, and the appearance filter."""
 
 from itertools import permutations
 
@@ -9,7 +9,7 @@ from torch.nn.functional import cosine_similarity, grid_sample, normalize
 
 from omni.config import FlowConfig
 from omni.preprocess.consistency.appearance import feature_similarity
-from omni.preprocess.consistency.chaining import FlowChainer
+from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.flow.compute import levels_by_gap
 from omni.storage.codec import NO_FLOW, PairMaps, decode_flow
 
@@ -46,9 +46,11 @@ def test_chains_replace_failed_direct_flow_until_a_test_fails(
     store = write_store(tmp_path, frames, pairs, flows)
     monkeypatch.setattr(type(store), "descriptors", features)
     output = PairMaps(np.zeros_like(store.flow.values), store.pairs, store.size)
-    chainer = FlowChainer(store, FlowConfig(appearance_threshold=0.5), output, torch.device("cpu"))
+    replacer = FlowReplacer(
+        store, FlowConfig(appearance_threshold=0.5), output, torch.device("cpu")
+    )
     for batch in levels_by_gap(store.pairs):
-        chainer.write(batch)
+        replacer.write(batch)
     chained = output[pairs.index((0, 3))]
     if obstacle:
         assert (chained == NO_FLOW).all()
