@@ -41,7 +41,7 @@ from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference, choose_input_size
-from omni.preprocess.objects.windows import MAX_WINDOW_FRAMES
+from omni.preprocess.objects.segmenter import MAX_WINDOW_FRAMES
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.storage.codec import PairMaps

@@ -6,6 +6,7 @@ zoom, and the surfaces that appear and deform. No window crosses a cut.
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import TypeVar
 
@@ -14,17 +15,11 @@ import numpy as np
 from omni.config import Config
 from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers, tolerance_scale
+from omni.geometry.windows import split_into_windows
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.storage.store import Store
 
-__all__ = ["Windows", "count_shared_frames", "measure_change", "plan_windows"]
-
-OVERLAP_FRACTION = 0.2
-"""Fraction of a window that it shares with the next one."""
-
-MIN_OVERLAP_FRAMES = 3
-"""Number of frames that windows share at least, unless that is more than half of them. A handover
-needs several, to see a point that is occluded in some, or else the motion of its surface."""
+__all__ = ["Windows", "measure_change", "plan_windows"]
 
 MAX_PAN_FRAME_SIDES = 1.5
 """Distance that the view may travel within a window, in frame widths or heights."""
@@ -49,27 +44,18 @@ _Points = TypeVar("_Points")
 
 def plan_windows(store: Store, config: Config) -> list[range]:
     """List the frames of each window in temporal order. Shots of a single frame get no window."""
-    motion, windows = estimate_global_motion(store, config.flow.cycle_threshold), []
+    motion = estimate_global_motion(store, config.flow.cycle_threshold)
     change = measure_change(store)
+
+    def count_frames(stop: int, start: int) -> int:
+        frames = slice(start, min(stop, start + config.model.window))
+        return _count_coverable_frames(motion[frames], change[frames])
+
+    windows = []
     for start, stop in pairwise([0, *store.meta("frames")["cuts"], store.num_frames]):
-        while (remaining := stop - start) > 1:
-            frames = slice(start, min(stop, start + config.model.window))
-            longest = _count_coverable_frames(motion[frames], change[frames])
-            if longest == remaining:
-                windows.append(range(start, stop))
-                break
-            # Equal lengths avoid a short last window.
-            overlap = count_shared_frames(longest)
-            count = -(-(remaining - overlap) // (longest - overlap))
-            step = max(overlap, -(-(remaining - overlap) // count))  # no frame is in three windows
-            windows.append(range(start, start + step + overlap))
-            start += step
+        if stop - start > 1:
+            windows += split_into_windows(range(start, stop), partial(count_frames, stop))
     return windows or [store.span]
-
-
-def count_shared_frames(num_frames: int) -> int:
-    """Return how many frames a window of up to `num_frames` shares with the next one."""
-    return max(round(OVERLAP_FRACTION * num_frames), min(MIN_OVERLAP_FRAMES, num_frames // 2))
 
 
 def measure_change(store: Store) -> np.ndarray:

@@ -15,8 +15,7 @@ from omni.preprocess.objects.discovery import KeyMasks, discover_objects, find_m
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.regions import fraction_inside, merge_labels, resize_mask
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
-from omni.preprocess.objects.windows import split_windows
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_moving_objects"]
@@ -60,7 +59,7 @@ def label_moving_objects(
     """
     detector, next_label = MotionDetector(store), 1
     interpolator = MaskInterpolator(store, segmenter, detector.size)
-    for windows in split_windows(store.shots):
+    for windows in split_shots(store.shots):
         active: dict[int, _ActiveObject] = {}
         for frames in windows:
             segmenter.retain({seen.t for o in active.values() for seen in (o.anchor, o.latest)})

@@ -7,8 +7,7 @@ import numpy as np
 
 from omni.io.masks import is_partial
 from omni.preprocess.objects.regions import merge_labels
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
-from omni.preprocess.objects.windows import split_windows
+from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_given_objects"]
@@ -30,7 +29,7 @@ def label_given_objects(
     """
     masks = store.masks
     assert masks is not None
-    for windows in split_windows(store.shots):
+    for windows in split_shots(store.shots):
         annotated = _find_annotated_frames(store, masks, windows) if segmenter else {}
         firsts = [times[0] for times in annotated.values()]
         schedule = _schedule_windows(windows, min(firsts, default=0))

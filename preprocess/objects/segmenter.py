@@ -10,13 +10,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from omni.geometry.coords import resize_frame
+from omni.geometry.windows import split_into_windows
 from omni.runtime.threads import raise_if_canceled, run_tasks, torch_threads
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
     from omni.preprocess.pretrained.sam2 import Embedding, Sam2
     from omni.preprocess.pretrained.sam2_memory import Memory
 
-__all__ = ["Course", "FrameMask", "Segmenter"]
+__all__ = ["Course", "FrameMask", "Segmenter", "split_shots"]
+
+MAX_WINDOW_FRAMES = 41
+"""Largest number of frames in a window. Their embeddings take 8 MB each at SAM 2's full size."""
 
 GIVEN_LOGIT = 10.0
 """Magnitude of the logits that stand for a given mask."""
@@ -41,6 +45,20 @@ class Course(NamedTuple):
     frames: Sequence[int]
     anchors: Sequence["Memory"]
     recent: Sequence["Memory"] = ()
+
+
+def split_shots(shots: np.ndarray) -> Iterator[list[list[int]]]:
+    """Yield the frames of each window of each shot, given the shot ID (T,) of each frame.
+
+    Windows bound the memory of segmentation, and are its unit of resuming.
+
+    >>> list(split_shots(np.array([0, 0, 1, 0])))
+    [[[0, 1, 3]], [[2]]]
+    """
+    for shot in np.unique(shots):
+        frames = np.flatnonzero(shots == shot)
+        windows = split_into_windows(range(len(frames)), MAX_WINDOW_FRAMES, overlap=False)
+        yield [frames[window].tolist() for window in windows]
 
 
 class Segmenter:

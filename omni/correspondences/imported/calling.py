@@ -7,10 +7,11 @@ import logging
 import pkgutil
 import sys
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cache, partial
 from importlib.metadata import entry_points
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -24,6 +25,7 @@ from omni.correspondences.supervision import sample_queries
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import length, processing_size, resize_frame, tolerance_scale
 from omni.geometry.region import Region
+from omni.geometry.windows import split_into_windows
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.runtime.chunking import AdaptiveChunker
@@ -62,20 +64,17 @@ code, weights or settings do.
 
 ENTRY_POINT_GROUP = "omni.trackers"
 
-MAX_SPAN_FRAMES = 100
+MAX_WINDOW_FRAMES = 100
 """Maximum number of frames of one call."""
 
-MIN_SPAN_FRAMES = 10
-"""Length below which spans are not shortened when memory runs out."""
-
-OVERLAP_FRACTION = 0.2
-"""Share of a full span that the next one repeats, so that points pass from one to the next."""
+MIN_WINDOW_FRAMES = 10
+"""Length below which windows are not shortened when memory runs out."""
 
 MAX_BATCH_QUERIES = 512
 """Maximum number of queries of one call."""
 
 MIN_BATCH_QUERIES = 128
-"""Number of queries below which spans are shortened instead, as each call encodes all frames."""
+"""Number of queries below which windows are shortened instead, as each call encodes all frames."""
 
 MAX_SHORT_SIDE_PX = 512
 """Short side to which larger frames are reduced. Trained trackers work at no more than this."""
@@ -149,37 +148,39 @@ def run_tracker(
 ) -> Tracks:
     """Track sampled queries in bounded batches, each of which is cached until `discard_batches`.
 
-    When memory runs out, the queries per call are halved first, because shorter spans lose the
-    points that are hidden for long. If that is not enough, it starts again with halved spans.
+    When memory runs out, the queries per call are halved first, because shorter windows lose the
+    points that are hidden for long. If that is not enough, it starts again with halved windows.
 
     Args:
         tracker: Function to call.
         store: Preprocessed video.
-        config: Settings of the run, of which `sampling.num_tracks` limits the queries per span.
+        config: Settings of the run, of which `sampling.num_tracks` limits the queries per window.
         device: Device whose cached memory is released before a retry.
         video: Source video. Without it, the tracker receives the stored frames.
 
     Returns:
-        Tracks in original pixels. Every second span uses the same rows, and sigma is infinite
-        outside the spans; see `omni.correspondences.imported.verification`.
+        Tracks in original pixels. Every second window uses the same rows, and sigma is infinite
+        outside the windows; see `omni.correspondences.imported.verification`.
 
     Raises:
         OmniError: The tracker fails, even the smallest call exhausts the memory, or the result is
             malformed.
     """
-    limit = MAX_SPAN_FRAMES
+    bounds = pairwise([0, *store.meta("frames")["cuts"], store.num_frames])
+    shots = [range(start, stop) for start, stop in bounds if stop - start > 1]
+    limit = MAX_WINDOW_FRAMES
     while True:
-        spans = list(_plan_spans(store.shots, limit))
-        longest = max(map(len, spans), default=0)
+        windows = [window for shot in shots for window in split_into_windows(shot, limit)]
+        longest = max(map(len, windows), default=0)
         limit, chunker = -(-longest // 2), AdaptiveChunker(MAX_BATCH_QUERIES, device)
-        if limit >= MIN_SPAN_FRAMES:
+        if limit >= MIN_WINDOW_FRAMES:
             chunker.min_size = MIN_BATCH_QUERIES
         try:
-            return _track_spans(tracker, store, config, video, spans, chunker)
+            return _track_windows(tracker, store, config, video, windows, chunker)
         except Exception as error:
             if not is_out_of_memory(error):
                 raise
-            if limit < MIN_SPAN_FRAMES:
+            if limit < MIN_WINDOW_FRAMES:
                 raise OmniError(
                     f"{describe_tracker(tracker)} runs out of memory even with {chunker.size} "
                     f"queries in {longest} frames: close other programs that use the memory, or "
@@ -189,47 +190,47 @@ def run_tracker(
         log.warning("out of memory: starting again with up to %d frames per call", limit)
 
 
-def _track_spans(
+def _track_windows(
     tracker: TrackerFunction,
     store: Store,
     config: Config,
     video: VideoSource | None,
-    spans: list[range],
+    windows: list[range],
     chunker: AdaptiveChunker,
 ) -> Tracks:
     key = hash_tracker_inputs(tracker, store, config)
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
-    samples = [sample_queries(select_window(store, span), config, True) for span in spans]
+    samples = [sample_queries(select_window(store, window), config, True) for window in windows]
     block = max((len(frames) for frames, _ in samples), default=0)
-    shape = block * min(len(spans), 2), store.num_frames
+    shape = block * min(len(windows), 2), store.num_frames
     tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)
     visibility, sigma = np.zeros(shape, np.float32), np.full(shape, np.inf, np.float32)
 
     def track_batch(
-        span: range, read: Callable[[], np.ndarray], points: np.ndarray, batch: slice
+        window: range, read: Callable[[], np.ndarray], points: np.ndarray, batch: slice
     ) -> np.ndarray:
         (packed,) = store.load_or_compute(
-            f"tracker-{span.start}-{span.stop}-{batch.start}",
+            f"tracker-{window.start}-{window.stop}-{batch.start}",
             (key, region.size, points[batch].tolist()),
-            {"tracks": (len(points[batch]), len(span), 3)},
+            {"tracks": (len(points[batch]), len(window), 3)},
             lambda: [call_tracker(tracker, read(), points[batch].astype(np.float32))],
         )
         bar.update(len(packed))
         return packed
 
     with progress_bar("tracker", sum(len(xy) for _, xy in samples), unit="tracks") as bar:
-        for index, (span, (frames, xy)) in enumerate(zip(spans, samples, strict=True)):
-            read = cache(partial(_read_frames, store, video, span, region))
+        for index, (window, (frames, xy)) in enumerate(zip(windows, samples, strict=True)):
+            read = cache(partial(_read_frames, store, video, window, region))
             original = store.region.to_original(xy)
             points = np.column_stack([frames, region.to_processing(original)[:, ::-1]])
-            packed = np.vstack(chunker.map(partial(track_batch, span, read, points), len(points)))
+            packed = np.vstack(chunker.map(partial(track_batch, window, read, points), len(points)))
             rows = index % 2 * block + np.arange(len(points))
-            cells = rows, slice(span.start, span.stop)
+            cells = rows, slice(window.start, window.stop)
             located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
             tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
             sigma[cells] = np.nan
-            queries[rows] = np.column_stack([frames + span.start, original[:, ::-1]])
+            queries[rows] = np.column_stack([frames + window.start, original[:, ::-1]])
     arrays = tracks, visibility > 0.5, visibility, visibility, sigma
     return Tracks(*arrays, queries, store.video_size, store.timeline)
 
@@ -240,24 +241,12 @@ def discard_batches(store: Store) -> None:
         remove(path)
 
 
-def _plan_spans(shots: np.ndarray, limit: int) -> Iterator[range]:
-    """Split each shot of at least two frames into similar, overlapping spans of up to `limit`."""
-    overlap = round(OVERLAP_FRACTION * limit)
-    for frames in np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1):
-        first, stop = int(frames[0]), int(frames[-1]) + 1
-        count = max(1, -(-(len(frames) - overlap) // (limit - overlap)))
-        starts = [first + k * (len(frames) - overlap) // count for k in range(count)]
-        stops = [*(start + overlap for start in starts[1:]), stop]
-        if len(frames) > 1:
-            yield from map(range, starts, stops)
-
-
 def _read_frames(
-    store: Store, video: VideoSource | None, span: range, region: Region
+    store: Store, video: VideoSource | None, window: range, region: Region
 ) -> np.ndarray:
     if video is None:
-        return np.array(store.frames[span.start : span.stop])
-    selected = replace(video, frames=video.frames[span.start : span.stop])
+        return np.array(store.frames[window.start : window.stop])
+    selected = replace(video, frames=video.frames[window.start : window.stop])
     return np.stack([resize_frame(region.crop(frame), region.size) for frame in selected])
 
 

@@ -103,7 +103,7 @@ class ImportedStep:
         rows, times = np.arange(len(xy)), np.arange(len(self._frames))
         pending = times != frames[:, None]
         self._refine_pending(tracks, rows, frames, xy, pending)
-        # Where the tracker was run on several spans, a point continues with the next one's tracks.
+        # Where the tracker ran on several windows, a point continues with the next one's tracks.
         for step in (1, -1) if self._point.any() else ():
             active, start = rows, frames
             while len(active):

@@ -60,7 +60,7 @@ def encoded(sam2, monkeypatch):
     """Use a small SAM 2 input and short windows; return a growing list of the encoded images."""
     monkeypatch.setattr("omni.preprocess.objects.stage.CPU_INPUT_SIDE_PX", SIDE_PX)
     monkeypatch.setattr("omni.preprocess.pretrained.sam2.GPU_INPUT_SIDE_PX", SIDE_PX)
-    monkeypatch.setattr("omni.preprocess.objects.windows.MAX_WINDOW_FRAMES", 6)
+    monkeypatch.setattr("omni.preprocess.objects.segmenter.MAX_WINDOW_FRAMES", 6)
     images, embed = [], Sam2.embed
 
     def record(network, image):

@@ -248,9 +248,8 @@ def test_the_tracks_of_another_model_are_never_reused(run):
     assert np.nanmedian(run.matches.tracks - first) == pytest.approx(0.25, abs=1e-3)
 
 
-def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
-    monkeypatch.setattr(calling, "MAX_SPAN_FRAMES", 5)
-    monkeypatch.setattr(calling, "OVERLAP_FRACTION", 0.4)
+def test_a_long_video_is_tracked_in_overlapping_windows(video, run, monkeypatch):
+    monkeypatch.setattr(calling, "MAX_WINDOW_FRAMES", 5)
     frames, spans = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -259,7 +258,7 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
         return [part[:, slice(*spans[-1])] for part in true_tracks(queries + [first, 0, 0])]
 
     import_into(run, tracker=tracker)
-    assert spans == [(0, 4), (2, 7), (5, 10)] and len(run.matches.tracks) == 2 * 240
+    assert spans == [(0, 5), (3, 8), (6, 10)] and len(run.matches.tracks) == 2 * 240
     assert ball_error(run).max() < 2
 
 
@@ -267,12 +266,15 @@ def test_a_long_video_is_tracked_in_overlapping_spans(video, run, monkeypatch):
     ("fits", "expected"),
     [
         (lambda frames, queries: queries <= 128, [(10, 128), (10, 112)]),
-        (lambda frames, queries: frames <= 5, [(4, 240), (4, 240), (4, 240)]),
-        (lambda frames, queries: frames * queries <= 4 * 64, 3 * [*3 * [(4, 64)], (4, 48)]),
+        (lambda frames, queries: frames <= 5, [(5, 240), (5, 240), (4, 240)]),
+        (
+            lambda frames, queries: frames * queries <= 5 * 64,
+            [(t, n) for t in (5, 5, 4) for n in (64, 64, 64, 48)],
+        ),
     ],
 )
 def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expected):
-    monkeypatch.setattr(calling, "MIN_SPAN_FRAMES", 5)
+    monkeypatch.setattr(calling, "MIN_WINDOW_FRAMES", 5)
     frames, calls = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -287,7 +289,7 @@ def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expect
     import_into(run, tracker=tracker)
     assert calls == expected
     tracks = run.matches
-    last = slice(240)  # the rows of the last span
+    last = slice(240)  # the rows of the last window
     true, visible = true_tracks(tracks.query_points[last])
     np.testing.assert_allclose(tracks.tracks[last, -4:], true[:, -4:], atol=1e-3)
     assert np.array_equal(tracks.visible[last, -4:], visible[:, -4:])

@@ -1,0 +1,50 @@
+"""Split consecutive frames into windows of bounded and similar length."""
+
+from collections.abc import Callable
+from math import ceil
+
+__all__ = ["count_shared_frames", "split_into_windows"]
+
+OVERLAP_FRACTION = 0.2
+"""Fraction of a window that it shares with the next one."""
+
+MIN_OVERLAP_FRAMES = 3
+"""Number of frames that windows share at least, unless that is more than half of them. A handover
+needs several, to see a point that is occluded in some, or else the motion of its surface."""
+
+
+def split_into_windows(
+    frames: range, max_frames: int | Callable[[int], int], overlap: bool = True
+) -> list[range]:
+    """List the frames of each window in temporal order. No frame is in more than two windows.
+
+    Args:
+        frames: Consecutive frames to cover.
+        max_frames: Largest length of a window, or a function that returns it given the window's
+            first frame.
+        overlap: Whether adjacent windows share frames; see `count_shared_frames`.
+
+    Examples:
+        >>> split_into_windows(range(100), 50)
+        [range(0, 40), range(30, 70), range(60, 100)]
+        >>> split_into_windows(range(10), 4, overlap=False)
+        [range(0, 4), range(4, 7), range(7, 10)]
+    """
+    windows, start = [], frames.start
+    while (remaining := frames.stop - start) > 0:
+        longest = max_frames(start) if callable(max_frames) else max_frames
+        if remaining <= longest:
+            windows.append(range(start, frames.stop))
+            break
+        # Equal lengths avoid a short last window.
+        shared = count_shared_frames(longest) if overlap else 0
+        count = ceil((remaining - shared) / (longest - shared))
+        step = max(shared, ceil((remaining - shared) / count))
+        windows.append(range(start, start + step + shared))
+        start += step
+    return windows
+
+
+def count_shared_frames(num_frames: int) -> int:
+    """Return how many frames a window of up to `num_frames` shares with the next one."""
+    return max(round(OVERLAP_FRACTION * num_frames), min(MIN_OVERLAP_FRAMES, num_frames // 2))
