@@ -22,7 +22,7 @@ from omni.correspondences.flow.chaining import LOST, OUTWARD_SWEEPS, STRICT, Cha
 from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import inside
-from omni.geometry.tracks import check_queries
+from omni.geometry.queries import check_queries
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 

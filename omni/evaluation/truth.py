@@ -13,7 +13,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.evaluation.tapvid import PickledClip, read_tapvid
 from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import ENTRY_BYTES, parse_frame_size, read_timeline
+from omni.io.tracks.data import ENTRY_BYTES, parse_frame_size, read_timeline
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.archives import require_arrays
 from omni.runtime.memory import require_memory

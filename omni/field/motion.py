@@ -23,8 +23,8 @@ from omni.field.model.field import Field
 from omni.field.model.rendering import composite
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
+from omni.geometry.queries import QueryOrder, check_queries, check_times, convert_queries
 from omni.geometry.records import ArrayRecord
-from omni.geometry.tracks import QueryOrder, check_queries, check_times, convert_queries
 from omni.runtime.isolation import isolate_methods
 from omni.storage.store import Store
 

@@ -1,1 +1,1 @@
-"""Coordinates, regions, timelines and tracks, and the geometry that all stages share."""
+"""Coordinates, regions, timelines and queries, and the geometry that all stages share."""

@@ -7,7 +7,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels, resize_labels
-from omni.geometry.tracks import check_frames
+from omni.geometry.queries import check_frames
 from omni.io.masks import check_mask_size, is_binary
 from omni.io.video.source import VideoSource
 from omni.storage.store import Store

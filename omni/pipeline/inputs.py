@@ -13,7 +13,7 @@ import numpy as np
 
 from omni.config import Config, load_config
 from omni.errors import DamagedError, OmniError
-from omni.geometry.tracks import check_queries
+from omni.geometry.queries import check_queries
 from omni.io.images.numbering import list_sequence_files
 from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs

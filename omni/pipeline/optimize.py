@@ -13,7 +13,7 @@ from omni.config import Config
 from omni.correspondences.imported.calling import TrackerFunction
 from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
 from omni.errors import OmniError, reject_options
-from omni.geometry.tracks import QueryOrder
+from omni.geometry.queries import QueryOrder
 from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order

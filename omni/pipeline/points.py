@@ -11,7 +11,7 @@ import numpy as np
 import torch
 
 from omni.errors import OmniError
-from omni.geometry.tracks import QueryOrder
+from omni.geometry.queries import QueryOrder
 from omni.io.tracks.api import TrackBatch, Tracks
 from omni.io.tracks.queries import Queries, apply_order
 from omni.pipeline.optimize import Video, optimize, track

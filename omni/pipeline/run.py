@@ -21,7 +21,7 @@ from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.motion import MotionField
 from omni.field.progress import LoadedFit, load_fit
-from omni.geometry.tracks import QueryOrder, check_frames, check_times, convert_queries
+from omni.geometry.queries import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs

@@ -10,8 +10,8 @@ import numpy as np
 from omni.config import OutputConfig
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
+from omni.geometry.queries import check_frames
 from omni.geometry.region import Region
-from omni.geometry.tracks import check_frames
 from omni.io.images.numbering import parse_frame_numbers
 from omni.io.mask_arrays import MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks

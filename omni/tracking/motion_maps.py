@@ -14,7 +14,7 @@ from scipy.ndimage import distance_transform_edt
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.geometry.rasterization import rasterize_mesh
 from omni.geometry.region import Region
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.runtime.threads import map_in_order
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store

@@ -14,9 +14,10 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.interface import Selection
+from omni.geometry.queries import check_queries, check_times
 from omni.geometry.records import ArrayRecord
-from omni.geometry.tracks import ARRAY_DTYPES, check_queries, check_times
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.data import ARRAY_DTYPES
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress

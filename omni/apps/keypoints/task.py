@@ -20,8 +20,8 @@ from omni.apps.keypoints.deeplabcut_labels import (
 )
 from omni.apps.keypoints.transfer import KeypointSet
 from omni.errors import OmniError
+from omni.geometry.queries import check_frames
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.geometry.tracks import check_frames
 from omni.pipeline import (
     Run,
     as_run,

@@ -15,7 +15,7 @@ from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment
 from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
 from omni.errors import OmniError, reject_options
-from omni.geometry.tracks import check_queries
+from omni.geometry.queries import check_queries
 from omni.io.images.numbering import format_frame_path
 from omni.io.tracks.queries import read_queries
 from omni.io.video.previews import check_preview_path, write_preview

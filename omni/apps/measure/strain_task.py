@@ -20,7 +20,7 @@ from omni.apps.measure.drawing import draw_heatmap
 from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
-from omni.geometry.tracks import check_frames
+from omni.geometry.queries import check_frames
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.pipeline import Run, locate_run, open_run, protect_inputs, unpack_run

@@ -10,7 +10,7 @@ import numpy as np
 
 from omni.apps.paint.difference import extract_edit
 from omni.errors import OmniError
-from omni.geometry.tracks import check_frames
+from omni.geometry.queries import check_frames
 from omni.io.images.levels import white_level
 from omni.io.images.profiles import SRGB, parse_cicp
 from omni.io.images.reading import read_layer, read_profile

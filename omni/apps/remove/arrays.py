@@ -7,7 +7,7 @@ import numpy as np
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame
 from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.shadows import label_shadows
-from omni.geometry.tracks import check_frames
+from omni.geometry.queries import check_frames
 from omni.io.mask_arrays import Masks, prepare_masks
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments

@@ -9,7 +9,7 @@ from omni.apps.shared.camera.motion_models import MotionModel
 from omni.apps.shared.camera.shots import select_shot_tracks
 from omni.apps.stabilize.nonrigid import measure_displacements, select_anchors
 from omni.apps.stabilize.transforms import Transforms
-from omni.geometry.tracks import QueryOrder, check_frames
+from omni.geometry.queries import QueryOrder, check_frames
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 

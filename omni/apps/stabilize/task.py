@@ -14,8 +14,8 @@ from omni.apps.stabilize.rendering import stabilize
 from omni.apps.stabilize.transforms import Transforms
 from omni.errors import OmniError, reject_options
 from omni.geometry.coords import transform_points
+from omni.geometry.queries import check_frames
 from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import check_frames
 from omni.io.tracks.cornerpin import format_corner_pin
 from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource

@@ -19,8 +19,8 @@ from omni.errors import OmniError
 from omni.geometry.coords import inside, length
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import ARRAY_DTYPES
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.data import ARRAY_DTYPES
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.io.video.selection import parse_frame_range
 from omni.runtime.archives import require_arrays

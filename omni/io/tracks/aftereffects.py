@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.geometry.tracks import TrackData
 from omni.io.tracks.cornerpin import order_corners
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]

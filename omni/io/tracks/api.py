@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.tracks import TrackData
 from omni.io.tracks.cotracker import to_cotracker
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import iter_table_chunks
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.io.tracks.registry import default_track_names, save_tracks

@@ -6,7 +6,7 @@ from pathlib import Path
 import pandas as pd
 import tables  # noqa: F401 - fail early if the HDF5 backend of pandas is missing
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.deeplabcut import SCORER, build_prediction_table
 from omni.io.tracks.metadata import require_integer_frames
 

@@ -7,7 +7,7 @@ line `frame x y` per keyframe. Frames are numbered from 1, and the origin is at 
 from collections.abc import Sequence
 from pathlib import Path
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]

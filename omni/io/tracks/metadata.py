@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.tracks import FORMAT_VERSION, TrackData
+from omni.io.tracks.data import FORMAT_VERSION, TrackData
 
 __all__ = [
     "COLUMNS",

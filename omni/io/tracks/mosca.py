@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]

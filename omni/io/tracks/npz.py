@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.runtime.memory import release_pages
 
 __all__ = ["write"]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import format_metadata, require_integer_frames
 
 __all__ = ["format_curve", "sanitize_name", "write"]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import COLUMNS, FLOAT32_COLUMNS, format_metadata, iter_table_chunks
 
 __all__ = ["write"]

@@ -8,8 +8,9 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
+from omni.geometry.queries import QueryOrder, convert_queries
 from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import QueryOrder, convert_queries, parse_frame_size, read_timeline
+from omni.io.tracks.data import parse_frame_size, read_timeline
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.archives import require_arrays
 

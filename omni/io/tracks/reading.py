@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.tracks import convert_queries
+from omni.geometry.queries import convert_queries
 from omni.io.tracks.registry import FORMATS
 from omni.runtime.archives import read_arrays, require_arrays
 

@@ -14,7 +14,7 @@ from pydantic import AliasPath, BaseModel, Field, ValidationError
 
 from omni.errors import OmniError, reject_options
 from omni.geometry.timeline import Timeline
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder

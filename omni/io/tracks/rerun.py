@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import rerun as rr
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]

@@ -18,7 +18,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.geometry.coords import inside
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 from omni.runtime.files import read_json
 from omni.runtime.memory import release_pages

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 
 __all__ = ["write"]
 

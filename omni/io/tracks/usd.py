@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 from pxr import Sdf, Usd, UsdGeom, Vt
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import build_metadata
 
 __all__ = ["write"]

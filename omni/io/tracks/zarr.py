@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import zarr
 
-from omni.geometry.tracks import TrackData
+from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import build_metadata
 
 __all__ = ["write"]

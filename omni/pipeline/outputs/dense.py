@@ -19,8 +19,9 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.tracks import ARRAY_DTYPES, COMPACT_DTYPES, cast_array, check_times
+from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.data import ARRAY_DTYPES, COMPACT_DTYPES, cast_array
 from omni.io.tracks.registry import check_replaceable, find_format
 from omni.pipeline.run import Run
 from omni.runtime.files import (

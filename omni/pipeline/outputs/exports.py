@@ -10,7 +10,7 @@ import numpy as np
 
 from omni.config import TrackSource
 from omni.errors import OmniError, reject_options
-from omni.geometry.tracks import QueryOrder, check_frames, check_times
+from omni.geometry.queries import QueryOrder, check_frames, check_times
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.mask_arrays import MaskSource

@@ -16,7 +16,7 @@ import numpy as np
 from pydantic import BaseModel, BeforeValidator, Field, StrictBool, ValidationError, model_validator
 
 from omni.errors import OmniError
-from omni.geometry.tracks import check_queries
+from omni.geometry.queries import check_queries
 from omni.io.images.encoding import write_png
 from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels

@@ -12,7 +12,7 @@ import numpy as np
 
 from omni.correspondences.interface import Selection
 from omni.field.motion import MotionField
-from omni.geometry.tracks import check_times
+from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
